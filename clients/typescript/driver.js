@@ -1,7 +1,9 @@
 // Lets the conformance tests control this client. ../README.md describes the protocol.
 
+import { once } from "node:events";
 import { createInterface } from "node:readline";
-import { Client, QuorateError } from "quorate";
+import { setTimeout } from "node:timers/promises";
+import { Client, PermanentError, QuorateError, Release, TaskError } from "quorate";
 
 let client;
 /** The watch, and the controller that cancels it. */
@@ -9,8 +11,8 @@ let feed;
 let worker;
 /** The controller of each call in progress, by its `ref`. */
 const running = new Map();
-/** For each job that a handler holds, the function that lets it return. */
-const held = new Map();
+/** The handlers that are running, each with its `instance` and the function `resume`. */
+const handlers = new Set();
 
 const write = (line) => console.log(JSON.stringify(line));
 
@@ -20,19 +22,72 @@ async function collect(items) {
   return all;
 }
 
-function handlerFor(script, name) {
-  return async ({ id, signal }) => {
-    write({ event: "started", id });
-    if (script === "raise") throw new Error("boom");
-    if (script === "hold") {
-      await new Promise((resume) => {
-        held.set(id, resume);
-        signal.addEventListener("abort", resume);
-      });
+async function handle(task, workerName) {
+  const { instance, id, name, attempt } = task;
+  const handler = { instance };
+  const resumed = new Promise((resolve) => {
+    handler.resume = resolve;
+  });
+  handlers.add(handler);
+  write({
+    event: "started",
+    instance,
+    id,
+    name,
+    key: task.key ?? null,
+    attempt,
+    max_attempts: task.maxAttempts,
+    last_progress: task.lastProgress ?? null,
+  });
+  try {
+    return await followScript(task, resumed, workerName);
+  } finally {
+    handlers.delete(handler);
+  }
+}
+
+async function followScript(task, resumed, workerName) {
+  const { instance } = task;
+  const script = JSON.parse(task.input.script);
+  for (const step of script[task.attempt - 1] ?? script.at(-1) ?? []) {
+    const delayMs = step.delay_ms ?? undefined;
+    switch (step.do) {
+      case "sleep":
+        await setTimeout(step.ms);
+        break;
+      case "compute":
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, step.ms);
+        break;
+      case "progress":
+        task.progress(step.value);
+        break;
+      case "hold":
+        if (!task.cancelled) await Promise.race([resumed, once(task.signal, "abort")]);
+        if (task.cancelled) write({ event: "cancelled", instance });
+        break;
+      case "ignore":
+        await resumed;
+        break;
+      case "return":
+        return step.value;
+      case "return_large":
+        return { by: "x".repeat(step.bytes) };
+      case "return_unserializable":
+        return { by: 1n };
+      case "raise":
+        throw new Error("boom");
+      case "fail":
+        throw new TaskError(step.code, "boom", { delayMs });
+      case "fail_permanently":
+        throw new PermanentError(step.code, "boom");
+      case "release":
+        throw new Release({ delayMs });
+      default:
+        throw new Error(`unknown step ${step.do}`);
     }
-    write({ event: signal.aborted ? "cancelled" : "finished", id });
-    return { by: name };
-  };
+  }
+  write({ event: "finished", instance });
+  return { by: workerName };
 }
 
 function replaceFeed(changes, controller) {
@@ -47,14 +102,16 @@ const calls = {
   },
   apply: ({ machine, definition }) => client.apply(machine, definition),
   create: ({ machine, ...rest }, { signal }) => client.create(machine, { ...rest, signal }),
-  propose: ({ machine, id, event, revision, lease, ...rest }, { signal }) =>
-    client.propose(machine, id, event, { ...rest, expect: { revision, lease }, signal }),
+  propose: ({ machine, id, event, revision, ...rest }, { signal }) =>
+    client.propose(machine, id, event, { ...rest, expect: { revision }, signal }),
   propose_all: ({ lines }) => client.proposeAll(lines, { throwOnFailure: false }),
   get: ({ machine, id }) => client.get(machine, id),
   list: ({ machine, state }) => collect(client.list(machine, { state })),
   count: async ({ machine }) => (await client.count(machine)).states,
-  take: ({ machine, wait_ms: waitMs, ...rest }, { signal }) =>
-    client.take(machine, { ...rest, waitMs, signal }),
+  poll: async ({ machine, wait_ms: waitMs, ...rest }, { signal }) =>
+    (await client.tasks.poll(machine, { ...rest, waitMs, signal })).tasks,
+  cancellations: ({ machine, worker, wait_ms: waitMs }) =>
+    client.tasks.waitForCancellations(machine, { worker, waitMs }),
   async watch({ machine, position: from }, controller) {
     replaceFeed(await client.watch({ machine, from, signal: controller.signal }), controller);
   },
@@ -72,14 +129,16 @@ const calls = {
     return all;
   },
   cancel: ({ target }) => running.get(target)?.abort(),
-  work({ name, machine, script, grace_ms: graceMs, ...rest }) {
+  work({ name, machine, tasks, stop_timeout_ms: stopTimeoutMs, ...rest }) {
     const onError = (error) => console.error(`${name}: ${error}`);
-    const handler = handlerFor(script, name);
-    worker = client.worker(machine, { ...rest, graceMs, handler, onError });
+    worker = client.worker(machine, { ...rest, name, stopTimeoutMs, onError });
+    for (const taskName of tasks) worker.task(taskName, (task) => handle(task, name));
     return worker.run();
   },
   stop: () => void worker.stop(),
-  resume: ({ id }) => held.get(id)?.(),
+  resume({ instance }) {
+    for (const handler of handlers) if (handler.instance === instance) handler.resume();
+  },
 };
 
 function describe(error) {

@@ -1,50 +1,68 @@
-// Compares the worker with pg-boss: how fast one Node process drains a queue of no-op jobs.
+// How fast one Node process drains a queue of no-op jobs, beside BullMQ and an earlier Quorate.
 // See "Job queues in Node" in docs/performance.md.
 
+import { resolve } from "node:path";
+import { pathToFileURL } from "node:url";
 import { parseArgs } from "node:util";
-import { pgBoss } from "./pg-boss.js";
 import { quorate } from "./quorate.js";
+import {
+  alternate,
+  exitWithUsage,
+  fill,
+  format,
+  formatRatio,
+  median,
+  positiveInteger,
+  printTable,
+} from "./support.js";
 
-const USAGE = `Usage: node bench/main.js --quorate FILE --postgres BINDIR [--jobs N] [--rounds N]
+/** With few slots, fewer jobs are enough for a run of some seconds. */
+const MAX_JOBS_PER_SLOT = 3000;
 
-Data goes into TMPDIR, which must be on a real disk and, if you are root, open to the user nobody.`;
+const USAGE = `Usage: node bench/main.js --quorate FILE [OPTIONS]
+
+  --valkey FILE           Also measure BullMQ, on this valkey-server
+  --baseline DIR          Also measure this checkout of Quorate, with its own client (built)
+  --baseline-binary FILE  The server of that checkout [DIR/target/release/quorate]
+  --slots LIST            The concurrency of the worker [1,10,100,1000]
+  --jobs N                Jobs per run, but at most ${MAX_JOBS_PER_SLOT} per slot [100000]
+  --nodes N               The size of the Quorate cluster [1]
+  --rounds N              [5]`;
 
 const { values } = parseArgs({
   options: {
     quorate: { type: "string" },
-    postgres: { type: "string" },
+    valkey: { type: "string" },
+    baseline: { type: "string" },
+    "baseline-binary": { type: "string" },
+    slots: { type: "string", default: "1,10,100,1000" },
     jobs: { type: "string", default: "100000" },
+    nodes: { type: "string", default: "1" },
     rounds: { type: "string", default: "5" },
   },
 });
-const [jobs, rounds] = [Number(values.jobs), Number(values.rounds)];
-if (
-  !values.quorate ||
-  !values.postgres ||
-  ![jobs, rounds].every((n) => Number.isInteger(n) && n > 0)
-) {
-  console.error(USAGE);
-  process.exit(2);
-}
+if (!values.quorate) exitWithUsage(USAGE);
+const slots = values.slots.split(",").map((text) => positiveInteger(text, USAGE));
+const maxJobs = positiveInteger(values.jobs, USAGE);
+const nodes = positiveInteger(values.nodes, USAGE);
+const rounds = positiveInteger(values.rounds, USAGE);
 
 /** Fills a queue on a new server, and returns the jobs per second at which a worker drains it. */
-async function measure(system, settings) {
+async function measure(system, concurrency, jobs) {
   const queue = await system.start();
   try {
-    for (let first = 0; first < jobs; first += 1000) {
-      const length = Math.min(1000, jobs - first);
-      await queue.enqueue(Array.from({ length }, (_, index) => ({ number: first + index })));
-    }
-    await queue.prepare?.();
+    let enqueued = 0;
+    await fill(queue, jobs, () => ({ number: enqueued++ }));
     const runs = new Uint32Array(jobs);
-    const { promise: handled, resolve, reject } = Promise.withResolvers();
     let left = jobs;
-    const handle = ({ number }) => runs[number]++ === 0 && --left === 0 && resolve();
+    let stop;
 
     const begin = performance.now();
-    const stop = await queue.work(settings, handle, reject);
-    await handled;
-    // Both libraries stop only when the server has all results.
+    await new Promise((resolve, reject) => {
+      const handle = ({ number }) => runs[number]++ === 0 && --left === 0 && resolve();
+      stop = queue.work({ concurrency }, handle, reject);
+    });
+    // Each of the workers stops only when the server has all results.
     await stop();
     const seconds = (performance.now() - begin) / 1000;
 
@@ -60,44 +78,28 @@ async function measure(system, settings) {
   }
 }
 
-/** Returns the fastest of a system's candidate settings. This also warms up the JIT compiler. */
-async function tune(system) {
-  let best = { rate: 0 };
-  for (const settings of system.candidates) {
-    const rate = await measure(system, settings);
-    console.log(`${system.name} ${JSON.stringify(settings)}: ${format(rate)} jobs/s`);
-    if (rate > best.rate) best = { rate, settings };
-  }
-  return best.settings;
+const others = [];
+if (values.baseline) {
+  const file = resolve(values.baseline, "clients/typescript/bench/quorate.js");
+  const binary = values["baseline-binary"] ?? resolve(values.baseline, "target/release/quorate");
+  const baseline = await import(pathToFileURL(file));
+  others.push({ ...baseline.quorate(binary, nodes), name: "Baseline" });
 }
+if (values.valkey) others.push((await import("./bullmq.js")).bullmq(values.valkey));
+const systems = [quorate(values.quorate, nodes), ...others];
 
-const format = (rate) => Math.round(rate).toLocaleString("en-US");
+console.log(`Node ${process.version}; jobs/s of ${systems.map(({ name }) => name).join(" / ")}`);
+// This warms up the JIT compiler.
+for (const system of systems) await measure(system, 2, Math.min(maxJobs, MAX_JOBS_PER_SLOT));
 
-function median(numbers) {
-  const sorted = numbers.toSorted((a, b) => a - b);
-  return (sorted[(sorted.length - 1) >> 1] + sorted[sorted.length >> 1]) / 2;
-}
-
-console.log(`Node ${process.version}, ${format(jobs)} jobs per run\n`);
-const systems = [pgBoss(values.postgres), quorate(values.quorate, 1), quorate(values.quorate, 3)];
-const entries = [];
-for (const system of systems) entries.push({ system, settings: await tune(system), rates: [] });
-
-console.log();
-for (let round = 0; round < rounds; round++) {
-  for (const entry of round % 2 ? entries.toReversed() : entries) {
-    entry.rates.push(await measure(entry.system, entry.settings));
-  }
-  console.log(
-    `round ${round + 1}: ${entries.map(({ rates }) => format(rates[round])).join(" / ")}`,
+const rows = [];
+for (const concurrency of slots) {
+  const jobs = Math.min(maxJobs, MAX_JOBS_PER_SLOT * concurrency);
+  console.log(`concurrency ${concurrency}, ${format(jobs)} jobs per run`);
+  const [own, ...theirs] = await alternate(systems, rounds, (system) =>
+    measure(system, concurrency, jobs),
   );
+  const comparisons = theirs.flatMap((rates) => [format(median(rates)), formatRatio(own, rates)]);
+  rows.push([format(concurrency), format(median(own)), ...comparisons]);
 }
-
-console.log("\n| System | Settings | Jobs/s | Ratio to pg-boss (range) |\n|---|---|---|---|");
-for (const { system, settings, rates } of entries) {
-  const ratios = rates.map((rate, round) => rate / entries[0].rates[round]);
-  const [middle, low, high] = [median(ratios), Math.min(...ratios), Math.max(...ratios)];
-  const ratio = `${middle.toFixed(2)} (${low.toFixed(2)} to ${high.toFixed(2)})`;
-  const options = Object.entries(settings).map(([name, value]) => `\`${name}: ${value}\``);
-  console.log(`| ${system.name} | ${options.join(", ")} | ${format(median(rates))} | ${ratio} |`);
-}
+printTable(["Slots", "Quorate", ...others.flatMap(({ name }) => [name, "Ratio (range)"])], rows);

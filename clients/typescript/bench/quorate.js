@@ -1,61 +1,49 @@
+// A later checkout loads this module as its baseline, so keep what `quorate` takes and returns.
+
 import { startServer } from "../dist/node/testing.js";
 
-/** Like a default queue of pg-boss: priorities, a lease of 15 minutes, two retries, retention. */
-const DEFINITION = `
+/** A usual queue: priorities, two retries, and finished jobs that are kept. */
+const definition = (hasKeys) => `
 format = 1
 machine = "bench"
 version = 1
-initial = "Queued"
+initial = "Pending"
 
 [context]
 number = { type = "int" }
 priority = { type = "int", default = 0 }
-attempts = { type = "int", default = 0 }
+${hasKeys ? 'tenant = { type = "int" }' : ""}
 
-[states.Queued]
-order = ["-ctx.priority"]
-on.start = { target = "Running", assign.attempts = "ctx.attempts + 1" }
+[tasks.process]
+priority = "ctx.priority"
+retry = { attempts = 3 }
+${hasKeys ? 'key = "ctx.tenant"' : ""}
 
-[states.Running]
-timeout = "15m"
-onTimeout = [{ target = "Queued", guard = "ctx.attempts < 3" }, "Failed"]
-on.finish = "Done"
-on.fail = [{ target = "Queued", guard = "ctx.attempts < 3" }, "Failed"]
-
-[states.Done]
-type = "final"
-retain = "7d"
-
-[states.Failed]
-type = "final"
-retain = "7d"
+[states]
+Pending.invoke = { task = "process", onDone = "Done", onError = "Failed" }
+Done = { type = "final", retain = "7d" }
+Failed = { type = "final", retain = "7d" }
 `;
 
 /** `quorate dev` has the settings of production: a write waits for an fsync on a quorum. */
 export function quorate(binary, nodes) {
   return {
-    name: `Quorate, ${nodes} ${nodes === 1 ? "node" : "nodes"}`,
-    candidates: [400, 1000, 4000].map((concurrency) => ({ concurrency })),
-    async start() {
+    name: "Quorate",
+    async start({ hasKeys = false } = {}) {
       const { client, stop } = await startServer({ binary, nodes });
-      await client.apply("bench", DEFINITION);
+      await client.apply("bench", definition(hasKeys));
       return {
         enqueue: (contexts) =>
           client.proposeAll(contexts.map((context) => ({ machine: "bench", context }))),
-        work(settings, handle, onError) {
-          const events = { state: "Queued", start: "start", done: "finish", error: "fail" };
-          const handler = async (job) => void handle(job.context);
-          const worker = client.worker("bench", { ...events, ...settings, handler, onError });
+        work({ concurrency }, handle, onError) {
+          const worker = client.worker("bench", { concurrency, onError });
+          worker.task("process", async (task) => void handle(task.input));
           worker.run().catch(onError);
           return () => worker.stop();
         },
         async countFinishedOnce() {
-          let count = 0;
-          // A job that was created, started and finished has revision 3.
-          for await (const job of client.list("bench", { state: "Done" })) {
-            if (job.revision === 3) count++;
-          }
-          return count;
+          const { queues } = await client.tasks.queues({ machine: "bench" });
+          return (await client.count("bench")).states.Done - queues[0].failed_attempts;
         },
         stop,
       };

@@ -7,6 +7,6 @@ import { jobs } from "./jobs.js";
 const client = new Client();
 await client.apply(jobs, await readFile("jobs.toml", "utf8"));
 
-const { id } = await client.create(jobs, { context: { tenant: "acme", payload: "hello" } });
-const job = await client.wait(jobs, id, { states: ["Done", "Dead"] });
-if (job.outcome === "reached") console.log(job.state, job.context.result);
+const { id } = await client.create(jobs, { context: { payload: "hello" } });
+const job = await client.wait(jobs, id);
+if (job.outcome === "reached") console.log(job.state);

@@ -4,12 +4,12 @@ import { Cluster } from "./operations/cluster.js";
 import { Machines } from "./operations/machines.js";
 import { Node } from "./operations/node.js";
 import { Principals } from "./operations/principals.js";
-import { Take } from "./operations/take.js";
+import { Tasks } from "./operations/tasks.js";
 import { type Watch, watch } from "./operations/watch.js";
 import { Webhooks } from "./operations/webhooks.js";
 import { Api, keyed, path, query, split } from "./transport/api.js";
-import type { Fetch } from "./transport/attempt.js";
 import { Endpoints } from "./transport/endpoints.js";
+import { type Fetch, fetchHttp, type Http } from "./transport/http.js";
 import { Transport } from "./transport/transport.js";
 import {
   type Accepted,
@@ -38,13 +38,11 @@ import {
   type Schemas,
   type StateName,
   type Step,
-  type Taken,
   type WaitOutcome,
   type WriteOptions,
 } from "./types.js";
 import { checkDuration, type Reviver, randomId, refuseUnknown } from "./util.js";
-import type { WorkerOptions } from "./worker/options.js";
-import { Worker } from "./worker/worker.js";
+import { Worker, type WorkerOptions } from "./worker/worker.js";
 
 /** The longest request of `wait`. Short ones notice a dead node quickly. */
 const WAIT_POLL_MS = 800;
@@ -68,7 +66,7 @@ export interface ClientOptions {
   timeoutMs?: number | undefined;
   /** The user or service behind this client's writes, for histories, in ASCII. */
   actor?: string | undefined;
-  /** Replaces the global `fetch`, for example to use a proxy. */
+  /** Sends all requests with this function, for example to use a proxy. */
   fetch?: Fetch | undefined;
   /**
    * Passed to `JSON.parse` for responses and watched events, for example to keep integers beyond
@@ -76,6 +74,21 @@ export interface ClientOptions {
    */
   reviver?: Reviver | undefined;
 }
+
+/** What differs between Node and other runtimes. Only the package's entry points set it. */
+interface Runtime {
+  /** The default name of a worker. */
+  hostname: string;
+  http(certs: string | undefined): Http;
+}
+
+const WEB: Runtime = {
+  hostname: "web",
+  http(certs) {
+    if (certs !== undefined) throw new TypeError("the option `certs` needs Node");
+    return fetchHttp((url, init) => globalThis.fetch(url, init));
+  },
+};
 
 /** The options of `propose` and `proposeTo`. */
 export interface ProposeOptions<T extends MachineTypes = MachineTypes>
@@ -103,18 +116,6 @@ export interface ListOptions<T extends MachineTypes = MachineTypes> extends Read
   /** The number of instances to fetch at a time, at most 1,000 (the default). */
   pageSize?: number | undefined;
 }
-
-/** The options of `take`. */
-export type TakeOptions<T extends MachineTypes = MachineTypes> = WriteOptions &
-  EventWithData<T> & {
-    state: StateName<T>;
-    /** Only instances that match this expression. */
-    where?: string | undefined;
-    /** The most instances to take: 1 (the default) to 100. */
-    max?: number | undefined;
-    /** How long to wait for an instance, in milliseconds. Defaults to 0, and may be `Infinity`. */
-    waitMs?: number | undefined;
-  };
 
 /** The options of `wait`. */
 export interface WaitOptions<T extends MachineTypes = MachineTypes> extends CallOptions {
@@ -175,32 +176,36 @@ export type BulkResult = Schemas["BulkCounts"] & { rejections: Schemas["BulkReje
  */
 export class Client {
   readonly machines: Machines;
+  readonly tasks: Tasks;
   readonly cluster: Cluster;
   readonly node: Node;
   readonly principals: Principals;
   readonly webhooks: Webhooks;
   readonly #api: Api;
+  readonly #hostname: string;
 
   /** Throws `TypeError` if a setting is invalid. It does not connect yet. */
-  constructor(options: ClientOptions = {}) {
+  constructor(options: ClientOptions = {}, runtime: Runtime = WEB) {
     if (typeof options !== "object") throw new TypeError("expected options, such as { endpoints }");
     const { endpoints, token, certs, timeoutMs = 30_000, actor, fetch, reviver, ...rest } = options;
     refuseUnknown(rest);
-    if (certs !== undefined) throw new TypeError("the option `certs` needs Node");
+    const http = runtime.http(certs);
     if (token !== undefined && !/^[!-~]+$/.test(token)) {
       throw new TypeError("invalid token: must be printable ASCII without spaces");
     }
     const addresses = endpoints ?? globalThis.location?.origin ?? "127.0.0.1:7480";
     const transport = new Transport({
       endpoints: new Endpoints(addresses, token !== undefined),
-      fetch: fetch ?? ((url, init) => globalThis.fetch(url, init)),
+      http: fetch ? fetchHttp(fetch) : http,
       timeoutMs: checkDuration("timeoutMs", timeoutMs),
       token,
       actor,
       reviver,
     });
     this.#api = new Api(transport);
+    this.#hostname = runtime.hostname;
     this.machines = new Machines(this.#api);
+    this.tasks = new Tasks(this.#api);
     this.cluster = new Cluster(this.#api);
     this.node = new Node(this.#api);
     this.principals = new Principals(this.#api);
@@ -458,31 +463,19 @@ export class Client {
   }
 
   /**
-   * Proposes `event` to the first instances in `state` that can take it, and returns them with
-   * their leases; none if `waitMs` passes first. Most programs use a `worker` instead.
-   */
-  async take<T extends MachineTypes = MachineTypes>(
-    machine: MachineRef<T>,
-    options: NoInfer<TakeOptions<T>>,
-  ): Promise<Taken<T>[]> {
-    const { waitMs = 0, ...rest } = options;
-    const { call, fields } = split(rest);
-    const take = new Take(this.#api.transport, machine, fields, keyed(call));
-    return (await take.run(checkDuration("waitMs", waitMs))) as Taken<T>[];
-  }
-
-  /**
-   * Returns a worker, which takes jobs and runs a handler for each. Start it with `run`.
+   * Returns a worker for the tasks of a machine. Add handlers with `task`, and start it with `run`.
    *
    * @example
-   * const events = { state: "Queued", start: "start", done: "finish", error: "fail" };
-   * await client.worker("mail", { ...events, handler: (job) => send(job.context) }).run();
+   * const worker = client.worker("mail", { concurrency: 20 });
+   * worker.task("send", async (task) => console.log(task.input));
+   * await worker.run();
    */
-  worker<T extends MachineTypes = MachineTypes, Done extends EventName<T> = EventName<T>>(
+  worker<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
-    options: WorkerOptions<NoInfer<T>, Done>,
-  ): Worker {
-    return new Worker(this.#api, nameOf(machine), options as unknown as WorkerOptions);
+    options: WorkerOptions = {},
+  ): Worker<T> {
+    const name = options.name ?? this.#hostname;
+    return new Worker(this.#api.transport, nameOf(machine), { ...options, name });
   }
 
   /**

@@ -58,12 +58,12 @@ export class AlreadyExistsError extends ConflictError {
   declare readonly rejection: Schemas["Rejected"];
 }
 
-/** The lease has ended, so the job may belong to another worker. */
+/** The lease has ended, so the task may belong to another worker. */
 export class LeaseLostError extends RejectedError {
   override name = "LeaseLostError";
 }
 
-/** There is no such machine or instance. Reads and writes both throw this. */
+/** There is no such machine, instance or task. Reads and writes both throw this. */
 export class NotFoundError extends QuorateError {
   override name = "NotFoundError";
 }
@@ -151,6 +151,7 @@ export function isTransientResult(result: LineResult | undefined): result is Lin
 const CLASSES: ReadonlyMap<string, typeof QuorateError> = new Map([
   ["machine_not_found", NotFoundError],
   ["instance_not_found", NotFoundError],
+  ["task_not_found", NotFoundError],
   ["unauthenticated", AccessDeniedError],
   ["forbidden", AccessDeniedError],
   ["version_conflict", ConflictError],
@@ -162,6 +163,7 @@ const CLASSES: ReadonlyMap<string, typeof QuorateError> = new Map([
 const REJECTIONS: ReadonlyMap<string, typeof QuorateError> = new Map([
   ["machine_not_found", NotFoundError],
   ["instance_not_found", NotFoundError],
+  ["task_not_found", NotFoundError],
   ["already_exists", AlreadyExistsError],
   ["conflict", ConflictError],
   ["idempotency_conflict", ConflictError],

@@ -10,7 +10,6 @@ export {
   type Filter,
   type ListOptions,
   type ProposeOptions,
-  type TakeOptions,
   type WaitOptions,
   type WatchOptions,
 } from "./client.js";
@@ -31,6 +30,7 @@ export type { Cluster } from "./operations/cluster.js";
 export type { Machines, Migrated } from "./operations/machines.js";
 export type { Node, ProbeOptions } from "./operations/node.js";
 export type { Principals } from "./operations/principals.js";
+export type { PollOptions, Resolution, ResolveOptions, Tasks } from "./operations/tasks.js";
 export type { Watch } from "./operations/watch.js";
 export type { ParkedSelection, Webhooks } from "./operations/webhooks.js";
 export type {
@@ -56,9 +56,10 @@ export type {
   Schemas,
   StateName,
   Step,
-  Taken,
+  TaskName,
+  TaskTypes,
   WaitOutcome,
   WriteOptions,
 } from "./types.js";
-export type { Job, WorkerOptions } from "./worker/options.js";
-export type { Worker } from "./worker/worker.js";
+export { type Handler, PermanentError, Release, type Task, TaskError } from "./worker/task.js";
+export type { Worker, WorkerOptions } from "./worker/worker.js";

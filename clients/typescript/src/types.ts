@@ -20,7 +20,12 @@ export type MachineTypes = {
   context: JsonObject;
   /** The context of a new instance, in which fields with a default are optional. */
   input: JsonObject;
+  /** The input and the output of each task. */
+  tasks: Record<string, TaskTypes>;
 };
+
+/** What the handler of a task gets, and what it returns. */
+export type TaskTypes = { input: JsonObject; output: unknown };
 
 /** The name of a machine, with its types. `quorate codegen --lang typescript` generates one. */
 export interface Machine<T extends MachineTypes = MachineTypes> {
@@ -34,6 +39,9 @@ export type MachineRef<T extends MachineTypes = MachineTypes> = Machine<T> | str
 
 /** The name of one of a machine's events. */
 export type EventName<T extends MachineTypes> = keyof T["events"] & string;
+
+/** The name of one of a machine's tasks. */
+export type TaskName<T extends MachineTypes> = keyof T["tasks"] & string;
 
 /** A state in a filter, where a parent stands for its descendants. */
 export type StateName<T extends MachineTypes> = T["state"] | T["parent"];
@@ -88,9 +96,6 @@ type WithId<E> = E extends {
 }
   ? E & { id: string }
   : E;
-
-/** An instance that `take` has leased to the caller. */
-export type Taken<T extends MachineTypes = MachineTypes> = Typed<Schemas["Taken"], T>;
 
 /** The result of `wait`: its `outcome` is `reached`, `ended`, `deleted` or `timed_out`. */
 export type WaitOutcome<T extends MachineTypes = MachineTypes> = Typed<Schemas["WaitOutcome"], T>;
@@ -170,11 +175,22 @@ type Action<T extends MachineTypes> =
   | (ProposalFields<T> & { id: string } & EventWithData<T>)
   | (ProposalFields<T> & { id: string; to: StateName<T>; event?: never; data?: JsonObject });
 
-/** A step of a transaction. With `event` or `to` it is a proposal, and otherwise a creation. */
-export type Step<M = string> = { machine: M } & Action<TypesOf<M>>;
+/** Completes the task that a lease names. */
+type Completion<T extends MachineTypes> = {
+  complete: { lease: string; output?: T["tasks"][TaskName<T>]["output"] };
+  event?: never;
+  to?: never;
+};
 
-/** A line of a batch: a step that may have its own idempotency key or request number. */
-export type Line<M = string> = Step<M> & Pick<WriteOptions, "key" | "request">;
+/**
+ * A step of a transaction. With `event` or `to` it is a proposal, with `complete` it completes a
+ * task, and otherwise it is a creation.
+ */
+export type Step<M = string> = { machine: M } & (Action<TypesOf<M>> | Completion<TypesOf<M>>);
+
+/** A line of a batch: a proposal or a creation, which may have its own key or request number. */
+export type Line<M = string> = { machine: M } & Action<TypesOf<M>> &
+  Pick<WriteOptions, "key" | "request">;
 
 /** Keeps names from widening to `string` in the result of a callback, such as that of `map`. */
 export type KeepLiterals = readonly { event?: Name; to?: Name; [field: string]: unknown }[];

@@ -56,7 +56,18 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   await race([], ms, signal);
 }
 
-/** Returns a function that schedules one run of `task` after everything that is ready to run. */
+/** Calls `callback` after everything that is ready to run, including I/O. */
+function defer(callback: () => void): void {
+  if (typeof setImmediate === "function") setImmediate(callback);
+  else setTimeout(callback);
+}
+
+/** Resolves in the next turn of the event loop. */
+export function nextTurn(): Promise<void> {
+  return new Promise(defer);
+}
+
+/** Returns a function that schedules one run of `task` in the next turn of the event loop. */
 export function coalesced(task: () => void): () => void {
   let scheduled = false;
   const run = () => {
@@ -66,8 +77,7 @@ export function coalesced(task: () => void): () => void {
   return () => {
     if (scheduled) return;
     scheduled = true;
-    if (typeof setImmediate === "function") setImmediate(run);
-    else setTimeout(run);
+    defer(run);
   };
 }
 
@@ -86,8 +96,9 @@ export function parseObject(text: string, reviver?: Reviver): JsonObject | undef
 }
 
 /** Like `JSON.stringify`, but throws for a `Map` or a `Set`, which that would turn into `{}`. */
-export function toJson(value: object): string {
+export function toJson(value: unknown): string {
   const text = JSON.stringify(value);
+  if (text === undefined) throw new TypeError(`${typeof value} is not JSON`);
   // A replacer is slow, so it runs only if it can find something.
   if (!text.includes("{}")) return text;
   return JSON.stringify(value, (_, part: unknown) => {

@@ -35,17 +35,18 @@ function spy(respond: (url: string, init: RequestInit) => Promise<Response> = fe
 test("errors and rejections throw their class", async () => {
   await assert.rejects(client.create("lifecicle"), NotFoundError);
   await assert.rejects(client.get("lifecycle", "none"), NotFoundError);
-  const { id } = await client.create(jobs, { context: { tenant: "errors" } });
-  await assert.rejects(client.create(jobs, { id, context: { tenant: "x" } }), ConflictError);
-  await assert.rejects(client.propose(jobs, id, "finish"), (error) => {
+  const { id } = await client.create(jobs, { context: { payload: "errors" } });
+  await assert.rejects(client.create(jobs, { id, context: { payload: "x" } }), ConflictError);
+  await assert.rejects(client.proposeTo(jobs, id, "Done"), (error) => {
     assert(error instanceof RejectedError);
-    assert.deepEqual([error.applied, error.rejection.state], ["no", "Queued"]);
+    assert.deepEqual([error.applied, error.rejection.state], ["no", "Pending"]);
     return true;
   });
-  const [job] = await client.take(jobs, { state: "Queued", event: "start" });
-  await client.propose(jobs, id, "finish", { expect: { lease: job?.lease ?? "" } });
-  const again = client.propose(jobs, id, "finish", { expect: { lease: job?.lease ?? "" } });
-  await assert.rejects(again, LeaseLostError);
+  const { tasks } = await client.tasks.poll(jobs, { worker: "w", tasks: ["process"] });
+  const step = { machine: jobs, complete: { lease: tasks[0]?.lease ?? "" } };
+  await client.transact([step]);
+  await assert.rejects(client.transact([step]), LeaseLostError);
+  await assert.rejects(client.tasks.get(jobs, tasks[0]?.id ?? ""), NotFoundError);
   await assert.rejects(client.apply("broken", "format = 1\nmachine = 7"), (error) => {
     assert(error instanceof InvalidDefinitionError);
     assert(error.message.includes(error.errors[0]?.rendered ?? "no errors"));

@@ -19,7 +19,7 @@ const scratch = (name: string) => join(certs, "../..", name);
 const quorate = (...args: string[]) => execFileSync(BINARY, args, { stdio: "pipe" });
 
 const requests = new Set<string>();
-subscribe("undici:request:create", (message) => {
+subscribe("http.client.request.start", (message) => {
   const { method, path } = (message as { request: { method: string; path: string } }).request;
   requests.add(`${method} ${path.split("?")[0]}`);
 });
@@ -39,7 +39,7 @@ test("machines and instances", async () => {
   changes.close();
   await client.proposeAll([{ machine: "m", id: "2" }]);
   assert.equal((await client.transact([{ machine: "m", id: "3" }]))[0]?.outcome, "created");
-  assert.equal((await client.take("m", { state: "A", event: "go" }))[0]?.id, "1");
+  assert.equal((await client.propose("m", "1", "go")).outcome, "committed");
   assert((await client.proposeTo("m", "1", "C", { explain: true })).explain);
   assert.equal((await client.wait("m", "1")).outcome, "reached");
   assert.equal((await client.get("m", "1", { consistency: "stale" })).final, true);
@@ -75,6 +75,38 @@ test("machines and instances", async () => {
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });
 
+test("tasks and their queues", async () => {
+  const { tasks } = client;
+  await client.apply("jobs", await readFile(`${ROOT}examples/jobs.toml`, "utf8"));
+  for (const id of ["1", "2", "3"]) await client.create("jobs", { id, context: { payload: id } });
+  const poll = { worker: "w", tasks: ["process"], max: 3 };
+  await tasks.updateQueue("jobs", "process", { paused: true });
+  assert.deepEqual((await tasks.poll("jobs", { ...poll, waitMs: 10 })).tasks, []);
+  await tasks.updateQueue("jobs", "process", { paused: false });
+  assert.deepEqual((await tasks.poll("jobs", { ...poll, taskKey: "other" })).tasks, []);
+  const [first, second, third] = (await tasks.poll("jobs", poll)).tasks;
+  assert(first && second && third);
+  assert.equal((await tasks.workers({ machine: "jobs" }))[0]?.worker, "w");
+
+  const [renewal] = await tasks.renew("jobs", [{ lease: first.lease, progress: 5 }]);
+  assert.equal(renewal?.status, "held");
+  assert.equal((await tasks.get("jobs", first.id)).progress, 5);
+  const cancellations = tasks.waitForCancellations("jobs", { worker: "w", waitMs: 30_000 });
+  await client.propose("jobs", "3", "cancel");
+  assert.deepEqual(await cancellations, [third.lease]);
+
+  const failure = { action: "fail", error: { code: "bad", message: "" }, permanent: true } as const;
+  const reports = [first, second, third].map(({ lease }) => ({ lease, ...failure }));
+  const results = await tasks.report("jobs", reports);
+  assert.equal(results.map(({ result }) => result).join(), "failed,failed,cancelled");
+  assert.equal((await collect(tasks.list("jobs", { status: "failed", pageSize: 1 }))).length, 2);
+  const { resolved, skipped } = await tasks.complete("jobs", { ids: [first.id, third.id] });
+  assert.equal(resolved, 1);
+  assert.equal(skipped[0]?.id, third.id);
+  assert.equal((await tasks.retry("jobs", { task: "process", code: "bad" })).resolved, 1);
+  assert.equal((await tasks.queues({ machine: "jobs" })).queues[0]?.counts.ready, 1);
+});
+
 test("webhooks", async (t) => {
   const receiver = createServer((_, response) => response.writeHead(400).end());
   await once(receiver.listen(0, "127.0.0.1"), "listening");
@@ -105,6 +137,8 @@ test("the cluster and the node", async () => {
   const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
   assert.equal((await cluster.removeMember(id)).id, id);
   await assert.rejects(cluster.promoteMember(id), { code: "refused" });
+  const { available } = await cluster.timeZones();
+  assert.equal((await cluster.updateTimeZones()).version, available);
   await cluster.setStorage({ feed_max_age_ms: 86_400_000 });
   assert.equal((await cluster.storage()).settings.feed_max_age_ms, 86_400_000);
   await writeFile(scratch("backup"), await cluster.backup());
@@ -158,10 +192,12 @@ test("principals, tokens and signatures", async () => {
   assert.equal((await ann.proposeSigned({ text, signature })).outcome, "committed");
   await principals.revokeKey("ann");
 
-  const events = { state: "Running", start: "stop", done: "reset" };
-  const ended = ann.worker("lifecycle", { ...events, handler() {}, onError() {} }).run();
+  const ended = ann
+    .worker("jobs")
+    .task("process", () => {})
+    .run();
   const refused = assert.rejects(ended, AccessDeniedError);
-  await until(async () => (await client.get("lifecycle", id)).revision > 2);
+  await client.wait("jobs", "2");
   await principals.revoke("ann");
   await refused;
 });

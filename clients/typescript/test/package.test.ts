@@ -24,24 +24,22 @@ const inProject = { cwd: project, env: { ...process.env, QUORATE_ENDPOINTS: endp
 const readme = await readFile(`${ROOT}README.md`, "utf8");
 const examples = [...readme.matchAll(/```ts\n(.*?)```\n\n```text\n(.*?)```/gs)];
 
-/** Unpacks the package, and links what `npm install` would download. */
+/** Unpacks the package, and links the types of Node. */
 async function install() {
   await run("npm", ["pack", "--ignore-scripts", "--pack-destination", project], { cwd: ROOT });
   const { version } = JSON.parse(await readFile(`${ROOT}package.json`, "utf8"));
   await mkdir(installed, { recursive: true });
   const archive = join(project, `quorate-${version}.tgz`);
   await run("tar", ["-xzf", archive, "--strip-components=1", "-C", installed]);
-  for (const name of ["undici", "@types"]) {
-    await symlink(`${ROOT}node_modules/${name}`, join(project, "node_modules", name));
-  }
+  await symlink(`${ROOT}node_modules/@types`, join(project, "node_modules/@types"));
   await writeFile(join(project, "package.json"), '{ "type": "module" }');
   await cp(`${ROOT}examples`, project, { recursive: true });
 }
 
-test("the examples pass `tsc --strict` of TypeScript 5, and a misspelt event does not", async () => {
+test("the examples pass `tsc --strict` of TypeScript 5, and a misspelt task does not", async () => {
   const worker = await readFile(join(project, "worker.ts"), "utf8");
   assert(worker.trimEnd().split("\n").length <= 15);
-  await writeFile(join(project, "misspelt.ts"), worker.replace('"start"', '"strat"'));
+  await writeFile(join(project, "misspelt.ts"), worker.replace('"process"', '"procses"'));
   assert.equal(examples.length, readme.split("```ts").length - 1);
   for (const [index, [, code = ""]] of examples.entries()) {
     await writeFile(join(project, `readme${index}.ts`), code);
@@ -51,7 +49,10 @@ test("the examples pass `tsc --strict` of TypeScript 5, and a misspelt event doe
   await writeFile(join(project, "tsconfig.json"), JSON.stringify({ compilerOptions }));
   const tsc = run(process.execPath, [`${ROOT}node_modules/typescript/bin/tsc`], inProject);
   await assert.rejects(tsc, ({ stdout }) => {
-    assert.match(stdout, /^misspelt\.ts\(\d+,\d+\): error TS\d+: Type '"strat"' [^\n]*\n$/);
+    assert.match(
+      stdout,
+      /^misspelt\.ts\(\d+,\d+\): error TS\d+: Argument of type '"procses"' [^\n]*\n$/,
+    );
     return true;
   });
 });
@@ -66,7 +67,7 @@ test("the examples of the README print what it says", async () => {
 test("the example worker finishes a job, and stops on SIGTERM", async (t) => {
   const worker = spawn(process.execPath, ["worker.js"], { ...inProject, stdio: "inherit" });
   t.after(() => worker.kill("SIGKILL"));
-  assert.equal((await run(process.execPath, ["enqueue.js"], inProject)).stdout, "Done HELLO\n");
+  assert.equal((await run(process.execPath, ["enqueue.js"], inProject)).stdout, "Done\n");
   worker.kill("SIGTERM");
   assert.deepEqual(await once(worker, "exit"), [0, null]);
 });
@@ -92,15 +93,14 @@ const PAGE = `<script type="module">
   try {
     const { Client } = await import("/dist/index.js");
     const client = new Client();
-    const { id } = await client.create("jobs", { context: { tenant: "browser" } });
+    const { id } = await client.create("jobs", { context: { payload: "browser" } });
     const changes = await client.watch({ machine: "jobs", id, state: "Done" });
-    const events = { state: "Queued", start: "start", done: "finish" };
-    const worker = client.worker("jobs", { ...events, handler: () => ({ result: "browser" }) });
+    const worker = client.worker("jobs").task("process", () => {});
     const running = worker.run();
     const { value } = await changes.next();
     await Promise.all([worker.stop(), running]);
     const error = await client.get("jobs", "none").catch((error) => error);
-    report(value.context.result + " " + error.name);
+    report(value.context.payload + " " + error.name);
   } catch (error) {
     report(error.stack);
   }

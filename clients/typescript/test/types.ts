@@ -1,6 +1,6 @@
 // Checks of the types. Compiling this file is the test; nothing runs it.
 
-import type { Client, Job, Machine } from "quorate";
+import type { Client, Machine, Task } from "quorate";
 import { type JobsState, jobs } from "../examples/jobs.js";
 
 declare const client: Client;
@@ -10,38 +10,39 @@ declare const order: Machine<{
   events: { pay: { amount: number }; [event: `note.${string}`]: Record<string, unknown> };
   context: Record<string, never>;
   input: Record<string, never>;
+  tasks: {
+    charge: { input: { cents: number }; output: { id: string } };
+    notify: { input: { to: string }; output: { note?: string } };
+  };
 }>;
-const context = { tenant: "acme" };
+const context = { payload: "hello" };
 
 // Names need no types.
 await client.create("any");
 await client.propose("any", "1", "event", { data: { any: 1 } });
-await client.take("any", { state: "A", event: "e" });
 await client.bulk("any", { all: true, delete: true });
-client.worker("any", { state: "A", start: "s", done: "d", handler: (job) => job.context });
+client.worker("any").task("any", (task) => task.input.any);
 
 await client.create(order);
 await client.create(jobs, { context });
 // @ts-expect-error: the context is required
 await client.create(jobs);
 // @ts-expect-error: unknown field
-await client.create(jobs, { context: { tenant: "acme", urgency: 1 } });
+await client.create(jobs, { context: { payload: "hello", urgency: 1 } });
 
 await client.propose(jobs, "1", "cancel");
-await client.propose(jobs, "1", "delay", { data: { ms: 1 }, expect: { state: "Queued" } });
+await client.propose(order, "1", "pay", { data: { amount: 1 }, expect: { state: "Open.New" } });
 await client.propose(order, "1", "note.added");
 // @ts-expect-error: misspelt event
 await client.propose(jobs, "1", "cancle");
 // @ts-expect-error: the payload is required
-await client.propose(jobs, "1", "delay");
-// @ts-expect-error: the payload of another event
-await client.propose(jobs, "1", "delay", { data: { at: 1 } });
+await client.propose(order, "1", "pay");
+// @ts-expect-error: a wrong payload
+await client.propose(order, "1", "pay", { data: { at: 1 } });
 // @ts-expect-error: unknown state
 await client.propose(jobs, "1", "cancel", { expect: { state: "Waiting" } });
 // @ts-expect-error: unknown state
 await client.proposeTo(jobs, "1", "Waiting");
-// @ts-expect-error: misspelt event
-await client.take(jobs, { state: "Queued", event: "strat" });
 // @ts-expect-error: misspelt event
 await client.bulk(jobs, { all: true, event: "cancle" });
 
@@ -76,11 +77,11 @@ await client.proposeAll(new Set([{ machine: "any" }]).values());
 await client.proposeAll(new Set([{ machine: jobs }]));
 
 // Results.
-for await (const job of client.list(jobs, { context: true })) job.context.priority satisfies number;
+for await (const job of client.list(jobs, { context: true })) job.context.payload satisfies string;
 // @ts-expect-error: a list has no contexts by default
-for await (const job of client.list(jobs)) job.context.priority;
+for await (const job of client.list(jobs)) job.context.payload;
 (await client.get(jobs, "1")).state satisfies JobsState;
-(await client.get(jobs, "1")).context.priority satisfies number;
+(await client.get(jobs, "1")).context.payload satisfies string;
 (await client.count(jobs)).states.Done satisfies number;
 for await (const change of await client.watch({ machine: jobs })) {
   if (change.outcome === "committed") change.to satisfies JobsState;
@@ -89,15 +90,20 @@ for await (const change of await client.watch({ machine: jobs })) {
   change.to;
 }
 
-const queue = { state: "Queued", start: "start", done: "finish" } as const;
-client.worker(jobs, { ...queue, handler: async () => {} });
-client.worker(jobs, { ...queue, handler: (job) => ({ result: job.context.payload }) });
-client.worker(jobs, { ...queue, handler: async (job: Job) => console.log(job.id) });
-// @ts-expect-error: misspelt event
-client.worker(jobs, { ...queue, start: "strat", handler: () => {} });
-// @ts-expect-error: misspelt event
-client.worker(jobs, { ...queue, done: "cancle", handler: () => {} });
-// @ts-expect-error: the result must be the payload of `done`
-client.worker(jobs, { ...queue, handler: async () => ({ result: 1 }) });
-// @ts-expect-error: this payload is required
-client.worker(jobs, { ...queue, done: "delay", handler: async () => {} });
+// Each handler has the types of its own task.
+client.worker(jobs).task("process", async (task) => void (task.input.payload satisfies string));
+const worker = client.worker(order);
+worker.task("charge", async (task) => ({ id: task.input.cents.toFixed() }));
+worker.task("notify", async (task: Task) => console.log(task.id));
+// @ts-expect-error: misspelt task
+worker.task("chrage", () => ({ id: "1" }));
+// @ts-expect-error: the input of another task
+worker.task("charge", (task) => ({ id: task.input.to }));
+// @ts-expect-error: a wrong output
+worker.task("charge", async () => ({ id: 1 }));
+// @ts-expect-error: this output is required
+worker.task("charge", async () => {});
+
+await client.transact([{ machine: order, complete: { lease: "l", output: { id: "1" } } }]);
+// @ts-expect-error: a wrong output
+await client.transact([{ machine: order, complete: { lease: "l", output: { id: 1 } } }]);

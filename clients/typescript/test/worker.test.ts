@@ -1,324 +1,269 @@
-// What the conformance tests do not cover; see e2e/tests/it/clients.
+// What is particular to this worker. The conformance tests in e2e/ check the rules of all workers.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { Client, type ClientOptions, LeaseLostError, type WorkerOptions } from "quorate";
+import {
+  Client,
+  type ClientOptions,
+  type Handler,
+  NotFoundError,
+  PermanentError,
+  Release,
+  TaskError,
+  type WorkerOptions,
+} from "quorate";
 import { collect, gate, sharedServer, until } from "./support.js";
 
 const { client, endpoints } = await sharedServer();
 let machines = 0;
 
-/** A `fetch` whose takes report a lease of `ms`, so that only the worker's own clock runs out. */
-function withLease(ms: number, onTaken = async () => {}) {
-  return async (url: string, init: RequestInit) => {
-    const response = await fetch(url, init);
-    if (!url.includes("/take")) return response;
-    const text = await response.text();
-    if (text.includes("lease_ms")) await onTaken();
-    return new Response(text.replace(/"lease_ms":\d+/g, `"lease_ms":${ms}`), response);
-  };
-}
-
-/** Defines a new queue with `count` jobs. */
-async function queue(count: number, timeout = "1h") {
+/** Defines a queue whose task has `settings`, with jobs whose ids count from 0. */
+async function queue(t: TestContext, jobs: number, settings: object = {}) {
   const machine = `queue${++machines}`;
-  const on = { finish: "Done", fail: "Failed", release: "Queued", park: "Failed" };
   await client.apply(machine, {
-    ...{ format: 1, machine, version: 1, initial: "Queued" },
-    events: { finish: { payload: { result: { type: "int", default: 0 } } } },
+    format: 1,
+    machine,
+    version: 1,
+    initial: "Pending",
+    tasks: { work: { retry: { attempts: 1 }, ...settings } },
     states: {
-      Queued: { on: { start: "Running" } },
-      Running: { timeout, onTimeout: "Queued", on: { ...on, "note.*": "Done", step: "Running" } },
+      Pending: { invoke: { task: "work", onDone: "Done" }, on: { cancel: "Cancelled" } },
       Done: { type: "final" },
-      Failed: { type: "final" },
+      Cancelled: { type: "final" },
     },
   });
-  await client.proposeAll(Array.from({ length: count }, (_, id) => ({ machine, id: `${id}` })));
-  const errors: unknown[] = [];
+  await client.proposeAll(Array.from({ length: jobs }, (_, id) => ({ machine, id: `${id}` })));
+  const errors: string[] = [];
+  const open = () => collect(client.tasks.list(machine));
   return {
     machine,
     errors,
-    count: async (state: string) => (await client.count(machine)).states[state],
-    /** An `onError` for `withLease`, with which a slow host can lose a job that is still leased. */
-    requeue(error: unknown, job?: { id: string }) {
-      if (!job || !(error instanceof LeaseLostError)) return;
-      client.propose(machine, job.id, "release").catch(() => {});
+    open,
+    /** Waits until only failed tasks are left, and returns them. */
+    async drained() {
+      await until(async () => (await open()).every(({ status }) => status === "failed"));
+      return open();
     },
-    history: (id: string) => collect(client.history(machine, id)),
-    worker: (options: Partial<WorkerOptions>, fetch?: ClientOptions["fetch"]) =>
-      new Client({ endpoints, fetch }).worker(machine, {
-        ...{ state: "Queued", start: "start", done: "finish", error: "fail" },
-        handler() {},
-        onError: (error) => errors.push(error),
-        ...options,
-      }),
+    start(handler: Handler, options: WorkerOptions & Pick<ClientOptions, "fetch"> = {}) {
+      const { fetch, ...rest } = options;
+      const onError = (error: unknown) => errors.push(String(error));
+      const worker = new Client({ endpoints, fetch }).worker(machine, { onError, ...rest });
+      const running = worker.task("work", handler).run();
+      t.after(() => Promise.all([worker.stop(), running]));
+      return worker;
+    },
   };
 }
 
-test("a worker fills its slots, never exceeds them, and sends results in batches", async () => {
-  const { worker, count, errors } = await queue(600);
-  const { open, opened } = gate();
-  const [started, batches] = [[] as string[], new Set<unknown>()];
-  const abort = new AbortController();
-  const handler = async ({ id }: { id: string }) => {
-    started.push(id);
-    await opened;
+/** A `fetch` that calls `hook` before it returns the first response that has a task. */
+function holdingFirstTask(hook: () => Promise<unknown>) {
+  let isFirst = true;
+  return async (url: string, init: RequestInit) => {
+    const response = await fetch(url, init);
+    const text = await response.text();
+    if (isFirst && JSON.parse(text).tasks?.length) {
+      isFirst = false;
+      await hook();
+    }
+    return new Response(text, response);
   };
-  const running = worker({ concurrency: 250, handler }, (url, init) => {
-    if (url.endsWith("/v1/proposals")) batches.add(init.body);
+}
+
+test("a worker fills its slots, and never exceeds them", async (t) => {
+  const { start, drained, errors } = await queue(t, 700);
+  const full = gate();
+  let running = 0;
+  const handler = async () => {
+    assert(++running <= 300);
+    if (running === 300) full.open();
+    await full.opened;
+    await setTimeout(Math.random() * 20);
+    running--;
+  };
+  start(handler, { concurrency: 300 });
+  assert.deepEqual(await drained(), []);
+  assert.deepEqual(errors, []);
+});
+
+test("with one slot, each task costs one request", async (t) => {
+  const { start } = await queue(t, 20);
+  const keys = new Set<string | null>();
+  const counting = (url: string, init: RequestInit) => {
+    if (/poll|report/.test(url)) keys.add(new Headers(init.headers).get("idempotency-key"));
     return fetch(url, init);
-  }).run({ signal: abort.signal });
-  await until(() => started.length >= 250);
-  assert.deepEqual([await count("Running"), started.length], [250, 250]);
-  open();
-  await until(async () => (await count("Done")) === 600);
-  abort.abort();
-  await running;
-  assert.deepEqual([started.length, new Set(started).size, errors], [600, 600, []]);
-  assert(batches.size < 100, `${batches.size} batches`);
+  };
+  const counts: number[] = [];
+  start(() => counts.push(keys.size), { concurrency: 1, fetch: counting });
+  await until(() => counts.length === 20);
+  assert.equal(Math.max(...counts) - Math.min(...counts), 19);
 });
 
-test("a result that cannot be sent or is rejected fails the job", async () => {
-  const cases: [() => unknown, RegExp][] = [
-    [() => 7, /must return an object/],
-    [() => new Map([["result", 1]]), /Map/],
-    [() => ({ result: new Set([1]) }), /Set/],
-    [() => ({ result: 1n }), /BigInt/],
-    [() => ({ result: "text" }), /payload_invalid/],
-    [() => ({ result: "x".repeat(70_000) }), /too_large/],
-    [() => Promise.reject(new Error(`\ud800${"😀".repeat(5000)}`)), /^\ufffd😀{999}$/u],
-    [() => Promise.reject(Object.create(null)), /unknown error/],
+test("handlers that compute cost neither finished nor waiting tasks their leases", async (t) => {
+  const { start, drained } = await queue(t, 20, { lease: "3s" });
+  const handler = async () => {
+    // The work begins in a microtask, so it is not enough to time the call of the handler.
+    await null;
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
+  };
+  start(handler, { concurrency: 20 });
+  assert.deepEqual(await drained(), []);
+});
+
+test("no return value makes a handler run again, or affects another task", async (t) => {
+  const circular: Record<string, unknown> = {};
+  circular.self = circular;
+  const good = [{ text: "x".repeat(5000) }, { undeclared: 1 }, "id", [1], null];
+  const bad = [
+    circular,
+    { n: 1n },
+    new Map(),
+    { text: 1 },
+    { text: "\ud83d" },
+    { text: "x".repeat(2 << 20) },
   ];
-  const { worker, count, history, errors } = await queue(cases.length);
-  const failing = worker({ handler: (job) => cases[Number(job.id)]?.[0]() as undefined });
-  const running = failing.run();
-  await until(async () => (await count("Failed")) === cases.length);
-  await failing.stop();
-  await running;
-  for (const [id, [, message]] of cases.entries()) {
-    assert.match(String((await history(`${id}`)).at(-1)?.data?.error), message);
-  }
-  assert.equal(errors.length, cases.length);
+  const values = [...bad, ...good];
+  const output = { text: { type: "string", optional: true } };
+  const { start, drained } = await queue(t, values.length, { output, retry: { attempts: 5 } });
+  const handler = t.mock.fn<Handler>((task) => values[Number(task.instance)]);
+  start(handler, { concurrency: values.length });
+  const failed = (await drained()).map(({ instance, error }) => `${instance} ${error?.code}`);
+  assert.deepEqual(
+    failed.sort(),
+    bad.map((_, index) => `${index} output_invalid`),
+  );
+  assert.equal(handler.mock.callCount(), values.length);
 });
 
-test("without heartbeats, the signal is aborted when the lease runs out", async () => {
-  const { worker, history, errors } = await queue(1, "100ms");
-  let reason: unknown;
-  const slow = worker({
-    async handler({ signal }) {
-      await once(signal, "abort");
-      reason ??= signal.reason;
-      void slow.stop();
-    },
+test("anything can be thrown, and an error is recorded with its stack and its cause", async (t) => {
+  const thrown = [
+    new Error("outer", { cause: new RangeError("inner") }),
+    new PermanentError("declined"),
+    `\ud83d${"x".repeat(2 << 20)}`,
+    Object.create(null),
+    undefined,
+  ];
+  const { start, drained } = await queue(t, thrown.length);
+  start((task) => Promise.reject(thrown[Number(task.instance)]));
+  const errors = (await drained()).map(({ error }) => error);
+  assert.equal(errors.map((error) => error?.code).join(), "error,declined,error,error,error");
+  assert.match(errors[0]?.stack ?? "", /worker\.test\.js.*Caused by: RangeError: inner/s);
+});
+
+test("a release uses no attempt, and the next attempt sees the last progress", async (t) => {
+  const { start, drained } = await queue(t, 1, { retry: { attempts: 2, delay: "5m" } });
+  const seen: string[] = [];
+  start(({ attempt, lastProgress, progress }) => {
+    assert.throws(() => progress("x".repeat(4096)), TypeError);
+    progress(seen.push(`${attempt} ${lastProgress}`));
+    if (seen.length === 1) throw new Release({ delayMs: 0.5 });
+    if (seen.length === 2) throw new TaskError("busy", "try again", { delayMs: 1 });
   });
-  await slow.run();
-  assert(reason instanceof LeaseLostError);
-  assert(errors.includes(reason));
-  assert(!(await history("0")).some((record) => "event" in record && record.event === "finish"));
+  assert.deepEqual(await drained(), []);
+  assert.deepEqual(seen, ["1 undefined", "1 1", "2 2"]);
 });
 
-test("without heartbeats, a job goes on for as long as the cluster confirms its lease", async (t) => {
-  const { machine, worker, count } = await queue(1);
-  let now = performance.now();
-  // The clock stands still unless the test moves it, so a slow check does not count as failed.
-  t.mock.method(performance, "now", () => now);
-  let [checks, signal] = [0, undefined as AbortSignal | undefined];
-  const { open, opened } = gate();
-  const short = withLease(30);
-  const slow = worker(
-    {
-      handler(job) {
-        signal = job.signal;
-        return opened;
-      },
-    },
-    async (url, init) => {
-      const response = await short(url, init);
-      if (url.endsWith("/v1/proposals")) checks++;
-      return response;
-    },
-  );
-  t.after(open);
-  t.after(() => slow.stop());
-  const running = slow.run();
-  await until(() => signal);
-  await client.propose(machine, "0", "step");
-  for (const expected of [1, 2]) {
-    let steps = 0;
-    await until(() => {
-      if (steps++ < 15 || steps % 100 === 0) now += 31;
-      return checks >= expected || signal?.aborted;
-    });
-  }
-  assert.equal(signal?.aborted, false);
-  assert.equal((await client.get(machine, "0")).revision, 3, "a check changes nothing");
-  now += 31;
-  open();
-  await slow.stop();
-  await running;
-  assert.equal(await count("Done"), 1);
-});
-
-test("without heartbeats, a lease that cannot be checked is lost", async () => {
-  const { worker, requeue } = await queue(1);
-  const short = withLease(1000);
-  let [isCut, reason] = [false, undefined as unknown];
-  const cut = worker(
-    {
-      onError: requeue,
-      async handler({ signal }) {
-        isCut = true;
-        await once(signal, "abort");
-        reason = signal.reason;
-        void cut.stop();
-      },
-    },
-    (url, init) => (isCut ? Promise.reject(new Error("cut")) : short(url, init)),
-  );
-  await cut.run();
-  assert(reason instanceof LeaseLostError);
-});
-
-test("without heartbeats, an unchanged job is lost even if the cluster's timer is late", async () => {
-  const { worker, errors } = await queue(1);
-  const slow = worker(
-    { handler: async ({ signal }) => void (await once(signal, "abort")) },
-    withLease(50),
-  );
-  const running = slow.run();
-  await until(() => errors.some((error) => error instanceof LeaseLostError));
-  await slow.stop();
-  await running;
-});
-
-test("stop reports a job that it cancels and cannot release", async () => {
-  const { worker, errors } = await queue(1);
-  const stuck = worker({ graceMs: 0, handler: () => new Promise<void>(() => void stuck.stop()) });
-  await stuck.run();
-  assert.match(String(errors), /without `release`/);
-});
-
-for (const heartbeat of [false, "step"] as const) {
-  test(`a late take starts only the jobs that it still holds (heartbeat: ${heartbeat})`, async (t) => {
-    const { machine, worker, errors } = await queue(2);
-    const started: string[] = [];
-    const now = performance.now.bind(performance);
-    let pausedMs = 0;
-    t.mock.method(performance, "now", () => now() + pausedMs);
-    const late = worker(
-      { concurrency: 2, heartbeat, handler: ({ id }) => void started.push(id) },
-      withLease(30_000, async () => {
-        await client.propose(machine, "0", "park", { key: machine });
-        // As if the process had been paused for more than a third of the lease.
-        pausedMs = 11_000;
-      }),
-    );
-    const running = late.run();
-    await until(() => started.includes("1") && errors.length > 0);
-    await late.stop();
-    await running;
-    assert.deepEqual(started, ["1"]);
-    assert(errors.some((error) => error instanceof LeaseLostError));
+test("progress that the server refuses costs no lease", async (t) => {
+  const { start, drained, open, errors } = await queue(t, 1);
+  start(async (task) => {
+    task.progress("\ud83d");
+    await until(() => errors.length > 0);
+    task.progress("whole");
+    await until(async () => (await open())[0]?.progress === "whole");
   });
-}
-
-test("a heartbeat event that a later version adds is used", async () => {
-  const { machine, worker, count, history, requeue } = await queue(1);
-  const hasHeartbeat = async () =>
-    (await history("new")).some((record) => "event" in record && record.event === "heartbeat");
-  const old = worker(
-    {
-      onError: requeue,
-      async handler({ id, signal }) {
-        if (id === "0") return;
-        while (!signal.aborted && !(await hasHeartbeat())) await setTimeout(20);
-      },
-    },
-    withLease(1500),
-  );
-  const running = old.run();
-  await until(async () => (await count("Done")) === 1);
-  const { definition } = await client.machines.get(machine);
-  const text = JSON.stringify({ ...definition, version: 2 });
-  await client.apply(machine, JSON.parse(text.replace('"park":', '"heartbeat":"Running","park":')));
-  await client.create(machine, { id: "new" });
-  await until(hasHeartbeat).finally(() => old.stop());
-  await running;
+  assert.deepEqual(await drained(), []);
+  assert.deepEqual(errors, ["Error: progress was not recorded"]);
 });
 
-test("a result that is too large for a whole batch fails the job, not the worker", async () => {
-  const { worker, count } = await queue(1);
-  const refusal = { code: "too_large", detail: "the batch exceeds 67108864 bytes", applied: "no" };
-  const large = worker({ handler: () => void large.stop() }, async (url, init) =>
-    String(init.body).includes('"finish"')
-      ? Response.json(refusal, { status: 413 })
-      : fetch(url, init),
+test("a handler that hangs is cancelled at its timeout, and then loses its slot", async (t) => {
+  const { machine, start, drained, errors } = await queue(t, 2, { lease: "2s", timeout: "2s" });
+  let signal: AbortSignal | undefined;
+  const handler: Handler = async (task) => {
+    if (signal) return;
+    signal = task.signal;
+    await gate().opened;
+  };
+  start(handler, { concurrency: 1 });
+  assert.equal((await drained())[0]?.error?.code, "timeout");
+  assert.equal((await client.get(machine, "1")).state, "Done");
+  assert.equal(signal?.reason.name, "AbortError");
+  assert.match(errors.join(), /abandoned a handler/);
+});
+
+test("a task whose lease has ended on its way to the worker does not start", async (t) => {
+  const { start, drained, errors } = await queue(t, 1, { lease: "1s" });
+  const handler = t.mock.fn();
+  start(handler, { fetch: holdingFirstTask(drained) });
+  await until(() => errors.length > 0);
+  assert.equal(handler.mock.callCount(), 0);
+});
+
+test("a task that is leased as the worker stops is released", async (t) => {
+  const { start, open } = await queue(t, 1);
+  const leased = gate();
+  const handler = t.mock.fn();
+  const fetch = holdingFirstTask(() => {
+    leased.open();
+    return gate().opened;
+  });
+  const worker = start(handler, { fetch });
+  await leased.opened;
+  await worker.stop();
+  assert.equal((await open())[0]?.status, "ready");
+  assert.equal(handler.mock.callCount(), 0);
+});
+
+test("after the stop timeout, a success is reported and an error releases its task", async (t) => {
+  const { start, open } = await queue(t, 2);
+  const handler = t.mock.fn<Handler>(async ({ instance, signal }) => {
+    await once(signal, "abort");
+    if (instance === "1") signal.throwIfAborted();
+  });
+  const worker = start(handler, { stopTimeoutMs: 10 });
+  await until(() => handler.mock.callCount() === 2);
+  await worker.stop();
+  assert.deepEqual(
+    (await open()).map((task) => `${task.instance} ${task.status}`),
+    ["1 ready"],
   );
-  await large.run();
-  assert.equal(await count("Failed"), 1);
+});
+
+test("a handler can complete its task in a transaction", async (t) => {
+  const { machine, start, drained, errors } = await queue(t, 1);
+  const worker = start(({ lease }) =>
+    client.transact([
+      { machine, complete: { lease } },
+      { machine: "lifecycle", id: machine },
+    ]),
+  );
+  assert.deepEqual(await drained(), []);
+  await worker.stop();
+  assert.equal((await client.get("lifecycle", machine)).revision, 1);
+  assert.deepEqual(errors, []);
 });
 
 test("an error hook that rejects is logged", async (t) => {
+  const { start, drained } = await queue(t, 1);
   const log = t.mock.method(console, "error", () => {});
-  const { worker } = await queue(1);
-  const failure = new Error("hook");
-  const failing = worker({
-    handler() {
-      void failing.stop();
-      throw new Error("handler");
-    },
-    onError: () => Promise.reject(failure),
-  });
-  await failing.run();
-  assert.equal(log.mock.calls[0]?.arguments[1], failure);
+  start(() => Promise.reject(new Error("boom")), { onError: () => Promise.reject("hook") });
+  await drained();
+  assert.equal(log.mock.calls[0]?.arguments.at(-1), "hook");
 });
 
-test("a job that is taken as the worker stops is not stranded", async () => {
-  for (const [release, state] of [
-    [undefined, "Done"],
-    ["release", "Queued"],
-  ] as const) {
-    const { worker, count, history } = await queue(1);
-    let isFirst = true;
-    const stopping = worker({ release }, async (url, init) => {
-      const response = await fetch(url, init);
-      if (url.includes("/take") && isFirst) {
-        isFirst = false;
-        void stopping.stop();
-        init.signal?.throwIfAborted();
-        await once(init.signal as AbortSignal, "abort");
-      }
-      return response;
-    });
-    await stopping.run();
-    assert.deepEqual([await count(state), (await history("0")).length], [1, 3]);
+test("mistakes in the setup are errors", async (t) => {
+  const { machine } = await queue(t, 0);
+  for (const options of [{ concurrency: 0 }, { stopTimeoutMs: -1 }, { slots: 1 } as object]) {
+    assert.throws(() => client.worker(machine, options), TypeError);
   }
-});
-
-test("stop does not wait for a handler that ignores its signal", async () => {
-  const { worker, count } = await queue(1);
-  const { open, opened } = gate();
-  const handler = () => new Promise<void>(open);
-  const stuck = worker({ handler, graceMs: 0, release: "release" });
-  const running = stuck.run();
-  await opened;
-  await stuck.stop();
-  await running;
-  assert.equal(await count("Queued"), 1);
-  await assert.rejects(stuck.run(), /only once/);
-});
-
-test("options are checked, and an event may match a wildcard", async () => {
-  const { worker, count } = await queue(1);
-  assert.throws(() => worker({ concurrency: 0 }), TypeError);
-  assert.throws(() => worker({ workers: 2 } as object), /unknown option/);
-  await assert.rejects(worker({ done: "notes" }).run(), /"notes" in the option `done`/);
-  await assert.rejects(worker({ where: "ctx." }).run(), /where|condition|expression/);
-  await worker({}).run({ signal: AbortSignal.abort() });
-  assert.equal(await count("Queued"), 1);
-  const noting = worker({ done: "note.added", handler: () => void noting.stop() });
-  await noting.run();
-  assert.equal(await count("Done"), 1);
+  assert.throws(() => new Release({ delayMs: Number.NaN }), TypeError);
+  const worker = client.worker(machine);
+  await assert.rejects(worker.run(), /add a handler/);
+  worker.task("wrok", () => {});
+  assert.throws(() => worker.task("wrok", () => {}), /already/);
+  await assert.rejects(
+    worker.run(),
+    (error) => error instanceof NotFoundError && /wrok/.test(error.detail),
+  );
+  await assert.rejects(worker.run(), /only once/);
 });

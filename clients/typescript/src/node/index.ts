@@ -1,14 +1,22 @@
-// The entry point for Node. It adds the environment and certificates to the client.
+// The entry point for Node. It adds the environment, certificates and faster HTTP to the client.
 
+import { hostname } from "node:os";
 import { type ClientOptions, Client as PortableClient } from "../client.js";
 import { withScheme } from "../transport/endpoints.js";
-import { fetchWithCertificates } from "./tls.js";
+import { nodeHttp } from "./http.js";
+import { httpWithCertificates } from "./tls.js";
 
 export * from "../index.js";
 
+/** Clients without certificates share their connections. */
+const sharedHttp = nodeHttp();
+
 export class Client extends PortableClient {
   constructor(options: ClientOptions = {}) {
-    super(typeof options === "object" ? withEnvironment(options) : options);
+    super(typeof options === "object" ? withEnvironment(options) : options, {
+      hostname: hostname(),
+      http: (certs) => (certs ? httpWithCertificates(certs) : sharedHttp),
+    });
   }
 }
 
@@ -24,8 +32,7 @@ function withEnvironment(options: ClientOptions): ClientOptions {
   const settings = { ...rest, endpoints, token: token || undefined, timeoutMs };
   if (!certs) return settings;
   if (rest.fetch) throw new TypeError("the options `certs` and `fetch` exclude each other");
-  const fetch = fetchWithCertificates(certs);
-  return { ...settings, endpoints: withScheme(endpoints, "https"), fetch };
+  return { ...settings, endpoints: withScheme(endpoints, "https"), certs };
 }
 
 const UNITS: Record<string, number> = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };

@@ -2,50 +2,44 @@ import { X509Certificate } from "node:crypto";
 import { existsSync, readFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { createSecureContext } from "node:tls";
-import type { Agent } from "undici";
 import { messageOf } from "../errors.js";
-import type { Fetch } from "../transport/attempt.js";
+import type { Http } from "../transport/http.js";
+import { nodeHttp } from "./http.js";
 
 /** The files are polled, because Kubernetes replaces them by swapping a link above them. */
 const RELOAD_INTERVAL_MS = 1000;
 
 /**
- * Returns a `fetch` that trusts `ca.crt` in `directory`, and presents `tls.crt` and `tls.key` if
+ * Returns a client that trusts `ca.crt` in `directory`, and presents `tls.crt` and `tls.key` if
  * they exist. Throws `TypeError` if the files are invalid now; later, it keeps the last valid ones.
  */
-export function fetchWithCertificates(directory: string): Fetch {
+export function httpWithCertificates(directory: string): Http {
   const absolute = resolve(directory);
   let current = load(absolute);
   let checked = performance.now();
-  let agent: Agent | undefined;
-  // Only programs with certificates pay for loading undici.
-  const loading = import("undici");
+  let http = nodeHttp(current.files);
 
   function reload() {
     checked = performance.now();
     try {
       const next = load(absolute);
       if (next.text === current.text) return;
-      // Requests in progress keep their connections.
-      agent?.close().catch(() => {});
-      [current, agent] = [next, undefined];
+      // Requests in progress keep their connections, which close when they have become idle.
+      current = next;
+      http = nodeHttp(next.files);
     } catch {
       // The files are being replaced, one at a time.
     }
   }
 
-  return async (url, init) => {
-    const undici = await loading;
+  return (request) => {
     if (performance.now() - checked >= RELOAD_INTERVAL_MS) reload();
-    agent ??= new undici.Agent({ connect: current.files });
-    try {
-      const options = { ...init, dispatcher: agent } as Parameters<typeof undici.fetch>[1];
-      return (await undici.fetch(url, options)) as unknown as Response;
-    } catch (error) {
+    const exchange = http(request);
+    exchange.response.catch(() => {
       // The retry should have the new files, if the old ones were the reason.
-      if (!init.signal?.aborted) checked = Number.NEGATIVE_INFINITY;
-      throw error;
-    }
+      checked = Number.NEGATIVE_INFINITY;
+    });
+    return exchange;
   };
 }
 

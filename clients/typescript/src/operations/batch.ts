@@ -33,7 +33,7 @@ export function isRepeatable({ key, request }: { key?: unknown; request?: unknow
 
 /** Names the machine, and gives a creation a random id if it has none. */
 export function toMutation(step: AnyStep, repeatable: boolean): Schemas["Mutation"] {
-  const isCreation = step.event == null && step.to == null;
+  const isCreation = step.event == null && step.to == null && step.complete == null;
   if (isCreation && step.id == null && repeatable) {
     throw new TypeError("a creation with `key` or `request` needs an `id`, to be repeatable");
   }
@@ -42,7 +42,7 @@ export function toMutation(step: AnyStep, repeatable: boolean): Schemas["Mutatio
 }
 
 /** The state of one line. */
-export class BatchLine {
+class BatchLine {
   readonly mutation: Schemas["Mutation"];
   readonly json: string;
   readonly bytes: number;
@@ -116,8 +116,9 @@ export async function proposeAll(transport: Transport, steps: AnyStep[], options
 }
 
 /** How many of the first lines fit into one request. A line that is too long is sent by itself. */
-export function fitting(lines: readonly BatchLine[]): number {
-  let [count, bytes] = [0, 0];
+export function fitting(lines: readonly { bytes: number }[]): number {
+  let count = 0;
+  let bytes = 0;
   for (const line of lines) {
     bytes += line.bytes;
     if (count === MAX_BATCH_LEN || (count > 0 && bytes > MAX_BATCH_BYTES)) break;
@@ -127,7 +128,7 @@ export function fitting(lines: readonly BatchLine[]): number {
 }
 
 /** Gets one response to `lines`, and records their results. Returns an error that ends the call. */
-export async function exchange(transport: Transport, call: Call, lines: readonly BatchLine[]) {
+async function exchange(transport: Transport, call: Call, lines: readonly BatchLine[]) {
   // Each line keeps track of its own commit status.
   call.unknown = false;
   try {

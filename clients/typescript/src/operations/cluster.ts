@@ -92,6 +92,17 @@ export class Cluster {
     return this.#api.send<Schemas["MemberChanged"]>(request, options);
   }
 
+  /** Returns the version of the cluster's time zone rules, and the newest that the node has. */
+  async timeZones(options: ReadOptions = {}) {
+    return this.#api.get<Schemas["TimeZoneRules"]>("/v1/time-zones", options);
+  }
+
+  /** Makes the responding node's time zone rules those of the cluster, if they are newer. */
+  async updateTimeZones(options: CallOptions = {}) {
+    const request = { method: "POST", path: "/v1/time-zones/update" } as const;
+    return this.#api.send<Schemas["TimeZoneRules"]>(request, options);
+  }
+
   /** Returns the storage quota, the retention of the feed, and how much of each is used. */
   async storage(options: ReadOptions = {}) {
     return this.#api.get<Schemas["StorageUsage"]>("/v1/storage", options);
@@ -122,15 +133,15 @@ export class Cluster {
       waitMs: timeoutMs,
     });
     const unlisten = onAbort(signal, () => attempt.cancel());
-    const reader = attempt.response?.body?.getReader();
+    const { response } = attempt;
     return (async function* () {
       try {
-        // `fetch` fails if the body is shorter than its `Content-Length`.
-        while (reader) {
+        // Reading fails if the body is shorter than its `Content-Length`.
+        while (response) {
           const timer = attempt.expectDataWithin(IDLE_TIMEOUT_MS);
-          const part = await reader.read().finally(() => clearTimeout(timer));
-          if (part.done) return;
-          yield part.value;
+          const part = await response.read().finally(() => clearTimeout(timer));
+          if (!part) return;
+          yield part;
         }
       } catch (error) {
         signal?.throwIfAborted();

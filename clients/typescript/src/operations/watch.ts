@@ -116,14 +116,14 @@ export async function watch<T extends MachineTypes>(
 
 /** Parses the server-sent events that a node writes: each has one line of data. */
 async function* events(attempt: Attempt) {
-  const reader = attempt.response?.body?.getReader();
+  const { response } = attempt;
   const decoder = new TextDecoder();
-  for (let rest = ""; reader; ) {
+  for (let rest = ""; response; ) {
     // The timer runs only while the consumer waits, so a slow one keeps its connection.
     const timer = attempt.expectDataWithin(SILENCE_MS);
-    const part = await reader.read().finally(() => clearTimeout(timer));
-    if (part.done) return;
-    const blocks = (rest + decoder.decode(part.value, { stream: true })).split("\n\n");
+    const part = await response.read().finally(() => clearTimeout(timer));
+    if (!part) return;
+    const blocks = (rest + decoder.decode(part, { stream: true })).split("\n\n");
     rest = blocks.pop() ?? "";
     for (const block of blocks) {
       const lines = block.split("\n");

@@ -67,7 +67,12 @@ export class Api {
   }
 
   /** Sends a write with an idempotency key. Its body has `extra` and the fields of `options`. */
-  write<R>(method: "POST" | "PUT", path: string, options: WriteOptions, extra: object = {}) {
+  write<R>(
+    method: "POST" | "PUT" | "PATCH",
+    path: string,
+    options: WriteOptions,
+    extra: object = {},
+  ) {
     const { call, fields } = split(options);
     const body = toJson({ ...fields, ...extra });
     return this.send<R>({ method, path, body }, keyed(call));

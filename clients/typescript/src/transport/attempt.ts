@@ -8,6 +8,7 @@ import {
 } from "../errors.js";
 import { after, parseObject, type Timer } from "../util.js";
 import type { Endpoint } from "./endpoints.js";
+import type { Exchange, Http, HttpResponse } from "./http.js";
 
 /** The silence after which an attempt fails. A node reports its own timeout after 10 s. */
 export const IDLE_TIMEOUT_MS = 12_000;
@@ -16,10 +17,8 @@ export const IDLE_TIMEOUT_MS = 12_000;
 const NOT_SENT =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|UND_ERR_CONNECT_TIMEOUT|UNABLE_TO_VERIFY_LEAF_SIGNATURE)$|CERT|ALERT_(UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|PROTOCOL_VERSION)/;
 
-export type Fetch = (url: string, init: RequestInit) => Promise<Response>;
-
 export interface Request {
-  method: "GET" | "POST" | "PUT" | "DELETE";
+  method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
   /** With the query. */
   path: string;
   body?: string | undefined;
@@ -28,26 +27,32 @@ export interface Request {
   response?: "batch" | "stream" | undefined;
   /** How long the node may hold the request, in milliseconds. */
   waitMs?: number | undefined;
+  /** Whether the request changes nothing, although its method is not GET. */
+  isRead?: boolean | undefined;
   /** Whether the request must not be repeated once it may have been applied. */
   once?: boolean | undefined;
 }
+
+type SystemError = { code?: string; syscall?: string };
+
+const isOk = ({ status }: HttpResponse) => status >= 200 && status < 300;
 
 /** One request to one endpoint. */
 export class Attempt {
   readonly endpoint: Endpoint;
   /** Resolves to this attempt when it has a response or has failed. */
   readonly ended: Promise<Attempt>;
-  response: Response | undefined;
+  response: HttpResponse | undefined;
   text = "";
   /** Why the response is missing or cut short. */
   error: unknown;
   /** When a part of a successful response last arrived. */
   lastProgress = Number.NEGATIVE_INFINITY;
   readonly #request: Request;
-  readonly #abort = new AbortController();
+  #exchange: Exchange | undefined;
 
   constructor(
-    fetch: Fetch,
+    http: Http,
     endpoint: Endpoint,
     request: Request,
     headers: Record<string, string>,
@@ -55,7 +60,7 @@ export class Attempt {
   ) {
     this.endpoint = endpoint;
     this.#request = request;
-    this.ended = this.#run(fetch, headers, expectedSilenceMs);
+    this.ended = this.#run(http, headers, expectedSilenceMs);
   }
 
   /** Returns the error of this attempt, if any, and whether another attempt may do better. */
@@ -63,8 +68,9 @@ export class Attempt {
     const { error, response, text } = this;
     if (this.#request.response === "batch" && response?.status === 200) return undefined;
     if (error || !response) {
-      const cause = (error as { cause?: { code?: string; syscall?: string } } | undefined)?.cause;
-      const message = messageOf(cause ?? error);
+      // `fetch` wraps the error of the system.
+      const cause = ((error as Error | undefined)?.cause ?? error) as SystemError | undefined;
+      const message = messageOf(cause);
       const notSent =
         !response &&
         (NOT_SENT.test(cause?.code ?? "") ||
@@ -73,7 +79,7 @@ export class Attempt {
       const detail = `no response from ${this.endpoint.origin}: ${message}`;
       return { failure: noResponse(detail, notSent ? "no" : "unknown"), retry: true };
     }
-    if (response.ok) return undefined;
+    if (isOk(response)) return undefined;
     const value = parseObject(text);
     if (value?.outcome) return undefined;
     const failure =
@@ -87,12 +93,12 @@ export class Attempt {
   /** The pause that an overloaded node has asked for, in milliseconds. */
   get retryAfterMs(): number {
     if (this.response?.status !== 429) return 0;
-    return Number(this.response.headers.get("retry-after")) * 1000 || 0;
+    return Number(this.response.header("retry-after")) * 1000 || 0;
   }
 
   /** Closes the connection, unless the response is complete. */
-  cancel(reason?: unknown): void {
-    this.#abort.abort(reason);
+  cancel(reason?: Error): void {
+    this.#exchange?.abort(reason);
   }
 
   /** Cancels the attempt after `ms`, unless the timer is cleared. */
@@ -100,20 +106,18 @@ export class Attempt {
     return after(ms, () => this.cancel(new Error(`no data for ${Math.round(ms)} ms`)));
   }
 
-  async #run(fetch: Fetch, headers: Record<string, string>, expectedSilenceMs: number) {
-    const { method, path, body = null } = this.#request;
+  async #run(http: Http, headers: Record<string, string>, expectedSilenceMs: number) {
+    const { method, path, body } = this.#request;
     let timer = this.expectDataWithin(IDLE_TIMEOUT_MS + expectedSilenceMs);
     try {
-      const { signal } = this.#abort;
-      // Without `redirect` and `window`, `fetch` copies the request in case it must repeat it.
-      const init: RequestInit = { method, body, headers, signal, redirect: "error", window: null };
-      const response = await fetch(this.endpoint.origin + path, init);
+      this.#exchange = http({ method, url: this.endpoint.origin + path, headers, body });
+      const response = await this.#exchange.response;
       this.response = response;
-      if (!response.body || (response.ok && this.#request.response === "stream")) return this;
-      const [reader, decoder] = [response.body.getReader(), new TextDecoder()];
-      for (let part = await reader.read(); !part.done; part = await reader.read()) {
-        this.text += decoder.decode(part.value, { stream: true });
-        if (response.ok) this.lastProgress = performance.now();
+      if (isOk(response) && this.#request.response === "stream") return this;
+      const decoder = new TextDecoder();
+      for (let part = await response.read(); part; part = await response.read()) {
+        this.text += decoder.decode(part, { stream: true });
+        if (isOk(response)) this.lastProgress = performance.now();
         clearTimeout(timer);
         timer = this.expectDataWithin(IDLE_TIMEOUT_MS);
       }

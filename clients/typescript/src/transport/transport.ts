@@ -9,8 +9,9 @@ import {
 } from "../errors.js";
 import type { Accepted, Schemas, WriteOptions } from "../types.js";
 import { byteLength, checkDuration, parseObject, type Reviver, race } from "../util.js";
-import { Attempt, type Fetch, type Request } from "./attempt.js";
+import { Attempt, type Request } from "./attempt.js";
 import type { Endpoint, Endpoints } from "./endpoints.js";
+import type { Http } from "./http.js";
 import { traceHeaders } from "./trace.js";
 
 /** The silence after which a request is also sent to the next endpoint. */
@@ -54,14 +55,14 @@ export class Call {
 
   /** The error of the whole call, given that of its last attempt. */
   error(request: Request, last: QuorateError): QuorateError {
-    if (request.method === "GET") return Object.assign(last, { applied: "no" });
+    if (request.method === "GET" || request.isRead) return Object.assign(last, { applied: "no" });
     return this.unknown ? afterUnknown(last) : last;
   }
 }
 
 export interface TransportOptions {
   endpoints: Endpoints;
-  fetch: Fetch;
+  http: Http;
   timeoutMs: number;
   token: string | undefined;
   actor: string | undefined;
@@ -159,7 +160,7 @@ export class Transport {
         }
         call.unknown ||= open.length > 0;
         for (const { endpoint } of overtaken) endpoints.avoid(endpoint);
-        const isFollower = attempt.response?.headers.get("quorate-is-leader") === "false";
+        const isFollower = attempt.response?.header("quorate-is-leader") === "false";
         endpoints.onResponse(attempt.endpoint, isFollower);
         if (failure) throw call.error(request, failure);
         return attempt;
@@ -190,6 +191,6 @@ export class Transport {
       headers["quorate-age-ms"] = String(Math.floor(performance.now() - call.since));
     }
     call.tried.add(endpoint);
-    return new Attempt(this.#options.fetch, endpoint, request, headers, silenceMs);
+    return new Attempt(this.#options.http, endpoint, request, headers, silenceMs);
   }
 }

@@ -1,248 +1,393 @@
-import { QuorateError } from "../errors.js";
-import { Machines } from "../operations/machines.js";
-import { Take } from "../operations/take.js";
-import { type Api, keyed } from "../transport/api.js";
-import type { Schemas } from "../types.js";
-import { checkDuration, coalesced, onAbort, race, refuseUnknown, sleep } from "../util.js";
-import { checkEvent, eventsOf } from "./definition.js";
-import { Execution, type Host } from "./execution.js";
-import type { Job, WorkerOptions } from "./options.js";
-import { isTemporary, Outbox, RETRY_DELAY_MS } from "./outbox.js";
+// "The rules for workers" in clients/README.md describes what the workers of all languages do.
+//
+// A task passes through three collections, and uses one slot in each: it is waiting for its handler
+// to start, then running, and then its report is in the outbox. The request that takes a report out
+// of the outbox also asks for the next task, so a busy worker needs one round trip for each task.
 
-/** The most jobs that one take returns. */
-const MAX_TAKE = 100;
-/** How long a worker that stops tries to find out whether its last poll has taken jobs. */
-const LAST_POLL_MS = 5000;
+import { fitting } from "../operations/batch.js";
+import type { Transport } from "../transport/transport.js";
+import type { MachineTypes, Schemas, TaskName } from "../types.js";
+import {
+  checkDuration,
+  coalesced,
+  nextTurn,
+  onAbort,
+  race,
+  randomId,
+  refuseUnknown,
+  sleep,
+} from "../util.js";
+import type { Execution } from "./execution.js";
+import { Leases } from "./leases.js";
+import { completion, failure, invalidOutput, type Report, release } from "./report.js";
+import { isRefusedBody, Requests, WorkerRequest } from "./requests.js";
+import { type Handler, PermanentError, Release, type Task } from "./task.js";
 
-/** Takes jobs from a queue and runs a handler for each. `client.worker` returns one. */
-export class Worker {
-  readonly #api: Api;
-  readonly #options: WorkerOptions;
+/** The most tasks or reports in a request. With several requests, worker and server overlap. */
+const MAX_BATCH_LEN = 250;
+/** Further reports wait for one of these requests, and so make the next one larger. */
+const MAX_REPORT_REQUESTS = 4;
+/**
+ * The first and the longest wait of a poll. Each is twice as long as the one before: a busy worker
+ * notices a paused node quickly, and an idle one costs the cluster next to nothing.
+ */
+const FIRST_WAIT_MS = 800;
+const LONGEST_WAIT_MS = 20_000;
+/** After handlers have computed for this long, reports and renewals get a turn. */
+const TIME_SLICE_MS = 50;
+/** That turn ends when they have their responses, or after this time. */
+const MAX_PAUSE_MS = 250;
+/** How long handlers and their reports get after the stop timeout. */
+const FINAL_WAIT_MS = 5000;
+
+/** The options of `client.worker`. */
+export interface WorkerOptions {
+  /** The most tasks that the worker runs at a time, of all names together. Defaults to 10. */
+  concurrency?: number | undefined;
+  /** The start of the worker's id, which operators see. Defaults to the name of the host. */
+  name?: string | undefined;
+  /** Runs only the tasks that have this key. */
+  key?: string | undefined;
+  /** How long `stop` lets handlers finish, in milliseconds. Defaults to 30 s. */
+  stopTimeoutMs?: number | undefined;
+  /**
+   * Is told about failed handlers, lost leases and outages, none of which stop the worker. Defaults
+   * to `console.error`.
+   */
+  onError?: ((error: unknown, task?: Task) => void) | undefined;
+}
+
+/** Runs the tasks of one machine. `client.worker` returns one. */
+export class Worker<T extends MachineTypes = MachineTypes> {
+  /** Identifies this worker in tasks and histories: `NAME:PID:RANDOM`. */
+  readonly id: string;
+  readonly #machine: string;
   readonly #concurrency: number;
-  readonly #graceMs: number;
-  readonly #host: Host;
-  /** The jobs that occupy a slot. */
-  readonly #executions = new Set<Execution>();
-  /** The default heartbeat event of each version that has been read, or is being read. */
-  readonly #heartbeats = new Map<number, string | undefined>();
-  /** The takes in progress, each with what interrupts it. */
-  readonly #takes = new Set<AbortController>();
-  /** The slots that these takes may fill. */
-  #reserved = 0;
-  readonly #stopping = new AbortController();
-  /** Ends all requests. Its reason is the error of `run`, if `#hasFailed`. */
-  readonly #ended = new AbortController();
-  #hasFailed = false;
-  #isPastGrace = false;
-  #onIdle: (() => void) | undefined;
-  #running: Promise<void> | undefined;
+  readonly #key: string | undefined;
+  readonly #stopTimeoutMs: number;
+  readonly #onError: WorkerOptions["onError"];
+  readonly #handlers = new Map<string, Handler>();
+  readonly #requests: Requests;
+  readonly #leases: Leases;
 
-  constructor(api: Api, machine: string, options: WorkerOptions) {
-    const { state, start, done, error, handler, where, heartbeat, release, ...others } = options;
-    const { concurrency = 1, graceMs = 30_000, onError, ...rest } = others;
+  readonly #waiting = new Set<Execution>();
+  readonly #running = new Set<Execution>();
+  readonly #outbox: Report[] = [];
+  /** The slots that polls in progress may fill. */
+  #reserved = 0;
+  readonly #reportRequests = new Set<Promise<void>>();
+  #isLongPolling = false;
+  #isStartingHandlers = false;
+  #waitMs = FIRST_WAIT_MS;
+
+  #run: Promise<void> | undefined;
+  readonly #stopping = new AbortController();
+  #isPastStopTimeout = false;
+  /** Ends all requests. */
+  readonly #ended = new AbortController();
+  /** The error that `run` throws. */
+  #failure: unknown;
+
+  constructor(transport: Transport, machine: string, options: WorkerOptions & { name: string }) {
+    const { concurrency = 10, name, key, stopTimeoutMs = 30_000, onError, ...rest } = options;
     refuseUnknown(rest);
-    for (const [name, value] of Object.entries({ machine, state, start, done })) {
-      if (typeof value !== "string") throw new TypeError(`${name} must be a string`);
-    }
-    if (typeof handler !== "function") throw new TypeError("handler must be a function");
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new TypeError(`concurrency must be a positive integer, not ${concurrency}`);
     }
-    this.#api = api;
-    this.#options = { ...options };
+    this.id = `${name}:${globalThis.process?.pid ?? 0}:${randomId().slice(0, 8)}`;
+    this.#machine = machine;
     this.#concurrency = concurrency;
-    this.#graceMs = checkDuration("graceMs", graceMs);
-    this.#host = {
-      ...{ machine, start, done, error, release, handler },
-      heartbeatOf: (version) => (heartbeat ?? this.#heartbeats.get(version)) || undefined,
-      outbox: new Outbox(api.transport, this.#ended.signal, (error) => this.#onError(error)),
-      report: (error, job) => this.#report(error, job),
-      onChange: (execution) => {
-        if (execution.isSettled && !execution.isRunning) this.#executions.delete(execution);
-        this.#update();
-      },
-    };
+    this.#key = key;
+    this.#stopTimeoutMs = checkDuration("stopTimeoutMs", stopTimeoutMs);
+    this.#onError = onError;
+    this.#requests = new Requests(transport, machine, (error) => this.#warn(error));
+    this.#leases = new Leases({
+      requests: this.#requests,
+      ended: this.#ended.signal,
+      onChange: this.#updateSoon,
+      onOverdue: (execution) => this.#abandon(execution),
+      warn: (error, execution) => this.#warn(error, execution),
+      fail: (error) => this.#fail(error),
+    });
+  }
+
+  /**
+   * Sets the handler of a task. It returns the output, or throws: `PermanentError` to fail for
+   * good, `Release` to give the task back, and `TaskError` or anything else to have it retried.
+   *
+   * Throws `TypeError` if the task has a handler already, or if the worker has started.
+   */
+  task<Name extends TaskName<T>>(name: Name, handler: Handler<T["tasks"][Name]>): this {
+    if (typeof handler !== "function") throw new TypeError("expected a name and a function");
+    if (this.#run) throw new TypeError("handlers must be added before `run`");
+    if (this.#handlers.has(name)) throw new TypeError(`the task ${name} has a handler already`);
+    this.#handlers.set(name, handler as Handler);
+    return this;
   }
 
   /**
    * Works until `stop` is called or `signal` is aborted, and resolves when the worker has stopped.
    * It waits out outages. A worker runs only once.
    *
-   * Throws a `QuorateError`, and cancels all handlers, if waiting cannot help: the machine, the
-   * state or an event does not exist, or the credentials are refused.
+   * Stops and throws a `QuorateError` if waiting cannot help: the machine or one of the tasks does
+   * not exist, or the credentials are refused.
    */
   async run({ signal }: { signal?: AbortSignal | undefined } = {}): Promise<void> {
-    if (this.#running) throw new TypeError("a worker runs only once");
-    const unlisten = onAbort(signal, () => this.#stopTaking());
-    this.#running = this.#run().finally(unlisten);
-    return this.#running;
+    if (this.#run) throw new TypeError("a worker runs only once");
+    if (this.#handlers.size === 0) throw new TypeError("add a handler with `task` before `run`");
+    const unlisten = onAbort(signal, () => this.#stopping.abort());
+    this.#run = this.#work().finally(unlisten);
+    return this.#run;
   }
 
   /**
-   * Takes no more jobs, lets handlers finish for `graceMs`, and then cancels the rest and proposes
-   * `release` for their jobs. Resolves when the cluster has all results, or has been unavailable
-   * for the client's timeout. It does not wait for a handler that ignores its signal.
+   * Takes no more tasks, releases those that have not started, and resolves when the handlers have
+   * returned and the cluster has their outcomes.
+   *
+   * After `stopTimeoutMs` the handlers are cancelled, and the task of one that then throws is
+   * released, unless the error is permanent. Five seconds later the worker gives up, and the
+   * remaining leases expire.
    */
   async stop(): Promise<void> {
-    this.#stopTaking();
+    this.#stopping.abort();
     // Its error goes to the caller of `run`.
-    await this.#running?.catch(() => {});
+    await this.#run?.catch(() => {});
   }
 
-  async #run(): Promise<void> {
-    await this.#checkMachine();
-    const { signal: stopping } = this.#stopping;
+  async #work(): Promise<void> {
+    const stopping = this.#stopping.signal;
+    const ended = this.#ended.signal;
+    if (stopping.aborted) return;
+    void this.#leases.watchCancellations(this.id);
     this.#update();
     while (!stopping.aborted) await sleep(Number.POSITIVE_INFINITY, stopping);
 
-    const idle = new Promise<void>((resolve) => {
-      this.#onIdle = resolve;
-    });
     this.#update();
-    await race([idle], this.#graceMs, this.#ended.signal);
-    this.#isPastGrace = true;
-    for (const execution of this.#executions) execution.release();
-    await race([idle], this.#api.transport.timeoutMs, this.#ended.signal);
-
-    this.#ended.abort();
-    if (this.#hasFailed) throw this.#ended.signal.reason;
-    const unsent = [...this.#executions].filter((execution) => !execution.isSettled).length;
-    if (unsent > 0) this.#report(new Error(`stopped before ${unsent} results were confirmed`));
+    await sleep(this.#stopTimeoutMs, ended);
+    this.#isPastStopTimeout = true;
+    for (const execution of this.#running) execution.cancel("the worker is stopping");
+    await sleep(FINAL_WAIT_MS, ended);
+    if (!ended.aborted) {
+      this.#warn(new Error("stopped before all tasks were reported; their leases will expire"));
+      this.#ended.abort();
+    }
+    if (this.#failure) throw this.#failure;
   }
 
-  /** Checks the events. The server checks `state`, and that it handles `start`, in each take. */
-  async #checkMachine(): Promise<void> {
-    const { signal } = this.#stopping;
-    const { start, done, error, release, heartbeat } = this.#options;
-    while (!signal.aborted) {
-      try {
-        const events = await this.#readEvents({ signal });
-        for (const [option, event] of Object.entries({ start, done, error, release, heartbeat })) {
-          if (typeof event === "string") checkEvent(events, option, event);
-        }
-        return;
-      } catch (error) {
-        if (!signal.aborted) this.#onError(error);
-        await sleep(RETRY_DELAY_MS, signal);
+  get #usedSlots(): number {
+    return this.#waiting.size + this.#running.size + this.#outbox.length + this.#reserved;
+  }
+
+  /** Reserves free slots for a poll, and returns their number. */
+  #reserve(): number {
+    if (this.#stopping.signal.aborted) return 0;
+    const count = Math.max(0, Math.min(this.#concurrency - this.#usedSlots, MAX_BATCH_LEN));
+    this.#reserved += count;
+    return count;
+  }
+
+  /** Handlers that end in the same turn of the event loop share a request. */
+  readonly #updateSoon = coalesced(() => this.#update());
+
+  /** Starts whatever can start. It is called after every change. */
+  #update(): void {
+    if (this.#ended.signal.aborted) return;
+    if (!this.#isStartingHandlers && this.#waiting.size > 0) void this.#startHandlers();
+    else this.#sendRequests();
+  }
+
+  #sendRequests(): void {
+    // While handlers are being started, more reports are about to follow.
+    if (!this.#isStartingHandlers || this.#outbox.length >= MAX_BATCH_LEN) this.#sendOutbox();
+    const max = this.#isLongPolling ? 0 : this.#reserve();
+    if (max > 0) void this.#longPoll(max);
+    const isIdle = this.#usedSlots === 0 && this.#reportRequests.size === 0;
+    if (isIdle && this.#stopping.signal.aborted) this.#ended.abort();
+  }
+
+  /**
+   * Starts the waiting handlers, one in each turn of the event loop. If they were called in one go,
+   * handlers that compute would hold up all reports and renewals until the last one had returned.
+   */
+  async #startHandlers(): Promise<void> {
+    this.#isStartingHandlers = true;
+    let sliceStart = performance.now();
+    for (let execution = this.#nextToStart(); execution; execution = this.#nextToStart()) {
+      void this.#execute(execution);
+      await nextTurn();
+      if (this.#waiting.size > 0 && performance.now() - sliceStart >= TIME_SLICE_MS) {
+        // A request needs several turns, and more if it opens a connection.
+        this.#sendOutbox();
+        await race([Promise.all([...this.#reportRequests, this.#leases.check()])], MAX_PAUSE_MS);
+        sliceStart = performance.now();
+      }
+    }
+    this.#isStartingHandlers = false;
+    this.#sendRequests();
+  }
+
+  /**
+   * Removes and returns the first waiting task whose lease certainly holds, and releases those that
+   * must not start. One whose lease is in doubt stays until a renewal has settled that.
+   */
+  #nextToStart(): Execution | undefined {
+    for (const execution of this.#waiting) {
+      if (execution.cancellation || this.#stopping.signal.aborted) {
+        this.#waiting.delete(execution);
+        this.#outbox.push(release(execution));
+      } else if (performance.now() < execution.heldUntil) {
+        this.#waiting.delete(execution);
+        return execution;
+      }
+    }
+    return undefined;
+  }
+
+  /** Runs a handler, and puts its outcome into the outbox. Never rejects. */
+  async #execute(execution: Execution): Promise<void> {
+    const { task } = execution;
+    this.#running.add(execution);
+    let report: Report;
+    try {
+      const handler = this.#handlers.get(task.name) as Handler;
+      report = completion(execution, await handler(task));
+    } catch (error) {
+      report = this.#reportOfError(execution, error);
+    }
+    // The next attempt should see how far this one has come.
+    if (report.action !== "complete" && execution.unsentProgress !== undefined) {
+      await this.#leases.flushProgress(execution);
+    }
+    this.#running.delete(execution);
+    this.#outbox.push(report);
+    this.#updateSoon();
+  }
+
+  #reportOfError(execution: Execution, error: unknown): Report {
+    if (error instanceof Release) return release(execution, error.delayMs);
+    // A deployment should not use up the attempts of the tasks that it interrupts.
+    if (this.#isPastStopTimeout && !(error instanceof PermanentError)) return release(execution);
+    // Throwing is the usual way to follow a cancellation.
+    if (!execution.cancellation) this.#warn(error, execution);
+    return failure(execution, error);
+  }
+
+  /** Frees the slot of a handler that hangs. JavaScript has no way to end the handler itself. */
+  #abandon(execution: Execution): void {
+    if (!this.#running.delete(execution)) return;
+    const message = "abandoned a handler that has lost its task and does not return";
+    this.#warn(new Error(`${message}; pass task.signal to what it waits for`), execution);
+    this.#updateSoon();
+  }
+
+  /** Waits for up to `max` tasks, whose slots are reserved. Never rejects. */
+  async #longPoll(max: number): Promise<void> {
+    const stopping = this.#stopping.signal;
+    const request = this.#pollRequest(max, []);
+    this.#isLongPolling = true;
+    try {
+      const { tasks } = await this.#requests
+        .send<Schemas["Polled"]>(request, stopping, this.#waitMs)
+        .catch((error) => {
+          if (error !== stopping.reason) throw error;
+          if (!request.unknown) return { tasks: [] };
+          // The interrupted poll may just have leased tasks. Its key gets them, to be released.
+          return this.#requests.send<Schemas["Polled"]>(request, this.#ended.signal);
+        });
+      this.#waitMs = tasks.length > 0 ? FIRST_WAIT_MS : Math.min(2 * this.#waitMs, LONGEST_WAIT_MS);
+      for (const task of tasks) this.#waiting.add(this.#leases.add(task, request.sentAt));
+    } catch (error) {
+      this.#fail(error);
+    }
+    this.#isLongPolling = false;
+    this.#reserved -= max;
+    this.#update();
+  }
+
+  #sendOutbox(): void {
+    while (this.#outbox.length > 0 && this.#reportRequests.size < MAX_REPORT_REQUESTS) {
+      const reports = this.#outbox.splice(0, Math.min(fitting(this.#outbox), MAX_BATCH_LEN));
+      const max = this.#reserve();
+      const request = this.#report(reports, max).then(() => {
+        this.#reportRequests.delete(request);
+        this.#reserved -= max;
+        this.#update();
+      });
+      this.#reportRequests.add(request);
+    }
+  }
+
+  /** Sends reports, and asks for up to `max` tasks, whose slots are reserved. Never rejects. */
+  async #report(reports: Report[], max: number): Promise<void> {
+    const request =
+      max > 0
+        ? this.#pollRequest(max, reports)
+        : new WorkerRequest("report", `{${field(reports)}}`);
+    try {
+      type Response = Partial<Schemas["Polled"]>;
+      const { tasks = [], results = [] } = await this.#requests.send<Response>(
+        request,
+        this.#ended.signal,
+      );
+      for (const [index, report] of reports.entries()) this.#onResult(report, results[index]);
+      for (const task of tasks) this.#waiting.add(this.#leases.add(task, request.sentAt));
+    } catch (error) {
+      const report = reports[0] as Report;
+      if (max > 0 || reports.length > 1) {
+        // The cause may be the poll or any one report, and must not cost the others their outcomes.
+        for (const one of reports) await this.#report([one], 0);
+      } else if (isRefusedBody(error) && report.action === "complete") {
+        await this.#report([invalidOutput(report.execution, error.detail)], 0);
+      } else {
+        this.#leases.delete(report.execution);
+        this.#fail(error);
       }
     }
   }
 
-  /** Returns the events of a version, by default the latest, and notes whether it has heartbeats. */
-  async #readEvents(options: { signal: AbortSignal; version?: number }): Promise<Set<string>> {
-    const { definition, version } = await new Machines(this.#api).get(this.#host.machine, options);
-    const events = eventsOf(definition);
-    this.#heartbeats.set(version, events.has("heartbeat") ? "heartbeat" : undefined);
-    return events;
+  /** The body is put together from text, because the reports are JSON already. */
+  #pollRequest(max: number, reports: Report[]): WorkerRequest {
+    const poll = { worker: this.id, tasks: [...this.#handlers.keys()], key: this.#key, max };
+    return new WorkerRequest("poll", `${JSON.stringify(poll).slice(0, -1)},${field(reports)}}`);
   }
 
-  /** Starts the heartbeats for the jobs of a new version, if it has that event. Never rejects. */
-  async #learnVersion(version: number): Promise<void> {
-    const { signal } = this.#ended;
-    const jobs = () => [...this.#executions].filter((job) => job.version === version);
-    this.#heartbeats.set(version, undefined);
-    while (!signal.aborted && jobs().length > 0) {
-      try {
-        await this.#readEvents({ signal, version });
-        for (const execution of jobs()) execution.setTimer();
-        return;
-      } catch (error) {
-        if (!signal.aborted) this.#report(error);
-        if (!(error instanceof QuorateError && isTemporary(error))) break;
-        await sleep(RETRY_DELAY_MS, signal);
-      }
-    }
-    this.#heartbeats.delete(version);
-  }
-
-  /** Starts takes for the free slots. Slots that become free together share a take. */
-  readonly #update = coalesced(() => {
-    if (this.#stopping.signal.aborted) {
-      const isSettled = [...this.#executions].every((execution) => execution.isSettled);
-      if (isSettled && this.#takes.size === 0) this.#onIdle?.();
+  #onResult(report: Report, result: Schemas["ReportResult"] | undefined): void {
+    const { execution } = report;
+    if (!result || result.result === "unprocessed") {
+      this.#outbox.push(report);
       return;
     }
-    while (this.#takes.size < this.#concurrency / MAX_TAKE) {
-      const max = Math.min(this.#concurrency - this.#executions.size - this.#reserved, MAX_TAKE);
-      if (max === 0) return;
-      void this.#fill(max);
-    }
-  });
-
-  /** Takes up to `max` jobs and starts them. Never rejects. */
-  async #fill(max: number): Promise<void> {
-    const { state, start: event, where } = this.#options;
-    const interrupt = new AbortController();
-    this.#takes.add(interrupt);
-    this.#reserved += max;
-    try {
-      const body = { state, event, where, max };
-      const take = new Take(this.#api.transport, this.#host.machine, body, keyed({}));
-      const jobs = await this.#poll(take, interrupt.signal);
-      for (const taken of jobs) {
-        if (this.#ended.signal.aborted) break;
-        const execution = new Execution(this.#host, taken, !take.unknown);
-        this.#executions.add(execution);
-        if (this.#options.heartbeat === undefined && !this.#heartbeats.has(taken.version)) {
-          void this.#learnVersion(taken.version);
-        }
-        // Without `release`, running the job is the only way not to strand it.
-        const isLate = this.#stopping.signal.aborted && this.#host.release !== undefined;
-        if (isLate || this.#isPastGrace) execution.release();
-        else execution.start(take.overdueMs);
-      }
-    } catch (error) {
-      if (!this.#ended.signal.aborted) this.#onError(error);
-    } finally {
-      this.#takes.delete(interrupt);
-      this.#reserved -= max;
-      this.#update();
+    this.#leases.delete(execution);
+    if (result.result === "failed") {
+      const reason = result.error ? ` (${result.error.code}: ${result.error.message})` : "";
+      this.#warn(new Error(`the task has failed, and waits for an operator${reason}`), execution);
+    } else if (result.result === "lease_lost" && performance.now() >= execution.heldUntil) {
+      // A lease that ends before its time was ended on purpose, as by the handler's transaction.
+      this.#warn(new Error("the outcome came after the lease or the timeout had ended"), execution);
     }
   }
 
-  async #poll(take: Take, signal: AbortSignal): Promise<Schemas["Taken"][]> {
-    while (!signal.aborted) {
-      try {
-        return await take.run(Number.POSITIVE_INFINITY, { signal });
-      } catch (error) {
-        if (signal.aborted) break;
-        this.#onError(error);
-        await sleep(RETRY_DELAY_MS, signal);
-        // Keep the key only while an attempt may have taken jobs: it would replay a rejection.
-        const { code, rejection } = error as QuorateError;
-        if (!take.unknown || rejection || code === "request_id_expired") return [];
-      }
-    }
-    if (!take.unknown) return [];
-    // The interrupted poll may just have taken jobs. Its key gets them again.
-    return take.run(0, { signal: this.#ended.signal, timeoutMs: LAST_POLL_MS });
-  }
-
-  #stopTaking(): void {
+  /** Stops the worker after an error that waiting cannot fix. */
+  #fail(error: unknown): void {
+    if (this.#ended.signal.aborted) return;
+    this.#failure ??= error;
     this.#stopping.abort();
-    for (const interrupt of this.#takes) interrupt.abort();
   }
 
-  /** Reports a temporary error, and ends the worker after any other. */
-  #onError(error: unknown): void {
-    if (error instanceof QuorateError && isTemporary(error)) {
-      this.#report(error);
-    } else if (!this.#ended.signal.aborted) {
-      this.#hasFailed = true;
-      this.#ended.abort(error);
-      this.#stopTaking();
-      for (const execution of this.#executions) execution.abandon(error);
-    }
-  }
-
-  #report(error: unknown, job?: Job): void {
-    const log = (error: unknown) =>
-      console.error(`quorate worker ${this.#host.machine}${job ? `/${job.id}` : ""}:`, error);
+  #warn(error: unknown, execution?: Execution): void {
+    const task = execution?.task;
+    const subject = task ? `${this.#machine}/${task.instance}, task ${task.name}` : this.#machine;
+    const log = (error: unknown) => console.error("quorate worker %s:", subject, error);
     try {
       // The hook may be an async function.
-      Promise.resolve((this.#options.onError ?? log)(error, job)).catch(log);
+      Promise.resolve((this.#onError ?? log)(error, task)).catch(log);
     } catch (hookError) {
       log(hookError);
     }
   }
+}
+
+/** The field `reports` of a request, as JSON. */
+function field(reports: Report[]): string {
+  return `"reports":[${reports.map(({ json }) => json).join()}]`;
 }

@@ -1,0 +1,197 @@
+import { type Api, keyed, path, query, split } from "../transport/api.js";
+import type {
+  CallOptions,
+  JsonObject,
+  MachineRef,
+  ReadOptions,
+  Schemas,
+  WriteOptions,
+} from "../types.js";
+import { nameOf } from "../types.js";
+import { checkDuration, toJson } from "../util.js";
+
+/** The options of `poll`. */
+export interface PollOptions extends WriteOptions, Omit<Schemas["Poll"], "key"> {
+  /** Only tasks that have this key. (`key` is the idempotency key of the call.) */
+  taskKey?: string | undefined;
+  /** How long to wait for a task, in milliseconds. Defaults to 0. A poll with reports never waits. */
+  waitMs?: number | undefined;
+}
+
+/** Selects failed tasks: up to 1,000 `ids`, or all of one name, optionally by their error's code. */
+export type ResolveOptions = CallOptions &
+  Pick<WriteOptions, "actor"> &
+  ({ ids: string[] } | { task: string; code?: string | undefined });
+
+/** The number of tasks that were retried or completed, and why each of the others was not. */
+export type Resolution = Omit<Schemas["Resolved"], "cursor">;
+
+/**
+ * Tasks and their queues: `client.tasks`. The first four methods are the protocol of a worker; most
+ * programs use `client.worker` instead.
+ */
+export class Tasks {
+  readonly #api: Api;
+
+  constructor(api: Api) {
+    this.#api = api;
+  }
+
+  /**
+   * Applies `reports`, and then leases up to `max` tasks. It may return without a task before
+   * `waitMs` has passed. Throws `NotFoundError` if the machine has no task with one of the names.
+   *
+   * @example
+   * const { tasks } = await client.tasks.poll("jobs", { worker: "me", tasks: ["process"] });
+   */
+  async poll(machine: MachineRef, options: PollOptions): Promise<Schemas["Polled"]> {
+    const { waitMs = 0, taskKey, ...rest } = options;
+    const { call, fields } = split(rest);
+    const { transport } = this.#api;
+    return transport.json<Schemas["Polled"]>(transport.begin(keyed(call), waitMs), {
+      method: "POST",
+      path: path`/v1/machines/${machine}/tasks/poll` + waitQuery(waitMs),
+      body: toJson({ ...fields, key: taskKey }),
+      waitMs,
+    });
+  }
+
+  /**
+   * Completes, fails or releases up to 1,000 tasks. A report that is not applied does not throw:
+   * check each result, and send those that are `unprocessed` again.
+   */
+  async report(
+    machine: MachineRef,
+    reports: Schemas["Report"][],
+    options: WriteOptions = {},
+  ): Promise<Schemas["ReportResult"][]> {
+    const url = path`/v1/machines/${machine}/tasks/report`;
+    return (await this.#api.write<Schemas["Reported"]>("POST", url, options, { reports })).results;
+  }
+
+  /** Renews up to 10,000 leases, records their progress, and returns the status of each. */
+  async renew(
+    machine: MachineRef,
+    leases: Schemas["Renewal"][],
+    options: WriteOptions = {},
+  ): Promise<Schemas["RenewalResult"][]> {
+    const url = path`/v1/machines/${machine}/tasks/renew`;
+    return (await this.#api.write<Schemas["Renewed"]>("POST", url, options, { leases })).leases;
+  }
+
+  /**
+   * Returns the leases of a worker whose tasks are cancelled: as soon as one of them is not in
+   * `known`, which is the previous result, or else after `waitMs`.
+   */
+  async waitForCancellations(
+    machine: MachineRef,
+    options: CallOptions & Schemas["WaitForCancellations"] & { waitMs?: number | undefined },
+  ): Promise<string[]> {
+    const { waitMs = 0, ...rest } = options;
+    const { call, fields } = split(rest);
+    const { transport } = this.#api;
+    const response = await transport.json<Schemas["Cancellations"]>(transport.begin(call, waitMs), {
+      method: "POST",
+      path: path`/v1/machines/${machine}/tasks/cancellations` + waitQuery(waitMs),
+      body: toJson(fields),
+      waitMs,
+      isRead: true,
+    });
+    return response.leases;
+  }
+
+  /** Yields the open tasks of a machine without their inputs, and fetches pages as needed. */
+  async *list(
+    machine: MachineRef,
+    options: ReadOptions & {
+      task?: string | undefined;
+      status?: Schemas["TaskStatus"] | undefined;
+      pageSize?: number | undefined;
+    } = {},
+  ): AsyncGenerator<Schemas["Task"], void> {
+    const { pageSize, ...rest } = options;
+    const parameters = { ...rest, limit: pageSize };
+    const url = path`/v1/machines/${machine}/tasks`;
+    for await (const page of this.#api.pages<Schemas["TaskList"]>(url, parameters))
+      yield* page.tasks;
+  }
+
+  /** Reads an open task with its input. Throws `NotFoundError` if it has ended. */
+  async get(machine: MachineRef, id: string, options: ReadOptions = {}): Promise<Schemas["Task"]> {
+    return this.#api.get<Schemas["Task"]>(path`/v1/machines/${machine}/tasks/${id}`, options);
+  }
+
+  /**
+   * Operators only: gives failed tasks a fresh set of attempts. The timeout applies to each step.
+   *
+   * @example
+   * await client.tasks.retry("checkout", { task: "charge", code: "timeout" });
+   */
+  async retry(machine: MachineRef, options: ResolveOptions): Promise<Resolution> {
+    return this.#resolve(machine, "retry", options);
+  }
+
+  /**
+   * Operators only: completes failed tasks without running them, with `output` or else with the
+   * output that their handler has reported. The timeout applies to each step.
+   */
+  async complete(
+    machine: MachineRef,
+    options: ResolveOptions & { output?: JsonObject | undefined },
+  ): Promise<Resolution> {
+    return this.#resolve(machine, "complete", options);
+  }
+
+  /** Runs one step of `retry` or `complete`. Pass its `cursor` with the same fields to go on. */
+  async resolveStep(
+    machine: MachineRef,
+    options: WriteOptions & Schemas["Resolve"],
+  ): Promise<Schemas["Resolved"]> {
+    const url = path`/v1/machines/${machine}/tasks/resolve`;
+    return this.#api.write<Schemas["Resolved"]>("POST", url, options);
+  }
+
+  /** Returns the counts, limits and statistics of the task queues of one machine, or of all. */
+  async queues(
+    options: ReadOptions & { machine?: MachineRef | undefined } = {},
+  ): Promise<Schemas["TaskQueueList"]> {
+    const machine = options.machine && nameOf(options.machine);
+    return this.#api.get<Schemas["TaskQueueList"]>("/v1/task-queues", options, { machine });
+  }
+
+  /**
+   * Operators only: pauses or resumes a task queue, or overrides the limits of its definition.
+   * `overrides` replaces all earlier ones, so `{}` removes them.
+   */
+  async updateQueue(
+    machine: MachineRef,
+    task: string,
+    options: WriteOptions & Schemas["UpdateTaskQueue"],
+  ): Promise<void> {
+    await this.#api.write("PATCH", path`/v1/machines/${machine}/task-queues/${task}`, options);
+  }
+
+  /** Returns the workers that any node has heard from recently. */
+  async workers(
+    options: CallOptions & { machine?: MachineRef | undefined } = {},
+  ): Promise<Schemas["WorkerInfo"][]> {
+    const machine = options.machine && nameOf(options.machine);
+    return (await this.#api.get<Schemas["WorkerList"]>("/v1/workers", options, { machine }))
+      .workers;
+  }
+
+  async #resolve(machine: MachineRef, action: Schemas["ResolveAction"], options: CallOptions) {
+    const total: Resolution = { resolved: 0, skipped: [] };
+    for (let next = {}; ; ) {
+      const step = await this.resolveStep(machine, { ...options, action, ...next });
+      total.resolved += step.resolved;
+      total.skipped.push(...step.skipped);
+      if (!step.cursor) return total;
+      next = { cursor: step.cursor };
+    }
+  }
+}
+
+function waitQuery(waitMs: number): string {
+  return checkDuration("waitMs", waitMs) > 0 ? query({ wait: `${Math.ceil(waitMs)}ms` }) : "";
+}

@@ -1,0 +1,197 @@
+// Keeps the leases of a worker: renews them, and notices when one is cancelled or lost.
+
+import { fitting } from "../operations/batch.js";
+import type { Schemas } from "../types.js";
+import { after, byteLength, onAbort, type Timer } from "../util.js";
+import { Execution } from "./execution.js";
+import { isRefusedBody, type Requests, WorkerRequest } from "./requests.js";
+
+/** New progress waits this long, so that a handler can report it as often as it likes. */
+const PROGRESS_DELAY_MS = 500;
+const CANCELLATIONS_WAIT_MS = 10_000;
+const STATE_EXITED = "the task is cancelled, because its instance has left the state";
+
+/** What the leases need from their worker. */
+export interface LeaseHolder {
+  requests: Requests;
+  /** Is aborted when the worker has stopped. */
+  ended: AbortSignal;
+  /** Is called when leases have been renewed or lost. */
+  onChange(): void;
+  /** Is called if a task is still not reported one lease length after it was lost. */
+  onOverdue(execution: Execution): void;
+  warn(error: unknown, execution: Execution): void;
+  /** Is called with an error that waiting cannot fix. */
+  fail(error: unknown): void;
+}
+
+interface Renewal {
+  execution: Execution;
+  progress: string | undefined;
+  json: string;
+  bytes: number;
+}
+
+/** All leases share one timer, so that a short task costs only an entry in a map. */
+export class Leases {
+  readonly #holder: LeaseHolder;
+  /** By lease, from the poll until the server has the outcome. */
+  readonly #executions = new Map<string, Execution>();
+  /** The server's latest list of this worker's cancelled leases. */
+  #cancelled = new Set<string>();
+  #renewing: Promise<void> | undefined;
+  #timer: Timer | undefined;
+  #timerAt = Number.POSITIVE_INFINITY;
+
+  constructor(holder: LeaseHolder) {
+    this.#holder = holder;
+    onAbort(holder.ended, () => clearTimeout(this.#timer));
+  }
+
+  /** Starts to keep the lease of a task, from a poll that was first sent at `sentAt`. */
+  add(leased: Schemas["LeasedTask"], sentAt: number): Execution {
+    const execution = new Execution(leased, this.#onProgress);
+    execution.heldUntil = sentAt + leased.expires_in_ms;
+    execution.expiresAt = performance.now() + leased.expires_in_ms;
+    execution.renewAt = sentAt + leased.expires_in_ms / 3;
+    // A cancellation can overtake the response to the poll.
+    if (this.#cancelled.has(leased.lease)) execution.cancel(STATE_EXITED);
+    this.#executions.set(leased.lease, execution);
+    this.#checkBy(execution.renewAt);
+    return execution;
+  }
+
+  delete(execution: Execution): void {
+    this.#executions.delete(execution.task.lease);
+  }
+
+  /** Does all that is due. Returns the renewal in progress, if there is one. */
+  check(): Promise<void> | undefined {
+    if (this.#holder.ended.aborted) return undefined;
+    const now = performance.now();
+    let next = Number.POSITIVE_INFINITY;
+    let renewAt = Number.POSITIVE_INFINITY;
+    for (const execution of this.#executions.values()) {
+      if (now >= execution.expiresAt) this.#lose(execution);
+      if (execution.lostAt === undefined) {
+        next = Math.min(next, execution.expiresAt);
+        renewAt = Math.min(renewAt, execution.renewAt);
+      } else if (now < execution.lostAt + execution.leaseMs) {
+        next = Math.min(next, execution.lostAt + execution.leaseMs);
+      } else {
+        this.delete(execution);
+        this.#holder.onOverdue(execution);
+      }
+    }
+    if (now >= renewAt) this.#renewAll();
+    // A renewal checks again when it ends.
+    this.#checkBy(this.#renewing ? next : Math.min(next, renewAt));
+    return this.#renewing;
+  }
+
+  /** Resolves when the server has the progress of a task, or can no longer take it. */
+  async flushProgress(execution: Execution): Promise<void> {
+    // A renewal that is under way may have older progress.
+    await this.#renewing;
+    if (execution.unsentProgress !== undefined) await this.#renewAll();
+  }
+
+  /** Keeps one request for cancellations open until the worker has stopped. Never rejects. */
+  async watchCancellations(worker: string): Promise<void> {
+    const { requests, ended } = this.#holder;
+    try {
+      for (;;) {
+        const body = JSON.stringify({ worker, known: [...this.#cancelled] });
+        const request = new WorkerRequest("cancellations", body);
+        const { leases } = await requests.send<Schemas["Cancellations"]>(
+          request,
+          ended,
+          CANCELLATIONS_WAIT_MS,
+        );
+        this.#cancelled = new Set(leases);
+        for (const lease of leases) this.#executions.get(lease)?.cancel(STATE_EXITED);
+      }
+    } catch (error) {
+      this.#holder.fail(error);
+    }
+  }
+
+  readonly #onProgress = (execution: Execution) => {
+    const due = performance.now() + PROGRESS_DELAY_MS;
+    execution.renewAt = Math.min(execution.renewAt, due);
+    this.#checkBy(due);
+  };
+
+  #checkBy(time: number): void {
+    if (time >= this.#timerAt || this.#holder.ended.aborted) return;
+    clearTimeout(this.#timer);
+    this.#timerAt = time;
+    this.#timer = after(time - performance.now(), () => {
+      this.#timerAt = Number.POSITIVE_INFINITY;
+      this.check();
+    });
+  }
+
+  #lose(execution: Execution): void {
+    if (execution.lostAt !== undefined) return;
+    execution.lostAt = performance.now();
+    execution.cancel("the lease has ended, or the attempt has timed out");
+    this.#holder.onChange();
+  }
+
+  /** Renews all leases, unless a renewal is under way. Never rejects. */
+  #renewAll(): Promise<void> {
+    if (this.#renewing) return this.#renewing;
+    const now = performance.now();
+    const renewals: Renewal[] = [];
+    for (const execution of this.#executions.values()) {
+      if (execution.lostAt !== undefined) continue;
+      execution.renewAt = now + execution.leaseMs / 3;
+      renewals.push(renewalOf(execution, execution.unsentProgress));
+    }
+    const requests: Promise<void>[] = [];
+    while (renewals.length > 0) requests.push(this.#renew(renewals.splice(0, fitting(renewals))));
+    this.#renewing = Promise.all(requests).then(() => {
+      this.#renewing = undefined;
+      this.check();
+      this.#holder.onChange();
+    });
+    return this.#renewing;
+  }
+
+  async #renew(renewals: Renewal[]): Promise<void> {
+    const { requests, ended } = this.#holder;
+    const body = `{"leases":[${renewals.map(({ json }) => json).join()}]}`;
+    const request = new WorkerRequest("renew", body);
+    try {
+      const { leases } = await requests.send<Schemas["Renewed"]>(request, ended);
+      const now = performance.now();
+      for (const [index, { execution, progress }] of renewals.entries()) {
+        const lease = leases[index];
+        if (execution.unsentProgress === progress) execution.unsentProgress = undefined;
+        if (!lease || lease.status === "lost") {
+          this.#lose(execution);
+          continue;
+        }
+        execution.heldUntil = request.sentAt + lease.expires_in_ms;
+        execution.expiresAt = now + lease.expires_in_ms;
+        if (lease.status === "cancelled") execution.cancel(STATE_EXITED);
+      }
+    } catch (error) {
+      const withProgress = renewals.filter(({ progress }) => progress !== undefined);
+      if (!isRefusedBody(error) || withProgress.length === 0) return this.#holder.fail(error);
+      // Progress that the server cannot read, such as half a surrogate pair, must cost no lease.
+      for (const { execution } of withProgress) {
+        execution.unsentProgress = undefined;
+        this.#holder.warn(new Error("progress was not recorded", { cause: error }), execution);
+      }
+      await this.#renew(renewals.map(({ execution }) => renewalOf(execution, undefined)));
+    }
+  }
+}
+
+function renewalOf(execution: Execution, progress: string | undefined): Renewal {
+  const lease = `"lease":${JSON.stringify(execution.task.lease)}`;
+  const json = progress === undefined ? `{${lease}}` : `{${lease},"progress":${progress}}`;
+  return { execution, progress, json, bytes: byteLength(json) };
+}

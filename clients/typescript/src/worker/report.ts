@@ -1,0 +1,85 @@
+// Turns what a handler has returned or thrown into a report for the server.
+
+import { messageOf } from "../errors.js";
+import type { Schemas } from "../types.js";
+import { byteLength, isObject, toJson } from "../util.js";
+import type { Execution } from "./execution.js";
+import { PermanentError, TaskError } from "./task.js";
+
+/** Four times what a context can hold, and half of the largest request that a node reads by default. */
+const MAX_REPORT_BYTES = 1 << 20;
+/** The server keeps even less of a message or a stack. This only keeps the request small. */
+const MAX_TEXT_CHARS = 16_384;
+/** A chain of causes can be a cycle. */
+const MAX_CAUSES = 5;
+
+/** The outcome of an attempt. Each is serialized by itself, so a bad one cannot affect others. */
+export class Report {
+  readonly execution: Execution;
+  readonly action: Schemas["Report"]["action"];
+  readonly json: string;
+  readonly bytes: number;
+
+  constructor(execution: Execution, report: Schemas["Report"]) {
+    this.execution = execution;
+    this.action = report.action;
+    this.json = toJson(report);
+    this.bytes = byteLength(this.json);
+  }
+}
+
+/** The report for a handler that has returned `value`. */
+export function completion(execution: Execution, value: unknown): Report {
+  const { lease } = execution.task;
+  try {
+    // The server would ignore anything but an object.
+    const output = isObject(value) ? value : undefined;
+    const report = new Report(execution, { lease, action: "complete", output });
+    if (report.bytes <= MAX_REPORT_BYTES) return report;
+    const advice = "store the data elsewhere, and return a reference";
+    return invalidOutput(execution, `it has ${report.bytes} bytes; ${advice}`);
+  } catch (error) {
+    return invalidOutput(execution, messageOf(error));
+  }
+}
+
+/** The work is done, so the server never retries a task with this code. It waits for an operator. */
+export function invalidOutput(execution: Execution, reason: string): Report {
+  const error = { code: "output_invalid", message: clip(`the output cannot be sent: ${reason}`) };
+  return new Report(execution, { lease: execution.task.lease, action: "fail", error });
+}
+
+/** The report for a handler that has thrown `thrown`. */
+export function failure(execution: Execution, thrown: unknown): Report {
+  const own = thrown instanceof TaskError ? thrown : undefined;
+  return new Report(execution, {
+    lease: execution.task.lease,
+    action: "fail",
+    error: {
+      code: clip(own?.code || "error"),
+      message: clip(messageOf(thrown)),
+      stack: clip(stackOf(thrown)) || null,
+    },
+    permanent: thrown instanceof PermanentError,
+    delay_ms: own?.delayMs ?? null,
+  });
+}
+
+/** The report that gives a task back without using an attempt. */
+export function release(execution: Execution, delayMs?: number): Report {
+  const { lease } = execution.task;
+  return new Report(execution, { lease, action: "release", delay_ms: delayMs ?? null });
+}
+
+function stackOf(thrown: unknown): string {
+  const stacks: string[] = [];
+  for (let error = thrown; error instanceof Error; error = error.cause) {
+    if (stacks.push(String(error.stack ?? error.message)) > MAX_CAUSES) break;
+  }
+  return stacks.join("\nCaused by: ");
+}
+
+/** Half of a surrogate pair is not Unicode, so the server would refuse the request. */
+function clip(text: string): string {
+  return text.slice(0, MAX_TEXT_CHARS).replace(/\p{Surrogate}/gu, "\ufffd");
+}

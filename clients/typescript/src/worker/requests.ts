@@ -1,0 +1,77 @@
+// The requests of a worker. Unlike those of a client, they wait out an outage of any length.
+
+import { isTransient, QuorateError } from "../errors.js";
+import { path } from "../transport/api.js";
+import type { Transport } from "../transport/transport.js";
+import type { Accepted } from "../types.js";
+import { randomId, sleep } from "../util.js";
+
+/** The pause after a call has given up. Within a call, the transport backs off. */
+const RETRY_DELAY_MS = 500;
+const TEMPORARY_CODES = ["invalid_response", "request_timeout", "request_id_expired"];
+
+/** A request that may be sent several times. It takes effect once, because it keeps its key. */
+export class WorkerRequest {
+  readonly operation: "poll" | "report" | "renew" | "cancellations";
+  readonly body: string;
+  key = randomId();
+  /** When the key was first sent, on the clock of `performance.now`. */
+  sentAt = performance.now();
+  /** Whether an attempt that got no response may have been applied. */
+  unknown = false;
+
+  constructor(operation: WorkerRequest["operation"], body: string) {
+    this.operation = operation;
+    this.body = body;
+  }
+}
+
+/** Whether the server has refused a request for what is in its body. */
+export function isRefusedBody(error: unknown): error is QuorateError {
+  return error instanceof QuorateError && ["invalid_argument", "too_large"].includes(error.code);
+}
+
+/** Sends the requests of one worker. */
+export class Requests {
+  readonly #transport: Transport;
+  readonly #path: string;
+  readonly #onOutage: (error: unknown) => void;
+
+  constructor(transport: Transport, machine: string, onOutage: (error: unknown) => void) {
+    this.#transport = transport;
+    this.#path = path`/v1/machines/${machine}/tasks`;
+    this.#onOutage = onOutage;
+  }
+
+  /** Retries until there is a response, an error that waiting cannot fix, or `signal` is aborted. */
+  async send<R>(request: WorkerRequest, signal: AbortSignal, waitMs = 0): Promise<Accepted<R>> {
+    const { operation, body } = request;
+    const url = `${this.#path}/${operation}${waitMs > 0 ? `?wait=${waitMs}ms` : ""}`;
+    const isRead = operation === "cancellations";
+    for (;;) {
+      const key = isRead ? undefined : request.key;
+      const ageMs = performance.now() - request.sentAt;
+      const call = this.#transport.begin({ signal, key, ageMs }, waitMs);
+      try {
+        return await this.#transport.json<R>(call, {
+          method: "POST",
+          path: url,
+          body,
+          waitMs,
+          isRead,
+        });
+      } catch (error) {
+        request.unknown ||= call.unknown;
+        if (signal.aborted || !(error instanceof QuorateError)) throw error;
+        if (!isTransient(error) && !TEMPORARY_CODES.includes(error.code)) throw error;
+        if (error.code === "request_id_expired") {
+          // A new key is safe: the server accepts only one outcome for each lease.
+          request.key = randomId();
+          request.sentAt = performance.now();
+        }
+        this.#onOutage(error);
+        await sleep(RETRY_DELAY_MS, signal);
+      }
+    }
+  }
+}

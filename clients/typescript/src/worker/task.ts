@@ -1,0 +1,110 @@
+// What a handler gets, returns and throws.
+
+import type { JsonObject, TaskTypes } from "../types.js";
+import { refuseUnknown } from "../util.js";
+
+/** One attempt of a task, as its handler sees it. */
+export interface Task<Input = JsonObject> {
+  /** The same in all attempts, and never used again: pass it on as an idempotency key. */
+  readonly id: string;
+  /** The task's name in the definition. */
+  readonly name: string;
+  /** The id of the instance that has invoked the task. */
+  readonly instance: string;
+  /** The value of the task's `key` expression, if it has one. */
+  readonly key: string | undefined;
+  readonly input: Input;
+  /** The number of this attempt, from 1 to `maxAttempts`. */
+  readonly attempt: number;
+  readonly maxAttempts: number;
+  /** Identifies this attempt, for example to complete the task in a transaction. */
+  readonly lease: string;
+  /** The last progress of an earlier attempt, from which this one can continue. */
+  readonly lastProgress: unknown;
+  /**
+   * Whether the handler should give up: the instance has left the state, the lease is lost, the
+   * attempt has timed out, or the worker's stop timeout has passed.
+   */
+  readonly cancelled: boolean;
+  /** Is aborted when `cancelled` becomes true. Pass it on to `fetch` and the like. */
+  readonly signal: AbortSignal;
+  /**
+   * Records how far the work has come, for operators and for the next attempt. The newest value is
+   * sent within a second. Throws `TypeError` unless it is JSON of at most 4 KiB.
+   */
+  progress(value: unknown): void;
+}
+
+/** A handler may return nothing if the output has no required field. */
+// biome-ignore lint/suspicious/noConfusingVoidType: a function without `return` must be accepted
+type Returned<Output> = Record<never, never> extends Output ? Output | void : Output;
+
+/** Does the work of a task, and returns its output. It may run more than once for the same task. */
+export type Handler<T extends TaskTypes = TaskTypes> = (
+  task: Task<T["input"]>,
+) => Returned<T["output"]> | PromiseLike<Returned<T["output"]>>;
+
+/**
+ * Fails the attempt with a code that `onError` can test. The task is retried if it has attempts
+ * left: after `delayMs`, or else as its `retry` policy says. Any other error has the code `error`.
+ *
+ * @example
+ * throw new TaskError("unavailable", "the provider is down", { delayMs: 60_000 });
+ */
+export class TaskError extends Error {
+  override name = "TaskError";
+  readonly code: string;
+  readonly delayMs: number | undefined;
+
+  constructor(
+    code: string,
+    message: string = code,
+    options: { delayMs?: number | undefined; cause?: unknown } = {},
+  ) {
+    const { delayMs, cause, ...rest } = options;
+    super(message, cause === undefined ? undefined : { cause });
+    refuseUnknown(rest);
+    this.code = String(code);
+    this.delayMs = checkDelay(delayMs);
+  }
+}
+
+/**
+ * Fails the task without another attempt, so that `onError` is taken at once.
+ *
+ * @example
+ * throw new PermanentError("declined", "the card has expired");
+ */
+export class PermanentError extends TaskError {
+  override name = "PermanentError";
+
+  constructor(code: string, message?: string, options?: { cause?: unknown }) {
+    super(code, message, options);
+  }
+}
+
+/**
+ * Gives the task back without using an attempt. It can start again after `delayMs`, or at once.
+ *
+ * @example
+ * if (response.status === 429) throw new Release({ delayMs: 5000 });
+ */
+export class Release extends Error {
+  override name = "Release";
+  readonly delayMs: number | undefined;
+
+  constructor(options: { delayMs?: number | undefined } = {}) {
+    super("the handler has released its task");
+    if (typeof options !== "object") throw new TypeError("expected options, such as { delayMs }");
+    const { delayMs, ...rest } = options;
+    refuseUnknown(rest);
+    this.delayMs = checkDelay(delayMs);
+  }
+}
+
+/** A delay that was computed from a time in the past means "at once". */
+function checkDelay(ms: number | undefined): number | undefined {
+  if (ms === undefined) return undefined;
+  if (Number.isSafeInteger(Math.ceil(ms))) return Math.max(0, Math.ceil(ms));
+  throw new TypeError(`delayMs must be a number of milliseconds, not ${ms}`);
+}

@@ -1,4 +1,4 @@
-import { Activity, LogOut, Server, Webhook, Workflow } from "lucide-react";
+import { Activity, Cog, LayoutDashboard, LogOut, Server, Webhook, Workflow } from "lucide-react";
 import { Link, NavLink, Outlet, Route, Routes, useMatch } from "react-router";
 import { useMachines } from "./api/queries";
 import { useRole, useSession } from "./api/session";
@@ -10,13 +10,15 @@ import { routes } from "./routes";
 import { Cluster } from "./views/cluster/Cluster";
 import { Definition } from "./views/definition/Definition";
 import { Feed } from "./views/Feed";
-import { Home } from "./views/Home";
 import { Instance } from "./views/instance/Instance";
 import { Instances } from "./views/instances/Instances";
 import { Machine } from "./views/Machine";
 import { Machines } from "./views/Machines";
+import { Overview } from "./views/Overview";
 import { Simulator } from "./views/Simulator";
+import { Tasks } from "./views/tasks/Tasks";
 import { Webhooks } from "./views/Webhooks";
+import { Workers } from "./views/Workers";
 
 export function App() {
   return (
@@ -31,15 +33,17 @@ export function App() {
       <Sidebar />
       <main tabIndex={-1}>
         <Routes>
-          <Route index element={<Home />} />
+          <Route index element={<Overview />} />
           <Route path="machines" element={<Machines />} />
           <Route path="machines/:machine" element={<MachineLayout />}>
             <Route index element={<Machine />} />
             <Route path="instances" element={<Instances />} />
             <Route path="instance" element={<Instance />} />
+            <Route path="tasks" element={<Tasks />} />
             <Route path="definition" element={<Definition />} />
             <Route path="simulator" element={<Simulator />} />
           </Route>
+          <Route path="workers" element={<Workers />} />
           <Route path="feed" element={<Feed />} />
           <Route path="webhooks" element={<Webhooks />} />
           <Route path="cluster" element={<Cluster />} />
@@ -60,6 +64,9 @@ function Sidebar() {
         <img src={logo} alt="" width={26} height={26} />
         <span>Quorate</span>
       </Link>
+      <NavLink to={routes.overview} end>
+        <LayoutDashboard /> Overview
+      </NavLink>
       <NavLink to={routes.machines} end>
         <Workflow /> Machines
       </NavLink>
@@ -73,6 +80,9 @@ function Sidebar() {
           </li>
         ))}
       </ul>
+      <NavLink to={routes.workers()}>
+        <Cog /> Workers
+      </NavLink>
       <NavLink to={routes.feed()}>
         <Activity /> Feed
       </NavLink>
@@ -120,6 +130,7 @@ function MachineLayout() {
           <NavLink to={routes.instances(machine)} className={isInstance ? "active" : undefined}>
             Instances
           </NavLink>
+          <NavLink to={routes.tasks(machine)}>Tasks</NavLink>
           <NavLink to={routes.definition(machine)}>Definition</NavLink>
           <NavLink to={routes.simulator(machine)}>Simulator</NavLink>
         </nav>

@@ -10,8 +10,12 @@ function query(parameters: Parameters): string {
 const machine = (name: string) => `/machines/${encodeURIComponent(name)}`;
 
 export const routes = {
+  overview: "/",
   machines: "/machines",
-  machine,
+  /** The map. `view` may `select` a state. */
+  machine: (name: string, view: Parameters = {}) => machine(name) + query(view),
+  /** `filter` may have `task` and `status`. */
+  tasks: (name: string, filter: Parameters = {}) => `${machine(name)}/tasks${query(filter)}`,
   /** `filter` may have `state`, `prefix`, `older_than` and `where`. */
   instances: (name: string, filter: Parameters = {}) =>
     `${machine(name)}/instances${query(filter)}`,
@@ -19,6 +23,7 @@ export const routes = {
   instance: (name: string, id: string) => `${machine(name)}/instance${query({ id })}`,
   definition: (name: string) => `${machine(name)}/definition`,
   simulator: (name: string) => `${machine(name)}/simulator`,
+  workers: (filter: Parameters = {}) => `/workers${query(filter)}`,
   cluster: "/cluster",
   feed: (filter: Parameters = {}) => `/feed${query(filter)}`,
   webhooks: "/webhooks",

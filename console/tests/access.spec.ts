@@ -26,7 +26,15 @@ test("a read-only token shows its machines, and no way to change them", async ({
     await expect(page.getByRole("button", { name: /^(start|Delete…)$/ })).toHaveCount(0);
     await expect(page.locator(".map-state")).toHaveCount(3);
     const navigation = page.getByRole("navigation", { name: "Main" }).getByRole("link");
-    await expect(navigation).toHaveText(["Quorate", "Machines", /^lifecycle/, "Feed", "Cluster"]);
+    await expect(navigation).toHaveText([
+      "Quorate",
+      "Overview",
+      "Machines",
+      /^lifecycle/,
+      "Workers",
+      "Feed",
+      "Cluster",
+    ]);
 
     await page.getByRole("link", { name: "Instances" }).click();
     await expect(page.getByRole("heading", { name: "1 instance" })).toBeVisible();

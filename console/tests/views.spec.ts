@@ -26,10 +26,14 @@ test.beforeAll(async () => {
   const machine = "shop_order";
   const [order] = await collect(client.list(machine, { state: "OutForDelivery" }), 1);
   views = {
+    overview: [routes.overview, ".problems a"],
     machines: [routes.machines, ".bars a"],
     map: [routes.machine(machine), ".map-label"],
     instances: [routes.instances(machine), "td a"],
     instance: [routes.instance(machine, order?.id ?? ""), ".map-label"],
+    tasks: [routes.tasks(machine), "td code"],
+    task: [routes.instance(machine, "ord-stuck"), ".map-label"],
+    workers: [routes.workers(), "td a"],
     definition: [routes.definition("support_ticket"), "pre"],
     simulator: [routes.simulator(machine), ".map-label"],
     feed: [routes.feed(), "td a"],
@@ -61,3 +65,17 @@ for (const [width, colorScheme] of SCREENS.slice(0, SCREENSHOTS ? 4 : 2)) {
     }
   });
 }
+
+// This test is the last, because a state is stuck only after 30 seconds.
+test("the demo shows a failed task and a stuck order", async ({ page }) => {
+  await page.goto(cluster.url(routes.overview));
+  const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
+  await expect(problems.filter({ hasText: "shop_order / charge" })).toContainText("failed");
+  const stuck = problems.filter({ hasText: "shop_order / Fulfillment.Charging" });
+  await expect(stuck).toContainText("stuck");
+  await stuck.getByRole("link").click();
+  const state = page.getByRole("button", {
+    name: /^Fulfillment.Charging, .*stuck, charge: .*failed/,
+  });
+  await expect(state).toHaveAttribute("aria-pressed", "true");
+});

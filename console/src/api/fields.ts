@@ -27,13 +27,19 @@ export function payloadFields(definition: JsonObject, event: string): Fields {
   return (names.map((name) => events.get(name)).find(Boolean)?.payload ?? {}) as Fields;
 }
 
-/** The events that the transitions of a definition name, in alphabetical order. */
+/** The declared fields of a task's output. */
+export function outputFields(definition: JsonObject, task: string): Fields {
+  return ((definition.tasks as Record<string, JsonObject> | undefined)?.[task]?.output ??
+    {}) as Fields;
+}
+
+/** The events of a definition that can be proposed, in alphabetical order. */
 export function eventNames(definition: JsonObject): string[] {
   const within = (state: JsonObject): string[] => [
     ...Object.keys(state.on ?? {}),
     ...Object.values((state.states ?? {}) as Record<string, JsonObject>).flatMap(within),
   ];
-  return [...new Set(within(definition))].sort();
+  return [...new Set(within(definition))].filter((name) => name !== "invoke.stopped").sort();
 }
 
 export const isRequired = (field: Field) =>

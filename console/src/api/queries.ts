@@ -23,7 +23,7 @@ export function useMachines() {
   });
 }
 
-const definitionQuery = (client: Client, machine: string, version?: number) =>
+export const definitionQuery = (client: Client, machine: string, version?: number) =>
   queryOptions({
     queryKey: ["definition", machine, version],
     queryFn: ({ signal }) => client.machines.get(machine, { signal, version }),

@@ -19,7 +19,7 @@ export function useSession(): Session {
 
 export const useClient = () => useSession().client;
 
-/** The built-in roles. Each includes those before it. */
+/** The built-in roles that can use the console. Each includes those before it. */
 const ROLES = ["reader", "proposer", "definer", "operator"] as const;
 
 /**

@@ -4,9 +4,11 @@ import { X } from "lucide-react";
 import { type ReactNode, useEffect, useRef } from "react";
 import { Link } from "react-router";
 import { formatCount, formatDuration } from "../format";
+import { routes } from "../routes";
 import type { State, Transition } from "./chart";
 import type { Figures } from "./figures";
 import { type Arrow, isStart, nodeName, type Pair } from "./graph";
+import { describeTasks } from "./tasks";
 
 type Select = (id: string | undefined) => void;
 
@@ -105,12 +107,11 @@ interface StateDetailsProps {
   state: State;
   figures: Figures;
   arrows: Arrow[];
-  /** The address of the list of its instances. */
-  instances: string;
+  machine: string;
   onSelect: Select;
 }
 
-export function StateDetails({ state, figures, arrows, instances, onSelect }: StateDetailsProps) {
+export function StateDetails({ state, figures, arrows, machine, onSelect }: StateDetailsProps) {
   const { direct = 0, oldestMs, usualMs, stuck, former } = figures;
   const list = (title: string, near: "from" | "to", far: "from" | "to") => (
     <List title={title}>
@@ -149,7 +150,14 @@ export function StateDetails({ state, figures, arrows, instances, onSelect }: St
         {usualMs !== undefined && <Fact name="Usual wait">{exactly(usualMs)}</Fact>}
         {state.final && <Fact name="Type">final</Fact>}
       </dl>
-      <Link to={instances}>Show the instances</Link>
+      <Link to={routes.instances(machine, { state: state.path })}>Show the instances</Link>
+      <List title="Tasks">
+        {(figures.tasks ?? []).map((tasks) => (
+          <li key={tasks.name}>
+            <Link to={routes.tasks(machine, { task: tasks.name })}>{describeTasks([tasks])}</Link>
+          </li>
+        ))}
+      </List>
       {list("Goes to", "from", "to")}
       {list("Comes from", "to", "from")}
     </Panel>

@@ -1,8 +1,10 @@
 import { ReactFlowProvider } from "@xyflow/react";
 import { Clock, TriangleAlert } from "lucide-react";
 import { useMemo, useRef, useState } from "react";
+import { Link } from "react-router";
 import { useLiveEvents } from "../api/live";
 import { useDefinitions } from "../api/queries";
+import type { TaskQueue } from "../api/tasks";
 import { useUrlState } from "../components/hooks";
 import { Badge } from "../components/parts";
 import { formatTime, plural } from "../format";
@@ -15,6 +17,7 @@ import { NO_FIGURES, STUCK_FACTOR, type Statistics, toFigures } from "./figures"
 import { type Arrow, rareArrows, toGraph } from "./graph";
 import { useLayout } from "./layout";
 import { Tables } from "./Tables";
+import { TASK_MARKS } from "./tasks";
 
 interface Props {
   machine: string;
@@ -23,6 +26,8 @@ interface Props {
   /** In canonical form. */
   definition: object;
   statistics: Statistics;
+  /** Absent until they are loaded. */
+  queues?: TaskQueue[];
   /** Whether the last refresh has failed. */
   isStale: boolean;
 }
@@ -31,7 +36,7 @@ interface Props {
  * The map with its controls. The URL holds `select` (a state, or `FROM>TO`), `arrows` (the percentage
  * shown), `triggers` (`on` or `off`) and `mode` (`table`).
  */
-export function ProcessMap({ machine, version, definition, statistics, isStale }: Props) {
+export function ProcessMap({ machine, version, definition, statistics, queues, isStale }: Props) {
   const [url, update] = useUrlState();
   const chart = useMemo(() => toChart(definition), [definition]);
   const inUse = statistics.states.flatMap((it) => it.oldest_version ?? []);
@@ -41,8 +46,8 @@ export function ProcessMap({ machine, version, definition, statistics, isStale }
   );
   const figures = useMemo(() => {
     const charts = new Map(others.map((it) => [it.version, toChart(it.definition)]));
-    return toFigures(chart, charts.set(version, chart), statistics);
-  }, [chart, version, others, statistics]);
+    return toFigures(chart, charts.set(version, chart), statistics, queues);
+  }, [chart, version, others, statistics, queues]);
   const graph = useMemo(() => {
     const occupied = statistics.states.filter((it) => it.instances > 0).map((it) => it.state);
     return toGraph(chart, statistics.edges, occupied);
@@ -71,6 +76,7 @@ export function ProcessMap({ machine, version, definition, statistics, isStale }
     .filter((it) => figuresOf(it).stuck)
     .sort((a, b) => figuresOf(b).instances - figuresOf(a).instances);
   const total = statistics.states.reduce((sum, it) => sum + it.instances, 0);
+  const failed = queues?.reduce((sum, it) => sum + it.counts.failed, 0) ?? 0;
   const waiting = !layout && !error;
 
   return (
@@ -93,6 +99,11 @@ export function ProcessMap({ machine, version, definition, statistics, isStale }
                 <TriangleAlert /> Stuck in{" "}
                 {stuck.length === 1 ? stuck[0]?.name : plural(stuck.length, "state")}
               </button>
+            )}
+            {failed > 0 && (
+              <Link className="bad" to={routes.tasks(machine, { status: "failed" })}>
+                {plural(failed, "failed task")}
+              </Link>
             )}
             {statistics.dropped > 0 && (
               <Badge tone="warn">
@@ -181,13 +192,17 @@ export function ProcessMap({ machine, version, definition, statistics, isStale }
               state={state}
               figures={figuresOf(state)}
               arrows={graph.arrows}
-              instances={routes.instances(machine, { state: state.path })}
+              machine={machine}
               onSelect={select}
             />
           )}
           {arrow && <ArrowDetails arrow={arrow} onSelect={select} />}
         </div>
-        <Legend statistics={statistics} arrows={drawn && shown} />
+        <Legend
+          statistics={statistics}
+          arrows={drawn && shown}
+          hasTasks={Boolean(queues?.length)}
+        />
       </div>
     </ReactFlowProvider>
   );
@@ -197,9 +212,11 @@ export function ProcessMap({ machine, version, definition, statistics, isStale }
 function Legend({
   statistics: { since_ms },
   arrows,
+  hasTasks,
 }: {
   statistics: Statistics;
   arrows?: Arrow[];
+  hasTasks: boolean;
 }) {
   return (
     <ul className="map-legend" aria-label="Legend">
@@ -221,6 +238,12 @@ function Legend({
           <li>
             <Clock /> oldest instance
           </li>
+          {hasTasks &&
+            TASK_MARKS.map(({ label, Icon }) => (
+              <li key={label}>
+                <Icon /> {label}
+              </li>
+            ))}
         </>
       )}
       <li className="map-stuck">

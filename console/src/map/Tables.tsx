@@ -6,6 +6,7 @@ import { ROOT, type State } from "./chart";
 import { arrowName, triggerItems } from "./Details";
 import { type Figures, NO_FIGURES } from "./figures";
 import { type Arrow, isStart, startOf } from "./graph";
+import { describeTasks } from "./tasks";
 
 interface Props {
   /** Why the tables stand in for the map. */
@@ -48,7 +49,7 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
         </thead>
         <tbody>
           {states.map(({ path, final }) => {
-            const { instances, oldestMs, stuck } = figures.get(path) ?? NO_FIGURES;
+            const { instances, oldestMs, stuck, tasks } = figures.get(path) ?? NO_FIGURES;
             return (
               <tr key={path}>
                 <td>
@@ -58,6 +59,7 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
                       <TriangleAlert /> stuck
                     </span>
                   )}
+                  {tasks && <p className="map-guard">{describeTasks(tasks)}</p>}
                 </td>
                 <td className="number">{formatCount(instances)}</td>
                 <td className="number">{duration(oldestMs)}</td>

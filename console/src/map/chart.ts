@@ -3,6 +3,9 @@
 /** The path of the top level, whose transitions apply in every state. */
 export const ROOT = "";
 
+/** The event that an instance gets when its cancelled tasks have ended. No wildcard matches it. */
+export const STOPPED = "invoke.stopped";
+
 export interface State {
   /** The full path, such as `Billing.PastDue`. */
   path: string;
@@ -13,6 +16,8 @@ export interface State {
   /** The path of the child that is entered first. */
   initial?: string;
   description?: string;
+  /** The name of the task that it invokes. */
+  task?: string;
 }
 
 export interface Transition {
@@ -20,8 +25,8 @@ export interface Transition {
   source: string;
   /** Absent if the instance stays where it is. */
   target?: string;
-  kind: "event" | "timer" | "always" | "done";
-  /** The event or wildcard, or the key of the timer. */
+  kind: "event" | "timer" | "task" | "always" | "done";
+  /** The event or wildcard, the key of the timer, or the event of a task, such as `(done NAME)`. */
   key: string;
   /** The trigger as people read it, such as `pay` or `after 15m`. */
   label: string;
@@ -51,6 +56,9 @@ interface RawTransition {
 interface RawTimer {
   delay?: string | number;
   at?: string;
+  every?: string | number;
+  cron?: string;
+  zone?: string;
   transitions: Many<RawTransition>;
 }
 
@@ -60,6 +68,7 @@ interface RawState {
   initial?: string;
   states?: Record<string, RawState>;
   on?: Record<string, Many<RawTransition> | "ignore">;
+  invoke?: { task: string; onDone?: Many<RawTransition>; onError?: Many<RawTransition> };
   always?: Many<RawTransition>;
   onDone?: Many<RawTransition>;
   after?: Record<string, Many<RawTransition> | RawTimer>;
@@ -89,16 +98,21 @@ export function toChart(definition: object): Chart {
         final: child.type === "final",
         initial: child.initial && `${childPath}.${child.initial}`,
         description: child.description,
+        task: child.invoke?.task,
       });
       read(child, childPath);
     }
     for (const [event, handler] of Object.entries(raw.on ?? {})) {
-      if (handler !== "ignore") add(handler, "event", event);
+      if (handler !== "ignore") add(handler, event === STOPPED ? "task" : "event", event);
+    }
+    if (raw.invoke) {
+      const { task, onDone, onError } = raw.invoke;
+      add(onDone, "task", `(done ${task})`, `done ${task}`);
+      add(onError, "task", `(error ${task})`, `error ${task}`);
     }
     for (const [key, timer] of Object.entries(raw.after ?? {})) {
       if (timer && "transitions" in timer) {
-        const label = timer.at ? `at ${key}` : `after ${fixed(timer.delay) ?? `${key} delay`}`;
-        add(timer.transitions, "timer", key, label);
+        add(timer.transitions, "timer", key, timerLabel(key, timer));
       } else {
         add(timer, "timer", key, `after ${fixed(key) ?? key}`);
       }
@@ -112,6 +126,21 @@ export function toChart(definition: object): Chart {
   read(root, ROOT);
   const byPath = new Map(states.map((state) => [state.path, state]));
   return { initial: root.initial ?? ROOT, states, byPath, transitions };
+}
+
+function timerLabel(key: string, { at, delay, every, cron, zone }: RawTimer): string {
+  if (cron) return zone ? `cron ${cron} (${zone})` : `cron ${cron}`;
+  if (every) return `every ${fixed(every) ?? `${key} interval`}`;
+  return at ? `at ${key}` : `after ${fixed(delay) ?? `${key} delay`}`;
+}
+
+/** The tasks that a state invokes together with its parents and its initial descendants. */
+export function tasksOnEntry(chart: Chart, path: string): string[] {
+  const initial = chart.byPath.get(path)?.initial;
+  if (initial) return tasksOnEntry(chart, initial);
+  return lineage(path)
+    .flatMap((it) => chart.byPath.get(it)?.task ?? [])
+    .reverse();
 }
 
 /** The text of a constant duration; nothing for an expression. */

@@ -1,6 +1,6 @@
 // What the map says about each state: how many instances are in it, and whether they are stuck.
 
-import type { Client } from "quorate";
+import type { Client, Schemas } from "quorate";
 import { type Chart, isWithin, parentsOf, ROOT } from "./chart";
 
 export type Statistics = Awaited<ReturnType<Client["machines"]["statistics"]>>;
@@ -18,7 +18,18 @@ export interface Figures {
   former?: boolean;
   /** The instances relative to those of the fullest state that is not final, from 0 to 1. */
   load: number;
+  /** One entry for each task name. There are several only if versions invoke different tasks. */
+  tasks?: StateTasks[];
 }
+
+/** The open tasks of one name that a state has invoked. */
+export interface StateTasks {
+  name: string;
+  counts: Schemas["TaskCounts"];
+  isPaused: boolean;
+}
+
+const NO_TASKS = { scheduled: 0, ready: 0, running: 0, failed: 0, cancelling: 0 };
 
 /** A leaf is stuck if its oldest instance has waited this many times longer than is usual. */
 export const STUCK_FACTOR = 5;
@@ -51,6 +62,7 @@ export function toFigures(
   chart: Chart,
   versions: Map<number, Chart>,
   { time_ms, states, edges }: Statistics,
+  queues: Schemas["TaskQueue"][] = [],
 ) {
   const usual = usualWaits(edges);
   const slowest = usual.size > 0 ? Math.max(...usual.values()) : Number.POSITIVE_INFINITY;
@@ -76,6 +88,18 @@ export function toFigures(
       if (parent === state) sum.direct = instances;
       if (oldestMs !== undefined) sum.oldestMs = Math.max(sum.oldestMs ?? 0, oldestMs);
       figures.set(parent, sum);
+    }
+  }
+  for (const queue of queues) {
+    const invoking = chart.states.filter(({ task }) => task === queue.task);
+    const byState = new Map([
+      ...invoking.map(({ path }) => [path, NO_TASKS] as const),
+      ...Object.entries(queue.states),
+    ]);
+    for (const [state, counts] of byState) {
+      const own = figures.get(state) ?? NO_FIGURES;
+      const tasks = { name: queue.task, counts, isPaused: queue.paused != null };
+      figures.set(state, { ...own, tasks: [...(own.tasks ?? []), tasks] });
     }
   }
   return figures;

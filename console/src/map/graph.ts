@@ -9,6 +9,7 @@ import {
   matchesEvent,
   parentsOf,
   ROOT,
+  STOPPED,
   type State,
   type Transition,
 } from "./chart";
@@ -189,7 +190,8 @@ function isCause({ kind, key }: Transition, trigger?: string): boolean {
   if (kind === "always" || kind === "done") return false;
   if (trigger === undefined || trigger === "(other)") return true;
   if (kind === "timer") return trigger === `(after ${key})` || trigger === `(${key})`;
-  return !trigger.startsWith("(") && matchesEvent(key, trigger);
+  if (kind === "task") return trigger === key;
+  return !trigger.startsWith("(") && trigger !== STOPPED && matchesEvent(key, trigger);
 }
 
 /**

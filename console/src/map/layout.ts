@@ -55,6 +55,9 @@ export interface Options {
 
 const LINE = 15;
 const NAME_LINE = 17;
+/** The height of a task's name and of its counts, and the width of the counts. */
+const TASK_LINE = 18;
+const TASK_COUNTS_WIDTH = 150;
 /** How far a self-loop sticks out of its state. */
 const LOOP = 22;
 /** The gap between the end of a line and its state, which the arrowhead fills. */
@@ -93,7 +96,7 @@ export function useLayout(graph: Graph, options: Options): { layout?: Layout; er
   const [result, setResult] = useState<{ layout?: Layout; error?: Error }>({});
   const shape = JSON.stringify([
     options,
-    graph.states.map((it) => [it.path, it.final]),
+    graph.states.map((it) => [it.path, it.final, it.task]),
     graph.arrows.map((it) => [it.id, it.declared, options.captions && [it.transitions, it.causes]]),
   ]);
   // biome-ignore lint/correctness/useExhaustiveDependencies: the shape stands for the graph.
@@ -190,16 +193,23 @@ async function place(
   };
   add(ROOT, { id: startOf(ROOT), width: 14, height: 14 });
   if (graph.arrows.some((it) => it.from === ANY)) add(ROOT, { id: ANY, width: 92, height: 32 });
-  for (const { path: id, name, parent, leaf, final } of graph.states) {
+  for (const { path: id, name, parent, leaf, final, task } of graph.states) {
     const lines = leaf ? wrap(name, NAME_FONT, down ? 230 : 130) : [name];
     const width = measure(lines, NAME_FONT) + 28;
+    const taskWidth = task ? measure([task], LABEL_FONT) + 20 : 0;
+    const countsWidth = task && options.figures ? TASK_COUNTS_WIDTH : 0;
     names.set(id, lines);
     if (leaf) {
       const least = !options.figures ? 72 : final ? 96 : 156;
       const height = lines.length * NAME_LINE + (!options.figures ? 20 : dense ? 27 : 33);
-      add(parent, { id, width: Math.max(width, least), height });
+      const taskHeight = task ? TASK_LINE * (options.figures ? 2 : 1) + 4 : 0;
+      add(parent, {
+        id,
+        width: Math.max(width, least, taskWidth + 24, countsWidth + 24),
+        height: height + taskHeight,
+      });
     } else {
-      const least = width + (options.figures ? 70 : 0);
+      const least = width + (options.figures ? 70 : 0) + taskWidth + countsWidth;
       const layoutOptions = {
         ...spacing,
         "elk.padding": "[top=42,left=16,bottom=16,right=16]",

@@ -7,6 +7,7 @@ import type { State } from "./chart";
 import type { Figures } from "./figures";
 import { type Arrow, nodeName } from "./graph";
 import { type Route, TIP } from "./layout";
+import { describeTasks, Invocation } from "./tasks";
 
 interface Handlers {
   /** Without it, the shape is not a button. */
@@ -51,13 +52,14 @@ function control(id: string, name: string, selected: boolean, { onSelect, onHove
 export function StateBox(props: StateProps) {
   const { state, lines, figures, selected, active, visited } = props;
   const { path, leaf, final } = state;
-  const { instances = 0, oldestMs, stuck, load = 0 } = figures ?? {};
+  const { instances = 0, oldestMs, stuck, load = 0, tasks } = figures ?? {};
   const age = oldestMs === undefined ? undefined : formatDuration(oldestMs);
   const name = [
     path,
     `instances: ${formatCount(instances)}`,
     age && `oldest: ${age}`,
     stuck && "stuck",
+    describeTasks(tasks),
   ];
   const Tag = props.onSelect ? "button" : "div";
   const Icon = stuck ? TriangleAlert : Clock;
@@ -67,6 +69,7 @@ export function StateBox(props: StateProps) {
       className={classes(leaf ? "map-state" : "map-parent", {
         final,
         stuck,
+        failed: tasks?.some(({ counts }) => counts.failed > 0),
         selected,
         active,
         visited,
@@ -93,6 +96,7 @@ export function StateBox(props: StateProps) {
             )}
           </span>
         )}
+        {state.task && <Invocation name={state.task} tasks={tasks} />}
       </Tag>
     </div>
   );

@@ -1,4 +1,5 @@
 import { useDefinition, useStatistics } from "../api/queries";
+import { useTaskQueues } from "../api/tasks";
 import { useMachineName } from "../components/hooks";
 import { Loaded } from "../components/Notice";
 import { ProcessMap } from "../map";
@@ -8,12 +9,13 @@ export function Machine() {
   const machine = useMachineName();
   const definition = useDefinition(machine);
   const statistics = useStatistics(machine);
+  const queues = useTaskQueues(machine);
   const data = definition.data &&
     statistics.data && { ...definition.data, statistics: statistics.data };
-  const { error, dataUpdatedAt } = statistics.error ? statistics : definition;
+  const { error, dataUpdatedAt } = [statistics, queues].find((it) => it.error) ?? definition;
   return (
     <Loaded query={{ data, error, dataUpdatedAt }}>
-      {(all) => <ProcessMap {...all} isStale={error !== null} />}
+      {(all) => <ProcessMap {...all} queues={queues.data?.queues} isStale={error !== null} />}
     </Loaded>
   );
 }

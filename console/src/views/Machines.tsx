@@ -47,7 +47,7 @@ export function Machines() {
   );
 }
 
-function MachineCard(props: Schemas["MachineSummary"] & { detailed: boolean }) {
+export function MachineCard(props: Schemas["MachineSummary"] & { detailed: boolean }) {
   return (
     <article className="card">
       <header>

@@ -12,6 +12,8 @@ import { Values } from "../components/Values";
 import { formatDuration } from "../format";
 import { Diagram } from "../map";
 import { pathOf, Timeline } from "./instance/Timeline";
+import { SimulatedTask } from "./tasks/SimulatedTask";
+import { TaskDetails } from "./tasks/TaskDetails";
 
 type Script = { context: JsonObject; steps: NonNullable<Schemas["Simulate"]["steps"]> };
 
@@ -121,6 +123,20 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
           )}
           <ErrorNotice error={simulate.error} />
         </Card>
+        {run && instance?.tasks && (
+          <Card title="Tasks">
+            {instance.tasks.map((task) => (
+              <TaskDetails key={task.id} task={task} now={run.result.time_ms}>
+                <SimulatedTask
+                  task={task}
+                  definition={definition}
+                  isPending={simulate.isPending}
+                  onStep={(step) => replay([...steps, step])}
+                />
+              </TaskDetails>
+            ))}
+          </Card>
+        )}
         {run && instance && (
           <Card title="Timeline">
             <Timeline instance={instance} records={run.result.records} now={run.result.time_ms} />

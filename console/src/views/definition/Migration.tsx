@@ -28,6 +28,8 @@ export function Migration({ summary }: { summary: Schemas["MachineSummary"] }) {
     refetchInterval: migrate.isPending && 1000,
   });
   const left = plan.data?.reduce((sum, row) => sum + row.instances, 0) ?? 0;
+  const started = plan.data?.reduce((sum, row) => sum + (row.tasks_started ?? 0), 0) ?? 0;
+  const cancelled = plan.data?.reduce((sum, row) => sum + (row.tasks_cancelled ?? 0), 0) ?? 0;
   const done = Math.max(0, instances - left);
   const failure = migrate.data?.failure;
   const close = () => setTarget(undefined);
@@ -97,6 +99,11 @@ export function Migration({ summary }: { summary: Schemas["MachineSummary"] }) {
               This moves {plural(left, "instance")} and cannot be undone. It stops if you close this
               tab, and can be started again.
             </p>
+            {started + cancelled > 0 && (
+              <Notice tone="warn">
+                It starts {plural(started, "task")} and cancels {formatCount(cancelled)}.
+              </Notice>
+            )}
             <DialogButtons onClose={close}>
               <SubmitButton isPending={false}>Migrate</SubmitButton>
             </DialogButtons>

@@ -4,7 +4,16 @@ import { parse, stringify } from "smol-toml";
 export type Syntax = "toml" | "json";
 
 /** The order in which people write these keys. The cluster stores all keys sorted. */
-const ORDER = ["format", "machine", "version", "description", "initial", "context", "events"];
+const ORDER = [
+  "format",
+  "machine",
+  "version",
+  "description",
+  "initial",
+  "context",
+  "events",
+  "tasks",
+];
 
 /** Writes a definition as text. TOML has no null, so a definition with one is written as JSON. */
 export function toSource(definition: JsonObject, syntax: Syntax): string {

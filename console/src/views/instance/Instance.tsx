@@ -25,6 +25,7 @@ import { Values } from "../../components/Values";
 import { Diagram } from "../../map";
 import { routes } from "../../routes";
 import { Explanation } from "./Explanation";
+import { InstanceTasks } from "./InstanceTasks";
 import { pathOf, Timeline } from "./Timeline";
 
 type Current = Schemas["Instance"];
@@ -95,6 +96,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
             </header>
             <div className="columns">
               <div className="stack">
+                <InstanceTasks instance={instance} now={now} />
                 <Card title="Events">
                   {definition && <Events {...{ instance, definition, mayWrite }} />}
                 </Card>

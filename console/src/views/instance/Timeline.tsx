@@ -2,7 +2,8 @@ import type { HistoryRecord, JsonObject, Schemas } from "quorate";
 import { Change } from "../../components/Change";
 import { Badge, Time } from "../../components/parts";
 import { Values } from "../../components/Values";
-import { formatDuration, formatValue } from "../../format";
+import { formatDuration, formatValue, plural } from "../../format";
+import { Attempts } from "../tasks/TaskDetails";
 
 type Move = Extract<HistoryRecord, { to: string }>;
 
@@ -85,6 +86,15 @@ function ContextChanges({ before, after }: { before: JsonObject; after: JsonObje
   );
 }
 
+function EndedTask({ task, outcome, attempts }: Schemas["EndedTask"]) {
+  const last = attempts.at(-1);
+  const text = `Task ${task} ${outcome}`;
+  if (!last) return <p className="hint">{text}</p>;
+  return (
+    <Attempts summary={`${text} after ${plural(last.attempt, "attempt")}`} attempts={attempts} />
+  );
+}
+
 /** A history, newest first, below the timers that are pending at `now`. */
 export function Timeline(props: {
   instance: Pick<Schemas["Instance"], "final" | "timers">;
@@ -124,6 +134,9 @@ export function Timeline(props: {
         </p>
         {record.data && <Values values={record.data} />}
         {before && record.context && <ContextChanges before={before} after={record.context} />}
+        {record.tasks?.map((task) => (
+          <EndedTask key={task.id} {...task} />
+        ))}
       </li>
     );
   });

@@ -9,7 +9,7 @@ import { DialogButtons, EventInputs, Form, readEvent, SubmitButton } from "../..
 import { ErrorNotice, Notice } from "../../components/Notice";
 import { Dialog } from "../../components/parts";
 import { formatCount, plural } from "../../format";
-import { toChart } from "../../map";
+import { tasksOnEntry, toChart } from "../../map";
 import { routes } from "../../routes";
 import { describeFilter, type Filter } from "./filter";
 
@@ -98,6 +98,9 @@ export function BulkDialog(props: {
           onSubmit={(action) => steps.mutate(beginDryRun({ ...filter, ...action, all: !scope }))}
         />
       </div>
+      {run?.isDry && run.request.to && (
+        <StartedTasks definition={props.definition} state={run.request.to} />
+      )}
       {run && <Progress machine={machine} run={run} isRunning={steps.isPending} />}
       <ErrorNotice error={steps.error} />
       {run && (
@@ -190,6 +193,18 @@ function ActionForm(props: {
         <SubmitButton isPending={props.isPending}>Dry run</SubmitButton>
       </DialogButtons>
     </Form>
+  );
+}
+
+/** A forced state starts work outside the cluster, which must not come as a surprise. */
+function StartedTasks({ definition, state }: { definition: JsonObject; state: string }) {
+  const tasks = tasksOnEntry(toChart(definition), state);
+  if (tasks.length === 0) return null;
+  return (
+    <Notice tone="warn">
+      Forcing an instance into {state} starts its {tasks.length === 1 ? "task" : "tasks"}{" "}
+      <b>{tasks.join(", ")}</b>, which a worker will run.
+    </Notice>
   );
 }
 

@@ -276,7 +276,9 @@ impl Client {
     }
 
     pub(crate) async fn send(&self, call: &Operation) -> Result<RawResponse, ClientError> {
-        self.send_with_retry(call, &mut self.begin_call()).await
+        let mut attempts = self.begin_call();
+        attempts.extend_deadline(call.wait);
+        self.send_with_retry(call, &mut attempts).await
     }
 
     /// Starts the clock of a call.
@@ -336,14 +338,14 @@ impl Client {
                 Ok(response) => {
                     // Attempts still in flight may yet be applied, even if this response is a
                     // refusal.
-                    attempts.unknown |= !in_flight.is_empty() && !call.is_read();
+                    attempts.unknown |= !in_flight.is_empty() && !call.is_read;
                     self.on_success(position, response.is_leader, &in_flight);
                     return final_response(call, response, attempts);
                 }
                 Err(kind) => kind,
             };
             let failure = AttemptError { endpoint: endpoint.authority().to_owned(), kind };
-            let applied = if call.is_read() { WasApplied::No } else { failure.applied() };
+            let applied = if call.is_read { WasApplied::No } else { failure.applied() };
             attempts.unknown |= applied == WasApplied::Unknown;
             self.on_failure(attempts, failure);
             // Only idempotent calls are hedged, so no other attempt is in flight.

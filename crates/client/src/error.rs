@@ -135,12 +135,12 @@ pub enum ClientError {
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The machine or the instance does not exist.
+    /// The machine, the instance or the task does not exist.
     NotFound,
     /// The instance exists already, a precondition does not hold, or a key or a version was used
     /// for something else.
     Conflict,
-    /// The lease has ended; stop working on the job.
+    /// The lease has ended; stop working on the task.
     LeaseLost,
     /// The write is not possible now: for example, it has no transition, a guard is false, or a
     /// limit is reached.

@@ -5,8 +5,8 @@
 //! request id**, so it takes effect at most once. A rejection is an error, and every error reports
 //! whether the write [was applied](ClientError::applied).
 //!
-//! A [`Worker`] runs the jobs of a queue. A [`Machine`] from `quorate codegen` gives states, events
-//! and contexts their types.
+//! A [`Worker`] runs the tasks that states invoke. A [`Machine`] from `quorate codegen` gives
+//! states, events and contexts their types.
 //!
 //! # Examples
 //!
@@ -72,9 +72,10 @@ mod worker;
 pub mod request {
     pub use crate::operations::bulk::BulkOperation;
     pub use crate::operations::draft::ResponseFuture;
+    pub use crate::operations::leases::{PollTasks, ReportTasks};
     pub use crate::operations::list::{Instances, List, Page};
     pub use crate::operations::read::Query;
-    pub use crate::operations::take::Take;
+    pub use crate::operations::tasks::ResolveTasks;
     pub use crate::operations::transaction::Transact;
     pub use crate::operations::wait::Wait;
     pub use crate::operations::watch::Subscribe;
@@ -87,14 +88,14 @@ pub use client::Client;
 pub use config::ClientConfig;
 pub use endpoint::Endpoint;
 pub use error::{AttemptError, AttemptErrorKind, ClientError, ConfigError, ErrorKind};
-pub use machine::{AnyEvent, Machine};
+pub use machine::{AnyEvent, Machine, TaskType};
 pub use operations::backup::Download;
 pub use operations::batch::{MAX_BATCH_BYTES, MAX_BATCH_LEN};
 pub use operations::draft::random_id;
 pub use operations::list::{Items, ListedInstance};
 pub use operations::machines::DiagramFormat;
 pub use operations::pipeline::Pipeline;
-pub use operations::take::Job;
+pub use operations::tasks::TaskSelection;
 pub use operations::transaction::Write;
 pub use operations::watch::Watch;
 pub use operations::write::{Accepted, Proposed};
@@ -110,4 +111,4 @@ pub use retry::policy::RetryPolicy;
 pub use retry::{breaker::Breaker, breaker::BreakerState, policy::Jitter};
 #[cfg(all(unix, feature = "test-util"))]
 pub use test_util::{TestCluster, TestClusterBuilder};
-pub use worker::{Worker, WorkerBuilder, WorkerError};
+pub use worker::{Task, TaskError, Worker, WorkerError};

@@ -1,4 +1,4 @@
-//! The [`Machine`] trait, which gives the operations on a machine their types.
+//! The traits [`Machine`] and [`TaskType`], which give operations and handlers their types.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -36,8 +36,6 @@ pub trait Machine {
     type State: Serialize + DeserializeOwned + Send + 'static;
     /// An event with its data, as `{"event": NAME}` or `{"event": NAME, "data": {…}}`.
     type Event: Serialize;
-    /// An event without its data, as a JSON string.
-    type EventName: Serialize;
     /// The context of a new instance, as a JSON object. It may leave out fields that have defaults.
     type Input: Serialize;
     /// The context of an instance, from a JSON object.
@@ -47,12 +45,44 @@ pub trait Machine {
     fn name(&self) -> &str;
 }
 
+/// A task of a machine, with the types of its input and output; see
+/// [`Worker::task`](crate::Worker::task).
+///
+/// `quorate codegen --lang rust` implements this trait for each task of a definition. Strings
+/// implement it too, with JSON values for types.
+pub trait TaskType {
+    /// What a handler gets, from a JSON object.
+    type Input: DeserializeOwned + Send + 'static;
+    /// What a handler returns, as a JSON object. Any other value counts as an empty object.
+    type Output: Serialize + 'static;
+
+    /// The name of the task.
+    fn name(&self) -> &str;
+}
+
+impl<T: TaskType + ?Sized> TaskType for &T {
+    type Input = T::Input;
+    type Output = T::Output;
+
+    fn name(&self) -> &str {
+        (**self).name()
+    }
+}
+
 macro_rules! untyped {
     ($name:ty) => {
+        impl TaskType for $name {
+            type Input = Map<String, Value>;
+            type Output = Value;
+
+            fn name(&self) -> &str {
+                self
+            }
+        }
+
         impl Machine for $name {
             type State = String;
             type Event = AnyEvent;
-            type EventName = String;
             type Input = Value;
             type Context = Map<String, Value>;
 
@@ -69,7 +99,6 @@ untyped!(String);
 impl<M: Machine + ?Sized> Machine for &M {
     type State = M::State;
     type Event = M::Event;
-    type EventName = M::EventName;
     type Input = M::Input;
     type Context = M::Context;
 

@@ -3,7 +3,7 @@
 //! With `quorate dev` running, start it with `cargo run -p worker`, and then:
 //!
 //! ```text
-//! quorate create jobs/1 --context '{"tenant":"acme","payload":"hello"}'
+//! quorate create jobs/1 --context '{"payload":"hello"}'
 //! quorate wait jobs/1
 //! ```
 //!
@@ -11,24 +11,23 @@
 
 mod jobs;
 
-use anyhow::{Result, ensure};
-use quorate_client::{Client, Job, Worker};
+use anyhow::Result;
+use quorate_client::{Client, Task, TaskError, Worker};
 
-use crate::jobs::{Context, EventName, FinishData, Jobs, State};
+use crate::jobs::{Jobs, ProcessInput, ProcessTask};
 
-async fn shout(job: Job<Context>) -> Result<FinishData> {
-    ensure!(!job.context.payload.is_empty(), "there is nothing to shout");
-    Ok(FinishData { result: Some(job.context.payload.to_uppercase()) })
+async fn shout(task: Task<ProcessInput>) -> Result<(), TaskError> {
+    if task.input.payload.is_empty() {
+        return Err(TaskError::permanent("empty", "there is nothing to shout"));
+    }
+    println!("{}", task.input.payload.to_uppercase());
+    Ok(())
 }
 
 async fn worker(client: &Client) -> Result<Worker> {
     client.apply(Jobs, include_str!("../jobs.toml")).await?;
-    Ok(client
-        .worker(Jobs, State::Queued, EventName::Start, EventName::Finish)
-        .error(EventName::Fail)
-        .concurrency(20)
-        .on_error(|error| eprintln!("{error}"))
-        .handler(shout))
+    let worker = client.worker(Jobs).concurrency(20).on_error(|error| eprintln!("{error}"));
+    Ok(worker.task(ProcessTask, shout))
 }
 
 #[tokio::main]
@@ -41,40 +40,27 @@ async fn main() -> Result<()> {
 mod tests {
     use std::time::Duration;
 
-    use quorate_client::{TestCluster, WaitOutcome};
+    use quorate_client::TestCluster;
+    use quorate_client::api::task::TaskStatus;
 
     use super::*;
-    use crate::jobs::{DelayData, Event, Input};
+    use crate::jobs::{Event, Input, State};
 
     #[tokio::test]
-    async fn jobs_end_with_a_result_or_an_error() -> Result<()> {
+    async fn a_job_is_done_or_waits_for_an_operator() -> Result<()> {
         // With an installed server, `TestCluster::start()` is enough.
         let cluster = TestCluster::builder().binary(quorate_e2e::quorate()?).start().await?;
         let client = cluster.client();
-        let worker = worker(client).await?;
+        let worker = worker(client).await?.concurrency(1);
 
-        let hello = Input { payload: Some("hello".into()), ..Input::new("acme") };
-        let delay = Event::Delay(DelayData { ms: 1 });
-        let delayed = client.propose(Jobs, "hello", delay).or_create(hello).await?;
-        assert_eq!(delayed.state, State::Delayed);
-        let empty =
-            client.create(Jobs, Input { max_attempts: Some(1), ..Input::new("acme") }).await?;
+        let empty = client.create(Jobs, Input::new("")).await?;
+        let hello = client.create(Jobs, Input::new("hello")).await?;
+        worker.run_until(client.wait(Jobs, &hello.id).max_wait(Duration::from_secs(180))).await?;
+        assert_eq!(client.get(Jobs, &hello.id).await?.state, State::Done);
+        assert_eq!(client.get(Jobs, &empty.id).await?.tasks[0].status, TaskStatus::Failed);
 
-        let end = async |id| {
-            let wait = client.wait(Jobs, id).state(State::Done).state(State::Dead);
-            let waited = wait.max_wait(Duration::from_secs(180)).await?;
-            let WaitOutcome::Reached(job) = waited else { anyhow::bail!("{waited:?}") };
-            Ok(job.context)
-        };
-        let ends = async {
-            let ends = (end("hello").await, end(&empty.id).await);
-            worker.stop();
-            ends
-        };
-        let (ran, (hello, empty)) = tokio::join!(worker.run(), ends);
-        ran?;
-        assert_eq!(hello?.result.as_deref(), Some("HELLO"));
-        assert_eq!(empty?.error.as_deref(), Some("there is nothing to shout"));
+        let cancelled = client.propose(Jobs, &empty.id, Event::Cancel).await?;
+        assert_eq!(cancelled.state, State::Cancelled);
         Ok(())
     }
 }

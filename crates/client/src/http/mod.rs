@@ -13,7 +13,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
-use hyper::{Request, Response};
+use hyper::{Method, Request, Response};
 use quorate_api::header::{QUORATE_AGE_MS, QUORATE_IS_LEADER};
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use tokio::time::{Instant, timeout_at};
@@ -76,8 +76,8 @@ impl Signals {
     }
 }
 
-/// No panic can leave these values invalid.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Locks a value that no panic can leave invalid.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -171,7 +171,7 @@ impl Transport {
             let _ = write!(url, "{separator}timeout={}ms", timeout.as_millis().max(1));
         }
         let mut request = Request::builder().method(call.method.clone()).uri(url);
-        if !call.is_read() {
+        if call.method != Method::GET {
             request = request.header(CONTENT_TYPE, HeaderValue::from_static(call.content_type));
         }
         for (name, value) in &call.headers {

@@ -34,6 +34,8 @@ pub(crate) struct Operation {
     pub(crate) age: Option<Duration>,
     /// Whether sending the request twice has the same effect as sending it once.
     pub(crate) idempotent: bool,
+    /// Whether the request changes nothing, so that its outcome is never unknown.
+    pub(crate) is_read: bool,
     /// Whether to send the remaining time as `?timeout=`.
     pub(crate) sends_timeout: bool,
     /// Whether the response is NDJSON, so that a truncated body is still useful.
@@ -52,6 +54,7 @@ impl Operation {
         }
         Operation {
             idempotent: method == Method::GET,
+            is_read: method == Method::GET,
             method,
             path,
             query: BTreeMap::new(),
@@ -134,6 +137,17 @@ impl Operation {
         Operation { idempotent: true, ..self }
     }
 
+    /// For a read that uses POST because it needs a body.
+    pub(crate) fn read_only(self) -> Operation {
+        Operation { is_read: true, ..self.idempotent() }
+    }
+
+    /// Asks the node to hold the request for up to `wait`, until it has something to return.
+    pub(crate) fn long_poll(self, wait: Duration) -> Operation {
+        let text = (!wait.is_zero()).then(|| format!("{}ms", wait.as_millis().max(1)));
+        Operation { wait, ..self.query("wait", text) }
+    }
+
     /// For routes that have no `timeout` parameter, or give it another meaning.
     pub(crate) fn without_timeout(self) -> Operation {
         Operation { sends_timeout: false, ..self }
@@ -144,12 +158,8 @@ impl Operation {
         self.wait + Duration::from_millis(self.body.len() as u64 * 1_000 / MIN_UPLOAD_RATE)
     }
 
-    pub(crate) fn is_read(&self) -> bool {
-        self.method == Method::GET
-    }
-
     /// What to report if the response is missing or invalid.
     pub(crate) fn applied_if_in_doubt(&self) -> WasApplied {
-        if self.is_read() { WasApplied::No } else { WasApplied::Unknown }
+        if self.is_read { WasApplied::No } else { WasApplied::Unknown }
     }
 }

@@ -12,6 +12,7 @@ use quorate_api::definition::{MachineList, MachineSummary};
 use quorate_api::feed::Start;
 use quorate_api::history::{HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::instance::ListPage;
+use quorate_api::task::{Task, TaskList};
 use quorate_api::token::Etag;
 use quorate_api::webhooks::{ParkedEvent, ParkedPage};
 use serde::de::DeserializeOwned;
@@ -174,7 +175,7 @@ impl<P> List<P> {
         List { draft, operation, pages: PhantomData }
     }
 
-    fn set(self, name: &'static str, value: impl Display) -> Self {
+    pub(super) fn set(self, name: &'static str, value: impl Display) -> Self {
         List::new(self.draft, self.operation.query(name, Some(value)))
     }
 
@@ -258,6 +259,7 @@ page!(ListPage<T>, instances: T, cursor: String, "cursor");
 page!(HistoryPage, records: HistoryRecord, next: u64, "from");
 page!(HistoryList, histories: HistoryPage, cursor: String, "cursor");
 page!(MachineList, machines: MachineSummary, cursor: String, "cursor");
+page!(TaskList, tasks: Task, cursor: String, "cursor");
 page!(ParkedPage, parked: ParkedEvent, cursor: String, "cursor");
 
 /// Items that are requested as they are read. It is also a [`Stream`], and ends after its first

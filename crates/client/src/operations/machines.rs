@@ -1,10 +1,10 @@
 //! Machine definitions and migrations.
 
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::deletion::DeletedMachine;
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::statistics::Statistics;
-use quorate_api::take::DeletedMachine;
 
 use super::draft::Draft;
 use super::list::List;

@@ -3,13 +3,15 @@
 use quorate_api::batch::Mutation;
 use quorate_api::instance::CreateInstance;
 use quorate_api::proposal;
+use quorate_api::task::{CompleteTask, Lease};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 use ring::digest::{SHA256, digest};
+use serde::Serialize;
 
 use super::draft::{Draft, RequestId, ResponseFuture, random_key};
 use super::write::{Create, Propose};
 use crate::http::Operation;
-use crate::{Accepted, Client, ClientError};
+use crate::{Accepted, Client, ClientError, Machine};
 
 const LINE: &str = "a line of a batch or a transaction";
 
@@ -27,6 +29,21 @@ pub struct Write {
 }
 
 impl Write {
+    /// A step of a [transaction](Client::transact) that completes a task, so that its `onDone` is
+    /// taken together with the other steps or not at all. The transaction is rejected with
+    /// `lease_lost` if the lease has ended. A batch cannot have such a line.
+    pub fn complete_task(machine: impl Machine, lease: Lease, output: impl Serialize) -> Write {
+        let line = match serde_json::to_value(output) {
+            Ok(output) => Ok(Mutation {
+                machine: machine.name().to_owned(),
+                complete: Some(CompleteTask { lease, output: Some(output) }),
+                ..Mutation::default()
+            }),
+            Err(error) => Err(ClientError::InvalidArgument(format!("invalid output: {error}"))),
+        };
+        Write { line, has_random_id: false }
+    }
+
     fn new(mut draft: Draft, line: Mutation) -> Write {
         if !draft.headers.is_empty() || !draft.age.is_zero() {
             draft.fail(format!("{LINE} cannot have an actor, an age or a trace"));

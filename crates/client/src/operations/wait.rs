@@ -106,9 +106,7 @@ where
             // The first request only fetches a position: until then, a retry could miss a change.
             let mut wait = MIN_REQUEST_WAIT;
             loop {
-                let text = format!("{}ms", wait.as_millis());
-                let request = base.clone().query("wait", Some(text)).query("from", from);
-                let request = Operation { wait, ..request };
+                let request = base.clone().long_poll(wait).query("from", from);
                 let outcome = draft.client.call_typed::<_, WaitOutcome>(&request).await?;
                 let WaitOutcome::TimedOut { position } = outcome else { return Ok(outcome) };
                 let left = max_wait.saturating_sub(started.elapsed());

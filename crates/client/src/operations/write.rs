@@ -3,13 +3,13 @@
 use std::marker::PhantomData;
 
 use quorate_api::cluster::{OpenSession, SessionOpened};
+use quorate_api::deletion::{Deleted, Deletion};
 use quorate_api::header::{QUORATE_ACTOR, QUORATE_SIGNATURE, format_session};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::{Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse};
 use quorate_api::problem::WasApplied;
 use quorate_api::proposal::{self, Expect};
-use quorate_api::take::{Deleted, Deletion};
-use quorate_api::token::{Etag, Lease};
+use quorate_api::token::Etag;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -116,7 +116,7 @@ impl Client {
     /// # Errors
     ///
     /// - Rejected with `machine_not_found` or `instance_not_found`.
-    /// - Rejected with `lease_lost` or `conflict` if a precondition does not hold.
+    /// - Rejected with `conflict` if a precondition does not hold.
     /// - Rejected with `unknown_event`, `no_transition`, `final`, `forbidden`, `payload_invalid`,
     ///   `guard_failed` or `invariant_violated` if the definition does not allow the transition.
     /// - Rejected with `limit_reached`, `cost_exceeded` or `quota_exceeded` at a limit.
@@ -269,12 +269,6 @@ impl<M: Machine> Propose<M> {
     /// Sets or replaces the data of the event, a JSON object, also for [`Client::propose_to`].
     pub fn data(mut self, data: impl Serialize) -> Self {
         self.body.data = self.draft.encode("data", data);
-        self
-    }
-
-    /// Rejects the proposal with `lease_lost` if this lease has ended.
-    pub fn lease(mut self, lease: Lease) -> Self {
-        self.expect().lease = Some(lease);
         self
     }
 

@@ -1,159 +1,243 @@
-//! The worker of a job queue. `builder` collects its settings, `definition` checks them, this
-//! module takes jobs, and `job` sees each one through.
+//! The worker, which follows "The rules for workers" in `clients/README.md`.
+//!
+//! A run has three loops. `dispatch` fills the slots and reports outcomes, with the requests of
+//! `exchange`. `leases` has the other two, which renew leases and wait for cancellations. `attempt`
+//! sees one handler through, and `task` has the types that a handler sees.
 
-mod builder;
-mod definition;
-mod job;
+mod attempt;
+mod dispatch;
+mod exchange;
+mod leases;
+mod task;
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::outcome::RejectionCode;
-use quorate_api::problem::ProblemCode;
-use quorate_api::take::{Take, TakeOutcome, Taken};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use quorate_api::task::{Lease, MAX_WORKER_BYTES, TaskId};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-pub use self::builder::WorkerBuilder;
-use self::builder::{Handler, Settings};
-use self::definition::Heartbeats;
-use self::job::Claim;
-use crate::operations::draft::{RequestId, random_key};
-use crate::operations::take::Poller;
-use crate::{ClientError, Jitter, Pipeline, RetryPolicy};
+use self::dispatch::Dispatcher;
+use self::leases::Leases;
+use self::task::Handler;
+pub use self::task::{Task, TaskError};
+use crate::{Client, ClientError, Jitter, Machine, RetryPolicy, TaskType, random_id};
 
-/// The most jobs that one `take` can return.
-const MAX_TAKE: u32 = 100;
-/// How long a stopping worker waits for the cluster: for its last poll, and after the grace period
-/// for its last results.
-const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a stopping worker waits for its last poll, and after the stop timeout for its last
+/// handlers and reports.
+const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes jobs from a queue, and runs a handler for each. [`Client::worker`](crate::Client::worker)
-/// builds one.
+/// Runs handlers for the tasks of one machine. [`Client::worker`] creates one.
 ///
-/// - It takes only as many jobs as it has free slots, and renews their leases with heartbeats.
-/// - If a lease is lost, it cancels the handler by dropping its future, and proposes nothing more
-///   for that job.
-/// - It sends results in batches, and retries them for as long as the lease may last.
+/// It leases only as many tasks as it has free slots, renews their leases, tells handlers when they
+/// are [cancelled](Task::cancelled), and reports each outcome until the cluster has answered.
 ///
-/// A job can start more than once, so make its work idempotent. It finishes only once.
+/// A handler can run more than once for a task, so use [`Task::id`] as an idempotency key. The
+/// cluster applies only one outcome.
 ///
-/// Cloning is cheap, and [`stop`](Self::stop) on any clone stops all of them.
+/// [`stop`](Self::stop) on any clone stops all of them.
 ///
 /// # Examples
 ///
-/// ```no_run
-/// use quorate_client::{Client, Job};
+/// ```
+#[doc = connect!()]
+/// use quorate_client::{Task, TaskError};
+/// use serde_json::json;
 ///
-/// async fn send(job: Job) -> std::io::Result<()> {
-///     println!("sending mail to {}", job.context["to"]);
+/// async fn send(task: Task) -> Result<(), TaskError> {
+///     println!("sending mail to {}", task.input["to"]);
 ///     Ok(())
 /// }
 ///
-/// # async fn example(client: Client) -> Result<(), quorate_client::ClientError> {
-/// let worker = client.worker("mail", "Queued", "start", "finish").error("fail").concurrency(20);
-/// worker.handler(send).run_until(tokio::signal::ctrl_c()).await?;
-/// # Ok(())
-/// # }
+/// let definition = r#"
+///     format = 1
+///     machine = "mail"
+///     version = 1
+///     initial = "Sending"
+///     context.to = { type = "string" }
+///     states.Sending.invoke = { task = "send", onDone = "Sent" }
+///     states.Sent.type = "final"
+/// "#;
+/// client.apply("mail", definition).await?;
+/// client.create("mail", json!({ "to": "ann@example.com" })).id("7").await?;
+///
+/// let worker = client.worker("mail").concurrency(20).task("send", send);
+/// // A service would run until `tokio::signal::ctrl_c()`.
+/// worker.run_until(client.wait("mail", "7")).await?;
+/// assert_eq!(client.get("mail", "7").await?.state, "Sent");
+/// # Ok(()) }
 /// ```
 #[derive(Clone)]
 #[must_use = "a worker does nothing until it is run"]
 pub struct Worker {
-    settings: Settings,
-    handler: Handler,
+    client: Client,
+    machine: String,
+    handlers: BTreeMap<String, Handler>,
+    concurrency: usize,
+    name: Option<String>,
+    key: Option<String>,
+    stop_timeout: Duration,
+    on_error: Option<Arc<dyn Fn(WorkerError) + Send + Sync>>,
     stop: CancellationToken,
 }
 
-/// A problem that does not end a worker; see [`WorkerBuilder::on_error`].
+/// A problem that does not end a worker; see [`Worker::on_error`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WorkerError {
-    /// Reading the definition or taking jobs has failed. The worker tries again.
-    #[error("cannot take jobs: {0}")]
-    Take(ClientError),
-    /// A handler has returned an error, or panicked.
-    #[error("job {id} failed: {message}")]
+    /// A request has failed. The worker tries again if that may help.
+    #[error("a request failed: {0}")]
+    Request(ClientError),
+    /// A handler has returned an error or panicked, or its output could not be applied.
+    #[error("task {id} of instance {instance} failed: {code}: {message}")]
     #[non_exhaustive]
-    Handler {
-        /// The id of the job.
-        id: String,
+    Failed {
+        /// The task.
+        id: TaskId,
+        /// The instance that invoked it.
+        instance: String,
+        /// The code of the error.
+        code: String,
         /// The text of the error.
         message: String,
     },
-    /// A heartbeat or a result has failed. The worker tries again if that may help.
-    #[error("cannot propose {event} to job {id}: {error}")]
-    #[non_exhaustive]
-    Proposal {
-        /// The id of the job.
-        id: String,
-        /// The name of the event.
-        event: String,
-        /// Why it failed.
-        error: ClientError,
-    },
-    /// The worker has given up on a job without a confirmed result: the lease has ended, or the
-    /// worker is stopping and cannot reach the cluster.
-    #[error("lost the lease on job {id}")]
+    /// An outcome has come after the end of its lease, and was not applied.
+    #[error("the lease {lease} for instance {instance} had ended before its outcome was reported")]
     #[non_exhaustive]
     LeaseLost {
-        /// The id of the job.
-        id: String,
+        /// The lease of the attempt.
+        lease: Lease,
+        /// The instance that invoked the task.
+        instance: String,
+    },
+    /// A handler was still running long after it had lost its lease, so the worker has dropped its
+    /// future.
+    #[error(
+        "abandoned the handler of task {id} of instance {instance}, which ignores its cancellation"
+    )]
+    #[non_exhaustive]
+    Abandoned {
+        /// The task.
+        id: TaskId,
+        /// The instance that invoked it.
+        instance: String,
+    },
+    /// The worker has stopped although handlers were running, or outcomes were unconfirmed. Those
+    /// attempts fail when their leases end.
+    #[error("stopped without reporting {tasks} task(s), whose leases will expire")]
+    #[non_exhaustive]
+    Unreported {
+        /// The number of such tasks.
+        tasks: usize,
     },
 }
 
-/// What the jobs of one call of [`Worker::run`] share.
-struct Run {
-    settings: Settings,
-    handler: Handler,
-    heartbeats: Heartbeats,
-    pipeline: Pipeline,
-    /// Cancelled when the grace period has ended.
-    abort: CancellationToken,
+/// Workers.
+impl Client {
+    /// Creates a [`Worker`] for a machine. Give it a handler with [`Worker::task`], and run it.
+    pub fn worker(&self, machine: impl Machine) -> Worker {
+        Worker {
+            client: self.clone(),
+            machine: machine.name().to_owned(),
+            handlers: BTreeMap::new(),
+            concurrency: 10,
+            name: None,
+            key: None,
+            stop_timeout: Duration::from_secs(30),
+            on_error: None,
+            stop: CancellationToken::new(),
+        }
+    }
 }
 
 impl Worker {
-    /// Works on jobs until [`stop`](Self::stop) is called, and the handlers have ended. Dropping
-    /// the future cancels all handlers at once; their jobs return when their leases end.
+    /// Sets the handler for a task, which is given by its name or by its generated type. Each
+    /// attempt runs in a Tokio task of its own.
+    ///
+    /// The handler returns the task's output, or a [`TaskError`]. A panic, or an input that does not
+    /// fit `T`, fails the attempt like an error. An output that does not fit the definition makes
+    /// the task wait for an operator, because the work is done and must not be repeated.
+    pub fn task<T, F, Fut, O>(mut self, task: T, handler: F) -> Self
+    where
+        T: TaskType,
+        F: Fn(Task<T::Input>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<O, TaskError>> + Send + 'static,
+        O: Into<T::Output>,
+    {
+        self.handlers.insert(task.name().to_owned(), task::erase::<_, T::Output, _, _, _>(handler));
+        self
+    }
+
+    /// Sets the most handlers that run at once, over all task names; at least 1. Default: 10.
+    pub fn concurrency(mut self, concurrency: usize) -> Self {
+        self.concurrency = concurrency;
+        self
+    }
+
+    /// Sets the first part of the id that operators see, `NAME:PID:RANDOM`. Default: the host name.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.name = Some(name.into());
+        self
+    }
+
+    /// Selects the tasks whose `key` in the definition has this value, such as one tenant's.
+    pub fn key(mut self, key: impl Into<String>) -> Self {
+        self.key = Some(key.into());
+        self
+    }
+
+    /// Sets how long handlers may go on after [`stop`](Self::stop). Default: 30 s.
+    pub fn stop_timeout(mut self, timeout: Duration) -> Self {
+        self.stop_timeout = timeout;
+        self
+    }
+
+    /// Sets a function that is told of each problem. It must not block. Default: a `tracing`
+    /// warning.
+    pub fn on_error(mut self, hook: impl Fn(WorkerError) + Send + Sync + 'static) -> Self {
+        self.on_error = Some(Arc::new(hook));
+        self
+    }
+
+    /// Works until [`stop`](Self::stop) is called and the handlers have ended. Dropping the future
+    /// drops all handlers at once; their attempts fail when their leases end.
     ///
     /// # Errors
     ///
-    /// Fails if the machine lacks the state or one of the events, or after an error that retrying
-    /// will not fix, such as a revoked token or a deleted machine. It then first stops as usual. It
-    /// keeps running while the cluster is unavailable.
+    /// [`ClientError::InvalidArgument`] if there is no handler or no slot. After an error that
+    /// retrying will not fix, such as an unknown task name, a missing role or a deleted machine, the
+    /// worker stops as usual and then returns that error. It keeps running while the cluster is
+    /// unavailable.
     pub async fn run(&self) -> Result<(), ClientError> {
-        let Some(heartbeats) = self.stop.run_until_cancelled(self.prepare()).await else {
-            return Ok(());
-        };
-        let heartbeats = heartbeats?;
-        let (settings, handler) = (self.settings.clone(), Arc::clone(&self.handler));
-        let pipeline = settings.draft.client.pipeline();
-        let run = Arc::new(Run {
-            settings,
-            handler,
-            heartbeats,
-            pipeline,
-            abort: CancellationToken::new(),
-        });
-        let stopping = self.stop.child_token();
-        let work = async {
-            let mut jobs = JoinSet::new();
-            let result = run.take_jobs(&mut jobs, &stopping).await;
-            stopping.cancel();
-            while jobs.join_next().await.is_some() {}
-            result
-        };
-        let end_grace = async {
-            stopping.cancelled().await;
-            sleep(run.settings.grace).await;
-            run.abort.cancel();
-            std::future::pending().await
-        };
-        tokio::select! {
-            result = work => result,
-            never = end_grace => never,
+        if self.handlers.is_empty() || self.concurrency == 0 {
+            let detail = "a worker needs at least one handler, and a concurrency of at least 1";
+            return Err(ClientError::InvalidArgument(detail.to_owned()));
         }
+        let run = Arc::new(Run {
+            worker: self.clone(),
+            id: self.new_id(),
+            leases: Leases::default(),
+            stopping: self.stop.child_token(),
+            interrupted: CancellationToken::new(),
+        });
+        let give_up = async {
+            run.stopping.cancelled().await;
+            sleep(self.stop_timeout).await;
+            run.interrupted.cancel();
+            sleep(LAST_CALL_TIMEOUT).await;
+            run.warn(WorkerError::Unreported { tasks: run.leases.count() });
+        };
+        let mut dispatcher = Dispatcher::new(&run);
+        tokio::select! {
+            () = dispatcher.dispatch() => {}
+            () = give_up => {}
+            never = run.keep_renewing() => match never {},
+            never = run.watch_cancellations() => match never {},
+        }
+        dispatcher.into_result()
     }
 
     /// Like [`run`](Self::run), and calls [`stop`](Self::stop) when `signal` completes.
@@ -161,7 +245,7 @@ impl Worker {
     /// # Errors
     ///
     /// Those of [`run`](Self::run).
-    pub async fn run_until(&self, signal: impl Future) -> Result<(), ClientError> {
+    pub async fn run_until(&self, signal: impl IntoFuture) -> Result<(), ClientError> {
         let stop = async {
             signal.await;
             self.stop();
@@ -173,141 +257,53 @@ impl Worker {
         }
     }
 
-    /// Makes the worker take no more jobs, for good. Handlers that are still running after the
-    /// [grace period](WorkerBuilder::grace) are cancelled, and their jobs
-    /// [released](WorkerBuilder::release). Then [`run`](Self::run) returns.
+    /// Makes the worker stop polling, for good, and release the tasks that it has not started.
+    ///
+    /// Handlers that are still running after the [stop timeout](Self::stop_timeout) are
+    /// [cancelled](Task::cancelled). If one then returns an error, its task is released without
+    /// using up an attempt. Those that have not returned 5 s later are dropped.
     pub fn stop(&self) {
         self.stop.cancel();
     }
 
-    /// Checks the settings against the latest definition.
-    async fn prepare(&self) -> Result<Heartbeats, ClientError> {
-        let (draft, mut failures) = (&self.settings.draft, 0);
-        draft.check()?;
-        loop {
-            match draft.client.machine(&draft.machine).await {
-                Ok(machine) => {
-                    definition::check(&self.settings, &machine.definition)?;
-                    return Ok(Heartbeats::new(&machine));
-                }
-                Err(error) if is_temporary(&error) => {
-                    self.settings.report(WorkerError::Take(error))
-                }
-                Err(error) => return Err(error),
-            }
-            back_off(&mut failures).await;
-        }
+    /// Each run has an id of its own, so that it hears only of its own cancellations.
+    fn new_id(&self) -> String {
+        let host = || gethostname::gethostname().to_string_lossy().into_owned();
+        let name = self.name.clone().unwrap_or_else(host);
+        let suffix = format!(":{}:{:08x}", std::process::id(), random_id() >> 96);
+        truncate(name, MAX_WORKER_BYTES - suffix.len()) + &suffix
     }
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker")
+            .field("machine", &self.machine)
+            .field("tasks", &self.handlers.keys())
+            .field("concurrency", &self.concurrency)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What the parts of one call of [`Worker::run`] share.
+struct Run {
+    worker: Worker,
+    id: String,
+    leases: Leases,
+    /// Cancelled by [`Worker::stop`], or by an error that ends the run.
+    stopping: CancellationToken,
+    /// Cancelled when the stop timeout has passed.
+    interrupted: CancellationToken,
 }
 
 impl Run {
-    /// Starts a task in `jobs` for each job, until the worker stops.
-    async fn take_jobs(
-        self: &Arc<Run>,
-        jobs: &mut JoinSet<()>,
-        stopping: &CancellationToken,
-    ) -> Result<(), ClientError> {
-        let (client, mut failures) = (&self.settings.draft.client, 0);
-        // A poller is kept until it has taken jobs, so that it finds them after a lost response.
-        let mut kept: Option<Poller> = None;
-        while !stopping.is_cancelled() {
-            while jobs.try_join_next().is_some() {}
-            let free = self.settings.concurrency.saturating_sub(jobs.len());
-            if free == 0 {
-                stopping.run_until_cancelled(jobs.join_next()).await;
-                // The other jobs of the same batch end now too.
-                tokio::task::yield_now().await;
-                continue;
-            }
-            let poller = match &mut kept {
-                Some(poller) => poller,
-                None => kept.insert(self.poller(free)?),
-            };
-            // An earlier poll in doubt must not make a final error look temporary.
-            let mut unknown = false;
-            let poll = poller.poll(client, Duration::MAX, &mut unknown);
-            let Some(result) = stopping.run_until_cancelled(poll).await else { break };
-            let error = match result {
-                Ok(TakeOutcome::Taken { instances }) => {
-                    self.start(jobs, instances, poller.is_in_doubt);
-                    (kept, failures) = (None, 0);
-                    continue;
-                }
-                Ok(TakeOutcome::None { .. }) => {
-                    failures = 0;
-                    continue;
-                }
-                Ok(TakeOutcome::Rejected(rejection)) => rejection.into(),
-                Err(error) => error,
-            };
-            let is_full = error.rejection().is_some_and(|rejection| {
-                matches!(rejection.code, RejectionCode::QuotaExceeded | RejectionCode::LimitReached)
-            });
-            if !is_full && !is_temporary(&error) {
-                return Err(error);
-            }
-            if is_full || has_expired(&error) || !poller.is_in_doubt {
-                kept = None;
-            }
-            self.settings.report(WorkerError::Take(error));
-            stopping.run_until_cancelled(back_off(&mut failures)).await;
-        }
-        // The poll that was cut off may have taken jobs. Repeating it without a wait returns them.
-        if let Some(mut poller) = kept.filter(Poller::is_open)
-            && let Ok(Ok(TakeOutcome::Taken { instances })) =
-                timeout(LAST_CALL_TIMEOUT, poller.poll(client, Duration::ZERO, &mut false)).await
-        {
-            if self.settings.release.is_none() {
-                self.start(jobs, instances, true);
-                return Ok(());
-            }
-            for taken in &instances {
-                jobs.spawn(Claim::new(self, taken).release());
-            }
-        }
-        Ok(())
-    }
-
-    fn poller(&self, free: usize) -> Result<Poller, ClientError> {
-        let max = Some(u32::try_from(free).map_or(MAX_TAKE, |free| free.min(MAX_TAKE)));
-        let mut draft = self.settings.draft.clone();
-        draft.request_id = Some(RequestId::Key(random_key()));
-        let take = Take { max, ..self.settings.take.clone() };
-        Poller::new(&draft, &take)
-    }
-
-    /// `may_be_old`: the jobs may have been taken by an earlier attempt.
-    fn start(self: &Arc<Run>, jobs: &mut JoinSet<()>, instances: Vec<Taken>, may_be_old: bool) {
-        for taken in instances {
-            jobs.spawn(Claim::new(self, &taken).work(taken, may_be_old));
+    fn warn(&self, error: WorkerError) {
+        match &self.worker.on_error {
+            // The panic is printed as usual, but must not end the worker or strand a task.
+            Some(hook) => drop(catch_unwind(AssertUnwindSafe(|| hook(error)))),
+            None => tracing::warn!(machine = self.worker.machine, "{error}"),
         }
     }
-}
-
-/// Whether the same request may succeed later.
-fn is_temporary(error: &ClientError) -> bool {
-    match error {
-        ClientError::NotAccepted { .. }
-        | ClientError::Unknown { .. }
-        | ClientError::InvalidResponse { .. } => true,
-        ClientError::Refused { status, problem, .. } => {
-            problem.code != ProblemCode::NotSupported
-                && (matches!(status, 408 | 429 | 500..)
-                    || matches!(
-                        problem.code,
-                        ProblemCode::LimitReached | ProblemCode::QuotaExceeded
-                    ))
-        }
-        ClientError::InvalidArgument(_)
-        | ClientError::Rejected { .. }
-        | ClientError::Batch { .. }
-        | ClientError::TypeMismatch { .. } => false,
-    }
-}
-
-/// Whether the cluster has forgotten the request's key, so that only a new one can succeed.
-fn has_expired(error: &ClientError) -> bool {
-    error.problem().is_some_and(|problem| problem.code == ProblemCode::RequestIdExpired)
 }
 
 async fn back_off(failures: &mut u32) {
@@ -315,8 +311,14 @@ async fn back_off(failures: &mut u32) {
     sleep(Jitter::from_entropy().up_to(RetryPolicy::new().delay_bound(*failures))).await;
 }
 
-impl fmt::Debug for Worker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Worker").field("settings", &self.settings).finish_non_exhaustive()
+/// The size of a value in a request.
+fn json_bytes(value: &impl serde::Serialize) -> usize {
+    serde_json::to_vec(value).map_or(0, |json| json.len())
+}
+
+fn truncate(mut text: String, max_bytes: usize) -> String {
+    if text.len() > max_bytes {
+        text.truncate((0..=max_bytes).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0));
     }
+    text
 }

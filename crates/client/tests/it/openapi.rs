@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::cluster::NodeId;
-use quorate_client::{Client, DiagramFormat, SigningKey, Write};
+use quorate_client::{Client, DiagramFormat, SigningKey, TaskSelection, Write};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -44,6 +44,8 @@ async fn call_everything(client: &Client) {
         client.promote_member(node),
         client.transfer_leadership(None),
         client.confirm_time(1),
+        client.time_zones(),
+        client.update_time_zones(),
         client.storage(),
         client.set_storage(&body(json!({}))),
         client.machines().all(),
@@ -58,7 +60,16 @@ async fn call_everything(client: &Client) {
         client.propose("m", "1", "e"),
         client.propose_all([client.create("m", ())]),
         client.transact([] as [Write; 0]),
-        client.take("m", "S", "e"),
+        client.poll_tasks("m", "w", ["t"]),
+        client.report_tasks("m", Vec::new()),
+        client.renew_leases("m", Vec::new()),
+        client.wait_for_cancellations("m", "w", &[], Duration::ZERO),
+        client.list_tasks("m").all(),
+        client.get_task("m", body(json!("t-00000000000000ab-9"))),
+        client.retry_tasks("m", TaskSelection::Ids(Vec::new())),
+        client.task_queues(None),
+        client.update_task_queue("m", "t", &body(json!({}))),
+        client.workers(None),
         client.bulk("m", body(json!({}))).step(),
         client.delete("m", "1"),
         client.open_session(1),

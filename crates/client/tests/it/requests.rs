@@ -49,7 +49,7 @@ async fn rejections_are_errors_with_a_kind() {
     assert_eq!(kind(client.create("order", json!([1])).await), ErrorKind::InvalidArgument);
     assert_eq!(kind(client.get("order", "1").await), ErrorKind::NotFound);
     assert_eq!(kind(client.apply("order", "{}").await), ErrorKind::InvalidArgument);
-    assert_eq!(kind(client.take("order", "New", "typo").await), ErrorKind::Rejected);
+    assert_eq!(kind(client.poll_tasks("order", "w", ["typo"]).await), ErrorKind::NotFound);
     assert_eq!(kind(client.watch("typo").await), ErrorKind::NotFound);
 
     let created = client.create("order", json!({ "amount": 1 })).id("1").await.unwrap();
@@ -66,12 +66,9 @@ async fn rejections_are_errors_with_a_kind() {
     let error = client.propose("order", "1", "ship").await.unwrap_err();
     assert_eq!(error.rejection().unwrap().code, RejectionCode::NoTransition);
 
-    let jobs = client.take("order", "New", "pay").max(5).await.unwrap();
-    assert!(client.take("order", "New", "pay").await.unwrap().is_empty());
+    client.propose("order", "1", "pay").await.unwrap();
     assert_eq!(kind(client.delete("order", "1").await), ErrorKind::Conflict);
-    let ship = || client.propose_to("order", "1", "Done").lease(jobs[0].lease);
-    assert_eq!(ship().await.unwrap().state, "Done");
-    assert_eq!(kind(ship().await), ErrorKind::LeaseLost);
+    assert_eq!(client.propose_to("order", "1", "Done").await.unwrap().state, "Done");
     assert_eq!(kind(client.delete_machine("order").await), ErrorKind::Conflict);
     let stale = client.delete("order", "1").etag(ignored.etag).await;
     assert_eq!(kind(stale), ErrorKind::Conflict);
@@ -206,7 +203,6 @@ struct Outdated;
 impl Machine for Outdated {
     type State = String;
     type Event = ();
-    type EventName = ();
     type Input = ();
     type Context = std::collections::BTreeMap<String, bool>;
 
@@ -226,8 +222,8 @@ fn _requests_are_send(client: quorate_client::Client, name: String) {
         client.list_and_watch(name).await?;
         client.list(name).state("New").page(None).await?;
         client.wait(name, "1").await.map(drop)?;
-        client.take(name, "New", "pay").await?;
-        let worker = client.worker(name, "New", "pay", "ship");
-        worker.handler(async |_| std::io::Result::Ok(())).run().await
+        client.poll_tasks(name, name, [name]).await?;
+        client.renew_leases(name, Vec::new()).await?;
+        client.worker(name).task(name, async |_| Ok(())).run().await
     });
 }

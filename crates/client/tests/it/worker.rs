@@ -1,247 +1,220 @@
-//! What is particular to the Rust worker. `e2e/tests/it/clients` has the tests of all workers.
+//! The operations on tasks, and what is particular to the Rust worker. `e2e/tests/it/clients` has
+//! the tests of all workers.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::wait::Arrival;
-use quorate_client::{Client, ClientError, ErrorKind, Job, WaitOutcome, WorkerError};
+use quorate_api::task::{
+    self, LeaseStatus, PauseReason, Renewal, Report, ReportStatus, TaskStatus, UpdateTaskQueue,
+};
+use quorate_client::{
+    Client, ErrorKind, Task, TaskError, TaskSelection, TaskType, TestCluster, WorkerError, Write,
+};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::fake::{FakeServer, Step};
-use crate::support::{COMMITTED, DEADLINE, client, cluster, reply};
+use crate::support::{DEADLINE, cluster};
 
 const JOB: &str = r#"
 format = 1
 machine = "job"
 version = 1
-initial = "Open"
-context.error = { type = "string", default = "" }
-context.brief = { type = "string", default = "", maxLength = 5 }
-events.brief.payload.error = { type = "string", default = "none" }
-events.finish.payload.n = { type = "int", default = 0 }
-events."failed.*".payload.error = { type = "string", maxLength = 1000 }
-states.Open.initial = "Queued"
-states.Open.states.Queued.on.start = "Running"
-states.Running.on.finish = { target = "Done", guard = "event.n >= 0" }
-states.Running.on."failed.*" = { target = "Failed", assign.error = "event.error" }
-states.Running.on.brief = { target = "Failed", assign.brief = "event.error" }
+initial = "Working"
+context.size = { type = "int", default = 0 }
+tasks.work = { output.n = { type = "int" }, retry.attempts = 1, lease = "10m" }
+states.Working.invoke = { task = "work", onDone = { target = "Done", guard = "event.output.n > 0" } }
 states.Done.type = "final"
-states.Failed.type = "final"
 "#;
 
-async fn handle(job: Job) -> Result<Value, String> {
-    match job.id.as_str() {
-        "panic" => panic!("on purpose"),
-        "long" => Err("é".repeat(2_000)),
-        "list" => Ok(json!([1])),
-        "huge" => Ok(json!({ "n": "x".repeat(2 << 20) })),
-        "large" => Ok(json!({ "n": "x".repeat(200 << 10) })),
-        "guarded" => Ok(json!({ "n": -1 })),
-        "invalid" => Ok(json!({ "n": "one" })),
-        _ => Ok(json!({ "n": 1 })),
+/// Starts a server with a job for each id.
+async fn start(ids: impl IntoIterator<Item = impl ToString>) -> TestCluster {
+    let cluster = cluster().start().await.expect("the server starts");
+    let client = cluster.client();
+    client.apply("job", JOB).await.expect("the definition is valid");
+    let jobs = ids.into_iter().map(|id| client.create("job", ()).id(id.to_string()));
+    client.propose_all(jobs).await.expect("the ids are new");
+    cluster
+}
+
+/// Waits until every task has completed or failed.
+async fn drained(client: &Client) {
+    let wait = async {
+        loop {
+            let counts = client.task_queues(None).await.expect("the server runs").queues[0].counts;
+            if counts.ready + counts.running == 0 {
+                return;
+            }
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(DEADLINE, wait).await.expect("the worker drains the queue");
+}
+
+struct Work;
+
+impl TaskType for Work {
+    type Input = BTreeMap<String, u8>;
+    type Output = Value;
+
+    fn name(&self) -> &str {
+        "work"
     }
 }
 
-async fn end_of(client: &Client, id: &str) -> String {
-    let waited = client.wait("job", id).max_wait(DEADLINE).await.expect("the job exists");
-    let WaitOutcome::Reached(Arrival { state, context, .. }) = waited else { panic!("{waited:?}") };
-    format!("{state} {}", context.get("error").unwrap_or(&Value::Null))
+#[derive(Debug, thiserror::Error)]
+#[error("cannot send")]
+struct SendError(#[source] std::io::Error);
+
+fn nested(depth: usize) -> Value {
+    (0..depth).fold(Value::Null, |inner, _| json!([inner]))
+}
+
+async fn handle(task: Task<BTreeMap<String, u8>>) -> Result<Value, TaskError> {
+    match task.instance.as_str() {
+        "panic" => panic!("on purpose"),
+        "cause" => return Err(SendError(std::io::Error::other("no route")).into()),
+        "long" => return Err("€".repeat(1 << 20).into()),
+        "guarded" => return Ok(json!({ "n": -1 })),
+        "deep" => return Ok(json!({ "n": nested(200) })),
+        "deep-progress" => task.progress(nested(126))?,
+        "large-progress" => task.progress("x".repeat(5_000))?,
+        _ => {}
+    }
+    Ok(json!({ "n": 1 }))
 }
 
 #[tokio::test]
-async fn a_bad_handler_fails_only_its_own_job() {
-    let cluster = cluster().start().await.unwrap();
+async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
+    let mut expected = BTreeMap::from([
+        ("panic", "error: the handler panicked: on purpose"),
+        ("cause", "error: cannot send: no route"),
+        ("long", "error: €€€"),
+        ("guarded", "transition_failed"),
+        ("deep", "output_invalid"),
+        ("deep-progress", "error: invalid progress"),
+        ("large-progress", "error: the progress exceeds"),
+    ]);
+    let cluster = start(expected.keys().chain(&["good"])).await;
     let client = cluster.client();
-    client.apply("job", JOB).await.unwrap();
-    let cases = [
-        ("panic", "Failed \"the handler panicked: on purpose\"".to_owned()),
-        ("long", format!("Failed \"{}\"", "é".repeat(1_000))),
-        ("list", "Failed \"the handler's result is not an object".to_owned()),
-        ("huge", "Failed \"the handler's result exceeds".to_owned()),
-        ("large", "Failed".to_owned()),
-        ("invalid", "Failed \"payload_invalid".to_owned()),
-        ("guarded", "Failed \"guard_failed".to_owned()),
-        ("good", "Done".to_owned()),
-    ];
-    client.propose_all(cases.iter().map(|(id, _)| client.create("job", ()).id(*id))).await.unwrap();
-    let worker = || client.worker("job", "Open.Queued", "start", "finish").error("failed.hard");
-    let idle = worker().concurrency(0).handler(handle).run().await;
-    assert_eq!(idle.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    client.create("job", json!({ "size": 256 })).id("mistyped").await.unwrap();
+    expected.insert("mistyped", "error: the input does not fit");
+    for idle in [client.worker("job"), client.worker("job").task(Work, handle).concurrency(0)] {
+        assert_eq!(idle.run().await.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    }
 
     let (sender, mut errors) = mpsc::unbounded_channel();
-    let worker = worker().concurrency(200).on_error(move |error| drop(sender.send(error)));
-    let check = async {
-        for (id, expected) in &cases {
-            let actual = end_of(client, id).await;
-            assert!(actual.starts_with(expected), "{id}: {actual}");
-        }
-    };
-    worker.handler(handle).run_until(check).await.unwrap();
+    let worker = client.worker("job").name("é".repeat(200)).on_error(move |error| {
+        sender.send(error).unwrap();
+        panic!("on purpose");
+    });
+    worker.task(Work, handle).run_until(drained(client)).await.unwrap();
+    assert_eq!(client.get("job", "good").await.unwrap().state, "Done");
+    for (id, prefix) in &expected {
+        let error = client.get("job", id).await.unwrap().tasks.remove(0).error.unwrap();
+        assert!(
+            format!("{}: {}", error.code, error.message).starts_with(prefix),
+            "{id}: {error:?}"
+        );
+    }
     let errors = std::iter::from_fn(|| errors.try_recv().ok());
-    assert_eq!(errors.filter(|error| matches!(error, WorkerError::Handler { .. })).count(), 7);
-
-    // The message fits the payload, but not the field to which it is assigned.
-    client.delete("job", "long").await.unwrap();
-    client.create("job", ()).id("long").await.unwrap();
-    let worker = client.worker("job", "Open", "start", "finish").error("brief").handler(handle);
-    let failed = async { assert!(end_of(client, "long").await.starts_with("Failed")) };
-    worker.run_until(failed).await.unwrap();
-    assert_eq!(client.get("job", "long").await.unwrap().context["brief"], "none");
+    let failures = errors.filter(|error| matches!(error, WorkerError::Failed { .. }));
+    assert_eq!(failures.count(), expected.len());
 }
 
 #[tokio::test]
-async fn a_hook_that_panics_strands_no_job() {
-    let cluster = cluster().start().await.unwrap();
+async fn polls_renewals_reports_and_resolutions_are_split_to_fit_their_requests() {
+    const JOBS: usize = 1_100;
+    let cluster = start(0..JOBS).await;
     let client = cluster.client();
-    client.apply("job", JOB).await.unwrap();
-    client.create("job", ()).id("long").await.unwrap();
-    let worker = client.worker("job", "Open", "start", "finish").error("failed.hard");
-    let failed = async { assert!(end_of(client, "long").await.starts_with("Failed")) };
-    worker.on_error(|_| panic!("on purpose")).handler(handle).run_until(failed).await.unwrap();
-}
-
-const NESTED: &str = r#"
-format = 1
-machine = "job"
-version = 1
-initial = "Queued"
-states.Queued.on.start = "Running"
-states.Running.initial = "Fetch"
-states.Running.on = { finish = "Done", requeue = "Queued" }
-states.Running.states.Fetch = { timeout = "1s", onTimeout = "Done", on.fetched = "Encode" }
-states.Running.states.Encode = {}
-states.Done.type = "final"
-"#;
-
-/// Works on new jobs until `is_proof` accepts one, which is told whether the worker has lost the
-/// lease. On a busy host, any job may lose its short lease.
-async fn work_until<F>(
-    client: &Client,
-    prepare: impl Future,
-    handler: impl Fn(Job) -> F + Send + Sync + 'static,
-    is_proof: impl AsyncFn(&str, bool) -> bool,
-) where
-    F: Future<Output = Result<(), ClientError>> + Send + 'static,
-{
-    let (sender, mut errors) = mpsc::unbounded_channel();
-    let worker = client.worker("job", "Queued", "start", "finish").grace(Duration::ZERO);
-    let worker = worker.on_error(move |error| drop(sender.send(error))).handler(handler);
-    let attempts = async {
-        prepare.await;
-        for id in (0_u32..).map(|id| id.to_string()) {
-            client.create("job", ()).id(&id).await.expect("the id is new");
-            let lost = async {
-                while !matches!(errors.recv().await, Some(WorkerError::LeaseLost { id: it, .. }) if it == id)
-                {
-                }
-            };
-            let is_lost = tokio::select! {
-                () = lost => true,
-                _ = client.wait("job", &id).into_future() => false,
-            };
-            if is_proof(&id, is_lost).await {
-                return;
+    let progress = json!("x".repeat(1_500));
+    let handler = {
+        let progress = progress.clone();
+        let all_running = Arc::new(tokio::sync::Barrier::new(JOBS));
+        move |task: Task| {
+            let progress = progress.clone();
+            let all_running = Arc::clone(&all_running);
+            async move {
+                all_running.wait().await;
+                task.progress(progress)?;
+                Err::<(), _>(TaskError::new("broken", "y".repeat(1_000)))
             }
         }
     };
-    let result = timeout(DEADLINE, worker.run_until(attempts)).await;
-    result.expect("some job behaves as expected").expect("the worker runs");
-}
+    let worker = client.worker("job").concurrency(JOBS).task("work", handler);
+    worker.run_until(drained(client)).await.unwrap();
+    let failed = client.list_tasks("job").task("work").status(TaskStatus::Failed);
+    let failed = failed.all().await.unwrap();
+    assert_eq!(failed.len(), JOBS);
+    assert!(failed.iter().all(|task| task.progress.as_ref() == Some(&progress)));
 
-async fn was_finished(client: &Client, id: &str) -> bool {
-    let mut history = client.history("job", id).all().await.expect("the job exists");
-    let last = serde_json::to_value(history.pop()).expect("a record is JSON");
-    last["event"] == "finish" && last["to"] == "Done"
+    let broken = TaskSelection::Named { task: "work".into(), code: Some("broken".into()) };
+    let completed = client.complete_tasks("job", broken, Some(json!({ "n": 1 }))).await.unwrap();
+    assert_eq!(completed.resolved, JOBS as u64);
+    assert_eq!(client.count("job").await.unwrap().states["Done"], JOBS as u64);
 }
 
 #[tokio::test]
-async fn a_lease_outlasts_the_timeout_of_a_state_that_the_job_has_left() {
-    let cluster = cluster().start().await.unwrap();
-    let client = cluster.client();
-    client.apply("job", NESTED).await.unwrap();
-    let own = client.clone();
-    let handler = move |job: Job| {
-        let fetched = own.propose("job", &job.id, "fetched").lease(job.lease);
+async fn a_handler_that_ignores_the_stop_is_dropped() {
+    let cluster = start(["1"]).await;
+    let (sender, mut started) = mpsc::unbounded_channel();
+    let handler = move |_: Task| {
+        let (alive, dropped) = tokio::sync::oneshot::channel::<()>();
+        sender.send(dropped).unwrap();
         async move {
-            fetched.await?;
-            sleep(Duration::from_millis(2_500)).await;
-            Ok(())
+            let _alive = alive;
+            std::future::pending::<Result<(), TaskError>>().await
         }
     };
-    work_until(client, async {}, handler, async |id, _| was_finished(client, id).await).await;
+    let (sender, mut errors) = mpsc::unbounded_channel();
+    let worker = cluster.client().worker("job").stop_timeout(Duration::ZERO).task("work", handler);
+    let worker = worker.on_error(move |error| drop(sender.send(error)));
+    let mut dropped = None;
+    worker.run_until(async { dropped = started.recv().await }).await.unwrap();
+    timeout(DEADLINE, dropped.unwrap()).await.unwrap().unwrap_err();
+    let last = std::iter::from_fn(|| errors.try_recv().ok()).last();
+    assert!(matches!(last, Some(WorkerError::Unreported { tasks: 1, .. })), "{last:?}");
 }
 
 #[tokio::test]
-async fn a_job_that_was_taken_again_is_cancelled_without_heartbeats() {
-    let cluster = cluster().start().await.unwrap();
+async fn a_task_can_be_driven_without_a_worker() {
+    let cluster = start(["1"]).await;
     let client = cluster.client();
-    client.apply("job", NESTED).await.unwrap();
-    let own = client.clone();
-    let handler = move |job: Job| {
-        let client = own.clone();
-        async move {
-            client.propose("job", &job.id, "requeue").await?;
-            client.take("job", "Queued", "start").await?;
-            client.propose("job", &job.id, "fetched").await?;
-            std::future::pending().await
-        }
+    let poll = || client.poll_tasks("job", "by-hand", ["work"]);
+    let pause = async |paused| {
+        let update = UpdateTaskQueue { paused: Some(paused), overrides: None };
+        client.update_task_queue("job", "work", &update).await.unwrap();
+        client.task_queues(Some("job")).await.unwrap().queues[0].paused
     };
-    let is_proof = async |id: &str, is_lost| {
-        is_lost && client.get("job", id).await.unwrap().state == "Running.Encode"
-    };
-    work_until(client, async {}, handler, is_proof).await;
-}
+    assert_eq!(pause(true).await, Some(PauseReason::Operator));
+    assert_eq!(poll().await.unwrap().tasks, []);
+    assert_eq!(pause(false).await, None);
 
-#[tokio::test]
-async fn the_heartbeat_of_a_later_version_is_used() {
-    let cluster = cluster().start().await.unwrap();
-    let client = cluster.client();
-    client.apply("job", NESTED).await.unwrap();
-    let upgrade = async {
-        // Once this job has ended, the worker has read the first version.
-        client.create("job", ()).id("first").await.unwrap();
-        end_of(client, "first").await;
-        let heartbeat = r#"on.heartbeat = { target = "Fetch", reenter = true }, on.fetched"#;
-        let second = NESTED.replace("version = 1", "version = 2").replace("on.fetched", heartbeat);
-        client.apply("job", &second).await.unwrap();
-    };
-    let handler = async |job: Job| {
-        if job.id != "first" {
-            sleep(Duration::from_millis(1_500)).await;
-        }
-        Ok(())
-    };
-    work_until(client, upgrade, handler, async |id, _| was_finished(client, id).await).await;
-}
+    let first = poll().key("k").await.unwrap().tasks.remove(0);
+    assert_eq!(poll().key("k").await.unwrap().tasks[0].lease, first.lease);
+    assert_eq!(client.workers(Some("job")).await.unwrap().workers[0].worker, "by-hand");
+    let renewal = Renewal { lease: first.lease, progress: Some(json!(50)) };
+    assert_eq!(
+        client.renew_leases("job", vec![renewal]).await.unwrap()[0].status,
+        LeaseStatus::Held
+    );
+    assert_eq!(client.get_task("job", first.id).await.unwrap().progress, Some(json!(50)));
 
-#[tokio::test]
-async fn stopping_releases_the_jobs_of_a_poll_whose_response_is_missing() {
-    let definition = json!({ "states": { "S": { "on": { "*": {} } } } });
-    let definition = json!({ "machine": "m", "version": 1, "hash": "", "definition": definition });
-    let committed: Value = serde_json::from_str(COMMITTED).unwrap();
-    let (mut job, mut line) = (committed.clone(), committed);
-    (job["id"], job["context"]) = (json!("7"), json!({}));
-    (job["lease"], line["line"]) = (json!("l-00000000000000ab-9.0"), json!(1));
-    let fake = FakeServer::start(vec![
-        reply(200, &definition.to_string()),
-        Step::Silence,
-        reply(200, &json!({ "outcome": "taken", "instances": [job] }).to_string()),
-        reply(200, &format!("{line}\n")),
-    ])
-    .await;
-    let polled = async {
-        while fake.seen().len() < 2 {
-            sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let worker = client(&[&fake]).worker("m", "S", "start", "finish").release("release");
-    worker.handler(handle).run_until(polled).await.unwrap();
+    let error = task::TaskError { code: "busy".into(), message: "later".into(), stack: None };
+    let report = Report::Fail { lease: first.lease, error, permanent: false, delay_ms: None };
+    let results = client.report_tasks("job", vec![report]).await.unwrap();
+    assert_eq!(results[0].result, ReportStatus::Failed);
+    let retry = || client.retry_tasks("job", TaskSelection::Ids(vec![first.id]));
+    assert_eq!(retry().await.unwrap().resolved, 1);
+    assert_eq!(retry().await.unwrap().skipped[0].id, first.id);
 
-    let [_, poll, again, release] = &fake.seen()[..] else { panic!("{:?}", fake.seen()) };
-    let key = |request: &str| {
-        request.lines().find(|line| line.starts_with("idempotency-key")).map(str::to_owned)
+    let second = poll().await.unwrap().tasks.remove(0);
+    let complete = |lease| {
+        let next = Write::from(client.create("job", ()).id("2"));
+        client.transact([next, Write::complete_task("job", lease, json!({ "n": 1 }))])
     };
-    assert!(key(poll).is_some() && key(poll) == key(again) && !again.contains("wait="), "{again}");
-    assert!(release.contains(r#""id":"7","event":"release","expect":{"lease":"l-"#), "{release}");
+    assert_eq!(complete(first.lease).await.unwrap_err().kind(), ErrorKind::LeaseLost);
+    assert_eq!(complete(second.lease).await.unwrap()[1].state(), "Done");
+    assert_eq!(client.get_task("job", first.id).await.unwrap_err().kind(), ErrorKind::NotFound);
 }

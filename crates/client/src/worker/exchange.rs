@@ -1,0 +1,106 @@
+//! A request that reports outcomes, asks for tasks, or both. It is repeated until it is answered.
+
+use std::time::Duration;
+
+use quorate_api::problem::ProblemCode;
+use quorate_api::task::{MAX_POLL_TASKS, Polled};
+use tokio::time::{Instant, timeout};
+
+use super::attempt::Outcome;
+use super::{LAST_CALL_TIMEOUT, Run, Worker, WorkerError, back_off};
+use crate::ClientError;
+use crate::operations::draft::random_key;
+
+pub(super) struct Exchange {
+    pub(super) outcomes: Vec<Outcome>,
+    /// The slots that are set aside for the tasks of the response.
+    pub(super) slots: usize,
+    /// All repetitions have the same idempotency key, so that they get the same tasks.
+    key: String,
+    first_sent: Instant,
+}
+
+pub(super) struct Answered {
+    pub(super) exchange: Exchange,
+    /// An error is one that repeating the request would not fix.
+    pub(super) response: Result<Polled, ClientError>,
+}
+
+impl Exchange {
+    pub(super) fn new(outcomes: Vec<Outcome>, slots: usize) -> Exchange {
+        Exchange { outcomes, slots, key: random_key(), first_sent: Instant::now() }
+    }
+
+    pub(super) async fn report(mut self, run: &Run) -> Answered {
+        let response = self.send_until_answered(run, Duration::ZERO).await;
+        Answered { exchange: self, response }
+    }
+
+    /// Waits for tasks, until `wait` has passed or the worker stops.
+    pub(super) async fn long_poll(mut self, run: &Run, wait: Duration) -> Answered {
+        let poll = self.send_until_answered(run, wait);
+        if let Some(response) = run.stopping.run_until_cancelled(poll).await {
+            return Answered { exchange: self, response };
+        }
+        // The poll that was cut off may have leased tasks. Repeating it returns them, so that they
+        // can be released. If that fails too, their leases expire.
+        let repeated = timeout(LAST_CALL_TIMEOUT, self.send(run, Duration::ZERO)).await;
+        let polled = repeated.ok().and_then(Result::ok).unwrap_or_default();
+        Answered { exchange: self, response: Ok(polled) }
+    }
+
+    async fn send_until_answered(
+        &mut self,
+        run: &Run,
+        wait: Duration,
+    ) -> Result<Polled, ClientError> {
+        let mut failures = 0;
+        loop {
+            let error = match self.send(run, wait).await {
+                Err(error) if is_temporary(&error) => error,
+                response => return response,
+            };
+            if error.problem().is_some_and(|it| it.code == ProblemCode::RequestIdExpired) {
+                // A new key is safe, because each lease accepts only one report.
+                self.key = random_key();
+                self.first_sent = Instant::now();
+            }
+            run.warn(WorkerError::Request(error));
+            back_off(&mut failures).await;
+        }
+    }
+
+    async fn send(&self, run: &Run, wait: Duration) -> Result<Polled, ClientError> {
+        let Worker { client, machine, handlers, key: task_key, .. } = &run.worker;
+        let reports = self.outcomes.iter().map(|outcome| outcome.report.clone()).collect();
+        let age = self.first_sent.elapsed();
+        if self.slots == 0 {
+            let results = client.report_tasks(machine, reports).key(&self.key).age(age).await?;
+            return Ok(Polled { tasks: Vec::new(), results });
+        }
+        let max = u32::try_from(self.slots).unwrap_or(MAX_POLL_TASKS);
+        let mut poll = client.poll_tasks(machine, &run.id, handlers.keys()).max(max);
+        if let Some(task_key) = task_key {
+            poll = poll.task_key(task_key);
+        }
+        poll.reports(reports).wait(wait).key(&self.key).age(age).await
+    }
+}
+
+/// Whether the same request may succeed later.
+fn is_temporary(error: &ClientError) -> bool {
+    match error {
+        ClientError::NotAccepted { .. }
+        | ClientError::Unknown { .. }
+        | ClientError::InvalidResponse { .. } => true,
+        ClientError::Refused { status, problem, .. } => {
+            problem.code == ProblemCode::RequestIdExpired
+                || (problem.code != ProblemCode::NotSupported
+                    && matches!(status, 408 | 429 | 500..))
+        }
+        ClientError::InvalidArgument(_)
+        | ClientError::Rejected { .. }
+        | ClientError::Batch { .. }
+        | ClientError::TypeMismatch { .. } => false,
+    }
+}

@@ -1,0 +1,259 @@
+//! The leases of a worker, from the poll that grants them until their reports are answered, and
+//! the two loops that keep them up to date.
+
+use std::collections::{HashMap, HashSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_api::task::{Lease, LeaseStatus, LeasedTask, Renewal, TaskId};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::{Run, Worker, WorkerError, back_off, json_bytes};
+use crate::http::lock;
+use crate::{ClientError, MAX_BATCH_BYTES};
+
+/// How long progress waits for its renewal, so that frequent updates cost few log entries.
+const PROGRESS_DELAY: Duration = Duration::from_millis(500);
+/// Near the timeout of an attempt, each renewal grants less time than the one before. This keeps
+/// them from following each other ever faster.
+const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(100);
+/// The wait of a request for cancellations, and thus how long it can be stuck at a paused node.
+const CANCELLATION_WAIT: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Leases {
+    table: Mutex<Table>,
+    next_renewal: Alarm,
+    /// Locked during a renewal, so that older progress does not overtake newer progress.
+    renewing: tokio::sync::Mutex<()>,
+}
+
+#[derive(Default)]
+struct Table {
+    held: HashMap<Lease, Arc<HeldLease>>,
+    /// The last response about cancellations. It can name a lease whose poll has yet to return.
+    cancelled: HashSet<Lease>,
+}
+
+impl Leases {
+    pub(super) fn insert(&self, task: &LeasedTask) -> Arc<HeldLease> {
+        let validity = Validity::from_now(task.expires_in_ms);
+        let held = Arc::new(HeldLease {
+            lease: task.lease,
+            id: task.id,
+            instance: task.instance.clone(),
+            cancellation: CancellationToken::new(),
+            validity: watch::Sender::new(validity),
+            unsent_progress: Mutex::new(None),
+            next_renewal: self.next_renewal.clone(),
+        });
+        let mut table = lock(&self.table);
+        if table.cancelled.contains(&task.lease) {
+            held.cancellation.cancel();
+        }
+        table.held.insert(task.lease, Arc::clone(&held));
+        self.next_renewal.ring_by(validity.renew_at);
+        held
+    }
+
+    pub(super) fn remove(&self, lease: Lease) {
+        lock(&self.table).held.remove(&lease);
+    }
+
+    pub(super) fn count(&self) -> usize {
+        lock(&self.table).held.len()
+    }
+
+    fn set_cancelled(&self, leases: &[Lease]) {
+        let mut table = lock(&self.table);
+        table.cancelled = leases.iter().copied().collect();
+        for held in leases.iter().filter_map(|lease| table.held.get(lease)) {
+            held.cancellation.cancel();
+        }
+    }
+}
+
+/// What a handler and its worker share about one attempt.
+#[derive(Debug)]
+pub(super) struct HeldLease {
+    pub(super) lease: Lease,
+    pub(super) id: TaskId,
+    pub(super) instance: String,
+    pub(super) cancellation: CancellationToken,
+    validity: watch::Sender<Validity>,
+    unsent_progress: Mutex<Option<Value>>,
+    next_renewal: Alarm,
+}
+
+/// The server's last word on a lease, by the local clock. It includes the attempt's timeout.
+#[derive(Clone, Copy, Debug)]
+struct Validity {
+    renew_at: Instant,
+    expires_at: Instant,
+}
+
+impl Validity {
+    fn from_now(expires_in_ms: u64) -> Validity {
+        let now = Instant::now();
+        let left = Duration::from_millis(expires_in_ms);
+        Validity { renew_at: now + MIN_RENEWAL_DELAY.max(left / 3), expires_at: now + left }
+    }
+}
+
+impl HeldLease {
+    pub(super) fn set_progress(&self, progress: Value) {
+        *lock(&self.unsent_progress) = Some(progress);
+        self.next_renewal.ring_by(Instant::now() + PROGRESS_DELAY);
+    }
+
+    fn has_unsent_progress(&self) -> bool {
+        lock(&self.unsent_progress).is_some()
+    }
+
+    /// Waits until the lease is valid and not due for renewal.
+    pub(super) async fn fresh(&self) {
+        let is_fresh = |it: &Validity| Instant::now() < it.renew_at.min(it.expires_at);
+        // This cannot fail, because `self` has the sender.
+        let _ = self.validity.subscribe().wait_for(is_fresh).await;
+    }
+
+    /// Waits until the lease has ended.
+    pub(super) async fn lost(&self) {
+        let mut validity = self.validity.subscribe();
+        loop {
+            let expires_at = validity.borrow_and_update().expires_at;
+            if timeout_at(expires_at, validity.changed()).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Rings at the earliest time that anybody has asked for since it last rang.
+#[derive(Clone, Debug, Default)]
+struct Alarm(watch::Sender<Option<Instant>>);
+
+impl Alarm {
+    fn ring_by(&self, time: Instant) {
+        self.0.send_if_modified(|due| {
+            let is_earlier = due.is_none_or(|due| time < due);
+            if is_earlier {
+                *due = Some(time);
+            }
+            is_earlier
+        });
+    }
+
+    async fn wait(&self) {
+        let mut changes = self.0.subscribe();
+        loop {
+            let Some(due) = *changes.borrow_and_update() else {
+                let _ = changes.changed().await;
+                continue;
+            };
+            if timeout_at(due, changes.changed()).await.is_err() {
+                self.0.send_replace(None);
+                return;
+            }
+        }
+    }
+}
+
+impl Run {
+    pub(super) async fn keep_renewing(&self) -> Infallible {
+        loop {
+            self.leases.next_renewal.wait().await;
+            let _renewing = self.leases.renewing.lock().await;
+            self.renew_until_answered().await;
+        }
+    }
+
+    /// Sends the last progress of an attempt now, because its report is about to end the lease.
+    pub(super) async fn flush_progress(&self, held: &HeldLease) {
+        if held.has_unsent_progress() {
+            let _renewing = self.leases.renewing.lock().await;
+            // The renewal that had the lock may have sent it.
+            if held.has_unsent_progress() {
+                self.renew_until_answered().await;
+            }
+        }
+    }
+
+    async fn renew_until_answered(&self) {
+        let mut failures = 0;
+        while let Err(error) = self.renew_all().await {
+            self.warn(WorkerError::Request(error));
+            back_off(&mut failures).await;
+        }
+    }
+
+    /// Renews all leases, in as few requests as their progress allows.
+    async fn renew_all(&self) -> Result<(), ClientError> {
+        let mut leases: Vec<_> = lock(&self.leases.table).held.values().cloned().collect();
+        leases.retain(|held| Instant::now() < held.validity.borrow().expires_at);
+        let mut rest = leases.as_slice();
+        while !rest.is_empty() {
+            let renewals = first_renewals(rest);
+            let (batch, later) = rest.split_at(renewals.len());
+            rest = later;
+            let Worker { client, machine, .. } = &self.worker;
+            let results = client.renew_leases(machine, renewals.clone()).await?;
+            for ((held, sent), result) in batch.iter().zip(renewals).zip(results) {
+                lock(&held.unsent_progress)
+                    .take_if(|newest| sent.progress.as_ref() == Some(newest));
+                if result.status != LeaseStatus::Held {
+                    held.cancellation.cancel();
+                }
+                let validity = Validity::from_now(result.expires_in_ms);
+                held.validity.send_replace(validity);
+                if result.status != LeaseStatus::Lost {
+                    self.leases.next_renewal.ring_by(validity.renew_at);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn watch_cancellations(&self) -> Infallible {
+        let Worker { client, machine, .. } = &self.worker;
+        let mut known = Vec::new();
+        let mut failures = 0;
+        loop {
+            match client.wait_for_cancellations(machine, &self.id, &known, CANCELLATION_WAIT).await
+            {
+                Ok(leases) => {
+                    self.leases.set_cancelled(&leases);
+                    known = leases;
+                    failures = 0;
+                }
+                Err(error) => {
+                    // An idle worker misses nothing, and its poll runs into the same error.
+                    if self.leases.count() > 0 {
+                        self.warn(WorkerError::Request(error));
+                    }
+                    back_off(&mut failures).await;
+                }
+            }
+        }
+    }
+}
+
+/// The renewals of as many leases as fit into a request. That is always fewer than the server's
+/// limit of 10,000, because each takes more than 30 bytes.
+fn first_renewals(leases: &[Arc<HeldLease>]) -> Vec<Renewal> {
+    let mut renewals = Vec::new();
+    let mut bytes = 0;
+    for held in leases {
+        let renewal = Renewal { lease: held.lease, progress: lock(&held.unsent_progress).clone() };
+        bytes += json_bytes(&renewal);
+        if bytes > MAX_BATCH_BYTES {
+            break;
+        }
+        renewals.push(renewal);
+    }
+    renewals
+}

@@ -1,0 +1,261 @@
+//! What a handler gets, and what it returns.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::error::Error;
+use std::fmt::{self, Display};
+use std::panic::Location;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use quorate_api::task::{self, Lease, LeasedTask, MAX_PROGRESS_BYTES, Report, TaskId, error_code};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::leases::HeldLease;
+use super::{json_bytes, truncate};
+use crate::ClientError;
+
+/// The server keeps less of each text of an error. This limit only makes the report fit a request.
+const MAX_TEXT_BYTES: usize = 32 << 10;
+
+/// One attempt at a task, with the input type `I`.
+#[derive(Clone, Debug)]
+pub struct Task<I = Map<String, Value>> {
+    /// The same in all attempts, and never that of another task. Use it as the idempotency key of
+    /// the handler's side effects.
+    pub id: TaskId,
+    /// The name of the task.
+    pub name: String,
+    /// The id of the instance that invoked it.
+    pub instance: String,
+    /// The value of the task's `key`, if the definition has one.
+    pub key: Option<String>,
+    /// The input, as it was evaluated when the task was created.
+    pub input: I,
+    /// The number of this attempt, from 1.
+    pub attempt: u32,
+    /// The number of the last attempt that the retry policy allows.
+    pub max_attempts: u32,
+    /// Identifies this attempt, as in [`Write::complete_task`](crate::Write::complete_task).
+    pub lease: Lease,
+    /// The last [progress](Self::progress) of an earlier attempt, from which this one can resume.
+    pub last_progress: Option<Value>,
+    held: Arc<HeldLease>,
+}
+
+impl<I> Task<I> {
+    /// Records how far the handler has come, for operators and for later attempts. It does not
+    /// wait: the worker sends the newest value within about a second.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::InvalidArgument`] unless the value is JSON of at most 4 KiB.
+    pub fn progress(&self, progress: impl Serialize) -> Result<(), ClientError> {
+        let invalid = |error| ClientError::InvalidArgument(format!("invalid progress: {error}"));
+        // A value that is nested too deeply for the server's parser would fail the renewal of all
+        // leases. So it is parsed here, at the depth that it has in the request.
+        let json = serde_json::to_vec(&[[[progress]]]).map_err(invalid)?;
+        let [[[progress]]]: [[[Value; 1]; 1]; 1] =
+            serde_json::from_slice(&json).map_err(invalid)?;
+        if json_bytes(&progress) > MAX_PROGRESS_BYTES {
+            let detail = format!("the progress exceeds {MAX_PROGRESS_BYTES} bytes of JSON");
+            return Err(ClientError::InvalidArgument(detail));
+        }
+        self.held.set_progress(progress);
+        Ok(())
+    }
+
+    /// Whether the attempt is [cancelled](Self::cancelled). Check this in blocking work.
+    pub fn is_cancelled(&self) -> bool {
+        self.held.cancellation.is_cancelled()
+    }
+
+    /// Waits until the handler should stop: the instance has left the invoking state, the attempt
+    /// has timed out or lost its lease, or the worker's stop timeout has passed. It also completes
+    /// once the handler has ended, for any work that it has spawned.
+    ///
+    /// Cancellation is cooperative, and the worker reports whatever the handler returns. So the
+    /// machine can learn that a charge has gone through after all, and refund it. Only a handler
+    /// that outlasts its lease by the length of another lease is dropped.
+    pub fn cancelled(&self) -> impl Future<Output = ()> + Send + use<I> {
+        self.held.cancellation.clone().cancelled_owned()
+    }
+}
+
+/// Why a handler has not completed its task.
+///
+/// Any error converts to it with `?`, and is then retried by the task's policy, with the code
+/// `error`. To allow that, `TaskError` itself does not implement [`Error`]. Operators see where it
+/// was created, or the whole backtrace if `RUST_BACKTRACE` is set.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use quorate_client::TaskError;
+///
+/// fn check(status: &str) -> Result<(), TaskError> {
+///     match status.parse::<u16>()? {
+///         200 => Ok(()),
+///         402 => Err(TaskError::permanent("declined", "the card was declined")),
+///         429 => Err(TaskError::release(Duration::from_secs(5))),
+///         _ => Err(TaskError::new("provider", status).delay(Duration::from_secs(60))),
+///     }
+/// }
+///
+/// assert_eq!(check("503").unwrap_err().to_string(), "provider: 503");
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "return the error from the handler"]
+pub struct TaskError {
+    kind: Kind,
+    delay: Option<Duration>,
+}
+
+#[derive(Clone, Debug)]
+enum Kind {
+    Failure { error: task::TaskError, permanent: bool },
+    Release,
+}
+
+impl TaskError {
+    /// Fails the attempt. The task is retried by its policy, and after the last attempt `onError`
+    /// sees the code and the message.
+    #[track_caller]
+    pub fn new(code: impl Into<String>, message: impl Display) -> TaskError {
+        TaskError::failure(code, message, false).stack(caller_stack())
+    }
+
+    /// Fails the attempt, and makes it the last one.
+    #[track_caller]
+    pub fn permanent(code: impl Into<String>, message: impl Display) -> TaskError {
+        TaskError::failure(code, message, true).stack(caller_stack())
+    }
+
+    /// Gives the task back without using up an attempt. It is ready again after `delay`.
+    pub fn release(delay: Duration) -> TaskError {
+        TaskError { kind: Kind::Release, delay: Some(delay) }
+    }
+
+    /// Sets the time until the next attempt, instead of the delay of the retry policy.
+    pub fn delay(mut self, delay: Duration) -> TaskError {
+        self.delay = Some(delay);
+        self
+    }
+
+    /// Replaces the stack trace that operators see. A release has none.
+    pub fn stack(mut self, stack: impl Into<String>) -> TaskError {
+        if let Kind::Failure { error, .. } = &mut self.kind {
+            error.stack = Some(truncate(stack.into(), MAX_TEXT_BYTES));
+        }
+        self
+    }
+
+    /// A failure that the worker has noticed itself, so that a stack would not show the handler.
+    pub(super) fn unexpected(message: impl Display) -> TaskError {
+        TaskError::failure(error_code::DEFAULT, message, false)
+    }
+
+    /// The handler has succeeded, but its output cannot reach the cluster.
+    pub(super) fn output_invalid(reason: impl Display) -> TaskError {
+        let message = format!("cannot send the output: {reason}");
+        TaskError::failure(error_code::OUTPUT_INVALID, message, true)
+    }
+
+    fn failure(code: impl Into<String>, message: impl Display, permanent: bool) -> TaskError {
+        let error = task::TaskError {
+            code: truncate(code.into(), MAX_TEXT_BYTES),
+            message: truncate(message.to_string(), MAX_TEXT_BYTES),
+            stack: None,
+        };
+        TaskError { kind: Kind::Failure { error, permanent }, delay: None }
+    }
+
+    pub(super) fn into_report(self, lease: Lease) -> Report {
+        let delay_ms = self.delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
+        match self.kind {
+            Kind::Failure { error, permanent } => {
+                Report::Fail { lease, error, permanent, delay_ms }
+            }
+            Kind::Release => Report::Release { lease, delay_ms },
+        }
+    }
+}
+
+#[track_caller]
+fn caller_stack() -> String {
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        format!("at {}\n{backtrace}", Location::caller())
+    } else {
+        format!("at {}", Location::caller())
+    }
+}
+
+impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for TaskError {
+    #[track_caller]
+    fn from(error: E) -> TaskError {
+        let error: Box<dyn Error> = error.into();
+        let causes = std::iter::successors(Some(&*error), |&error| error.source());
+        let messages: Vec<_> = causes.map(ToString::to_string).collect();
+        TaskError::new(error_code::DEFAULT, messages.join(": "))
+    }
+}
+
+impl Display for TaskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.kind {
+            Kind::Failure { error, .. } => write!(f, "{}: {}", error.code, error.message),
+            Kind::Release => f.write_str("the task is released"),
+        }
+    }
+}
+
+/// The user's handler without its types.
+pub(super) type Handler = Arc<
+    dyn Fn(LeasedTask, Arc<HeldLease>) -> BoxFuture<'static, Result<Value, TaskError>>
+        + Send
+        + Sync,
+>;
+
+pub(super) fn erase<Input, Output, F, Fut, Returned>(handler: F) -> Handler
+where
+    Input: DeserializeOwned + 'static,
+    Output: Serialize + 'static,
+    F: Fn(Task<Input>) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = Result<Returned, TaskError>> + Send + 'static,
+    Returned: Into<Output>,
+{
+    Arc::new(move |leased, held| {
+        let running = typed(leased, held).map(&handler);
+        Box::pin(async move {
+            let output: Output = running?.await?.into();
+            serde_json::to_value(output).map_err(TaskError::output_invalid)
+        })
+    })
+}
+
+fn typed<I: DeserializeOwned>(
+    leased: LeasedTask,
+    held: Arc<HeldLease>,
+) -> Result<Task<I>, TaskError> {
+    // This is retried: during a deployment, another worker may already have the right types.
+    let input = serde_json::from_value(Value::Object(leased.input)).map_err(|error| {
+        TaskError::unexpected(format!("the input does not fit the handler's type: {error}"))
+    })?;
+    Ok(Task {
+        id: leased.id,
+        name: leased.task,
+        instance: leased.instance,
+        key: leased.key,
+        input,
+        attempt: leased.attempt,
+        max_attempts: leased.max_attempts,
+        lease: leased.lease,
+        last_progress: leased.progress,
+        held,
+    })
+}

@@ -27,6 +27,11 @@ impl Daemon {
         Ok(Daemon { child, output })
     }
 
+    /// The process id.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Waits until `is_ready` returns true. Fails if the process exits first.
     pub fn wait_until(&mut self, is_ready: impl Fn() -> bool) -> Result<()> {
         wait_until("the process is ready", || self.has_exited() || is_ready())?;

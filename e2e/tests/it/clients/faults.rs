@@ -24,7 +24,7 @@ for_all_clients!(
     a_paused_leader,
     a_proxy_that_responds_with_502,
     a_rotated_ca,
-    a_cancelled_take,
+    a_cancelled_poll,
 );
 
 fn a_killed_leader(clients: &[&'static str]) {
@@ -50,7 +50,7 @@ fn a_paused_leader(clients: &[&'static str]) {
     });
 }
 
-/// The leases are long, so a take whose response is lost must get the same jobs again.
+/// The leases are long, so a poll whose response is lost must get the same tasks again.
 fn a_proxy_that_responds_with_502(clients: &[&'static str]) {
     let cluster = Cluster::start(1).unwrap();
     each(clients, |client| {
@@ -72,8 +72,8 @@ fn a_proxy_that_responds_with_502(clients: &[&'static str]) {
             let kinds = [
                 ("create", is_create),
                 ("batch", response.contains(r#"{"line":1,"outcome":"created""#)),
-                ("take", response.contains(r#""outcome":"taken""#)),
-                ("finish", response.contains(r#""event":"finish","from":"Running""#)),
+                ("poll", response.contains(r#""lease_ms":"#)),
+                ("report", response.contains(r#""result":"completed""#)),
             ];
             if kinds.into_iter().any(|(kind, matches)| matches && is_due(kind)) {
                 return bad_gateway(stream);
@@ -166,8 +166,8 @@ fn install(dir: &Path, holder: &str, trusted: &[&str], issuer: &str) {
     }
 }
 
-/// The take is committed, but its response never arrives.
-fn a_cancelled_take(clients: &[&'static str]) {
+/// The poll is committed, but its response never arrives.
+fn a_cancelled_poll(clients: &[&'static str]) {
     let cluster = Cluster::start(1).unwrap();
     each(clients, |client| {
         let queue = Queue::new(client, &cluster.endpoints(), SHORT_LEASE);
@@ -178,14 +178,15 @@ fn a_cancelled_take(clients: &[&'static str]) {
             stay_silent(stream)
         });
         queue.client.connect(json!({ "endpoints": proxy.address }));
-        let take = json!({
-            "machine": queue.machine, "state": "Queued", "event": "start", "wait_ms": 60_000,
+        let poll = json!({
+            "machine": queue.machine, "worker": "w", "tasks": ["work"], "wait_ms": 30_000,
         });
-        let take = queue.client.begin("take", take);
-        wait_until("the job is taken", || !queue.events("0").is_empty()).unwrap();
-        assert_eq!(queue.client.cancel(take), Err(json!({ "cancelled": true })));
+        let poll = queue.client.begin("poll", poll);
+        wait_until("the task has started", || queue.task("0")["attempt"] == 1).unwrap();
+        assert_eq!(queue.client.cancel(poll), Err(json!({ "cancelled": true })));
         queue.client.connect(json!({ "endpoints": cluster.endpoints() }));
         queue.drain(1);
+        assert_ne!(queue.client.starts("0")[0]["attempt"], 1);
     });
 }
 
@@ -207,7 +208,7 @@ fn under_load(queues: &[Queue], fault: impl FnOnce(&dyn Fn())) {
         queues.iter().map(|queue| (&queue.machine, AtomicUsize::new(0))).collect();
     let stopped = AtomicBool::new(false);
     let produce_and_work = |queue: &Queue| {
-        let worker = queue.work("return", &json!({ "concurrency": 8 }));
+        let worker = queue.work(&json!({ "concurrency": 8 }));
         let mut next = 0;
         while !stopped.load(Ordering::SeqCst) && !queue.client.has_finished(worker) {
             // A backlog would only prolong the test.

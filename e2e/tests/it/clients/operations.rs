@@ -18,8 +18,10 @@ machine = "$machine"
 version = 1
 initial = "Queued"
 context.url = { type = "string" }
+tasks.fetch.lease = "10m"
 [states.Queued]
 on.start = "Running"
+invoke.task = "fetch"
 [states.Running]
 on.finish = "Done"
 [states.Done]
@@ -103,14 +105,19 @@ fn check_operations(driver: &Driver) {
     let read = driver.call("get", json!({ "machine": "lifecycle", "id": unnamed["id"] }));
     assert_eq!(read.unwrap()["revision"], 1);
 
-    let take = json!({ "state": "Queued", "event": "start", "wait_ms": 5000 });
-    let taken = call(driver, "take", take).unwrap();
-    assert_eq!((&taken[0]["id"], &taken[1]), (&json!("0"), &Value::Null), "{taken}");
-    let take = json!({ "state": "Running", "event": "finish", "wait_ms": 0, "max": 5 });
-    assert_eq!(call(driver, "take", take.clone()).unwrap()[0]["id"], "0");
-    assert_eq!(call(driver, "take", take), Ok(json!([])));
-    let late = json!({ "id": "0", "event": "finish", "lease": taken[0]["lease"] });
-    assert_eq!(rejection("propose", late), "lease_lost");
+    let poll = json!({ "worker": "w", "tasks": ["fetch"], "wait_ms": 5000 });
+    let first = call(driver, "poll", poll).unwrap();
+    assert_eq!(first.as_array().unwrap().len(), 1, "{first}");
+    assert_eq!(first[0]["instance"], "0");
+    assert_eq!(first[0]["input"], json!({ "url": "u" }));
+    let poll = json!({ "worker": "w", "tasks": ["fetch"], "wait_ms": 0, "max": 50 });
+    assert_eq!(call(driver, "poll", poll.clone()).unwrap().as_array().unwrap().len(), 29);
+    assert_eq!(call(driver, "poll", poll), Ok(json!([])));
+    for event in ["start", "finish"] {
+        call(driver, "propose", json!({ "id": "0", "event": event })).unwrap();
+    }
+    let cancelled = call(driver, "cancellations", json!({ "worker": "w", "wait_ms": 30_000 }));
+    assert_eq!(cancelled, Ok(json!([first[0]["lease"]])));
 
     let line =
         |id: usize| json!({ "machine": machine(driver), "id": id.to_string(), "event": "start" });

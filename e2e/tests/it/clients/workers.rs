@@ -1,68 +1,238 @@
-//! Workers: results, leases, heartbeats and shutdown. The clients of a test share one node.
+//! The rules for workers in `clients/README.md`. The clients of a test share one node.
 
-use std::time::Instant;
+use std::io::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_e2e::fault::process::{pause, signal};
-use quorate_e2e::{Cluster, TIMEOUT, http, wait_until};
+use quorate_e2e::{Cluster, http, wait_until};
 use serde_json::{Value, json};
 
 use super::harness::driver::each;
+use super::harness::proxy;
 use super::harness::queue::{LONG_LEASE, Queue, SHORT_LEASE};
+use super::harness::server::{Server, stay_silent};
 
 for_all_clients!(
-    errors_fail_the_job_or_end_the_worker,
-    a_lost_lease_cancels_the_handler,
+    errors_progress_and_releases_reach_the_server,
+    no_return_value_makes_a_handler_run_again,
+    a_mistake_that_retries_cannot_fix_ends_the_worker,
+    a_cancelled_handler_is_told_and_keeps_its_place_until_it_ends,
+    a_hung_handler_loses_its_task_and_then_its_slot,
+    computing_handlers_cost_their_neighbours_no_lease,
+    tenants_take_turns_in_one_slot_with_one_request_per_task,
     a_lease_ends_while_the_node_is_unreachable,
-    heartbeats_keep_a_long_job,
-    a_result_outlasts_an_outage,
-    a_stopping_worker_finishes_or_releases_its_jobs,
+    a_stopping_worker_still_renews_its_leases,
+    an_outcome_outlasts_an_outage,
+    a_stopping_worker_finishes_or_releases_its_tasks,
 );
 
-fn errors_fail_the_job_or_end_the_worker(clients: &[&'static str]) {
+const HOUR_MS: u64 = 3_600_000;
+/// How often a test tries to keep a short lease. A host that stalls can cost any worker one.
+const TRIES: usize = 4;
+
+/// Runs `check` for each client, with a queue of its own and the address of the node.
+fn with_queues(clients: &[&'static str], task_settings: &str, check: impl Fn(&Queue, &str) + Sync) {
     let cluster = Cluster::start(1).unwrap();
     each(clients, |client| {
-        let queue = Queue::new(client, &cluster.endpoints(), SHORT_LEASE);
-        queue.create(0);
-        for argument in ["machine", "state", "start", "done", "error", "release"] {
-            let ended = queue.client.finish(queue.work("return", &json!({ argument: "typo" })));
-            assert!(ended.is_err(), "a misspelt `{argument}` is accepted");
-        }
-        assert_eq!(queue.events("0"), [""; 0]);
-
-        // The payload of `give_up` has no field `error`.
-        for (event, message) in [("fail", json!("boom")), ("give_up", Value::Null)] {
-            queue.stop_at(queue.work("raise", &json!({ "error": event })), 1, "Failed");
-            let history = &queue.histories()["0"];
-            let last = history.last().unwrap();
-            assert_eq!((&last["event"], &last["data"]["error"]), (&json!(event), &message));
-            queue.interfere("0", "unpark");
-        }
-
-        let worker = queue.work("return", &json!({}));
-        wait_until("the job is done", || queue.count("Done") == 1).unwrap();
-        let machine = format!("/v1/machines/{}", queue.machine);
-        for path in [format!("{machine}/instances/0?force=true&reason=test"), machine] {
-            let response = http::request(cluster.api(0), "DELETE", &path, &[], "").unwrap();
-            assert_eq!(http::status(&response), Some(200), "{response}");
-        }
-        assert_eq!(queue.client.finish(worker).unwrap_err()["code"], "machine_not_found");
+        check(&Queue::new(client, &cluster.endpoints(), task_settings), cluster.api(0));
     });
 }
 
-fn a_lost_lease_cancels_the_handler(clients: &[&'static str]) {
-    let cluster = Cluster::start(1).unwrap();
-    each(clients, |client| {
-        let queue = Queue::new(client, &cluster.endpoints(), SHORT_LEASE);
-        queue.create(0);
-        let worker = queue.work("hold", &json!({}));
-        queue.client.wait_event("started", "0");
-        queue.interfere("0", "park");
-        wait_cancelled(&queue);
+/// How each attempt of a task has ended: the code of its error, or else its outcome.
+fn attempts(task: &Value) -> Vec<&str> {
+    let attempts = task["attempts"].as_array().into_iter().flatten();
+    attempts.map(|it| it["error"]["code"].as_str().or(it["outcome"].as_str()).unwrap()).collect()
+}
+
+fn errors_progress_and_releases_reach_the_server(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, _| {
+        let flaky = json!([
+            [{ "do": "progress", "value": { "page": 3 } }, { "do": "raise" }],
+            [{ "do": "fail", "code": "busy" }],
+            [{ "do": "progress", "value": 4 }, { "do": "hold" }],
+        ]);
+        queue.create_scripted("flaky", &flaky);
+        for (id, step) in [
+            ("declined", json!({ "do": "fail_permanently", "code": "declined" })),
+            ("broken", json!({ "do": "fail_permanently", "code": "broken" })),
+            ("throttled", json!({ "do": "fail", "code": "throttled", "delay_ms": HOUR_MS })),
+            ("released", json!({ "do": "release", "delay_ms": HOUR_MS })),
+        ] {
+            queue.create_scripted(id, &json!([[step]]));
+        }
+        let worker = queue.work(&json!({ "concurrency": 3 }));
+
+        // No renewal is due for a long time, so the progress itself must cause one.
+        wait_until("the progress is visible", || queue.task("flaky")["progress"] == 4).unwrap();
+        let task = queue.task("flaky");
+        assert!(task["worker"].as_str().unwrap().starts_with(queue.client.name), "{task}");
+        let error = &task["attempts"][0]["error"];
+        assert!(error["message"].as_str().unwrap().contains("boom"), "{error}");
+        assert!(error["stack"].as_str().unwrap().contains("driver"), "{error}");
+        queue.resume("flaky");
+        let end = queue.wait_end("flaky", "Done");
+        assert_eq!(attempts(&end["tasks"][0]), ["error", "busy", "completed"]);
+        let second_start = json!({
+            "event": "started", "instance": "flaky", "id": task["id"], "name": "work",
+            "key": "acme", "attempt": 2, "max_attempts": 100, "last_progress": { "page": 3 },
+        });
+        assert_eq!(queue.client.starts("flaky")[1], second_start);
+
+        queue.wait_end("declined", "Undone");
+        assert_eq!(queue.client.starts("declined")[1]["name"], "undo");
+        assert_eq!(attempts(&queue.wait_status("broken", "failed")), ["broken"]);
+        for id in ["throttled", "released"] {
+            let task = queue.wait_status(id, "scheduled");
+            assert_eq!(attempts(&task), [id]);
+            let ended_ms = task["attempts"][0]["ended_ms"].as_u64().unwrap();
+            assert_eq!(task["ready_ms"], ended_ms + HOUR_MS, "{task}");
+        }
         queue.stop(worker);
-        assert_no_result(&queue, "0");
-        queue.interfere("0", "unpark");
-        queue.drain(1);
     });
+}
+
+/// A handler that has sent a mail may return whatever its mail library gave it.
+fn no_return_value_makes_a_handler_run_again(clients: &[&'static str]) {
+    let accepted = [
+        ("undeclared", json!({ "do": "return", "value": { "messageId": "m-1" } })),
+        ("string", json!({ "do": "return", "value": "m-1" })),
+        ("null", json!({ "do": "return", "value": null })),
+        ("long", json!({ "do": "return_large", "bytes": 20_000 })),
+    ];
+    let invalid = [
+        ("mistyped", json!({ "do": "return", "value": { "by": 7 } })),
+        ("unserializable", json!({ "do": "return_unserializable" })),
+        // Each of these two would fit into a request, but not both.
+        ("large", json!({ "do": "return_large", "bytes": 700_000 })),
+        ("large-too", json!({ "do": "return_large", "bytes": 700_000 })),
+        ("huge", json!({ "do": "return_large", "bytes": 5_000_000 })),
+    ];
+    with_queues(clients, LONG_LEASE, |queue, _| {
+        for (id, step) in invalid.iter().chain(&accepted) {
+            queue.create_scripted(id, &json!([[step]]));
+        }
+        let worker = queue.work(&json!({ "concurrency": 10 }));
+        for (id, _) in &accepted {
+            queue.wait_end(id, "Done");
+        }
+        for (id, _) in &invalid {
+            assert_eq!(queue.wait_status(id, "failed")["error"]["code"], "output_invalid", "{id}");
+        }
+        queue.stop(worker);
+        assert_eq!(queue.client.events("started").len(), accepted.len() + invalid.len());
+    });
+}
+
+fn a_mistake_that_retries_cannot_fix_ends_the_worker(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let error_code = |worker| queue.client.finish(worker).unwrap_err()["code"].clone();
+        queue.create(0);
+        assert_eq!(error_code(queue.work(&json!({ "machine": "typo" }))), "machine_not_found");
+        assert_eq!(error_code(queue.work(&json!({ "tasks": ["work", "typo"] }))), "task_not_found");
+        assert_eq!(queue.task("0")["status"], "ready");
+
+        let worker = queue.work(&json!({}));
+        queue.wait_end("0", "Done");
+        let machine = format!("/v1/machines/{}", queue.machine);
+        for path in [format!("{machine}/instances/0"), machine] {
+            let response = http::request(node, "DELETE", &path, &[], "").unwrap();
+            assert_eq!(http::status(&response), Some(200), "{response}");
+        }
+        assert_eq!(error_code(worker), "machine_not_found");
+    });
+}
+
+/// No renewal is due during this test, so the handlers do not hear of the cancellation from one.
+fn a_cancelled_handler_is_told_and_keeps_its_place_until_it_ends(clients: &[&'static str]) {
+    with_queues(clients, &format!("{LONG_LEASE}\nordered = true"), |queue, _| {
+        queue.create_scripted("first", &json!([[{ "do": "hold" }, { "do": "ignore" }]]));
+        queue.create_scripted("second", &json!([[{ "do": "hold" }, { "do": "raise" }]]));
+        let worker = queue.work(&json!({ "concurrency": 2 }));
+        queue.client.wait_event("started", "first");
+        queue.cancel("first");
+        queue.client.wait_event("cancelled", "first");
+
+        // The free slot goes to a later job of another tenant, and not to the second job.
+        queue.create_with("other", &json!({ "tenant": "other" }));
+        queue.wait_end("other", "Done");
+        assert_eq!(queue.client.events("started"), ["first", "other"]);
+        assert_eq!(queue.get("first")["state"], "Cancelling");
+
+        queue.resume("first");
+        let stopped = &queue.wait_end("first", "Cancelled")["data"]["tasks"][0];
+        assert_eq!(stopped["outcome"], "completed");
+        assert_eq!(stopped["output"]["by"], queue.client.name);
+
+        queue.client.wait_event("started", "second");
+        queue.cancel("second");
+        assert_eq!(queue.wait_end("second", "Cancelled")["data"]["tasks"][0]["outcome"], "failed");
+        queue.stop(worker);
+    });
+}
+
+fn a_hung_handler_loses_its_task_and_then_its_slot(clients: &[&'static str]) {
+    with_queues(clients, "lease = '1s'\ntimeout = '1500ms'", |queue, _| {
+        let worker = queue.work(&json!({}));
+        let has_timed_out = (0..TRIES).any(|id| {
+            let id = id.to_string();
+            queue.create_scripted(&id, &json!([[{ "do": "hold" }, { "do": "ignore" }], []]));
+            // The second attempt needs the only slot, and the first one never returns.
+            let end = queue.wait_end(&id, "Done");
+            let was_told = queue.client.events("cancelled").contains(&id);
+            was_told && attempts(&end["tasks"][0])[0] == "timeout"
+        });
+        assert!(has_timed_out, "{:?}", queue.histories());
+        queue.stop(worker);
+    });
+}
+
+/// Each handler blocks for a tenth of a lease, and all of them together for longer than a lease.
+fn computing_handlers_cost_their_neighbours_no_lease(clients: &[&'static str]) {
+    const JOBS: usize = 15;
+    with_queues(clients, SHORT_LEASE, |queue, _| {
+        let each_ran_once = (0..TRIES).any(|round| {
+            let ids: Vec<_> = (0..JOBS).map(|job| format!("{round}-{job}")).collect();
+            for id in &ids {
+                queue.create_scripted(id, &json!([[{ "do": "compute", "ms": 200 }], []]));
+            }
+            queue.stop_at(queue.work(&json!({ "concurrency": JOBS })), (round + 1) * JOBS, "Done");
+            ids.iter().flat_map(|id| queue.client.starts(id)).all(|start| start["attempt"] == 1)
+        });
+        assert!(each_ran_once, "{:?}", queue.client.events("started"));
+    });
+}
+
+fn tenants_take_turns_in_one_slot_with_one_request_per_task(clients: &[&'static str]) {
+    const BACKLOG: usize = 20;
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        queue.create_all(0..BACKLOG);
+        for tenant in ["small", "chosen"] {
+            queue.create_with(tenant, &json!({ "tenant": tenant }));
+        }
+        queue.stop_at(queue.work(&json!({ "key": "chosen" })), 1, "Done");
+        assert_eq!(queue.client.events("started"), ["chosen"]);
+
+        let node = node.to_owned();
+        let combined = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&combined);
+        let proxy = Server::start(move |request, stream| {
+            let response = proxy::fetch(&node, request)?;
+            if has_tasks(&response) && response.contains(r#""result":"completed""#) {
+                counter.fetch_add(1, Ordering::SeqCst);
+            }
+            stream.write_all(response.as_bytes())
+        });
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        queue.stop_at(queue.work(&json!({})), BACKLOG + 2, "Done");
+        assert_eq!(queue.client.events("started")[1..4], ["0", "small", "1"]);
+        // Every task but the first has come with the result of the one before.
+        assert!(combined.load(Ordering::SeqCst) >= BACKLOG, "{combined:?}");
+    });
+}
+
+fn has_tasks(response: &str) -> bool {
+    response.contains(r#""lease_ms":"#)
 }
 
 /// No response tells the worker that its lease has ended, so it must use its own clock.
@@ -70,76 +240,55 @@ fn a_lease_ends_while_the_node_is_unreachable(clients: &[&'static str]) {
     let cluster = Cluster::start(1).unwrap();
     let queues = each(clients, |client| Queue::new(client, &cluster.endpoints(), SHORT_LEASE));
     let workers = each(&queues, |queue| {
-        queue.create(0);
-        let worker = queue.work("hold", &json!({ "grace_ms": 0 }));
+        queue.create_scripted("0", &json!([[{ "do": "hold" }]]));
+        let worker = queue.work(&json!({}));
         queue.client.wait_event("started", "0");
         worker
     });
     pause(cluster.pid(0).unwrap()).unwrap();
-    each(&queues, wait_cancelled);
+    each(&queues, |queue| queue.client.wait_event("cancelled", "0"));
     signal(cluster.pid(0).unwrap(), "CONT").unwrap();
     for (queue, worker) in queues.iter().zip(workers) {
+        wait_until("the job is done", || {
+            queue.resume("0");
+            queue.count("Done") == 1
+        })
+        .unwrap();
         queue.stop(worker);
-    }
-    each(&queues, |queue| {
-        assert_no_result(queue, "0");
-        queue.drain(1);
-    });
-}
-
-/// The heartbeats also go on during the grace period.
-fn heartbeats_keep_a_long_job(clients: &[&'static str]) {
-    let cluster = Cluster::start(1).unwrap();
-    each(clients, |client| {
-        let queue = Queue::new(client, &cluster.endpoints(), SHORT_LEASE);
-        queue.create(0);
-        // The time from the last take to the last heartbeat after it, in percent of the lease.
-        let kept_percent = || {
-            let history = queue.histories().remove("0").unwrap();
-            let last = |event: &str| {
-                history.iter().rfind(|record| record["event"] == event && record["to"] == "Running")
-            };
-            let (Some(start), Some(heartbeat)) = (last("start"), last("heartbeat")) else {
-                return 0;
-            };
-            let lease_ms = start["context"]["lease_ms"].as_u64().unwrap();
-            time_ms(heartbeat).saturating_sub(time_ms(start)) * 100 / lease_ms
-        };
-        let begin = Instant::now();
-        // A slow host can lose the lease in spite of the heartbeats.
-        while queue.count("Done") == 0 {
-            assert!(begin.elapsed() < TIMEOUT, "every lease is lost: {:?}", queue.events("0"));
-            let started = queue.client.events("started").len();
-            let worker = queue.work("hold", &json!({}));
-            let has_ended = || queue.client.has_finished(worker);
-            let is_held = || queue.client.events("started").len() > started && kept_percent() > 0;
-            wait_until("a heartbeat is committed", || has_ended() || is_held()).unwrap();
-            queue.client.call("stop", json!({})).unwrap();
-            let is_old = || kept_percent() > 125;
-            wait_until("the job has outlived its lease", || has_ended() || is_old()).unwrap();
-            queue.client.call("resume", json!({ "id": "0" })).unwrap();
-            queue.client.finish(worker).unwrap();
-        }
         queue.check(1);
+    }
+}
+
+fn a_stopping_worker_still_renews_its_leases(clients: &[&'static str]) {
+    with_queues(clients, SHORT_LEASE, |queue, _| {
+        queue.create_scripted("0", &json!([[{ "do": "sleep", "ms": 3_000 }]]));
+        let has_kept_the_lease = (0..TRIES).any(|earlier| {
+            let worker = queue.work(&json!({}));
+            wait_until("the handler starts", || queue.client.starts("0").len() > earlier).unwrap();
+            queue.stop(worker);
+            queue.count("Done") == 1
+        });
+        assert!(has_kept_the_lease, "{}", queue.task("0"));
+        assert_eq!(queue.get("0")["revision"], 2, "a renewal is not a transition");
     });
 }
 
-fn a_result_outlasts_an_outage(clients: &[&'static str]) {
+fn an_outcome_outlasts_an_outage(clients: &[&'static str]) {
     let mut cluster = Cluster::start(1).unwrap();
     let endpoints = cluster.endpoints();
     let queues = each(clients, |client| Queue::new(client, &endpoints, LONG_LEASE));
     let workers = each(&queues, |queue| {
-        queue.create(0);
-        // The calls of this client give up long before the node is back.
-        let settings = json!({ "endpoints": endpoints, "timeout_ms": 5_000 });
+        queue.create_scripted("0", &json!([[{ "do": "hold" }]]));
+        // The calls of this client give up before the node is back.
+        let settings = json!({ "endpoints": endpoints, "timeout_ms": 2_000 });
         queue.client.call("connect", settings).unwrap();
-        let worker = queue.work("hold", &json!({}));
+        let worker = queue.work(&json!({}));
         queue.client.wait_event("started", "0");
         worker
     });
     cluster.kill(0).unwrap();
     each(&queues, |queue| {
-        queue.client.call("resume", json!({ "id": "0" })).unwrap();
+        queue.resume("0");
         queue.client.wait_event("finished", "0");
         let read = queue.client.call("get", json!({ "machine": queue.machine, "id": "0" }));
         assert_eq!(read.unwrap_err()["applied"], "no");
@@ -147,51 +296,53 @@ fn a_result_outlasts_an_outage(clients: &[&'static str]) {
     cluster.start_node(0).unwrap();
     for (queue, worker) in queues.iter().zip(workers) {
         queue.stop_at(worker, 1, "Done");
-        assert_eq!(queue.events("0"), ["start", "finish"]);
+        assert_eq!(queue.client.events("started"), ["0"]);
         queue.check(1);
     }
 }
 
-fn a_stopping_worker_finishes_or_releases_its_jobs(clients: &[&'static str]) {
-    let cluster = Cluster::start(1).unwrap();
-    each(clients, |client| {
-        let queue = Queue::new(client, &cluster.endpoints(), LONG_LEASE);
-        (0..3).for_each(|id| queue.create(id));
-        let worker = queue.work("hold", &json!({ "concurrency": 2 }));
+fn a_stopping_worker_finishes_or_releases_its_tasks(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        queue.create_scripted("0", &json!([[{ "do": "hold" }]]));
+        queue.create_scripted("1", &json!([[{ "do": "hold" }]]));
+        queue.create_scripted("2", &json!([[{ "do": "hold" }, { "do": "raise" }]]));
+        let worker = queue.work(&json!({ "concurrency": 2 }));
         queue.client.wait_event("started", "0");
         queue.client.wait_event("started", "1");
         queue.client.call("stop", json!({})).unwrap();
-        queue.client.call("resume", json!({ "id": "0" })).unwrap();
-        wait_until("the first job is done", || queue.count("Done") == 1).unwrap();
+        queue.resume("0");
+        queue.wait_end("0", "Done");
         assert!(!queue.client.has_finished(worker), "`run` returns before its handlers");
-        queue.client.call("resume", json!({ "id": "1" })).unwrap();
+        queue.resume("1");
         queue.client.finish(worker).unwrap();
-        assert_eq!(queue.events("1"), ["start", "finish"]);
-        assert_eq!(queue.events("2"), [""; 0], "neither a full nor a stopping worker takes a job");
+        assert_eq!(queue.count("Done"), 2);
+        assert_eq!(attempts(&queue.task("2")), [""; 0], "a full or stopping worker has polled");
 
-        let worker = queue.work("hold", &json!({ "grace_ms": 100 }));
+        // The stop timeout interrupts both handlers. One completes nevertheless.
+        queue.create_scripted("3", &json!([[{ "do": "hold" }]]));
+        let worker = queue.work(&json!({ "concurrency": 2, "stop_timeout_ms": 100 }));
         queue.client.wait_event("started", "2");
+        queue.client.wait_event("started", "3");
         queue.stop(worker);
-        queue.client.wait_event("cancelled", "2");
-        assert_eq!(queue.events("2"), ["start", "release"]);
-        queue.drain(3);
+        queue.wait_end("3", "Done");
+        assert_eq!(attempts(&queue.wait_status("2", "ready")), ["released"]);
+
+        // The worker stops while the response to its poll is missing.
+        let node = node.to_owned();
+        let is_withheld = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_withheld);
+        let proxy = Server::start(move |request, stream| {
+            let response = proxy::fetch(&node, request)?;
+            if has_tasks(&response) && !flag.swap(true, Ordering::SeqCst) {
+                return stay_silent(stream);
+            }
+            stream.write_all(response.as_bytes())
+        });
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        let worker = queue.work(&json!({}));
+        wait_until("a response is withheld", || is_withheld.load(Ordering::SeqCst)).unwrap();
+        queue.stop(worker);
+        assert_eq!(attempts(&queue.wait_status("2", "ready")), ["released", "released"]);
+        assert_eq!(queue.client.starts("2").len(), 1);
     });
-}
-
-fn time_ms(record: &Value) -> u64 {
-    record["time_ms"].as_u64().unwrap()
-}
-
-/// Waits until every handler that has started is cancelled.
-fn wait_cancelled(queue: &Queue) {
-    let count = |event| queue.client.events(event).len();
-    wait_until("the handler is cancelled", || count("cancelled") == count("started")).unwrap();
-}
-
-/// Asserts that the worker has not even tried to report on a cancelled handler.
-#[track_caller]
-fn assert_no_result(queue: &Queue, id: &str) {
-    let events = queue.events(id);
-    let is_result = |event: &String| event.starts_with("finish") || event.starts_with("fail");
-    assert!(!events.iter().any(is_result), "{events:?}");
 }

@@ -1,208 +1,216 @@
-//! A job queue under faults. Leaders are killed, and workers stall until their leases end. A job
-//! may start twice, but it finishes exactly once.
+//! A job queue under faults. Leaders and worker processes are killed and paused. A task may start
+//! several times, but it completes exactly once, and never starts again after that.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::ops::Range;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_api::batch::Mutation;
 use quorate_api::feed::Start;
-use quorate_api::history::HistoryKind;
-use quorate_api::outcome::{Outcome, RejectionCode};
-use quorate_api::proposal::Expect;
-use quorate_api::token::Lease;
-use quorate_client::{Accepted, Client, ClientError};
-use quorate_e2e::{Cluster, TIMEOUT};
-use tokio::task::JoinSet;
+use quorate_api::task::{Lease, TaskCounts, TaskId};
+use quorate_client::{Client, ClientConfig, Endpoint, Task, TaskError, WaitOutcome, WorkerError};
+use quorate_e2e::fault::process::{pause, signal};
+use quorate_e2e::process::Daemon;
+use quorate_e2e::{Cluster, TIMEOUT, wait_until};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 
-use crate::workload::load::connect_with_retries;
-use crate::workload::random::{Random, env_number};
+use crate::workload::random::env_number;
 
 const DEFINITION: &str = r#"
 format = 1
 machine = "job"
 version = 1
-initial = "Queued"
-context.tenant = { type = "int" }
-context.priority = { type = "int" }
-[states.Queued]
-order = ["-ctx.priority"]
-on.start = "Running"
-[states.Running]
-limit = { max = 200, per = "ctx.tenant" }
-timeout = "3s"
-onTimeout = "Queued"
-on.finish = "Done"
-[states.Done]
-type = "final"
+initial = "Working"
+context.tenant = { type = "int", default = 0 }
+context.priority = { type = "int", default = 0 }
+context.stall = { type = "bool", default = false }
+
+[tasks.work]
+output.lease = { type = "string" }
+lease = "3s"
+retry = { attempts = 100, delay = "10ms", maxDelay = "100ms" }
+key = "ctx.tenant"
+priority = "ctx.priority"
+concurrency.perKey = 100
+
+[states]
+Working.invoke = { task = "work", onDone = "Done" }
+Done.type = "final"
 "#;
-const LEASE_MS: u64 = 3_000;
-const WORKERS: u64 = 8;
-const BATCH: u32 = 20;
-const KILLS: usize = 3;
 
-/// What the workers have seen.
-#[derive(Default)]
-struct Progress {
-    /// The lease with which each job was finished.
-    finished: Mutex<HashMap<String, Lease>>,
-    /// The leases of workers that stall until another worker has the job.
-    stalled: Mutex<HashMap<String, Lease>>,
-    fenced: AtomicUsize,
+/// With the endpoints in this variable, the test binary is a worker process.
+const WORKER_VARIABLE: &str = "E2E_WORKER_ENDPOINTS";
+const TEST: &str = "features::job_queue::every_task_completes_once_while_leaders_and_workers_fail";
+const WORKERS: usize = 3;
+/// Each round creates jobs, and injects one fault while they run.
+const MAX_JOBS_PER_ROUND: u64 = 2_500;
+/// What a worker prints when the cluster has refused a late outcome.
+const FENCED: &str = "fenced";
+
+#[derive(Clone, Copy)]
+enum Fault {
+    KillWorker,
+    PauseWorker,
+    KillLeader,
+    PauseLeader,
 }
 
-impl Progress {
-    fn finished(&self) -> usize {
-        self.finished.lock().unwrap().len()
-    }
-}
+const FAULTS: [Fault; 4] =
+    [Fault::KillWorker, Fault::PauseWorker, Fault::KillLeader, Fault::PauseLeader];
 
-/// Sends lines, each with its own key, until all have an outcome.
-async fn send(client: &Client, lines: &[Mutation]) -> Vec<Outcome> {
-    let start = Instant::now();
-    loop {
-        let results = match client.propose_all(lines.to_vec()).await {
-            Ok(accepted) => return accepted.into_iter().map(Outcome::from).collect(),
-            Err(ClientError::Batch { results, .. }) => Ok(results),
-            Err(error) => Err(error),
-        };
-        let outcome = |result: &Result<Accepted, ClientError>| match result {
-            Ok(accepted) => Some(Outcome::from(accepted.clone())),
-            Err(error) => error.rejection().cloned().map(Outcome::Rejected),
-        };
-        if let Some(outcomes) =
-            results.as_ref().ok().and_then(|it| it.iter().map(outcome).collect())
-        {
-            return outcomes;
-        }
-        assert!(start.elapsed() < TIMEOUT, "{results:?}");
-    }
-}
-
-fn line(id: String, key: String) -> Mutation {
-    Mutation { machine: "job".to_owned(), id, key: Some(key), ..Mutation::default() }
-}
-
-/// Finishes jobs, and returns how many of the leases were lost.
-async fn finish(client: &Client, progress: &Progress, jobs: Vec<(String, Lease)>) -> usize {
-    let finish = |(id, lease): &(String, Lease)| Mutation {
-        event: Some("finish".to_owned()),
-        expect: Some(Expect { lease: Some(*lease), ..Expect::default() }),
-        ..line(id.clone(), format!("finish-{lease}"))
-    };
-    let outcomes = send(client, &jobs.iter().map(finish).collect::<Vec<_>>()).await;
-    let mut lost = 0;
-    for ((id, lease), outcome) in jobs.into_iter().zip(outcomes) {
-        if let Outcome::Rejected(rejection) = &outcome {
-            assert_eq!(rejection.code, RejectionCode::LeaseLost, "{rejection:?}");
-            lost += 1;
-        } else {
-            let earlier = progress.finished.lock().unwrap().insert(id.clone(), lease);
-            assert_eq!(earlier, None, "job {id} was finished again with {lease}");
-        }
-    }
-    lost
-}
-
-async fn work(client: Client, progress: Arc<Progress>, number: u64, jobs: usize) {
-    let (mut random, mut late) = (Random::new(number), JoinSet::new());
-    let mut is_first = true;
-    while progress.finished() < jobs {
-        let take = client.take("job", "Queued", "start").max(BATCH).wait(Duration::from_secs(1));
-        // After an error, any jobs that the call has taken return with their timeout.
-        let taken = match take.await {
-            Ok(jobs) if !jobs.is_empty() => jobs,
-            Err(error) if error.rejection().is_some() => panic!("{error:?}"),
-            Ok(_) | Err(_) => continue,
-        };
-        let held: Vec<_> = taken.into_iter().map(|job| (job.id, job.lease)).collect();
-
-        // A stalled worker wakes up at the worst time: while its job runs again.
-        let stale: Vec<_> = {
-            let mut stalled = progress.stalled.lock().unwrap();
-            held.iter().filter_map(|(id, _)| stalled.remove_entry(id)).collect()
-        };
-        // This worker may itself have been so slow that the other lease is the newer one.
-        let lost = finish(&client, &progress, stale).await;
-        progress.fenced.fetch_add(lost, Ordering::Relaxed);
-
-        if std::mem::take(&mut is_first) || random.below(50) == 0 {
-            progress.stalled.lock().unwrap().extend(held);
-        } else if random.below(50) == 0 {
-            // This one races with the end of its leases.
-            let (client, progress) = (client.clone(), Arc::clone(&progress));
-            let delay = Duration::from_millis(LEASE_MS - 50 + random.below(100) as u64);
-            late.spawn(async move {
-                tokio::time::sleep(delay).await;
-                finish(&client, &progress, held).await;
-            });
-        } else {
-            finish(&client, &progress, held).await;
-        }
-    }
-    late.join_all().await;
-}
-
-async fn produce(client: Client, jobs: usize) {
-    let create = |number: usize| {
-        let context = serde_json::json!({ "tenant": number % 7, "priority": number % 3 });
-        let context = context.as_object().cloned();
-        Mutation { context, ..line(number.to_string(), format!("create-{number}")) }
-    };
-    for first in (0..jobs).step_by(200) {
-        let lines: Vec<_> = (first..jobs.min(first + 200)).map(create).collect();
-        for outcome in send(&client, &lines).await {
-            assert!(matches!(outcome, Outcome::Created(_)), "{outcome:?}");
-        }
-    }
+/// The line that a worker prints when a handler starts.
+#[derive(Debug, Serialize, Deserialize)]
+struct Started {
+    instance: String,
+    id: TaskId,
+    lease: Lease,
 }
 
 /// Set `E2E_JOBS` for a longer run.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run under load"]
-async fn every_job_finishes_once_despite_stalled_workers_and_killed_leaders() {
-    let jobs = usize::try_from(env_number("E2E_JOBS").unwrap_or(1_000)).unwrap();
+async fn every_task_completes_once_while_leaders_and_workers_fail() {
+    if let Ok(endpoints) = std::env::var(WORKER_VARIABLE) {
+        return work(&endpoints).await;
+    }
+    let jobs = env_number("E2E_JOBS").unwrap_or(1_000);
+    let rounds = jobs.div_ceil(MAX_JOBS_PER_ROUND).max(FAULTS.len() as u64);
     let mut cluster = Cluster::start(3).unwrap();
-    let client = connect_with_retries(&cluster.endpoints());
+    let client = connect(&cluster.endpoints());
     client.apply("job", DEFINITION).await.unwrap();
-    let (progress, mut tasks) = (Arc::new(Progress::default()), JoinSet::new());
-    tasks.spawn(produce(client.clone(), jobs));
-    for number in 1..=WORKERS {
-        let client = connect_with_retries(&cluster.endpoints());
-        tasks.spawn(work(client, Arc::clone(&progress), number, jobs));
-    }
-    let planned = KILLS.max(jobs / 10_000);
-    let (mut kills, mut seen, mut seen_at) = (0, 0, Instant::now());
-    while seen < jobs {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        tasks.try_join_next().transpose().unwrap();
-        if progress.finished() > seen {
-            (seen, seen_at) = (progress.finished(), Instant::now());
-        }
-        assert!(seen_at.elapsed() < TIMEOUT, "only {seen} jobs are finished");
-        if kills < planned && seen * (planned + 1) > jobs * (kills + 1) {
-            let leader = cluster.leader().unwrap();
-            cluster.kill(leader).and_then(|()| cluster.start_node(leader)).unwrap();
-            kills += 1;
-        }
-    }
-    tasks.join_all().await;
+    let mut workers: Vec<_> = (0..WORKERS).map(|_| spawn_worker(&cluster)).collect();
+    let mut killed_workers = Vec::new();
 
-    // The feed must tell the same story as the workers.
-    let mut watch = client.watch("job").from(Start::Oldest).await.unwrap();
-    let (mut unseen, mut timeouts) = (progress.finished.lock().unwrap().clone(), 0);
-    while !unseen.is_empty() {
-        let event = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap().unwrap();
-        if matches!(&event.record.kind, HistoryKind::Committed { to, .. } if to == "Done") {
-            assert!(unseen.remove(event.id.as_ref().unwrap()).is_some(), "{event:?}");
+    for (round, fault) in (0..rounds).zip(FAULTS.into_iter().cycle()) {
+        let first = jobs * round / rounds;
+        let end = jobs * (round + 1) / rounds;
+        // The first job stalls, so that a worker that is hit holds at least one lease.
+        let stall = matches!(fault, Fault::KillWorker | Fault::PauseWorker);
+        client.create("job", json!({ "stall": stall })).id(first.to_string()).await.unwrap();
+        let holder = worker_of(&workers, first);
+        let leader = cluster.leader().unwrap();
+        let producer = tokio::spawn(produce(client.clone(), first + 1..end));
+        wait_done(&client, first + (end - first) / 5).await;
+        match fault {
+            Fault::KillWorker => {
+                signal(workers[holder].pid(), "KILL").unwrap();
+                killed_workers
+                    .push(std::mem::replace(&mut workers[holder], spawn_worker(&cluster)));
+            }
+            Fault::KillLeader => {
+                cluster.kill(leader).unwrap();
+                cluster.start_node(leader).unwrap();
+                cluster.wait_ready(leader).unwrap();
+            }
+            Fault::PauseWorker => {
+                pause(workers[holder].pid()).unwrap();
+                let waited = client.wait("job", &first.to_string()).max_wait(TIMEOUT).await;
+                assert!(matches!(waited, Ok(WaitOutcome::Reached(_))), "{waited:?}");
+                signal(workers[holder].pid(), "CONT").unwrap();
+            }
+            Fault::PauseLeader => {
+                pause(cluster.pid(leader).unwrap()).unwrap();
+                cluster.wait_leader((leader + 1) % 3, |new| new != leader).unwrap();
+                signal(cluster.pid(leader).unwrap(), "CONT").unwrap();
+            }
         }
-        timeouts += usize::from(matches!(event.record.kind, HistoryKind::TimedOut { .. }));
+        producer.await.unwrap();
     }
-    assert_eq!(client.count("job").await.unwrap().states["Done"], jobs as u64);
-    let fenced = progress.fenced.load(Ordering::Relaxed);
-    println!(
-        "{jobs} jobs, {kills} kills, {timeouts} expired leases, {fenced} stale leases refused"
-    );
-    assert!(kills > 0 && fenced > 0);
+    wait_done(&client, jobs).await;
+    for worker in &mut workers {
+        worker.wait_until(|| true).expect("no fault ends a worker by itself");
+    }
+
+    workers.extend(killed_workers);
+    let output = || workers.iter().map(|it| it.output().unwrap() + "\n").collect::<String>();
+    wait_until("a paused worker's outcome is refused", || output().contains(FENCED)).unwrap();
+    let starts = check(&client, jobs, &output()).await;
+    let fenced = output().matches(FENCED).count();
+    println!("{jobs} tasks, {rounds} faults, {starts} starts, {fenced} late outcomes refused");
+}
+
+/// Compares the feed with what the workers have printed, and returns the number of starts.
+async fn check(client: &Client, jobs: u64, output: &str) -> usize {
+    let mut starts: HashMap<String, Vec<Started>> = HashMap::new();
+    for start in output.lines().filter_map(|line| serde_json::from_str::<Started>(line).ok()) {
+        let earlier = starts.entry(start.instance.clone()).or_default();
+        let is_new_attempt = earlier.iter().all(|it| it.id == start.id && it.lease != start.lease);
+        assert!(is_new_attempt, "{start:?} after {earlier:?}");
+        earlier.push(start);
+    }
+    assert_eq!(starts.len() as u64, jobs);
+    let count = starts.values().map(Vec::len).sum();
+
+    let mut watch = client.watch("job").from(Start::Oldest).await.unwrap();
+    while !starts.is_empty() {
+        let event = json!(timeout(TIMEOUT, watch.next()).await.unwrap().unwrap());
+        if event["to"] == "Done" {
+            let attempts = starts.remove(event["id"].as_str().unwrap());
+            let attempts = attempts.unwrap_or_else(|| panic!("a second completion: {event}"));
+            let last = attempts.iter().map(|it| it.lease).max_by_key(|lease| lease.serial);
+            assert_eq!(event["data"]["output"]["lease"], json!(last), "{attempts:?}");
+        }
+    }
+    let queue = client.task_queues(Some("job")).await.unwrap().queues.remove(0);
+    assert_eq!(queue.completed, jobs);
+    assert_eq!(queue.counts, TaskCounts::default());
+    count
+}
+
+fn connect(endpoints: &str) -> Client {
+    let config = ClientConfig::new(Endpoint::parse_list(endpoints).unwrap());
+    Client::new(config.with_retry_timeout(TIMEOUT)).unwrap()
+}
+
+async fn produce(client: Client, numbers: Range<u64>) {
+    let create = |number: u64| {
+        let context = json!({ "tenant": number % 7, "priority": number % 3 });
+        client.create("job", context).id(number.to_string())
+    };
+    client.propose_all(numbers.map(create)).await.unwrap();
+}
+
+async fn wait_done(client: &Client, jobs: u64) {
+    let begin = Instant::now();
+    while client.count("job").await.unwrap().states["Done"] < jobs {
+        assert!(begin.elapsed() < TIMEOUT, "{:?}", client.task_queues(None).await);
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Waits until a worker has started a job, and returns its position.
+fn worker_of(workers: &[Daemon], job: u64) -> usize {
+    let text = format!(r#""instance":"{job}""#);
+    let find = || workers.iter().position(|worker| worker.output().unwrap().contains(&text));
+    wait_until("a worker has the job", || find().is_some()).unwrap();
+    find().unwrap()
+}
+
+fn spawn_worker(cluster: &Cluster) -> Daemon {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", TEST, "--ignored", "--nocapture", "--quiet"]);
+    Daemon::spawn(command.env(WORKER_VARIABLE, cluster.endpoints())).unwrap()
+}
+
+/// The main function of a worker process.
+async fn work(endpoints: &str) {
+    let worker = connect(endpoints).worker("job").concurrency(40).on_error(|error| {
+        if matches!(error, WorkerError::LeaseLost { .. }) {
+            println!("{FENCED}");
+        }
+    });
+    worker.task("work", handle).run().await.unwrap();
+}
+
+async fn handle(task: Task) -> Result<Value, TaskError> {
+    let started = Started { instance: task.instance.clone(), id: task.id, lease: task.lease };
+    println!("{}", json!(started));
+    if task.input["stall"] == true && task.attempt == 1 {
+        task.cancelled().await;
+    }
+    // Handlers of different lengths spread the requests, so that a fault hits some in each phase.
+    sleep(Duration::from_millis(task.id.number % 80)).await;
+    Ok(json!({ "lease": task.lease }))
 }

@@ -173,7 +173,14 @@ impl Driver {
     pub(crate) fn events(&self, event: &str) -> Vec<String> {
         let messages = self.output.messages.lock().unwrap();
         let matching = messages.events.iter().filter(|message| message["event"] == event);
-        matching.map(|message| message["id"].as_str().unwrap().to_owned()).collect()
+        matching.map(|message| message["instance"].as_str().unwrap().to_owned()).collect()
+    }
+
+    /// The `started` events of the job `id`.
+    pub(crate) fn starts(&self, id: &str) -> Vec<Value> {
+        let messages = self.output.messages.lock().unwrap();
+        let starts = messages.events.iter().filter(|message| message["event"] == "started");
+        starts.filter(|message| message["instance"] == id).cloned().collect()
     }
 
     /// Waits until a handler of the job `id` has written `event`.
@@ -181,7 +188,9 @@ impl Driver {
     pub(crate) fn wait_event(&self, event: &str, id: &str) {
         self.wait(&format!("the event `{event}` of job {id}"), |messages| {
             let mut events = messages.events.iter();
-            events.any(|message| message["event"] == event && message["id"] == id).then_some(())
+            events
+                .any(|message| message["event"] == event && message["instance"] == id)
+                .then_some(())
         });
     }
 

@@ -1,7 +1,6 @@
 //! A job queue for each client under test, and the check of its histories.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_e2e::{TIMEOUT, wait_until};
 use serde_json::{Value, json};
@@ -9,44 +8,41 @@ use serde_json::{Value, json};
 use super::driver::{Call, Driver};
 
 /// A lease that ends within a test. A slow host may lose it at any time, which tests must allow
-/// for. A job's lease doubles after each timeout, so that even such a host finishes the job.
-pub(crate) const SHORT_LEASE: Duration = Duration::from_secs(2);
-/// A lease that outlasts every test, so that a job that is stranded fails the test.
-pub(crate) const LONG_LEASE: Duration = Duration::from_secs(3_600);
+/// for.
+pub(crate) const SHORT_LEASE: &str = "lease = '2s'";
+/// A lease that is neither renewed nor ends during a test, so that a task that is stranded fails
+/// the test.
+pub(crate) const LONG_LEASE: &str = "lease = '1h'\ntimeout = '1h'";
 
-/// Every state accepts `finish`, so that only leases and keys keep a job from finishing twice.
 const DEFINITION: &str = r#"
 format = 1
 machine = "$machine"
 version = 1
-initial = "Queued"
-context.lease_ms = { type = "int", default = $lease_ms }
-events.give_up.payload.reason = { type = "string", default = "" }
+initial = "Working"
+context.script = { type = "string", default = "[[]]" }
+context.tenant = { type = "string", default = "acme" }
 
-[states.Queued]
-on = { start = "Running", park = "Parked", finish = "Done" }
+[tasks.work]
+output.by = { type = "string", default = "" }
+retry = { attempts = 100, delay = "10ms", maxDelay = "10ms" }
+key = "ctx.tenant"
+$task_settings
 
-[states.Running]
-timeout = "ctx.lease_ms"
-onTimeout = { target = "Queued", assign.lease_ms = "ctx.lease_ms * 2" }
-on.heartbeat = { target = "Running", reenter = true }
-on.finish = "Done"
-on.fail = "Failed"
-on.give_up = "Failed"
-on.release = "Queued"
-on.park = "Parked"
+[states.Working]
+on.cancel = "Cancelling"
+invoke.task = "work"
+invoke.onDone = "Done"
+invoke.onError = [{ guard = "event.error.code == 'declined'", target = "Undoing" }]
 
-[states.Parked]
-on = { unpark = "Queued", finish = "Done" }
-
-[states.Failed]
-on = { unpark = "Queued", finish = "Done" }
-
-[states.Done]
-on.finish = { target = "Done", reenter = true }
+[states]
+Undoing.invoke = { task = "undo", input.script = "'[[]]'", onDone = "Undone" }
+Cancelling.on."invoke.stopped" = "Cancelled"
+Done.type = "final"
+Undone.type = "final"
+Cancelled.type = "final"
 "#;
 
-/// A machine of its own for one client. The jobs have the ids 0, 1, 2 and so on.
+/// A machine of its own for one client. Each instance is a job, which invokes the task `work`.
 pub(crate) struct Queue {
     pub(crate) machine: String,
     /// The client under test.
@@ -56,18 +52,23 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn new(client: &'static str, endpoints: &str, lease: Duration) -> Queue {
-        Queue::with_settings(client, &json!({ "endpoints": endpoints }), lease)
+    /// `task_settings` are further lines of `[tasks.work]`.
+    pub(crate) fn new(client: &'static str, endpoints: &str, task_settings: &str) -> Queue {
+        Queue::with_settings(client, &json!({ "endpoints": endpoints }), task_settings)
     }
 
     /// `settings` are the arguments of `connect`.
-    pub(crate) fn with_settings(client: &'static str, settings: &Value, lease: Duration) -> Queue {
+    pub(crate) fn with_settings(
+        client: &'static str,
+        settings: &Value,
+        task_settings: &str,
+    ) -> Queue {
         let machine = client.replace('-', "_");
         let [client, observer] = [client, "rust"].map(Driver::start);
         client.connect(settings.clone());
         observer.connect(settings.clone());
-        let lease = lease.as_millis().to_string();
-        let definition = DEFINITION.replace("$machine", &machine).replace("$lease_ms", &lease);
+        let definition =
+            DEFINITION.replace("$machine", &machine).replace("$task_settings", task_settings);
         observer.call("apply", json!({ "machine": machine, "definition": definition })).unwrap();
         Queue { machine, client, observer }
     }
@@ -91,19 +92,35 @@ impl Queue {
         }
     }
 
-    /// Proposes an event without a lease, as an operator would.
+    /// Creates a job whose handler follows `script`, which has a list of steps for each attempt.
     #[track_caller]
-    pub(crate) fn interfere(&self, id: &str, event: &str) {
-        let proposal = json!({ "machine": self.machine, "id": id, "event": event });
+    pub(crate) fn create_scripted(&self, id: &str, script: &Value) {
+        self.create_with(id, &json!({ "script": script.to_string() }));
+    }
+
+    #[track_caller]
+    pub(crate) fn create_with(&self, id: &str, context: &Value) {
+        let job = json!({ "machine": self.machine, "id": id, "context": context });
+        self.observer.call("create", job).unwrap();
+    }
+
+    /// Moves a job out of its state, which cancels its task.
+    #[track_caller]
+    pub(crate) fn cancel(&self, id: &str) {
+        let proposal = json!({ "machine": self.machine, "id": id, "event": "cancel" });
         self.observer.call("propose", proposal).unwrap();
     }
 
-    /// Starts a worker with this script. `changes` replace the other arguments of `work`.
-    pub(crate) fn work(&self, script: &str, changes: &Value) -> Call {
+    /// Ends the `hold` or `ignore` step of a job's handler.
+    pub(crate) fn resume(&self, id: &str) {
+        self.client.call("resume", json!({ "instance": id })).unwrap();
+    }
+
+    /// Starts a worker with one slot. `changes` replace arguments of `work`.
+    pub(crate) fn work(&self, changes: &Value) -> Call {
         let mut args = json!({
-            "name": self.client.name, "machine": self.machine, "script": script,
-            "state": "Queued", "start": "start", "done": "finish", "error": "fail",
-            "release": "release", "concurrency": 1, "grace_ms": TIMEOUT.as_millis(),
+            "name": self.client.name, "machine": self.machine, "tasks": ["work", "undo"],
+            "concurrency": 1, "stop_timeout_ms": TIMEOUT.as_millis(),
         });
         args.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
         self.client.begin("work", args)
@@ -136,7 +153,7 @@ impl Queue {
     /// Runs a worker until all `jobs` are done, and checks them.
     #[track_caller]
     pub(crate) fn drain(&self, jobs: usize) {
-        self.stop_at(self.work("return", &json!({})), jobs, "Done");
+        self.stop_at(self.work(&json!({})), jobs, "Done");
         self.check(jobs);
     }
 
@@ -146,36 +163,50 @@ impl Queue {
         serde_json::from_value(histories.unwrap()).unwrap()
     }
 
-    /// The events that were proposed to a job. A rejected one is followed by `:` and its code.
-    pub(crate) fn events(&self, id: &str) -> Vec<String> {
-        let event = |record: &Value| {
-            let event = record["event"].as_str()?;
-            Some(record["code"].as_str().map_or(event.into(), |code| format!("{event}:{code}")))
-        };
-        self.histories()[id].iter().filter_map(event).collect()
+    pub(crate) fn get(&self, id: &str) -> Value {
+        self.observer.call("get", json!({ "machine": self.machine, "id": id })).unwrap()
     }
 
-    /// Checks that exactly `jobs` jobs were created, and that each has finished exactly once, with
-    /// the result of its handler.
+    /// The open task of a job, or null.
+    pub(crate) fn task(&self, id: &str) -> Value {
+        self.get(id)["tasks"][0].clone()
+    }
+
+    /// Waits until the open task of a job has this status, and returns it.
+    #[track_caller]
+    pub(crate) fn wait_status(&self, id: &str, status: &str) -> Value {
+        let reached = wait_until(status, || self.task(id)["status"] == status);
+        assert!(reached.is_ok(), "the task is not {status}: {}", self.get(id));
+        self.task(id)
+    }
+
+    /// Waits until a job is in a final state, and returns the record of the transition to it.
+    #[track_caller]
+    pub(crate) fn wait_end(&self, id: &str, state: &str) -> Value {
+        let reached = wait_until(state, || self.get(id)["state"] == state);
+        assert!(reached.is_ok(), "the job is not {state}: {}", self.get(id));
+        self.histories()[id].iter().find(|record| record["to"] == state).unwrap().clone()
+    }
+
+    /// Checks that the jobs 0 to `jobs - 1` and no others were created, and that each has completed
+    /// exactly once, with the output of its handler.
     #[track_caller]
     pub(crate) fn check(&self, jobs: usize) {
-        let (histories, finished) = (self.histories(), self.client.events("finished"));
+        let histories = self.histories();
+        let finished = self.client.events("finished");
         assert_eq!(histories.len(), jobs, "{:?}", histories.keys());
         for id in (0..jobs).map(|id| id.to_string()) {
-            let (rejected, applied): (Vec<_>, Vec<_>) =
-                histories[&id].iter().partition(|record| record["outcome"] == "rejected");
             let history = json!(histories[&id]);
-            let finishes: Vec<_> = applied.iter().filter(|record| record["to"] == "Done").collect();
-            let [finish] = finishes[..] else { panic!("job {id} must finish once: {history}") };
-            assert_eq!(finish["from"], "Running", "job {id}: {history}");
-            assert_eq!(finish["data"], json!({ "by": self.client.name }), "job {id}: {history}");
+            let ends: Vec<_> = histories[&id].iter().filter(|it| it["to"] == "Done").collect();
+            let [end] = ends[..] else { panic!("job {id} must complete once: {history}") };
+            assert_eq!(end["data"]["output"]["by"], self.client.name, "job {id}: {history}");
             assert!(finished.contains(&id), "no handler has finished job {id}: {history}");
-            // A retry with a new key would be rejected for another reason, or after the finish.
-            let starts = applied.iter().filter(|record| record["event"] == "start").count();
-            let is_late = |record: &&Value| {
-                record["code"] == "lease_lost" && (record["event"] != "finish" || starts > 1)
-            };
-            assert!(rejected.iter().all(is_late), "job {id}: {history}");
+            // A creation that is retried with a new key would be rejected.
+            let is_duplicate = |record: &Value| record["code"] == "already_exists";
+            assert!(!histories[&id].iter().any(is_duplicate), "job {id}: {history}");
+            let starts = self.client.starts(&id);
+            let attempts: BTreeSet<_> = starts.iter().map(|it| it["attempt"].as_u64()).collect();
+            assert_eq!(attempts.len(), starts.len(), "an attempt has run twice: {starts:?}");
         }
     }
 }

@@ -9,10 +9,12 @@ use std::time::Duration;
 use quorate_api::batch::Mutation;
 use quorate_api::feed::Start;
 use quorate_client::{
-    Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Job, Token, Watch, Worker,
+    Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Task, TaskError, TaskType,
+    Token, Watch, Worker,
 };
+use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::driver::Output;
@@ -48,20 +50,27 @@ struct RustDriver {
     watch: tokio::sync::Mutex<Option<Watch>>,
     cancellations: Mutex<HashMap<u64, CancellationToken>>,
     worker: Mutex<Option<Worker>>,
-    /// Resumes the handler of each job that is held.
-    held: Mutex<HashMap<String, oneshot::Sender<()>>>,
+    /// Resumes the running handlers of each instance.
+    resumptions: Mutex<HashMap<String, CancellationToken>>,
 }
 
-/// Writes an event when a handler ends. The worker cancels a handler by dropping it.
-struct HandlerEnd<'a> {
-    output: &'a Output,
-    event: &'static str,
-    id: &'a str,
+/// A task whose handler follows a script.
+struct Scripted<'a>(&'a str);
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Returned {
+    Json(Value),
+    #[serde(skip)]
+    Unserializable,
 }
 
-impl Drop for HandlerEnd<'_> {
-    fn drop(&mut self) {
-        self.output.push(json!({ "event": self.event, "id": self.id }));
+impl TaskType for Scripted<'_> {
+    type Input = Value;
+    type Output = Returned;
+
+    fn name(&self) -> &str {
+        self.0
     }
 }
 
@@ -100,9 +109,6 @@ impl RustDriver {
                 if let Some(revision) = args["revision"].as_u64() {
                     propose = propose.revision(revision);
                 }
-                if let Some(lease) = args["lease"].as_str() {
-                    propose = propose.lease(lease.parse().unwrap());
-                }
                 json!(propose.await?.outcome)
             }
             "propose_all" => {
@@ -126,12 +132,16 @@ impl RustDriver {
                 assert!(histories.iter().all(|history| history.next.is_none()));
                 histories.into_iter().map(|history| (history.id, json!(history.records))).collect()
             }
-            "take" => {
-                let mut take = client.take(machine, text("state"), text("event"));
+            "poll" => {
+                let mut poll = client.poll_tasks(machine, text("worker"), task_names(args));
                 if let Some(max) = args["max"].as_u64() {
-                    take = take.max(max.try_into().unwrap());
+                    poll = poll.max(max.try_into().unwrap());
                 }
-                json!(take.wait(millis(&args["wait_ms"]).unwrap()).await?)
+                json!(poll.wait(millis(&args["wait_ms"]).unwrap()).await?.tasks)
+            }
+            "cancellations" => {
+                let wait = millis(&args["wait_ms"]).unwrap();
+                json!(client.wait_for_cancellations(machine, text("worker"), &[], wait).await?)
             }
             "watch" => {
                 let mut watch = client.watch(machine);
@@ -169,7 +179,9 @@ impl RustDriver {
                 Value::Null
             }
             "resume" => {
-                self.held.lock().unwrap().remove(id);
+                if let Some(resumed) = self.resumptions.lock().unwrap().remove(text("instance")) {
+                    resumed.cancel();
+                }
                 Value::Null
             }
             other => panic!("there is no call {other}"),
@@ -179,37 +191,76 @@ impl RustDriver {
     fn worker(self: &Arc<Self>, client: &Client, args: &Value) -> Worker {
         let text = |name: &str| args[name].as_str().unwrap();
         let mut worker = client
-            .worker(text("machine"), text("state"), text("start"), text("done"))
-            .concurrency(args["concurrency"].as_u64().unwrap().try_into().unwrap())
-            .grace(millis(&args["grace_ms"]).unwrap());
-        if let Some(event) = args["error"].as_str() {
-            worker = worker.error(event);
+            .worker(text("machine"))
+            .name(text("name"))
+            .concurrency(args["concurrency"].as_u64().unwrap().try_into().unwrap());
+        if let Some(key) = args["key"].as_str() {
+            worker = worker.key(key);
         }
-        if let Some(event) = args["release"].as_str() {
-            worker = worker.release(event);
+        if let Some(timeout) = millis(&args["stop_timeout_ms"]) {
+            worker = worker.stop_timeout(timeout);
         }
-        let (driver, args) = (Arc::clone(self), args.clone());
-        worker.handler(move |job: Job| Arc::clone(&driver).handle(job.id, args.clone()))
+        for task_name in task_names(args) {
+            let driver = Arc::clone(self);
+            let name = text("name").to_owned();
+            let handler = move |task| Arc::clone(&driver).handle(task, name.clone());
+            worker = worker.task(Scripted(&task_name), handler);
+        }
+        worker
     }
 
-    async fn handle(self: Arc<Self>, id: String, args: Value) -> Result<Value, &'static str> {
-        let (resume, resumed) = oneshot::channel();
-        if args["script"] == "hold" {
-            self.held.lock().unwrap().insert(id.clone(), resume);
-        } else {
-            drop(resume);
+    async fn handle(
+        self: Arc<Self>,
+        task: Task<Value>,
+        worker: String,
+    ) -> Result<Returned, TaskError> {
+        let instance = &task.instance;
+        let resumed = self.resumptions.lock().unwrap().entry(instance.clone()).or_default().clone();
+        self.output.push(json!({
+            "event": "started", "instance": instance, "id": task.id, "name": task.name,
+            "key": task.key, "attempt": task.attempt, "max_attempts": task.max_attempts,
+            "last_progress": task.last_progress,
+        }));
+        let script: Vec<Vec<Value>> = serde_json::from_str(task.input["script"].as_str().unwrap())?;
+        for step in &script[script.len().min(task.attempt.try_into()?) - 1] {
+            let code = step["code"].as_str().unwrap_or_default();
+            let delay = millis(&step["delay_ms"]);
+            match step["do"].as_str().unwrap() {
+                "sleep" => tokio::time::sleep(millis(&step["ms"]).unwrap()).await,
+                "compute" => std::thread::sleep(millis(&step["ms"]).unwrap()),
+                "progress" => task.progress(&step["value"])?,
+                "hold" => {
+                    if resumed.run_until_cancelled(task.cancelled()).await.is_some() {
+                        self.output.push(json!({ "event": "cancelled", "instance": instance }));
+                    }
+                }
+                "ignore" => resumed.cancelled().await,
+                "return" => return Ok(Returned::Json(step["value"].clone())),
+                "return_large" => {
+                    let letters = "x".repeat(step["bytes"].as_u64().unwrap().try_into()?);
+                    return Ok(Returned::Json(json!({ "by": letters })));
+                }
+                "return_unserializable" => return Ok(Returned::Unserializable),
+                "raise" => return Err(std::io::Error::other("boom").into()),
+                "fail" => {
+                    let mut error = TaskError::new(code, "boom");
+                    if let Some(delay) = delay {
+                        error = error.delay(delay);
+                    }
+                    return Err(error);
+                }
+                "fail_permanently" => return Err(TaskError::permanent(code, "boom")),
+                "release" => return Err(TaskError::release(delay.unwrap_or_default())),
+                other => panic!("there is no step {other}"),
+            }
         }
-        self.output.push(json!({ "event": "started", "id": id }));
-        if args["script"] == "raise" {
-            return Err("boom");
-        }
-        let mut end = HandlerEnd { output: &self.output, event: "cancelled", id: &id };
-        // Dropping the sender resumes the handler.
-        let _ = resumed.await;
-        end.event = "finished";
-        drop(end);
-        Ok(json!({ "by": args["name"] }))
+        self.output.push(json!({ "event": "finished", "instance": instance }));
+        Ok(Returned::Json(json!({ "by": worker })))
     }
+}
+
+fn task_names(args: &Value) -> Vec<String> {
+    serde_json::from_value(args["tasks"].clone()).unwrap()
 }
 
 fn connect(args: &Value) -> Client {

@@ -28,7 +28,6 @@ pub(super) struct Received {
     /// Each write that needs an idempotency key, by line number, and its key.
     pub(super) keys: Vec<(String, Option<String>)>,
     pub(super) age_ms: Option<u128>,
-    pub(super) after: Option<String>,
     /// The index of the position from which a watch resumes.
     pub(super) from: Option<String>,
     pub(super) bytes: usize,
@@ -44,7 +43,7 @@ impl Received {
                 keys.push((number.clone(), line["key"].as_str().map(str::to_owned)));
                 lines.push(number);
             }
-        } else if request.method == "POST" {
+        } else if request.method == "POST" && !request.path().ends_with("/cancellations") {
             keys.push((String::new(), request.header("idempotency-key").map(str::to_owned)));
         }
         let index = |from: &str| from.split(['-', '.']).nth(1).map(str::to_owned);
@@ -54,7 +53,6 @@ impl Received {
             lines,
             keys,
             age_ms: request.header("quorate-age-ms").map(|age| age.parse().unwrap()),
-            after: request.parameter("after").map(str::to_owned),
             from: request.parameter("from").and_then(index),
             bytes: request.body.len(),
         }
@@ -71,7 +69,7 @@ impl fmt::Display for Received {
         let lines = Some(format!("{:.40}", self.lines.join(","))).filter(|lines| !lines.is_empty());
         let age = self.age_ms.map(|age| age.to_string());
         f.write_str(&self.endpoint)?;
-        [("lines", &lines), ("after", &self.after), ("from", &self.from), ("age", &age)]
+        [("lines", &lines), ("from", &self.from), ("age", &age)]
             .into_iter()
             .filter_map(|(name, value)| Some((name, value.as_ref()?)))
             .try_for_each(|(name, value)| write!(f, " {name}={value}"))
@@ -231,10 +229,14 @@ fn response(name: &str, event: &str) -> (u16, String) {
     match name {
         "ok" | "leader" => (200, format!(r#"{{"outcome":"committed",{transition}}}"#)),
         "newer_ok" => (200, format!(r#"{{"newer":[1],"outcome":"committed",{transition}}}"#)),
-        "none" => (200, r#"{"outcome":"none","after":1}"#.to_owned()),
-        "taken" => {
-            let job = r#""id":"x","lease":"l-00000000000000ab-9.0","context":{}"#;
-            (200, format!(r#"{{"outcome":"taken","instances":[{{{job},{transition}}}]}}"#))
+        "no_tasks" => (200, r#"{"outcome":"ok","tasks":[],"results":[]}"#.to_owned()),
+        "tasks" => {
+            let task = json!({
+                "id": "t-00000000000000ab-9", "task": "t", "instance": "x", "input": {},
+                "attempt": 1, "max_attempts": 5, "lease": "l-00000000000000ab-9.1",
+                "lease_ms": 30_000, "expires_in_ms": 30_000, "timeout_ms": 600_000,
+            });
+            (200, format!(r#"{{"outcome":"ok","tasks":[{task}],"results":[]}}"#))
         }
         "rejected" => (409, format!("{},{entry}}}", rejection("final"))),
         "newer_rejection" => (409, format!("{},{entry}}}", rejection(name))),

@@ -127,11 +127,9 @@ fn matches_all(patterns: &[String], requests: &[Received]) -> bool {
         match word.split_once('=') {
             None => word == "*" || word == request.endpoint,
             Some(("lines", lines)) => request.lines.join(",") == lines,
-            Some(("after", after)) => request.after.as_deref() == Some(after),
             Some(("from", index)) => request.from.as_deref() == Some(index),
             Some(("delay>", ms)) => (request.at - previous.at).as_millis() >= ms.parse().unwrap(),
             Some(("age>", ms)) => request.age_ms >= Some(ms.parse().unwrap()),
-            Some(("age", "new")) => request.is_younger_than(previous.at),
             Some(_) => panic!("invalid request {word}"),
         }
     };
@@ -146,10 +144,12 @@ fn make_call(driver: &Driver, call: &str, log: &Mutex<Log>) -> String {
         "create" => driver.begin("create", json!({ "machine": "m", "id": "x" })),
         "get" => driver.begin("get", json!({ "machine": "m", "id": "x" })),
         "propose" => driver.begin("propose", json!({ "machine": "m", "id": "x", "event": "e" })),
-        "take" => {
-            let take = json!({ "machine": "m", "state": "A", "event": "e", "wait_ms": 60_000 });
-            driver.begin("take", take)
+        "poll" => {
+            let poll = json!({ "machine": "m", "worker": "w", "tasks": ["t"], "wait_ms": 30_000 });
+            driver.begin("poll", poll)
         }
+        "cancellations" => driver
+            .begin("cancellations", json!({ "machine": "m", "worker": "w", "wait_ms": 30_000 })),
         _ => panic!("there is no call {call}"),
     };
     let result = match call.split_once(' ').unwrap_or((call, "")) {
@@ -165,9 +165,9 @@ fn make_call(driver: &Driver, call: &str, log: &Mutex<Log>) -> String {
                 .unwrap();
             result.map(|result| describe(&result))
         }
-        ("take", _) => driver.finish(begin(call)).map(|taken| match taken[0]["id"].as_str() {
-            Some("x") => "ok".into(),
-            _ => taken.to_string(),
+        ("poll", _) => driver.finish(begin(call)).map(|tasks| match tasks.as_array() {
+            Some(tasks) if tasks.iter().all(|task| task["instance"] == "x") => "ok".into(),
+            _ => tasks.to_string(),
         }),
         _ => driver.finish(begin(call)).map(|result| match result["outcome"].as_str() {
             Some("committed") => "ok".into(),

@@ -53,8 +53,8 @@ const EXAMPLES: &str = "Examples:
   quorate-bench orders --orders 2000000 --join --backup
   quorate-bench timers --nodes 1 --instances 20000000
   quorate-bench live --quorate path/to/older/quorate
-  quorate-bench queue --batches 10 --long-backlog 0
-  quorate-bench backlog --jobs 1000000
+  quorate-bench queue --batches 10
+  quorate-bench backlog --nodes 1 --jobs 1000000
   quorate-bench day --window 1000 --bytes 100 --seconds 60
   quorate-bench overload --window 1000 --bytes 1000000 --seconds 10";
 
@@ -94,7 +94,7 @@ enum Benchmark {
     Compare(compare::CompareArgs),
     /// Jobs per second through a queue, compared with PostgreSQL (needs it)
     Queue(queue::throughput::QueueArgs),
-    /// The cost of a `take` next to a million jobs that it must pass over, and of idle workers
+    /// How fast long queues drain, what idle workers cost, and how soon a handler is cancelled
     Backlog(queue::backlog::BacklogArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),

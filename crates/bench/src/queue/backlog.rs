@@ -1,129 +1,202 @@
-//! The `backlog` benchmark: what a `take` pays for jobs that it must pass over, and what idle
-//! workers cost.
+//! The `backlog` benchmark: whether a long queue drains as fast as a short one, what idle workers
+//! cost, and how soon a handler hears of its cancellation.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
+use quorate_client::{Client, ClientConfig, Endpoint, Task};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
-use super::{Queue, fill};
+use super::{MACHINE, Queue, TASK, fill};
 use crate::harness::cluster::{Cluster, ClusterArgs};
 use crate::harness::{micros, runtime};
 use crate::report::{percentile, ratio};
 
 #[derive(Args)]
 pub(crate) struct BacklogArgs {
-    /// Number of jobs in each backlog
-    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(2..))]
+    /// Number of waiting tasks in the long queues
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(SHORT_BACKLOG..))]
     jobs: u64,
-    /// Number of timed takes from each queue
-    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(1..))]
-    takes: u64,
-    /// Number of idle workers, each with a filter of its own
-    #[arg(long, default_value_t = 1_000)]
-    waiters: u64,
+    /// Number of keys in the second long queue
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
+    keys: u64,
+    /// The numbers of tasks per poll
+    #[arg(long, value_delimiter = ',', default_value = "1,10,100,1000", value_parser = clap::value_parser!(u64).range(1..=SHORT_BACKLOG))]
+    slots: Vec<u64>,
+    /// How often a thousand tasks are drained from each queue, for each number of slots
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
+    rounds: u64,
+    /// Number of idle workers; 0 skips that measurement
+    #[arg(long, default_value_t = 300)]
+    idle_workers: u64,
+    /// Number of timed cancellations
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
+    cancellations: u64,
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
 }
 
 const DEFINITION: &str = r#"
 format = 1
+machine = "job"
 version = 1
-initial = "Queued"
-[context]
-tenant = { type = "string" }
-priority = { type = "int", default = 0 }
-input = { type = "string" }
-[states.Queued]
-order = ["-ctx.priority"]
-on.start = "Running"
-[states.Running]
-limit = { max = 1, per = "ctx.tenant" }
-on.finish = "Done"
-[states.Done]
-type = "final"
+initial = "Pending"
+context.tenant = { type = "int", default = 0 }
+context.input = { type = "string", default = "" }
+tasks.work.key = "ctx.tenant"
+[states]
+Pending = { invoke = { task = "work", onDone = "Done" }, on.cancel = "Cancelled" }
+Done.type = "final"
+Cancelled.type = "final"
 "#;
 
-/// The machines, and how the job of each timed take differs from their backlog.
-const QUEUES: [(&str, &str, &str); 3] = [
-    ("empty", "no other job", r#""tenant":"small","#),
-    ("blocked", "behind the jobs of a tenant at its limit", r#""tenant":"small","#),
-    ("unhurried", "ahead of jobs of lower priority", r#""tenant":"large","priority":1,"#),
-];
-/// The takes from one queue before the next has its turn.
-const TAKES_PER_TURN: u64 = 200;
-const IDLE_TIME: Duration = Duration::from_secs(10);
+/// The length of the short queue, and the number of tasks that a round drains from each queue.
+const SHORT_BACKLOG: u64 = 1_000;
+const IDLE_TIME: Duration = Duration::from_secs(20);
+/// Only ends a benchmark whose handler is never called or never cancelled.
+const HANDLER_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure(args: &BacklogArgs, dir: &Path) -> Result<()> {
     runtime()?.block_on(async {
-        let mut cluster = Cluster::start(&args.cluster, dir).await?;
-        for (machine, ..) in QUEUES {
-            cluster.define(machine, &format!("machine = {machine:?}{DEFINITION}")).await?;
-        }
-        let address = cluster.leader().await?.address.clone();
-        idle_waiters(&cluster, &address, args.waiters).await?;
-
-        for machine in ["blocked", "unhurried"] {
-            fill(&address, machine, args.jobs, r#""tenant":"large","#).await?;
-        }
-        let running = Queue::open(&address, "blocked").await?.take(1, None, "").await?;
-        ensure!(running.len() == 1, "the large tenant is not at its limit");
-        // Compactions of the backlogs would count as the cost of whichever queue came first.
-        while busy_share(&cluster, Duration::from_secs(1)).await? > 0.1 {}
-        time_takes(&cluster, &address, args).await
+        let mut cluster = start_cluster(args, &dir.join("idle")).await?;
+        // A follower learns of a cancellation later than the leader.
+        let endpoint = Endpoint::parse(&cluster.follower().await?.address)?;
+        let client = Client::new(ClientConfig::new(vec![endpoint]))?;
+        time_cancellations(&client, args.cancellations).await?;
+        time_idle_workers(&cluster, &client, args.idle_workers).await?;
+        drop(cluster);
+        time_drains(args, dir).await
     })
 }
 
-async fn time_takes(cluster: &Cluster, address: &str, args: &BacklogArgs) -> Result<()> {
-    let mut results = QUEUES.map(|_| (Vec::new(), 0));
-    for first in (0..args.takes).step_by(usize::try_from(TAKES_PER_TURN)?) {
-        for ((machine, _, fields), (latencies, cpu_us)) in QUEUES.into_iter().zip(&mut results) {
-            let (mut queue, cpu_before) = (Queue::open(address, machine).await?, cluster.cpu_us()?);
-            for number in first..args.takes.min(first + TAKES_PER_TURN) {
-                queue.enqueue(std::iter::once(args.jobs + number), fields).await?;
-                let started = Instant::now();
-                let jobs = queue.take(1, None, "").await?;
-                latencies.push(micros(started.elapsed()));
-                let expected = super::id(args.jobs + number);
-                ensure!(jobs.iter().map(|job| &job.id).eq([&expected]), "{machine}: wrong job");
-                queue.finish(jobs).await?;
-            }
-            *cpu_us += cluster.cpu_us()? - cpu_before;
-        }
+async fn start_cluster(args: &BacklogArgs, dir: &Path) -> Result<Cluster> {
+    std::fs::create_dir(dir)?;
+    let cluster = Cluster::start(&args.cluster, dir).await?;
+    cluster.define(MACHINE, DEFINITION).await?;
+    Ok(cluster)
+}
+
+/// A queue in a cluster of its own, so that a short one does not pay for the store of a long one.
+struct Backlog {
+    cluster: Cluster,
+    len: u64,
+    keys: u64,
+    drained: u64,
+}
+
+impl Backlog {
+    async fn start(args: &BacklogArgs, dir: &Path, len: u64, keys: u64) -> Result<Backlog> {
+        let mut cluster = start_cluster(args, dir).await?;
+        fill(&cluster.leader().await?.address, len, Some(keys)).await?;
+        // The compactions that follow the filling would slow down the first rounds of all queues.
+        while busy_share(&cluster, Duration::from_secs(1)).await? > 0.1 {}
+        Ok(Backlog { cluster, len, keys, drained: 0 })
     }
-    println!("one worker; backlogs of {} jobs; CPU for enqueue, take and finish", args.jobs);
-    let mut alone = None;
-    for ((_, title, _), (mut latencies, cpu_us)) in QUEUES.into_iter().zip(results) {
-        latencies.sort_unstable();
-        let [p50, p99] = [500, 990].map(|at| u64::from(percentile(&latencies, at)));
-        let (alone_p50, alone_cpu_us) = *alone.get_or_insert((p50, cpu_us));
-        println!(
-            "{title}: take p50 {p50} µs ({:.2} times), p99 {p99} µs; CPU {:.0} µs ({:.2} times)",
-            ratio(p50, alone_p50),
-            ratio(cpu_us, args.takes),
-            ratio(cpu_us, alone_cpu_us)
-        );
+
+    /// Drains a thousand tasks, and creates as many. Returns the time of the draining alone.
+    async fn round(&mut self, slots: u64) -> Result<Duration> {
+        let leader = self.cluster.leader().await?;
+        let mut queue = Queue::open(&leader.address).await?;
+        let started = Instant::now();
+        let mut left = SHORT_BACKLOG;
+        while left > 0 {
+            left -= queue.complete_and_poll(slots.min(left)).await?;
+        }
+        queue.complete().await?;
+        let elapsed = started.elapsed();
+
+        let next = self.len + self.drained;
+        queue.enqueue(next..next + SHORT_BACKLOG, Some(self.keys)).await?;
+        self.drained += SHORT_BACKLOG;
+        let done = leader.count(MACHINE, "Done").await?;
+        ensure!(done == self.drained, "{} tasks were drained, but {done} are done", self.drained);
+        Ok(elapsed)
+    }
+}
+
+/// The queues take turns, so that other load on the host affects them equally.
+async fn time_drains(args: &BacklogArgs, dir: &Path) -> Result<()> {
+    let mut backlogs = [
+        Backlog::start(args, &dir.join("short"), SHORT_BACKLOG, 1).await?,
+        Backlog::start(args, &dir.join("long"), args.jobs, 1).await?,
+        Backlog::start(args, &dir.join("keyed"), args.jobs, args.keys).await?,
+    ];
+    for &slots in &args.slots {
+        let mut times = [Duration::ZERO; 3];
+        for _ in 0..args.rounds {
+            for (backlog, time) in backlogs.iter_mut().zip(&mut times) {
+                *time += backlog.round(slots).await?;
+            }
+        }
+        for (Backlog { len, keys, .. }, time) in backlogs.iter().zip(times) {
+            let rate = (args.rounds * SHORT_BACKLOG) as f64 / time.as_secs_f64();
+            let share = times[0].div_duration_f64(time);
+            println!(
+                "{slots} slot(s), {len} waiting in {keys} key(s): {rate:.0} tasks/s ({share:.2})"
+            );
+        }
     }
     Ok(())
 }
 
-async fn idle_waiters(cluster: &Cluster, address: &str, len: u64) -> Result<()> {
-    let without = busy_share(cluster, IDLE_TIME).await?;
-    let mut waiters = JoinSet::new();
-    for number in 0..len {
-        let mut queue = Queue::open(address, "empty").await?;
-        let condition = format!("ctx.input.startsWith('waiter {number} ')");
-        waiters.spawn(async move { queue.take(1, Some(&condition), "?wait=60s").await });
+/// Measures from just before the proposal that exits the state until the handler wakes up.
+async fn time_cancellations(client: &Client, count: u64) -> Result<()> {
+    let (sender, mut signals) = mpsc::unbounded_channel();
+    let worker = client.worker(MACHINE).task(TASK, move |task: Task| {
+        let sender = sender.clone();
+        async move {
+            sender.send(Instant::now())?;
+            task.cancelled().await;
+            Ok(sender.send(Instant::now())?)
+        }
+    });
+    let running = tokio::spawn({
+        let worker = worker.clone();
+        async move { worker.run().await }
+    });
+    let mut next_signal =
+        async || timeout(HANDLER_TIMEOUT, signals.recv()).await?.context("the worker has ended");
+    let mut delays = Vec::new();
+    for _ in 0..count {
+        let job = client.create(MACHINE, ()).await?;
+        next_signal().await?;
+        let proposed = Instant::now();
+        client.propose(MACHINE, &job.id, "cancel").await?;
+        delays.push(micros(next_signal().await? - proposed));
     }
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let with = busy_share(cluster, IDLE_TIME).await?;
-    if let Some(result) = waiters.try_join_next() {
-        anyhow::bail!("a waiter returned early with {:?}", result?.map(|jobs| jobs.len()));
-    }
+    worker.stop();
+    running.await??;
+    delays.sort_unstable();
     println!(
-        "all servers together use {:.1} % of a core with {len} idle waiters, {:.1} % without",
+        "{count} handlers heard of their cancellation after: p50 {} µs, p99 {} µs, at most {} µs",
+        percentile(&delays, 500),
+        percentile(&delays, 990),
+        delays[delays.len() - 1]
+    );
+    Ok(())
+}
+
+async fn time_idle_workers(cluster: &Cluster, client: &Client, count: u64) -> Result<()> {
+    if count == 0 {
+        return Ok(());
+    }
+    let without = busy_share(cluster, IDLE_TIME).await?;
+    let mut workers = JoinSet::new();
+    for _ in 0..count {
+        let worker = client.worker(MACHINE).task(TASK, async |_| Ok(()));
+        workers.spawn(async move { worker.run().await });
+    }
+    // The polls of a new worker are short at first.
+    sleep(IDLE_TIME).await;
+    let with = busy_share(cluster, IDLE_TIME).await?;
+    let polling = client.workers(Some(MACHINE)).await?.workers.len() as u64;
+    ensure!(workers.try_join_next().is_none() && polling >= count, "not all workers are polling");
+    println!(
+        "all servers together use {:.1} % of a core with {count} idle workers, {:.1} % without",
         100.0 * with,
         100.0 * without
     );
@@ -132,7 +205,8 @@ async fn idle_waiters(cluster: &Cluster, address: &str, len: u64) -> Result<()> 
 
 /// The share of one core that the servers use during the next `duration`.
 async fn busy_share(cluster: &Cluster, duration: Duration) -> Result<f64> {
-    let (before, started) = (cluster.cpu_us()?, Instant::now());
-    tokio::time::sleep(duration).await;
+    let before = cluster.cpu_us()?;
+    let started = Instant::now();
+    sleep(duration).await;
     Ok(ratio(cluster.cpu_us()? - before, micros(started.elapsed()).into()))
 }

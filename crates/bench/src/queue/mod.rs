@@ -5,52 +5,60 @@ pub(crate) mod throughput;
 
 use std::io::Write;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use hyper::Method;
+use quorate_api::task::{Lease, Poll, Report, ReportResult, ReportStatus, ReportTasks, Reported};
 use serde::Deserialize;
 use tokio::task::JoinSet;
 
 use crate::harness::batches::{self, id};
 use crate::harness::http::{Connection, JSON};
 
+const MACHINE: &str = "job";
+const TASK: &str = "work";
 /// The size of a job's input.
 const INPUT_BYTES: usize = 100;
 /// The batches with which a backlog is created.
 const FILL_BATCH: u64 = 1_000;
 const FILL_CALLERS: u64 = 4;
 
-/// A job that a worker holds.
+/// The parts of a poll's response that the load generator needs.
 #[derive(Deserialize)]
-struct Job {
-    id: String,
-    lease: String,
+struct Polled {
+    tasks: Vec<LeasedTask>,
+    results: Vec<ReportResult>,
 }
 
 #[derive(Deserialize)]
-struct TakeResponse {
-    outcome: String,
-    #[serde(default)]
-    instances: Vec<Job>,
+struct LeasedTask {
+    lease: Lease,
 }
 
-/// A connection to one queue, whose jobs go from `Queued` through `Running` to `Done`.
+/// A connection that produces jobs, and works on their tasks.
 struct Queue {
     connection: Connection,
-    machine: &'static str,
+    /// The tasks that it has yet to complete.
+    held: Vec<Lease>,
 }
 
 impl Queue {
-    async fn open(address: &str, machine: &'static str) -> Result<Queue> {
-        Ok(Queue { connection: Connection::open(address).await?, machine })
+    async fn open(address: &str) -> Result<Queue> {
+        Ok(Queue { connection: Connection::open(address).await?, held: Vec::new() })
     }
 
-    /// Creates the jobs with these numbers. `fields` are members of the context, each followed by a
-    /// comma.
-    async fn enqueue(&mut self, numbers: impl Iterator<Item = u64>, fields: &str) -> Result<()> {
-        let job = |number| {
+    /// Creates the jobs with these numbers. With `tenants`, they are spread over that many values
+    /// of the field `tenant`.
+    async fn enqueue(
+        &mut self,
+        numbers: impl Iterator<Item = u64>,
+        tenants: Option<u64>,
+    ) -> Result<()> {
+        let job = |number: u64| {
+            let tenant =
+                tenants.map_or(String::new(), |len| format!(r#""tenant":{},"#, number % len));
             let input: String =
                 std::iter::repeat_with(fastrand::alphanumeric).take(INPUT_BYTES).collect();
-            (id(number), format!(r#""context":{{{fields}"input":"{input}"}}"#))
+            (id(number), format!(r#""context":{{{tenant}"input":"{input}"}}"#))
         };
         match &numbers.map(job).collect::<Vec<_>>()[..] {
             [(id, context)] => {
@@ -60,33 +68,52 @@ impl Queue {
         }
     }
 
-    /// Takes up to `max` jobs that satisfy `condition`. `query` is appended to the path.
-    async fn take(&mut self, max: u64, condition: Option<&str>, query: &str) -> Result<Vec<Job>> {
-        let condition = condition.map_or(String::new(), |text| format!(r#","where":"{text}""#));
-        let body = format!(r#"{{"state":"Queued","event":"start","max":{max}{condition}}}"#);
-        let response = self.post(&format!("take{query}"), body).await?;
-        let TakeResponse { outcome, instances } = serde_json::from_slice(&response)?;
-        if outcome != "taken" && outcome != "none" {
-            bail!("take: {}", String::from_utf8_lossy(&response));
-        }
-        Ok(instances)
+    /// Completes the tasks that it holds and leases up to `max` more, in one request. Returns how
+    /// many it has leased.
+    async fn complete_and_poll(&mut self, max: u64) -> Result<u64> {
+        let poll = Poll {
+            worker: "bench".to_owned(),
+            tasks: vec![TASK.to_owned()],
+            max: Some(max.try_into()?),
+            key: None,
+            reports: self.reports(),
+        };
+        let response = self.post("tasks/poll", serde_json::to_string(&poll)?).await?;
+        let Polled { tasks, results } = serde_json::from_slice(&response)?;
+        self.on_results(&results)?;
+        self.held.extend(tasks.iter().map(|task| task.lease));
+        Ok(tasks.len() as u64)
     }
 
-    async fn finish(&mut self, jobs: Vec<Job>) -> Result<()> {
-        let line =
-            |Job { id, lease }| (id, format!(r#""event":"finish","expect":{{"lease":"{lease}"}}"#));
-        match &jobs.into_iter().map(line).collect::<Vec<_>>()[..] {
-            [] => Ok(()),
-            [(id, members)] => self
-                .post(&format!("instances/{id}/proposals"), format!("{{{members}}}"))
-                .await
-                .map(drop),
-            lines => self.send_batch(lines).await,
+    /// Completes the tasks that it holds.
+    async fn complete(&mut self) -> Result<()> {
+        while !self.held.is_empty() {
+            let body = serde_json::to_string(&ReportTasks { reports: self.reports() })?;
+            let reported: Reported =
+                serde_json::from_slice(&self.post("tasks/report", body).await?)?;
+            self.on_results(&reported.results)?;
         }
+        Ok(())
+    }
+
+    fn reports(&self) -> Vec<Report> {
+        self.held.iter().map(|&lease| Report::Complete { lease, output: None }).collect()
+    }
+
+    /// Keeps the leases whose reports must be sent again.
+    fn on_results(&mut self, results: &[ReportResult]) -> Result<()> {
+        for (lease, result) in std::mem::take(&mut self.held).into_iter().zip(results) {
+            if result.result == ReportStatus::Unprocessed {
+                self.held.push(lease);
+            } else {
+                ensure!(result.result == ReportStatus::Completed, "{lease}: {result:?}");
+            }
+        }
+        Ok(())
     }
 
     async fn post(&mut self, path: &str, body: String) -> Result<hyper::body::Bytes> {
-        let path = format!("/v1/machines/{}/{path}", self.machine);
+        let path = format!("/v1/machines/{MACHINE}/{path}");
         self.connection.send(Method::POST, &path, JSON, body.into()).await
     }
 
@@ -94,7 +121,7 @@ impl Queue {
     async fn send_batch(&mut self, lines: &[(String, String)]) -> Result<()> {
         let mut body = Vec::new();
         for (id, members) in lines {
-            writeln!(body, r#"{{"machine":"{}","id":"{id}",{members}}}"#, self.machine)?;
+            writeln!(body, r#"{{"machine":"{MACHINE}","id":"{id}",{members}}}"#)?;
         }
         let retries = batches::send(&mut self.connection, body.into(), lines.len()).await?;
         ensure!(retries == 0, "{retries} lines had to be sent again");
@@ -102,15 +129,15 @@ impl Queue {
     }
 }
 
-/// Creates the jobs with the numbers below `len`. See [`Queue::enqueue`] for `fields`.
-async fn fill(address: &str, machine: &'static str, len: u64, fields: &'static str) -> Result<()> {
+/// Creates the jobs with the numbers below `len`. See [`Queue::enqueue`] for `tenants`.
+async fn fill(address: &str, len: u64, tenants: Option<u64>) -> Result<()> {
     let mut callers = JoinSet::new();
     for caller in 0..FILL_CALLERS {
-        let mut queue = Queue::open(address, machine).await?;
+        let mut queue = Queue::open(address).await?;
         callers.spawn(async move {
             let mut first = caller * FILL_BATCH;
             while first < len {
-                queue.enqueue(first..len.min(first + FILL_BATCH), fields).await?;
+                queue.enqueue(first..len.min(first + FILL_BATCH), tenants).await?;
                 first += FILL_CALLERS * FILL_BATCH;
             }
             anyhow::Ok(())

@@ -1,5 +1,5 @@
-//! The `queue` benchmark. Each worker enqueues jobs, takes as many from the head of the queue, and
-//! finishes them, so the backlog keeps its length. Quorate and PostgreSQL take turns.
+//! The `queue` benchmark. Each worker enqueues jobs, leases as many from the head of the queue, and
+//! completes them, so the backlog keeps its length. Quorate and PostgreSQL take turns.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use tokio::task::JoinSet;
 
-use super::{INPUT_BYTES, Queue, fill};
+use super::{INPUT_BYTES, MACHINE, Queue, fill};
 use crate::harness::cluster::{Cluster, ClusterArgs};
 use crate::harness::postgres::Installation;
 use crate::harness::runtime;
@@ -24,9 +24,6 @@ pub(crate) struct QueueArgs {
     /// Number of waiting jobs
     #[arg(long, default_value_t = 1_000)]
     backlog: u64,
-    /// Also measure Quorate with this many waiting jobs and the first batch size; 0 skips that
-    #[arg(long, default_value_t = 1_000_000)]
-    long_backlog: u64,
     /// Duration of each run, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
@@ -46,12 +43,9 @@ machine = "job"
 version = 1
 initial = "Queued"
 context.input = { type = "string" }
+tasks.work.lease = "5m"
 [states.Queued]
-on.start = "Running"
-[states.Running]
-timeout = "5m"
-onTimeout = "Queued"
-on.finish = "Done"
+invoke = { task = "work", onDone = "Done" }
 [states.Done]
 type = "final"
 "#;
@@ -88,22 +82,14 @@ pub(crate) fn measure(args: &QueueArgs, dir: &Path) -> Result<()> {
         std::fs::remove_dir_all(&dir)?;
         anyhow::Ok(rate)
     };
-    for (number, &batch) in args.batches.iter().enumerate() {
-        let (mut short, mut long) = (Vec::new(), Vec::new());
+    for &batch in &args.batches {
+        let mut rates = Vec::new();
         for _ in 0..args.rounds {
             let theirs = in_new_dir(&|dir| run_postgres(&postgres, args, batch, dir))?;
-            let ours = in_new_dir(&|dir| run_quorate(args, batch, args.backlog, dir))?;
-            short.push([ours, theirs]);
-            if number == 0 && args.long_backlog > 0 {
-                let rate = in_new_dir(&|dir| run_quorate(args, batch, args.long_backlog, dir))?;
-                long.push([rate, ours]);
-            }
+            let ours = in_new_dir(&|dir| run_quorate(args, batch, dir))?;
+            rates.push([ours, theirs]);
         }
-        print(&format!("{batch} per call, Quorate against PostgreSQL"), &short);
-        if !long.is_empty() {
-            let (long_backlog, backlog) = (args.long_backlog, args.backlog);
-            print(&format!("{batch} per call, backlog of {long_backlog} against {backlog}"), &long);
-        }
+        print(&format!("{batch} per call, Quorate against PostgreSQL"), &rates);
     }
     Ok(())
 }
@@ -120,30 +106,33 @@ fn print(title: &str, pairs: &[[f64; 2]]) {
 }
 
 /// Returns the finished jobs per second.
-fn run_quorate(args: &QueueArgs, batch: u64, backlog: u64, dir: &Path) -> Result<f64> {
+fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
     runtime()?.block_on(async {
         let mut cluster = Cluster::start(&args.cluster, dir).await?;
-        cluster.define("job", DEFINITION).await?;
+        cluster.define(MACHINE, DEFINITION).await?;
         let leader = cluster.leader().await?;
-        fill(&leader.address, "job", backlog, "").await?;
+        fill(&leader.address, args.backlog, None).await?;
         let (mut workers, started) = (JoinSet::new(), Instant::now());
         let end = started + Duration::from_secs(args.seconds);
         for worker in 1..=args.workers {
-            let mut queue = Queue::open(&leader.address, "job").await?;
+            let mut queue = Queue::open(&leader.address).await?;
             workers.spawn(async move {
-                let (mut next, mut finished) = (worker << 40, 0);
+                let mut next = worker << 40;
+                let mut finished = 0;
                 while Instant::now() < end {
-                    queue.enqueue(next..next + batch, "").await?;
-                    let jobs = queue.take(batch, None, "").await?;
-                    (next, finished) = (next + batch, finished + jobs.len() as u64);
-                    queue.finish(jobs).await?;
+                    queue.enqueue(next..next + batch, None).await?;
+                    next += batch;
+                    // A real worker would complete these with its next poll. They get a call of
+                    // their own, so that both systems commit equally often.
+                    finished += queue.complete_and_poll(batch).await?;
+                    queue.complete().await?;
                 }
                 anyhow::Ok(finished)
             });
         }
         let finished: u64 = workers.join_all().await.into_iter().sum::<Result<_>>()?;
         let elapsed = started.elapsed();
-        let done = leader.count("job", "Done").await?;
+        let done = leader.count(MACHINE, "Done").await?;
         ensure!(done == finished, "the workers finished {finished} jobs, but {done} are done");
         Ok(done as f64 / elapsed.as_secs_f64())
     })

@@ -1,9 +1,11 @@
 //! The parts of a statechart: a tree of states with their transitions and timers.
 
+use std::fmt;
 use std::sync::Arc;
 
-use crate::expr::eval::Expression;
+use crate::expr::{Data, Expression};
 use crate::field::Field;
+use crate::task::Invoke;
 
 /// The index of a state in its definition, where all states, including parents, are sorted by the
 /// bytes of their paths. A parent therefore comes before its descendants.
@@ -40,6 +42,8 @@ pub struct State {
     pub always: Vec<Transition>,
     /// The transitions that are tried when a final child has been entered.
     pub on_done: Vec<Transition>,
+    /// The task that runs while the state is active. The root and final states have none.
+    pub invoke: Option<Invoke>,
     /// The tables that are applied in turn when the state is entered.
     pub entry: Vec<Assignments>,
     /// The fields of `event` that `entry` was parsed with.
@@ -55,7 +59,6 @@ pub struct State {
     /// The `meta` table, as canonical JSON.
     pub meta: Option<Arc<str>>,
     pub(crate) limit: Option<Limit>,
-    pub(crate) order: Vec<SortKey>,
 }
 
 impl State {
@@ -155,15 +158,41 @@ pub enum Schedule {
     Delay(Arc<Expression>),
     /// At the time that an expression yields.
     At(Arc<Expression>),
+    /// Again and again, for as long as its state is active.
+    Repeat(Repeat),
 }
 
-/// One field of the `order` of a state.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct SortKey {
-    /// The index of a context field that is not a list.
-    pub field: usize,
-    /// Whether greater values come first, as in `"-ctx.priority"`.
-    pub is_descending: bool,
+/// When a repeating timer fires.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Repeat {
+    /// `every`: at a fixed rate. The period is a duration or a number of milliseconds.
+    Every(Setting),
+    /// `cron`: at certain times of the calendar.
+    Cron {
+        /// The text of a [`Cron`](crate::Cron) schedule.
+        cron: Setting,
+        /// The IANA name of a time zone. `None` stands for UTC.
+        zone: Option<Setting>,
+    },
+}
+
+/// A part of the schedule of a repeating timer. It is displayed as a definition would write it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Setting {
+    /// The same for all instances: a string, or a number of milliseconds.
+    Literal(Data),
+    /// Computed from the context of each instance.
+    Computed(Arc<Expression>),
+}
+
+impl fmt::Display for Setting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Setting::Literal(Data::String(text)) => f.write_str(text),
+            Setting::Literal(value) => value.fmt(f),
+            Setting::Computed(expression) => f.write_str(expression.text()),
+        }
+    }
 }
 
 /// A limit on the number of instances that may be in one state at the same time.

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::chart::{
-    Assignments, Handler, SortKey, State, StateId, Timer, TimerId, Transition, Tree, index_u16,
+    Assignments, Handler, Repeat, Schedule, State, StateId, Timer, TimerId, Transition, Tree,
+    index_u16,
 };
 use crate::check::build::build;
 use crate::check::document;
@@ -18,6 +19,7 @@ use crate::hash::Hash;
 use crate::names::{is_wildcard, matches_wildcard};
 use crate::syntax::format::Format;
 use crate::syntax::json;
+use crate::task::{Invoke, STOPPED_EVENT, Task};
 
 /// The name of the built-in machine.
 pub const BUILT_IN: &str = "lifecycle";
@@ -29,16 +31,6 @@ const LIFECYCLE: &str = concat!(
     r#""Running":{"on":{"stop":{"target":"Stopped"}}},"#,
     r#""Stopped":{"on":{"reset":{"target":"Init"}}}},"version":1}"#,
 );
-
-/// The `sequence` of a machine: among the instances in `states` that have the same value in the
-/// field `per`, `take` gives out only the one that came first.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Sequence {
-    /// The index of a context field that is not a list.
-    pub per: usize,
-    /// At least one state, in ascending order. None is final.
-    pub states: Vec<StateId>,
-}
 
 /// The `migrate` section: how instances of an older version move to this one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,7 +79,8 @@ pub struct Definition {
     /// The declared context fields, which hold the data of each instance, sorted by name.
     pub(crate) context: Vec<Field>,
     pub(crate) indexes: Vec<usize>,
-    pub(crate) sequence: Option<Sequence>,
+    /// Sorted by name.
+    pub(crate) tasks: Vec<Arc<Task>>,
     /// The declared payload fields of each event, by event number.
     pub(crate) payloads: BTreeMap<u16, Vec<Field>>,
     pub(crate) migration: Option<Migration>,
@@ -166,14 +159,31 @@ impl Definition {
         &self.indexes
     }
 
-    /// Returns the `order` of a state. It is empty if the state is first in, first out.
-    pub fn order(&self, state: StateId) -> &[SortKey] {
-        &self.get(state).order
+    /// Returns all tasks, sorted by name. Each is invoked by at least one state.
+    pub fn tasks(&self) -> &[Arc<Task>] {
+        &self.tasks
     }
 
-    /// Returns the `sequence` of the machine, if it has one.
-    pub fn sequence(&self) -> Option<&Sequence> {
-        self.sequence.as_ref()
+    /// Looks up a task by its name.
+    pub fn task(&self, name: &str) -> Option<&Arc<Task>> {
+        let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name)).ok()?;
+        Some(&self.tasks[index])
+    }
+
+    /// Returns the `invoke` of the state itself.
+    pub fn invoke(&self, state: StateId) -> Option<&Invoke> {
+        self.get(state).invoke.as_ref()
+    }
+
+    /// Returns the [`ancestors`](Self::ancestors) of `state` that invoke a task, innermost first.
+    pub fn invocations(&self, state: StateId) -> impl Iterator<Item = (StateId, &Invoke)> + Clone {
+        self.ancestors(state).filter_map(|state| Some((state, self.invoke(state)?)))
+    }
+
+    /// Returns whether `state` has [`transitions`](Self::transitions) for [`STOPPED_EVENT`], of its
+    /// own or from an ancestor.
+    pub fn handles_stopped(&self, state: StateId) -> bool {
+        self.transitions(state, STOPPED_EVENT).next().is_some()
     }
 
     /// The rules for migrating instances of an older version to this version.
@@ -184,6 +194,13 @@ impl Definition {
     /// Returns the declaration of a timer.
     pub fn timer(&self, timer: TimerId) -> &Timer {
         &self.timers[usize::from(timer.0)]
+    }
+
+    /// Whether a timer has a `zone`, so that instances need the rules of time zones.
+    pub fn uses_time_zones(&self) -> bool {
+        self.timers.iter().any(|timer| {
+            matches!(timer.schedule, Schedule::Repeat(Repeat::Cron { zone: Some(_), .. }))
+        })
     }
 
     /// Returns the number of timers.
@@ -352,7 +369,8 @@ impl Definition {
         state.is_final && state.parent.is_none()
     }
 
-    /// The names of all events and wildcards, including ignored ones, sorted by their bytes.
+    /// The names of all events and wildcards, including ignored ones and [`STOPPED_EVENT`], sorted
+    /// by their bytes.
     pub fn events(&self) -> impl Iterator<Item = &str> {
         self.events.iter().map(AsRef::as_ref)
     }
@@ -419,7 +437,7 @@ impl Definition {
     }
 
     /// Returns the events and wildcards that have a transition in `state`, sorted by name. Guards
-    /// and roles are not considered.
+    /// and roles are not considered. [`STOPPED_EVENT`] is left out, because nobody can propose it.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
         let mut handlers: Vec<_> = self.handlers(state).collect();
         // The sort is stable, so the innermost handler of each event remains.
@@ -432,13 +450,16 @@ impl Definition {
             } else {
                 self.transitions(state, name).next().is_some()
             };
-            is_allowed.then_some(name)
+            (is_allowed && name != STOPPED_EVENT).then_some(name)
         })
     }
 
-    /// Returns whether the definition names this event, or has a wildcard that matches it.
+    /// Returns whether callers can propose this event: the definition names it or has a wildcard
+    /// that matches it, and it is not [`STOPPED_EVENT`].
     pub fn knows_event(&self, name: &str) -> bool {
-        !is_wildcard(name) && (self.event(name).is_some() || self.wildcards_of(name) != 0)
+        !is_wildcard(name)
+            && name != STOPPED_EVENT
+            && (self.event(name).is_some() || self.wildcards_of(name) != 0)
     }
 
     /// The wildcards that match an event, as a set of bits that index `wildcards`.

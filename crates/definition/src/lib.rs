@@ -28,6 +28,7 @@
 
 mod chart;
 mod check;
+mod cron;
 mod definition;
 mod diagnostic;
 pub mod diagram;
@@ -41,10 +42,12 @@ mod parse;
 mod paths;
 mod suggest;
 mod syntax;
+pub mod task;
 pub mod xstate;
 
 pub use chart::{
-    Assignments, Handler, Schedule, SortKey, State, StateId, Timer, TimerId, TimerKind, Transition,
+    Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerId, TimerKind,
+    Transition,
 };
 pub use check::document::{
     MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATE_DEPTH, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS,
@@ -53,7 +56,8 @@ pub use check::document::{
 pub use check::timers::MAX_RUNNING_TIMERS;
 pub use check::transitions::MAX_TIMEOUT_MS;
 pub use check::wording::quoted;
-pub use definition::{BUILT_IN, Definition, InvalidDefinition, Migration, Sequence};
+pub use cron::{Cron, CronError, MAX_CRON_BYTES};
+pub use definition::{BUILT_IN, Definition, InvalidDefinition, Migration};
 pub use diagnostic::{Diagnostic, Severity, Span};
 pub use hash::Hash;
 pub use names::{

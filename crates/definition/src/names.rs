@@ -1,5 +1,7 @@
 //! Validation of names and instance ids.
 
+use crate::task::STOPPED_EVENT;
+
 /// The maximum length of a machine, state or event name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of the dotted path of a state, in bytes.
@@ -46,7 +48,7 @@ pub enum NameError {
     ControlCharacter(char),
 }
 
-/// Checks the name of a machine, a timer or a webhook.
+/// Checks the name of a machine, a task, a timer or a webhook.
 ///
 /// # Errors
 /// Fails unless `text` consists of 1 to 64 ASCII letters, digits, `_` and `-`.
@@ -96,9 +98,11 @@ pub fn is_wildcard(key: &str) -> bool {
     key == "*" || key.ends_with(".*")
 }
 
-/// `job.*` matches `job` and `job.done`, but not `jobs` (SCXML, section 3.12.1).
+/// `job.*` matches `job` and `job.done`, but not `jobs` (SCXML, section 3.12.1). Wildcards are
+/// meant for what callers propose, so none matches `invoke.stopped`.
 pub(crate) fn matches_wildcard(event: &str, wildcard: &str) -> bool {
-    wildcard.strip_suffix(".*").is_none_or(|prefix| is_within_path(event, prefix))
+    event != STOPPED_EVENT
+        && wildcard.strip_suffix(".*").is_none_or(|prefix| is_within_path(event, prefix))
 }
 
 fn check_part(text: &str) -> Result<(), NameError> {

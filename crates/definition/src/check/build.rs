@@ -6,10 +6,12 @@ use std::sync::Arc;
 use crate::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16};
 use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
 use crate::check::events::with_type;
-use crate::definition::{Definition, Sequence};
+use crate::definition::Definition;
 use crate::hash::Hash;
 use crate::names::is_wildcard;
 use crate::syntax::canonical::canonical;
+use crate::task::event::stopped_field;
+use crate::task::{Invoke, STOPPED_EVENT};
 
 pub(crate) fn build(draft: &Draft) -> Definition {
     let canonical_json = canonical(&draft.to_value());
@@ -31,7 +33,13 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         (state.always, state.on_done) = (plain(&declared.always), plain(&declared.on_done));
         (state.entry, state.exit) = (declared.entry.clone(), declared.exit.clone());
         state.entry_event = declared.entry_event.clone();
-        (state.limit, state.order) = (declared.limit.clone(), declared.order.clone());
+        state.limit = declared.limit.clone();
+        state.invoke = declared.invoke.as_ref().map(|invoke| Invoke {
+            task: Arc::clone(&invoke.task),
+            input: invoke.input.clone(),
+            on_done: plain(&invoke.on_done),
+            on_error: plain(&invoke.on_error),
+        });
         state.description = declared.description.as_deref().map(Arc::from);
         state.tags = declared.tags.clone();
         state.meta = declared.meta.as_ref().map(|meta| canonical(meta).into());
@@ -53,7 +61,11 @@ pub(crate) fn build(draft: &Draft) -> Definition {
     let mut wildcards: Vec<&String> = events.iter().copied().filter(|it| is_wildcard(it)).collect();
     wildcards.sort_by_key(|wildcard| std::cmp::Reverse(wildcard.len()));
     let readable = |key: &String| with_type(draft.payloads.get(key).map_or(&[], Vec::as_slice));
-    let state = |path: &String| tree.find(path).expect("validation resolves every state");
+    let mut payloads: BTreeMap<_, _> =
+        draft.payloads.iter().map(|(event, fields)| (number(event), fields.clone())).collect();
+    if let Some(stopped) = events.iter().find(|event| **event == STOPPED_EVENT) {
+        payloads.insert(number(stopped), vec![stopped_field(&draft.tasks)]);
+    }
     Definition {
         name: draft.machine.as_str().into(),
         version: draft.version,
@@ -66,11 +78,8 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         wildcards: wildcards.into_iter().map(|key| (number(key), readable(key))).collect(),
         context: draft.context.clone(),
         indexes: draft.indexes.clone(),
-        sequence: draft.sequence.as_ref().map(|sequence| Sequence {
-            per: sequence.per,
-            states: sequence.states.iter().map(state).collect(),
-        }),
-        payloads: draft.payloads.iter().map(|(key, it)| (number(key), it.clone())).collect(),
+        tasks: draft.tasks.clone(),
+        payloads,
         migration: draft.migration.clone(),
         events: events.iter().map(|event| event.as_str().into()).collect(),
         tree,

@@ -1,6 +1,7 @@
 //! Reads the top level of a definition and its states.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::chart::{StateId, Tree};
 use crate::check::draft::{Draft, DraftState};
@@ -16,6 +17,8 @@ use crate::field::Field;
 use crate::names::{MAX_NAME_BYTES, check_name, is_wildcard, matches_wildcard};
 use crate::syntax::format::Format;
 use crate::syntax::tree::{Item, Member, Value, object_kind};
+use crate::task::event::stopped_field;
+use crate::task::{STOPPED_EVENT, Task};
 
 /// The maximum number of states of a machine, including parents.
 pub const MAX_STATES: usize = 1_024;
@@ -53,9 +56,13 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         names: tree.states.iter().map(|state| &*state.path).collect(),
         context: &context,
         payloads: &payloads,
+        tasks: Vec::new(),
+        stopped_fields: Arc::default(),
         event_hint: None,
         report: &mut *report,
     };
+    reader.tasks = reader.read_tasks(members, &sources);
+    reader.stopped_fields = [stopped_field(&reader.tasks)].into();
     reader.behavior(members, "", &mut top);
     if let Some(found) = find(members, "entry") {
         top.entry = reader.tables(found, "", Declarations { context: &context, event: None });
@@ -66,9 +73,11 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     if reader.check_sizes(root, members, &top, &states) {
         reader.entries(&top, &mut states, &sources);
         reader.check_timers(&top, &states);
+        reader.check_inferred_inputs(&states);
     }
     let migration = find(members, "migrate").and_then(|found| reader.migration(found));
-    let (indexes, sequence) = (reader.indexes(members), reader.sequence(members, &states));
+    let indexes = reader.indexes(members);
+    let tasks = reader.tasks;
     if let (Some(migration), Some(version), Some(found)) =
         (&migration, version, find(members, "migrate"))
         && migration.from >= version
@@ -84,7 +93,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         history,
         context,
         indexes,
-        sequence,
+        tasks,
         payloads,
         tree,
         root: top,
@@ -102,6 +111,11 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
     for event in declared {
         let path = join("events", &event.key);
         check_event_key(event, &path, report);
+        if event.key == STOPPED_EVENT {
+            let hint = Some("remove this; its payload is always `event.tasks`".to_owned());
+            report.error(event.key_span, &path, "a built-in event cannot be declared", hint);
+            continue;
+        }
         let Some(members) = object(&event.item, &path, report) else { continue };
         check_keys(members, &path, &EVENT_KEYS, report);
         if let Some(payload) = find(members, "payload") {
@@ -200,6 +214,10 @@ pub(crate) struct StateReader<'a, 'r> {
     pub(crate) names: BTreeSet<&'a str>,
     pub(crate) context: &'a [Field],
     pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
+    /// The tasks that the states invoke, sorted by name.
+    pub(crate) tasks: Vec<Arc<Task>>,
+    /// The fields of the event `invoke.stopped`.
+    pub(crate) stopped_fields: Arc<[Field]>,
     /// The hint for an expression that reads a field of `event` that does not exist here.
     pub(crate) event_hint: Option<&'static str>,
     pub(crate) report: &'r mut Report,
@@ -232,15 +250,18 @@ impl StateReader<'_, '_> {
             let path = join(path, "onDone");
             draft.on_done = self.eventless(found, &path, Some(id));
             if node.children.is_empty() {
-                let hint =
-                    Some("it is taken when a final child of this state is entered".to_owned());
+                let hint = match find(members, "invoke") {
+                    Some(_) => "to react to the task, move it into `invoke`",
+                    None => "it is taken when a final child of this state is entered",
+                };
+                let hint = Some(hint.to_owned());
                 self.report.error(found.key_span, &path, "`onDone` requires child states", hint);
             }
         }
         self.timeout(members, path, &mut draft);
         self.retain(members, path, &mut draft);
         self.limit(members, path, &mut draft);
-        self.order(members, path, &mut draft);
+        draft.invoke = self.invoke(members, &draft);
         draft
     }
 

@@ -1,13 +1,15 @@
 //! A validated definition as it was written, and its conversion to canonical form.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use crate::chart::{Assignments, Limit, Schedule, SortKey, StateId, TimerKind, Transition, Tree};
-use crate::check::fields;
+use crate::chart::{Assignments, Limit, Schedule, StateId, TimerKind, Transition, Tree};
+use crate::check::{fields, tasks};
 use crate::definition::Migration;
 use crate::diagnostic::Span;
 use crate::field::Field;
 use crate::syntax::tree::{Item, Member, Value, member};
+use crate::task::{Input, Task};
 
 /// The events that a state handles: pairs of an event name and its effect.
 pub(crate) type Handlers = Vec<(String, DraftHandler)>;
@@ -23,7 +25,8 @@ pub(crate) struct Draft {
     pub(crate) context: Vec<Field>,
     /// The positions of the indexed context fields, in ascending order.
     pub(crate) indexes: Vec<usize>,
-    pub(crate) sequence: Option<DraftSequence>,
+    /// Sorted by name.
+    pub(crate) tasks: Vec<Arc<Task>>,
     /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
     /// How the states are nested. Their other properties are not filled in.
@@ -34,11 +37,14 @@ pub(crate) struct Draft {
     pub(crate) migration: Option<Migration>,
 }
 
-/// A parsed `sequence`. Its states are sorted by name.
+/// A parsed `invoke`.
 #[derive(Clone, Debug)]
-pub(crate) struct DraftSequence {
-    pub(crate) per: usize,
-    pub(crate) states: Vec<String>,
+pub(crate) struct DraftInvoke {
+    pub(crate) key_span: Span,
+    pub(crate) task: Arc<Task>,
+    pub(crate) input: Option<Input>,
+    pub(crate) on_done: Vec<DraftTransition>,
+    pub(crate) on_error: Vec<DraftTransition>,
 }
 
 /// A parsed state, or the top level.
@@ -62,7 +68,7 @@ pub(crate) struct DraftState {
     pub(crate) entry_event: Vec<Field>,
     pub(crate) exit: Vec<Assignments>,
     pub(crate) limit: Option<Limit>,
-    pub(crate) order: Vec<SortKey>,
+    pub(crate) invoke: Option<DraftInvoke>,
     /// Those under `after` by key, and then `timeout` or `retain`.
     pub(crate) timers: Vec<DraftTimer>,
 }
@@ -92,8 +98,8 @@ pub(crate) struct DraftTimer {
     pub(crate) kind: TimerKind,
     pub(crate) name: String,
     pub(crate) schedule: Schedule,
-    /// The schedule as it was written. `None` if the name is the duration.
-    pub(crate) written: Option<Value>,
+    /// The keys of the schedule as they were written. Empty if the name is the duration.
+    pub(crate) written: Vec<Member>,
     pub(crate) transitions: Vec<DraftTransition>,
 }
 
@@ -157,11 +163,7 @@ impl Draft {
             let fields = self.indexes.iter().map(|field| path(*field).into());
             members.push(member("indexes", Value::Array(fields.collect())));
         }
-        if let Some(DraftSequence { per, states }) = &self.sequence {
-            let states = states.iter().map(|state| Value::string(state).into()).collect();
-            let parts = vec![member("per", path(*per)), member("states", Value::Array(states))];
-            members.push(member("sequence", Value::Object(parts)));
-        }
+        members.extend(tasks::to_value(&self.tasks).map(|tasks| member("tasks", tasks)));
         if !self.payloads.is_empty() {
             let event = |(event, payload): (&String, &Vec<Field>)| {
                 member(event, Value::Object(vec![member("payload", fields::to_value(payload))]))
@@ -214,30 +216,34 @@ impl Draft {
             let limit = [member("max", Value::Int(max))].into_iter().chain(limit.per.map(per));
             members.push(member("limit", Value::Object(limit.collect())));
         }
-        if !state.order.is_empty() {
-            let key = |key: &SortKey| {
-                let sign = if key.is_descending { "-" } else { "" };
-                Value::String(format!("{sign}ctx.{}", self.field_name(key.field))).into()
-            };
-            members.push(member("order", Value::Array(state.order.iter().map(key).collect())));
-        }
+        members.extend(state.invoke.as_ref().map(|invoke| member("invoke", self.invoke(invoke))));
         members.extend(self.timers(&state.timers));
         members
     }
 
+    fn invoke(&self, invoke: &DraftInvoke) -> Value {
+        let mut members = vec![member("task", Value::string(&invoke.task.name))];
+        if let Some(input) = &invoke.input {
+            let fields = input.iter().map(|(name, it)| member(name, Value::string(it.text())));
+            members.push(member("input", Value::Object(fields.collect())));
+        }
+        members.extend(self.transitions("onDone", &invoke.on_done));
+        members.extend(self.transitions("onError", &invoke.on_error));
+        Value::Object(members)
+    }
+
     fn timers(&self, timers: &[DraftTimer]) -> Vec<Member> {
         let (mut members, mut after) = (Vec::new(), Vec::new());
-        for DraftTimer { kind, name, schedule, written, transitions } in timers {
-            match (kind, written.clone()) {
-                (_, None) => after.extend(self.transitions(name, transitions)),
-                (TimerKind::After, Some(written)) => {
-                    let key = if matches!(schedule, Schedule::At(_)) { "at" } else { "delay" };
-                    let mut parts = vec![member(key, written)];
+        for DraftTimer { kind, name, written, transitions, .. } in timers {
+            match kind {
+                _ if written.is_empty() => after.extend(self.transitions(name, transitions)),
+                TimerKind::After => {
+                    let mut parts = written.clone();
                     parts.extend(self.transitions("transitions", transitions));
                     after.push(member(name, Value::Object(parts)));
                 }
-                (TimerKind::Timeout | TimerKind::Retain, Some(written)) => {
-                    members.push(member(name, written));
+                TimerKind::Timeout | TimerKind::Retain => {
+                    members.extend(written.iter().cloned());
                     members.extend(self.transitions("onTimeout", transitions));
                 }
             }

@@ -16,9 +16,11 @@ use crate::expr::{Data, Type};
 use crate::field::{self, Field};
 use crate::names::{is_wildcard, matches_wildcard};
 use crate::syntax::tree::{Item, Value};
+use crate::task::STOPPED_EVENT;
+use crate::task::event::ERROR_FIELDS;
 
-/// The keys under `on` by which each state can be entered. `None` stands for all ways that have no
-/// event.
+/// The keys under `on` and the events of tasks by which each state can be entered. `None` stands
+/// for all ways that have no event.
 type Causes<'d> = Vec<BTreeSet<Option<&'d str>>>;
 
 /// Adds the field `type`, which holds the name of the event, unless `payload` declares its own.
@@ -76,13 +78,26 @@ impl StateReader<'_, '_> {
         }
     }
 
+    /// Returns the fields of an event that a caller proposes or a task causes.
+    fn event_fields(&self, event: &str) -> &[Field] {
+        if let Some(name) = event.strip_prefix("(done ").and_then(|it| it.strip_suffix(')')) {
+            let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name));
+            index.map_or(&[], |index| self.tasks[index].done_fields())
+        } else if event.starts_with("(error ") {
+            &*ERROR_FIELDS
+        } else if event == STOPPED_EVENT {
+            &self.stopped_fields
+        } else {
+            self.payloads.get(event).map_or(&[], Vec::as_slice)
+        }
+    }
+
     /// The fields that `entry` mentions and that each of the `causes` supplies.
     fn common_fields(&self, causes: &BTreeSet<Option<&str>>, entry: &Item) -> Vec<Field> {
         let (Some(Some(first)), name) = (causes.first(), with_type(&[])) else { return Vec::new() };
-        let payload = |event: &str| self.payloads.get(event).map_or(&[][..], Vec::as_slice);
         let in_all = |field: &Field| {
             causes.iter().flatten().try_fold(field.clone(), |common, event| {
-                let declared = payload(event);
+                let declared = self.event_fields(event);
                 let has_own = field::position(declared, &field.name).is_some();
                 let found = same_in(if has_own { declared } else { &name }, field)?;
                 // If it is optional for one event, it is optional here.
@@ -91,7 +106,7 @@ impl StateReader<'_, '_> {
                 Some(if is_looser { found.clone() } else { common })
             })
         };
-        let candidates = with_type(payload(first));
+        let candidates = with_type(self.event_fields(first));
         candidates.iter().filter(|field| mentions(entry, &field.name)).filter_map(in_all).collect()
     }
 }
@@ -114,7 +129,11 @@ fn causes<'d>(tree: &Tree, root: &'d DraftState, states: &'d [DraftState]) -> Ca
             timer.transitions.iter().map(|it| (it, None, timer.always_reenters()))
         });
         let eventless = state.always.iter().chain(&state.on_done).map(|it| (it, None, false));
-        for (draft, cause, reenter) in on.chain(timers).chain(eventless) {
+        let outcomes = state.invoke.iter().flat_map(|invoke| {
+            let done = invoke.on_done.iter().map(|it| (it, Some(&*invoke.task.done_name), false));
+            done.chain(invoke.on_error.iter().map(|it| (it, Some(&*invoke.task.error_name), false)))
+        });
+        for (draft, cause, reenter) in on.chain(outcomes).chain(timers).chain(eventless) {
             let DraftTransition { transition, from, .. } = draft;
             let Some(target) = transition.target else { continue };
             let own = from.is_empty().then_some(transition.source);

@@ -8,10 +8,10 @@ use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::transitions::report_compile_error;
 use crate::check::wording::{assignment, join, quoted};
 use crate::diagnostic::{Report, Span};
-use crate::expr::{Data, Declarations, Expression, Kind, Type, types};
+use crate::expr::{Data, Declarations, Expression, Kind, Type};
 use crate::field::{
-    Field, FieldError, MAX_FIELDS, MAX_LENGTH, MAX_TYPE_DEPTH, MAX_TYPE_PARTS, is_identifier,
-    position,
+    Field, FieldError, MAX_CONTEXT_BYTES, MAX_FIELDS, MAX_ITEMS, MAX_TYPE_DEPTH, MAX_TYPE_PARTS,
+    is_identifier, position,
 };
 use crate::meter::Meter;
 use crate::names::MAX_NAME_BYTES;
@@ -112,13 +112,7 @@ fn read_level(found: &Member, path: &str, depth: usize, report: &mut Report) -> 
 
 fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Option<Field> {
     let (name, path) = (found.key.as_str(), &join(parent, &found.key));
-    if !is_identifier(name) || name.len() > MAX_NAME_BYTES {
-        let hint = Some(
-            "use up to 64 ASCII letters, digits and `_`, and do not start with a digit".to_owned(),
-        );
-        report.error(found.key_span, path, "invalid field name", hint);
-        return None;
-    }
+    check_field_name(found, path, report)?;
     let members = object(&found.item, path, report)?;
     check_keys(members, path, &FIELD_KEYS, report);
     if let Some(found) = find(members, "defaultExpr").filter(|_| parent != "context") {
@@ -130,6 +124,16 @@ fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Opt
     default(members, path, &mut field, report);
     field.description = description(members, path, report);
     Some(field)
+}
+
+/// Reports the key of `found`, and returns `None`, unless it can be the name of a field.
+pub(crate) fn check_field_name(found: &Member, path: &str, report: &mut Report) -> Option<()> {
+    if is_identifier(&found.key) && found.key.len() <= MAX_NAME_BYTES {
+        return Some(());
+    }
+    let hint = "use up to 64 ASCII letters, digits and `_`, and do not start with a digit";
+    report.error(found.key_span, path, "invalid field name", Some(hint.to_owned()));
+    None
 }
 
 /// Reads a type and its constraints. The name of the items of a list or a map is empty.
@@ -167,10 +171,13 @@ fn declaration(
     (field.min, field.max) = (min, max);
     if let Some(found) = applies("maxLength") {
         let path = join(path, "maxLength");
-        if let Value::Int(length @ 1..=MAX_LENGTH) = found.item.value {
+        let max = if keyword == "string" { MAX_CONTEXT_BYTES } else { MAX_ITEMS };
+        if let Value::Int(length) = found.item.value
+            && (1..=max as i64).contains(&length)
+        {
             field.max_length = Some(length);
         } else if found.item.value != Value::Invalid {
-            let message = format!("`maxLength` must be between 1 and {MAX_LENGTH}");
+            let message = format!("`maxLength` must be between 1 and {max}");
             report.error(found.item.span, &path, message, None);
         }
     }
@@ -220,10 +227,7 @@ fn of_type(
     };
     let path = &join(path, key);
     if keyword == "enum" {
-        return Some(Field {
-            values: values(found, path, report)?,
-            ..Field::new(name, Type::String)
-        });
+        return Some(Field::enumeration(name, values(found, path, report)?));
     }
     if depth == MAX_TYPE_DEPTH {
         let message = format!("types are nested too deeply (limit {MAX_TYPE_DEPTH} levels)");
@@ -231,15 +235,7 @@ fn of_type(
         return None;
     }
     if keyword == "object" {
-        let parts = read_level(found, path, depth + 1, report);
-        let members = parts.iter().map(|part| types::Member {
-            name: part.name.as_str().into(),
-            kind: part.kind.clone(),
-            is_required: part.default.is_none(),
-        });
-        let field = Field::new(name, Type::Object(members.collect()));
-        let always_set = parts.iter().filter(|part| !part.is_optional()).count();
-        return Some(Field { parts, always_set, ..field });
+        return Some(Field::object(name, read_level(found, path, depth + 1, report)));
     }
     let item = if let Value::Object(members) = &found.item.value {
         check_keys(members, path, &ITEM_KEYS, report);
@@ -249,8 +245,7 @@ fn of_type(
         of_type("", keyword, &[], path, depth + 1, report)?
     };
     let container = if keyword == "list" { Type::List } else { Type::Map };
-    let field = Field::new(name, container(item.kind.clone().into()));
-    Some(Field { parts: vec![item], ..field })
+    Some(Field::container(name, container, item))
 }
 
 /// Reads the `values` of an enum, and sorts them.

@@ -13,6 +13,13 @@ pub(crate) struct Keys {
     unsupported: &'static [&'static str],
 }
 
+impl Keys {
+    /// Lists the known keys, as a hint.
+    pub(crate) fn hint(&self) -> String {
+        format!("{} accepts {}", self.what, list(self.known))
+    }
+}
+
 /// The keys at the top level of a definition.
 pub(crate) const MACHINE_KEYS: Keys = Keys {
     what: "a machine",
@@ -28,8 +35,8 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
         "history",
         "context",
         "indexes",
-        "sequence",
         "events",
+        "tasks",
         "on",
         "after",
         "always",
@@ -55,6 +62,7 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
         "retain",
         "roles",
         "schemas",
+        "sequence",
         "timeout",
         "timers",
         "type",
@@ -82,7 +90,7 @@ pub(crate) const STATE_KEYS: Keys = Keys {
         "onTimeout",
         "retain",
         "limit",
-        "order",
+        "invoke",
     ],
     unsupported: &[
         "actions",
@@ -94,10 +102,11 @@ pub(crate) const STATE_KEYS: Keys = Keys {
         "history",
         "id",
         "invariants",
-        "invoke",
         "onError",
+        "order",
         "output",
         "parallel",
+        "retry",
         "roles",
         "spawn",
         "target",
@@ -116,9 +125,43 @@ pub(crate) const MIGRATION_KEYS: Keys =
 pub(crate) const LIMIT_KEYS: Keys =
     Keys { what: "a limit", known: &["max", "per"], unsupported: &[] };
 
-/// The keys of `sequence`.
-pub(crate) const SEQUENCE_KEYS: Keys =
-    Keys { what: "a sequence", known: &["per", "states"], unsupported: &[] };
+/// The keys of an entry under `tasks`.
+pub(crate) const TASK_KEYS: Keys = Keys {
+    what: "a task",
+    known: &[
+        "description",
+        "input",
+        "output",
+        "retry",
+        "timeout",
+        "lease",
+        "priority",
+        "key",
+        "concurrency",
+        "rate",
+        "ordered",
+    ],
+    unsupported: &["onError"],
+};
+
+/// The keys of a task's `retry`.
+pub(crate) const RETRY_KEYS: Keys =
+    Keys { what: "`retry`", known: &["attempts", "delay", "maxDelay"], unsupported: &[] };
+
+/// The keys of a task's `concurrency`.
+pub(crate) const CONCURRENCY_KEYS: Keys =
+    Keys { what: "`concurrency`", known: &["max", "perKey"], unsupported: &[] };
+
+/// The keys of a task's `rate`.
+pub(crate) const RATE_KEYS: Keys =
+    Keys { what: "`rate`", known: &["max", "perKey", "per"], unsupported: &[] };
+
+/// The keys of a state's `invoke`. The settings of the task are easily put here by mistake.
+pub(crate) const INVOKE_KEYS: Keys = Keys {
+    what: "`invoke`",
+    known: &["task", "input", "onDone", "onError"],
+    unsupported: TASK_KEYS.known,
+};
 
 /// The keys of a field declaration in a context or a payload.
 pub(crate) const FIELD_KEYS: Keys = Keys {
@@ -149,7 +192,7 @@ pub(crate) const ITEM_KEYS: Keys = Keys {
 /// The keys of a named timer that lists its transitions.
 pub(crate) const TIMER_KEYS: Keys = Keys {
     what: "a timer with `transitions`",
-    known: &["at", "delay", "transitions"],
+    known: &["at", "delay", "every", "cron", "zone", "transitions"],
     unsupported: &[],
 };
 
@@ -164,7 +207,8 @@ pub(crate) const TRANSITION_KEYS: Keys = Keys {
 };
 
 /// Keys that other state machine tools use, each with the equivalent Quorate key.
-const OTHER_NAMES: [(&str, &str); 7] = [
+const OTHER_NAMES: [(&str, &str); 8] = [
+    ("src", "task"),
     ("id", "machine"),
     ("name", "machine"),
     ("to", "target"),
@@ -175,14 +219,19 @@ const OTHER_NAMES: [(&str, &str); 7] = [
 ];
 
 /// What to do instead of using an unsupported key.
-fn alternative(key: &str) -> &'static str {
+fn alternative(key: &str, keys: &Keys) -> &'static str {
     match key {
+        _ if keys.what == INVOKE_KEYS.what || key == "retry" => {
+            "this is a setting of the task; move it to `tasks.NAME`"
+        }
         "actions" | "activities" | "effects" | "emit" => {
-            "Quorate runs no code; update the context with `assign`, `entry` or `exit`, and react to transitions with a webhook or a watch"
+            "update the context with `assign`, `entry` or `exit`; to run code, `invoke` a task"
         }
-        "invoke" | "actors" | "spawn" | "onError" => {
-            "Quorate runs no code; let a worker `take` the instances in this state and propose the result as an event"
-        }
+        "invoke" => "only a state can invoke a task; put the states into a parent that does",
+        "actors" | "spawn" => "let a state `invoke` a task, which a worker runs",
+        "onError" => "move it into the `invoke` of the state",
+        "order" => "let the state `invoke` a task, and set `priority` under `tasks.NAME`",
+        "sequence" => "let a state `invoke` a task, and set `key` and `ordered` under `tasks.NAME`",
         "parallel" => "use one machine per region, or a context field for each",
         "history" => "store the last child in the context, and return with `always`",
         "id" => "states need no id; a target can be a full path, such as \"#Parent.Child\"",
@@ -214,14 +263,14 @@ pub(crate) fn check_keys(members: &[Member], path: &str, keys: &Keys, report: &m
         }
         if keys.unsupported.contains(&key) {
             let message = format!("unsupported key `{key}`");
-            report.error(member.key_span, &path, message, Some(alternative(key).to_owned()));
+            report.error(member.key_span, &path, message, Some(alternative(key, keys).to_owned()));
             continue;
         }
         let other_name =
             OTHER_NAMES.iter().find(|(theirs, ours)| *theirs == key && keys.known.contains(ours));
         let close = other_name.map(|(_, ours)| format!("did you mean {ours:?}?"));
         let close = close.or_else(|| report.suggestion(key, keys.known.iter().copied()));
-        let hint = close.unwrap_or_else(|| format!("{} accepts {}", keys.what, list(keys.known)));
+        let hint = close.unwrap_or_else(|| keys.hint());
         report.error(member.key_span, &path, format!("unknown key {}", quoted(key)), Some(hint));
     }
 }
@@ -253,7 +302,11 @@ mod tests {
             ("event", EVENT_KEYS.known),
             ("migration", MIGRATION_KEYS.known),
             ("limit", LIMIT_KEYS.known),
-            ("sequence", SEQUENCE_KEYS.known),
+            ("task", TASK_KEYS.known),
+            ("retry", RETRY_KEYS.known),
+            ("concurrency", CONCURRENCY_KEYS.known),
+            ("rate", RATE_KEYS.known),
+            ("invoke", INVOKE_KEYS.known),
             ("field", FIELD_KEYS.known),
             ("item", ITEM_KEYS.known),
             ("transition", TRANSITION_KEYS.known),

@@ -2,7 +2,8 @@
 //! at the first.
 //!
 //! [`document`] is the entry point. [`outline`] finds the tree of states; [`fields`],
-//! [`transitions`], [`timers`], [`events`], [`indexes`] and [`migration`] read one part each.
+//! [`transitions`], [`timers`], [`tasks`], [`invoke`], [`events`], [`indexes`] and [`migration`]
+//! read one part each.
 //! [`build`] makes the definition, and [`lint`] examines it. [`keys`], [`members`] and [`wording`]
 //! are their helpers.
 //!
@@ -15,11 +16,13 @@ pub(crate) mod draft;
 pub(crate) mod events;
 pub(crate) mod fields;
 pub(crate) mod indexes;
+pub(crate) mod invoke;
 pub(crate) mod keys;
 pub(crate) mod lint;
 pub(crate) mod members;
 pub(crate) mod migration;
 pub(crate) mod outline;
+pub(crate) mod tasks;
 pub(crate) mod timers;
 pub(crate) mod transitions;
 pub(crate) mod wording;

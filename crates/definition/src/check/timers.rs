@@ -1,20 +1,23 @@
 //! Reads the timers of a state: `after`, `timeout` with `onTimeout`, and `retain`.
 
-use crate::chart::{Schedule, StateId, TimerKind};
+use crate::chart::{Repeat, Schedule, Setting, StateId, TimerKind};
 use crate::check::document::StateReader;
 use crate::check::draft::{DraftState, DraftTimer, DraftTransition};
 use crate::check::keys::{TIMER_KEYS, check_keys};
 use crate::check::members::{find, object, string};
 use crate::check::transitions::{MAX_TIMEOUT_MS, duration_ms};
 use crate::check::wording::{join, quoted};
+use crate::cron::Cron;
 use crate::diagnostic::Span;
-use crate::expr::Type;
 use crate::expr::parser::Declarations;
+use crate::expr::{Data, Type};
 use crate::names::check_name;
 use crate::syntax::tree::{Item, Member, Value};
 
 /// The maximum number of timers of a state and its ancestors, which all run at the same time.
 pub const MAX_RUNNING_TIMERS: usize = 32;
+/// The keys that say when a named timer fires. It has exactly one of them.
+pub(crate) const SCHEDULE_KEYS: [&str; 4] = ["at", "delay", "every", "cron"];
 
 impl StateReader<'_, '_> {
     /// Reads the key `after`, and sorts its timers by key.
@@ -49,10 +52,10 @@ impl StateReader<'_, '_> {
         };
         let schedule = self.fixed(Some(delay_ms), TimerKind::After, member.key_span, path)?;
         let (kind, name) = (TimerKind::After, member.key.clone());
-        Some(DraftTimer { kind, name, schedule, written: None, transitions })
+        Some(DraftTimer { kind, name, schedule, written: Vec::new(), transitions })
     }
 
-    /// Reads a table with `at` or `delay`, and with `transitions` or the keys of one transition.
+    /// Reads a table with a schedule, and with `transitions` or the keys of one transition.
     fn named_timer(
         &mut self,
         member: &Member,
@@ -67,10 +70,13 @@ impl StateReader<'_, '_> {
             self.report.error(*key_span, path, format!("`{name}` is a reserved name"), hint);
         }
         let members = item.value.members().unwrap_or_default();
-        let (when, rest): (Vec<_>, Vec<_>) =
-            members.iter().cloned().partition(|it| it.key == "at" || it.key == "delay");
-        let [when] = &when[..] else {
-            let message = format!("timer {} requires either `at` or `delay`", quoted(name));
+        let is_schedule = |it: &Member| SCHEDULE_KEYS.contains(&it.key.as_str());
+        let (written, rest): (Vec<_>, Vec<_>) =
+            members.iter().cloned().partition(|it| is_schedule(it) || it.key == "zone");
+        let schedules: Vec<_> = written.iter().filter(|it| is_schedule(it)).collect();
+        let [when] = schedules[..] else {
+            let message =
+                format!("timer {} requires one of `at`, `delay`, `every` and `cron`", quoted(name));
             let hint = "for example, `{ delay = \"15m\", target = \"Late\" }`; or use a duration as the key";
             self.report.error(*key_span, path, message, Some(hint.to_owned()));
             return None;
@@ -82,22 +88,86 @@ impl StateReader<'_, '_> {
             let item = Item { value: Value::Object(rest), span: item.span };
             self.eventless(&Member { key: name.clone(), key_span: *key_span, item }, path, state)
         };
-        let (kind, path) = (TimerKind::After, join(path, &when.key));
-        let schedule = if when.key == "at" {
-            let names = Declarations { context: self.context, event: None };
-            Schedule::At(self.expression(
-                &when.item,
-                &path,
-                &[Type::Timestamp, Type::Int],
-                names,
-            )?)
-        } else if let Value::Int(delay_ms) = when.item.value {
-            self.fixed(u64::try_from(delay_ms).ok(), kind, when.item.span, &path)?
+        let schedule = self.schedule(when, find(&written, "zone"), path)?;
+        Some(DraftTimer {
+            kind: TimerKind::After,
+            name: name.clone(),
+            schedule,
+            written,
+            transitions,
+        })
+    }
+
+    /// Reads `when`, which is one of the [`SCHEDULE_KEYS`] of the timer at `path`.
+    fn schedule(&mut self, when: &Member, zone: Option<&Member>, path: &str) -> Option<Schedule> {
+        let zone_path = join(path, "zone");
+        if let Some(zone) = zone.filter(|_| when.key != "cron") {
+            let hint = Some("for a local time of day, write `cron = \"0 9 * * *\"`".to_owned());
+            self.report.error(zone.key_span, &zone_path, "`zone` requires `cron`", hint);
+        }
+        let item = &when.item;
+        let path = &join(path, &when.key);
+        match when.key.as_str() {
+            "at" => {
+                let names = Declarations { context: self.context, event: None };
+                self.expression(item, path, &[Type::Timestamp, Type::Int], names).map(Schedule::At)
+            }
+            "delay" => self.delay_or_number(item, path),
+            "every" => Some(Schedule::Repeat(Repeat::Every(self.period(item, path)?))),
+            _ => {
+                let cron = self.cron(item, path);
+                let zone = zone.and_then(|zone| self.zone(&zone.item, &zone_path));
+                Some(Schedule::Repeat(Repeat::Cron { cron: cron?, zone }))
+            }
+        }
+    }
+
+    fn delay_or_number(&mut self, item: &Item, path: &str) -> Option<Schedule> {
+        if let Value::Int(delay_ms) = item.value {
+            self.fixed(u64::try_from(delay_ms).ok(), TimerKind::After, item.span, path)
         } else {
-            self.delay(&when.item, kind, &path)?
-        };
-        let written = Some(when.item.value.clone());
-        Some(DraftTimer { kind, name: name.clone(), schedule, written, transitions })
+            self.delay(item, TimerKind::After, path)
+        }
+    }
+
+    fn period(&mut self, item: &Item, path: &str) -> Option<Setting> {
+        match self.delay_or_number(item, path)? {
+            Schedule::Fixed(ms @ 1..) => Some(Setting::Literal(Data::Int(ms.cast_signed()))),
+            Schedule::Delay(expression) => Some(Setting::Computed(expression)),
+            Schedule::Fixed(0) | Schedule::At(_) | Schedule::Repeat(_) => {
+                let hint = Some("for example, \"1h\"".to_owned());
+                self.report.error(item.span, path, "a period must be at least 1 millisecond", hint);
+                None
+            }
+        }
+    }
+
+    /// Reads a schedule, which starts with a digit, `*` or `@`, or else an expression.
+    fn cron(&mut self, item: &Item, path: &str) -> Option<Setting> {
+        let text = string(item, path, self.report)?;
+        if !text.trim_ascii().starts_with(|c: char| c.is_ascii_digit() || c == '*' || c == '@') {
+            return self.computed_string(item, path);
+        }
+        if let Err(error) = text.parse::<Cron>() {
+            let hint = "the fields are minute (0-59), hour (0-23), day (1-31), month (1-12) and weekday (0-7), as in \"0 9 * * MON-FRI\"";
+            self.report.error(item.span, path, error.to_string(), Some(hint.to_owned()));
+        }
+        Some(Setting::Literal(Data::String(text.into())))
+    }
+
+    /// Reads the name of a zone, or else an expression. Whether the zone exists is left to the
+    /// lints, because `apply` runs this code too, and binaries know different zones.
+    fn zone(&mut self, item: &Item, path: &str) -> Option<Setting> {
+        let text = string(item, path, self.report)?;
+        if text.chars().all(|c| c.is_ascii_alphanumeric() || "/_+-: ".contains(c)) {
+            return Some(Setting::Literal(Data::String(text.into())));
+        }
+        self.computed_string(item, path)
+    }
+
+    fn computed_string(&mut self, item: &Item, path: &str) -> Option<Setting> {
+        let names = Declarations { context: self.context, event: None };
+        self.expression(item, path, &[Type::String], names).map(Setting::Computed)
     }
 
     /// Reads the key `retain`: how long an instance stays in a final state before it is deleted.
@@ -127,7 +197,7 @@ impl StateReader<'_, '_> {
             kind: TimerKind::Retain,
             name: "retain".to_owned(),
             schedule: Schedule::Fixed(limit_ms),
-            written: Some(Value::string(text)),
+            written: vec![found.clone()],
             transitions: Vec::new(),
         });
     }
@@ -162,7 +232,8 @@ impl StateReader<'_, '_> {
             let hint = Some("use `after` for a timer that stays in its state".to_owned());
             self.report.error(then.key_span, &then_path, message, hint);
         }
-        let (kind, written) = (TimerKind::Timeout, Some(timeout.item.value.clone()));
+        let kind = TimerKind::Timeout;
+        let written = vec![timeout.clone()];
         if let Some(schedule) = self.delay(&timeout.item, kind, &timeout_path) {
             let name = "timeout".to_owned();
             draft.timers.push(DraftTimer { kind, name, schedule, written, transitions });

@@ -14,9 +14,11 @@ use crate::diagnostic::{Report, Span};
 use crate::expr::Type;
 use crate::expr::eval::Expression;
 use crate::expr::parser::{CompileError, Declarations};
+use crate::field::Field;
 use crate::names::{check_event, is_wildcard};
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
+use crate::task::STOPPED_EVENT;
 
 /// The maximum number of alternative transitions for one event.
 const MAX_ALTERNATIVES: usize = 16;
@@ -26,6 +28,17 @@ const MAX_TABLES: usize = 16;
 const MAX_ROLES: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
 pub const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
+
+/// What makes an instance try a transition. That decides which keys the transition can have.
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub(crate) enum Trigger {
+    /// An event that a caller proposes.
+    Proposal,
+    /// `invoke.stopped`, which is handled under `on` too, but has no caller.
+    Stopped,
+    /// A timer, the outcome of a task, `always` or `onDone`.
+    Internal,
+}
 
 impl StateReader<'_, '_> {
     /// Reads the events under the key `on`, with their transitions.
@@ -49,7 +62,10 @@ impl StateReader<'_, '_> {
             let event = Some(typed.as_deref().unwrap_or(payload));
             let names = Declarations { context: self.context, event };
             let errors = self.report.error_count();
-            let transitions = self.transitions(member, &path, source, names);
+            let transitions = match member.key.as_str() {
+                STOPPED_EVENT => self.stopped_handler(member, &path, source),
+                _ => self.transitions(member, &path, source, names, Trigger::Proposal),
+            };
             if let [DraftTransition { transition: only, .. }] = &transitions[..]
                 && only.target.is_none()
                 && only.assign.is_empty()
@@ -79,19 +95,23 @@ impl StateReader<'_, '_> {
         source: Option<StateId>,
     ) -> Vec<DraftTransition> {
         let names = Declarations { context: self.context, event: None };
-        self.transitions(member, path, source, names)
+        self.transitions(member, path, source, names, Trigger::Internal)
     }
 
     /// Reads one transition, or an array of alternative transitions.
-    fn transitions(
+    pub(crate) fn transitions(
         &mut self,
         member: &Member,
         path: &str,
         source: Option<StateId>,
         names: Declarations<'_>,
+        trigger: Trigger,
     ) -> Vec<DraftTransition> {
         let Value::Array(items) = &member.item.value else {
-            return self.transition(&member.item, path, source, names).into_iter().collect();
+            return self
+                .transition(&member.item, path, source, names, trigger)
+                .into_iter()
+                .collect();
         };
         if items.is_empty() || items.len() > MAX_ALTERNATIVES {
             let message = match items.len() {
@@ -113,14 +133,16 @@ impl StateReader<'_, '_> {
             let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.to_owned() };
             if always_matches {
                 let conditions =
-                    if names.event.is_some() { "`guard` or `roles`" } else { "`guard`" };
+                    if trigger == Trigger::Proposal { "`guard` or `roles`" } else { "`guard`" };
                 let hint =
                     format!("the previous transition always matches; give it a {conditions}");
                 self.report.error(item.span, &path, "unreachable transition", Some(hint));
                 break;
             }
             let errors = self.report.error_count();
-            let Some(draft) = self.transition(item, &path, source, names) else { continue };
+            let Some(draft) = self.transition(item, &path, source, names, trigger) else {
+                continue;
+            };
             always_matches = draft.transition.is_unconditional()
                 && draft.from.is_empty()
                 && self.report.error_count() == errors;
@@ -135,6 +157,7 @@ impl StateReader<'_, '_> {
         path: &str,
         source: Option<StateId>,
         names: Declarations<'_>,
+        trigger: Trigger,
     ) -> Option<DraftTransition> {
         if let Value::String(target) = &item.value {
             let target = Some(self.target(source, target, item.span, path)?);
@@ -156,10 +179,14 @@ impl StateReader<'_, '_> {
             find(members, "assign").map_or_else(Vec::new, |found| self.tables(found, path, names));
         let (mut roles, mut from) = (Vec::new(), Vec::new());
         for found in members.iter().filter(|it| it.key == "roles" || it.key == "from") {
-            if names.event.is_none() {
+            if trigger == Trigger::Internal {
                 let message = format!("only a transition under `on` can have `{}`", found.key);
-                let hint = Some("this transition has no event and no caller".to_owned());
+                let hint = Some("no caller proposes this transition".to_owned());
                 self.report.error(found.key_span, &join(path, &found.key), message, hint);
+            } else if found.key == "roles" && trigger == Trigger::Stopped {
+                let message = "a transition for `invoke.stopped` cannot have `roles`";
+                let hint = Some("no caller proposes this transition".to_owned());
+                self.report.error(found.key_span, &join(path, "roles"), message, hint);
             } else if found.key == "roles" {
                 roles = self.roles(found, path);
             } else {
@@ -296,22 +323,26 @@ impl StateReader<'_, '_> {
                 self.report.error(member.key_span, &path, message, Some(hint));
                 continue;
             };
-            // Assigning `null` clears an optional field.
-            let value = self.expression(
-                &member.item,
-                &path,
-                &[self.context[index].kind.clone(), Type::Null],
-                names,
-            );
-            if let Some(value) = &value
-                && let Err(error) = value.check_enums(&self.context[index])
-            {
-                report_compile_error(self.report, &member.item, value.text(), &path, error);
-            }
+            let value = self.field_value(&member.item, &path, &self.context[index], names);
             assignments.extend(value.map(|value| (index, value)));
         }
         assignments.sort_by_key(|(index, _)| *index);
         assignments
+    }
+
+    /// Parses an expression for the value of `field`. `null` leaves an optional field unset.
+    pub(crate) fn field_value(
+        &mut self,
+        item: &Item,
+        path: &str,
+        field: &Field,
+        names: Declarations<'_>,
+    ) -> Option<Arc<Expression>> {
+        let value = self.expression(item, path, &[field.kind.clone(), Type::Null], names)?;
+        if let Err(error) = value.check_enums(field) {
+            report_compile_error(self.report, item, value.text(), path, error);
+        }
+        Some(value)
     }
 
     /// Parses an expression that must have one of the `expected` types. An error names the first.
@@ -322,6 +353,13 @@ impl StateReader<'_, '_> {
         expected: &[Type],
         names: Declarations<'_>,
     ) -> Option<Arc<Expression>> {
+        if let Value::Int(_) | Value::Double(_) | Value::Bool(_) = item.value {
+            let message =
+                format!("expected a string, found {}", item.value.kind(self.report.format));
+            let hint = format!("an expression is quoted, as in \"{}\"", canonical(&item.value));
+            self.report.error(item.span, path, message, Some(hint));
+            return None;
+        }
         let text = string(item, path, self.report)?;
         if text.starts_with("TODO:") {
             unfinished(item.span, path, self.report);
@@ -338,13 +376,23 @@ impl StateReader<'_, '_> {
             Ok(found) => {
                 let message =
                     format!("expected {}, found {}", expected[0].name(), found.kind.name());
-                self.report.error(item.span, path, message, None);
+                let hint = if found.kind.is_scalar()
+                    && expected[0].is_scalar()
+                    && expected[0] != Type::Bool
+                {
+                    format!("use another value, or convert it with {}()", expected[0])
+                } else {
+                    format!("write an expression that yields {}", expected[0].name())
+                };
+                self.report.error(item.span, path, message, Some(hint));
                 None
             }
             Err(mut error) => {
                 let (before, rest) = text.split_at_checked(error.start).unwrap_or_default();
                 if let Some(hint) = self.event_hint
-                    && (before.ends_with("event.") || rest.starts_with("event."))
+                    && (before.ends_with("event.")
+                        || before.ends_with("event.output.")
+                        || rest.starts_with("event."))
                 {
                     error.hint = Some(hint.to_owned());
                 }

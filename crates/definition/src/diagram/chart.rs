@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use quorate_api::text::escape;
 
-use crate::chart::{Assignments, Handler, Schedule, State, StateId, Timer, TimerKind, Transition};
+use crate::chart::{
+    Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerKind, Transition,
+};
 use crate::check::wording::format_duration;
 use crate::definition::Definition;
 use crate::diagram::Counts;
@@ -17,7 +19,7 @@ pub(super) struct Node {
     /// The name and the number of instances.
     pub(super) title: String,
     pub(super) path: String,
-    /// Actions, and the transitions that no arrow can show.
+    /// Actions, the task, and the transitions that no arrow can show.
     pub(super) notes: Vec<String>,
     pub(super) parent: Option<usize>,
     /// In the order of `rank`.
@@ -86,6 +88,11 @@ impl Chart {
             }
         }
         let mut all: Vec<(String, &[Transition])> = Vec::new();
+        if let Some(invoke) = &state.invoke {
+            self.nodes[from].notes.push(format!("invoke {}", invoke.task.name));
+            all.push((format!("{} done", invoke.task.name), &invoke.on_done));
+            all.push((format!("{} error", invoke.task.name), &invoke.on_error));
+        }
         for (event, handler) in &state.handlers {
             if let Handler::Transitions(transitions) = handler {
                 all.push((definition.event_name(*event).to_owned(), transitions));
@@ -204,6 +211,14 @@ fn when(timer: &Timer) -> String {
         Schedule::Fixed(ms) => format!("after {}", format_duration(*ms)),
         Schedule::Delay(delay) => format!("after {}", delay.text),
         Schedule::At(time) => format!("at {}", time.text),
+        Schedule::Repeat(Repeat::Every(Setting::Literal(period))) => {
+            format!("every {}", format_duration(period.as_delay_ms().unsigned_abs()))
+        }
+        Schedule::Repeat(Repeat::Every(period)) => format!("every {period}"),
+        Schedule::Repeat(Repeat::Cron { cron, zone: None }) => format!("cron {cron}"),
+        Schedule::Repeat(Repeat::Cron { cron, zone: Some(zone) }) => {
+            format!("cron {cron} in {zone}")
+        }
     }
 }
 

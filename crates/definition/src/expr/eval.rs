@@ -7,10 +7,9 @@ use crate::expr::parser::{CompileError, Declarations};
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::{Data, Timestamp, Type};
 use crate::field::Field;
-use crate::meter::Meter;
+use crate::meter::{COPY_BYTES_PER_UNIT, Meter};
 
-/// The maximum length of an expression and of each string that it computes, in bytes. Also the
-/// maximum number of items in a computed list or map.
+/// The maximum length of an expression, in bytes.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
 /// The maximum number of nested operations.
 pub(crate) const MAX_EXPRESSION_DEPTH: u32 = 32;
@@ -40,7 +39,7 @@ pub struct Scope<'a> {
     pub now_ms: u64,
     /// `created`: the time at which the instance was created, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// Is charged one unit per operation, and one per 64 bytes that it reads or builds.
+    /// Is charged one unit per operation, and more for the bytes that it reads or builds.
     pub meter: &'a Meter,
 }
 
@@ -68,7 +67,7 @@ pub enum EvalErrorKind {
     #[error("list index out of range")]
     IndexOutOfRange,
     /// A string or a list would be too long.
-    #[error("result exceeds 4096 bytes or items")]
+    #[error("result exceeds 256 KiB or 4096 items")]
     TooLong,
     /// Evaluating the expression would exceed the cost limit.
     #[error("expression exceeds the cost limit")]
@@ -88,12 +87,15 @@ pub enum EvalErrorKind {
     /// A timestamp would be outside the years 1 to 9999, or a duration longer than 292 years.
     #[error("timestamp or duration out of range")]
     TimeOutOfRange,
-    /// A cron schedule is invalid or never fires, or a period in months is not positive.
+    /// A cron schedule is invalid or never fires, or a period is out of range.
     #[error("invalid schedule")]
     Schedule,
     /// `math.least` or `math.greatest` got an empty list.
     #[error("list is empty")]
     EmptyList,
+    /// The `zone` of a timer is not the name of a time zone that the cluster knows.
+    #[error("unknown time zone")]
+    TimeZone,
 }
 
 /// A failed evaluation.
@@ -165,9 +167,9 @@ impl Expression {
 
     /// Whether the value may depend on the time of evaluation.
     fn reads_time(&self) -> bool {
-        use Function::{Backoff, Cron, NextMonthly};
+        use Function::{Backoff, NextMonthly};
         use Operation::{Call, Now, Time};
-        self.root.any(&|what| matches!(what, Now | Time | Call(Backoff | Cron | NextMonthly, _)))
+        self.root.any(&|what| matches!(what, Now | Time | Call(Backoff | NextMonthly, _)))
     }
 
     /// Whether the expression reads a context field whose index passes `test`.
@@ -195,6 +197,11 @@ impl Expression {
     /// Checks the string literals that an assignment to `field` would store in an enum.
     pub(crate) fn check_enums(&self, field: &Field) -> Result<(), CompileError> {
         self.root.check_enums(field)
+    }
+
+    /// Declares a field called `name` that can hold the value of the expression.
+    pub(crate) fn to_field(&self, name: &str, context: &[Field]) -> Field {
+        self.root.to_field(name, &self.kind, context)
     }
 
     /// Evaluates the expression.
@@ -277,7 +284,7 @@ impl Evaluator<'_> {
             Operation::Negate(operand) => self.value(operand)?.negate().map_err(fail)?,
             Operation::Size(operand) => match self.value(operand)? {
                 Data::String(text) => {
-                    self.charge(text.len() / COST_BYTES, node)?;
+                    self.charge(text.len() / COPY_BYTES_PER_UNIT, node)?;
                     Data::Int(text.chars().count() as i64)
                 }
                 Data::List(items) => Data::Int(items.len() as i64),
@@ -331,6 +338,15 @@ impl Evaluator<'_> {
             }
             (BinaryOp::Add, Data::Map(one), Data::Map(other)) => {
                 one.len() + other.len() + (left.bytes() + right.bytes()) / COST_BYTES
+            }
+            (BinaryOp::Contains, ..) => (left.bytes() + right.bytes()) / COST_BYTES,
+            (BinaryOp::Add, Data::String(one), Data::String(other)) => {
+                (one.len() + other.len()) / COPY_BYTES_PER_UNIT
+            }
+            // A comparison ends with its shorter operand, so `ctx.answer != ''` is cheap however
+            // long the answer is.
+            (_, Data::String(_) | Data::Null, Data::String(_) | Data::Null) => {
+                2 * left.bytes().min(right.bytes()) / COST_BYTES
             }
             _ => (left.bytes() + right.bytes()) / COST_BYTES,
         };

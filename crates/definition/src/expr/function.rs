@@ -6,11 +6,11 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::expr::backoff::{BACKOFF_COST, backoff};
-use crate::expr::cron::{PARSE_COST, Schedule};
-use crate::expr::eval::{EvalErrorKind, MAX_EXPRESSION_BYTES, Scope};
+use crate::expr::eval::{EvalErrorKind, Scope};
 use crate::expr::time::SECOND;
 use crate::expr::tree::BinaryOp;
 use crate::expr::{Data, Double, Duration, Timestamp, Type};
+use crate::field::{MAX_CONTEXT_BYTES, MAX_ITEMS};
 
 /// The cost of a conversion or of a calendar function.
 const CONVERSION_COST: usize = 4;
@@ -30,7 +30,6 @@ pub(super) enum Function {
     Least,
     Greatest,
     Backoff,
-    Cron,
     NextMonthly,
     AddMonths,
     FullYear,
@@ -46,7 +45,7 @@ pub(super) enum Function {
 }
 
 /// The global functions, with their signatures for messages.
-pub(super) const FUNCTIONS: [(&str, Function, &str); 11] = [
+pub(super) const FUNCTIONS: [(&str, Function, &str); 10] = [
     ("bool", Function::Bool, "a string"),
     ("int", Function::Int, "a double, a string or a timestamp"),
     ("double", Function::Double, "an integer or a string"),
@@ -60,7 +59,6 @@ pub(super) const FUNCTIONS: [(&str, Function, &str); 11] = [
         "numbers, timestamps or durations of one type, or a list",
     ),
     ("backoff", Function::Backoff, "an integer and two durations"),
-    ("cron", Function::Cron, "a string"),
     ("nextMonthly", Function::NextMonthly, "a timestamp, and optionally an integer"),
 ];
 
@@ -103,7 +101,6 @@ impl Function {
             (F::Backoff, [T::Int, T::Int, T::Int]) => T::Int,
             (F::Backoff, [T::Int, T::Int | T::Duration, T::Int | T::Duration]) => T::Duration,
             (F::Timestamp, [T::Timestamp | T::Int | T::String])
-            | (F::Cron, [T::String])
             | (F::NextMonthly, [T::Timestamp])
             | (F::NextMonthly | F::AddMonths, [T::Timestamp, T::Int]) => T::Timestamp,
             (
@@ -124,7 +121,6 @@ impl Function {
         let time = || Timestamp::from_ms(scope.now_ms);
         *cost += match (self, arguments) {
             (F::Backoff, _) => BACKOFF_COST,
-            (F::Cron, [D::String(text)]) => PARSE_COST + text.len(),
             (F::Least | F::Greatest, [D::List(items)]) => items.len() / 4,
             (_, [D::String(text)]) => CONVERSION_COST + text.len() / PARSED_BYTES_PER_UNIT,
             _ => CONVERSION_COST,
@@ -169,9 +165,6 @@ impl Function {
                     (D::Int(_), D::Int(_)) => Ok(D::Int(delay_ms)),
                     _ => Ok(D::Duration(Duration::from_ms(delay_ms).unwrap_or(Duration(i64::MAX)))),
                 }
-            }
-            (F::Cron, [D::String(text)]) => {
-                timestamp(Schedule::parse(text).map_err(|_| E::Schedule)?.next(time(), cost))
             }
             (F::NextMonthly, [D::Timestamp(anchor)]) => timestamp(anchor.next_monthly(1, time())),
             (F::NextMonthly, [D::Timestamp(anchor), D::Int(period @ 1..)]) => {
@@ -309,17 +302,17 @@ impl BinaryOp {
             (B::EndsWith, D::String(text), D::String(part)) => Ok(D::Bool(text.ends_with(&**part))),
             (B::Contains, D::String(text), D::String(part)) => Ok(D::Bool(text.contains(&**part))),
             (_, D::String(one), D::String(other)) => {
-                check_length(one.len() + other.len())?;
+                check_length(one.len() + other.len(), MAX_CONTEXT_BYTES)?;
                 Ok(D::String([&**one, &**other].concat().into()))
             }
             (_, D::List(one), D::List(other)) => {
-                check_length(one.len() + other.len())?;
+                check_length(one.len() + other.len(), MAX_ITEMS)?;
                 Ok(D::List(one.iter().chain(other.iter()).cloned().collect()))
             }
             (_, D::Map(one), D::Map(other)) => {
                 let mut merged: BTreeMap<_, _> = one.iter().chain(other.iter()).cloned().collect();
                 merged.retain(|_, value| !matches!(value, D::Null));
-                check_length(merged.len())?;
+                check_length(merged.len(), MAX_ITEMS)?;
                 Ok(D::Map(merged.into_iter().collect()))
             }
             (B::Add, D::Double(one), D::Double(other)) => double(one.get() + other.get()),
@@ -354,8 +347,8 @@ impl Data {
     }
 }
 
-fn check_length(length: usize) -> Result<(), EvalErrorKind> {
-    if length > MAX_EXPRESSION_BYTES { Err(EvalErrorKind::TooLong) } else { Ok(()) }
+fn check_length(length: usize, max: usize) -> Result<(), EvalErrorKind> {
+    if length > max { Err(EvalErrorKind::TooLong) } else { Ok(()) }
 }
 
 fn double(number: f64) -> Outcome {

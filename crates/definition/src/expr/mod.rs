@@ -17,11 +17,11 @@
 //! ```
 
 mod backoff;
-mod cron;
 pub(crate) mod data;
 mod double;
 pub(crate) mod eval;
 mod function;
+mod infer;
 mod lexer;
 pub(crate) mod parser;
 mod time;

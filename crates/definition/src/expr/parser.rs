@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 use crate::check::transitions::duration_ms;
 use crate::check::wording::quoted;
-use crate::expr::cron::Schedule;
 use crate::expr::eval::{MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH};
 use crate::expr::function::{FUNCTIONS, Function, METHODS};
 use crate::expr::lexer::{self, Token};
@@ -526,11 +525,7 @@ impl<'a, 'n> Parser<'a, 'n> {
             (Function::NextMonthly, Operation::Value(Data::Int(0))) => {
                 return Err(invalid("this schedule never fires", "the period is at least 1 month"));
             }
-            (_, what) => {
-                if let (Function::Cron, Operation::Value(Data::String(text))) = (function, what) {
-                    let hint = "the fields are minute, hour, day of month, month and day of week";
-                    Schedule::parse(text).map_err(|error| invalid(&error.to_string(), hint))?;
-                }
+            _ => {
                 return self.combine(at, kind, arguments, |all| Operation::Call(function, all));
             }
         };

@@ -138,12 +138,12 @@ impl Timestamp {
         i128::from(self.seconds) * i128::from(SECOND) + i128::from(self.nanos)
     }
 
-    pub(super) fn from_civil(civil: DateTime) -> Option<Timestamp> {
+    pub(crate) fn from_civil(civil: DateTime) -> Option<Timestamp> {
         Timestamp::from_nanos(civil.duration_since(EPOCH).as_nanos())
     }
 
     /// The date and time in UTC.
-    pub(super) fn civil(self) -> DateTime {
+    pub(crate) fn civil(self) -> DateTime {
         let since = SignedDuration::from_nanos_i128(self.to_nanos());
         EPOCH.checked_add(since).expect("jiff supports the years 1 to 9999")
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_api::strict::RESERVED_KEY_PREFIX;
 
 use crate::expr::{Data, Double, Duration, Timestamp, Type};
-use crate::field::{Field, FieldError, FieldErrorKind, MAX_CONTEXT_BYTES, MAX_LENGTH};
+use crate::field::{Field, FieldError, FieldErrorKind, MAX_CONTEXT_BYTES, MAX_ITEMS};
 use crate::meter::{COPY_BYTES_PER_UNIT, ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT};
 use crate::names::MAX_NAME_BYTES;
 use crate::object::check_opaque;
@@ -130,10 +130,8 @@ impl Conformer {
         if !field.permits(text) {
             return Err(FieldErrorKind::NotListed(field.listed_values()).into());
         }
-        // By default, only the size of the context limits the strings in a list or a map.
-        let Some(max) = field.max_length.or((!field.name.is_empty()).then_some(MAX_LENGTH)) else {
-            return Ok(None);
-        };
+        // By default, only the size of the context limits a string.
+        let Some(max) = field.max_length else { return Ok(None) };
         self.work += text.len();
         if text.len() as i64 > max && text.chars().count() as i64 > max {
             return Err(FieldErrorKind::TooLong(max).into());
@@ -150,7 +148,7 @@ impl Conformer {
 
     /// Returns the declaration of the items of a list or a map that has `count` of them.
     fn item<'f>(&mut self, field: &'f Field, count: usize) -> Result<&'f Field, FieldErrorKind> {
-        let max = field.max_length.unwrap_or(MAX_LENGTH);
+        let max = field.max_length.unwrap_or(MAX_ITEMS as i64);
         if count as i64 > max {
             return Err(FieldErrorKind::TooManyItems(max));
         }

@@ -3,6 +3,7 @@
 //! Fields are sorted by name. A context is a slice of [`Data`] in the same order.
 
 mod conform;
+mod derive;
 
 use std::sync::Arc;
 
@@ -22,10 +23,10 @@ pub const MAX_FIELDS: usize = 64;
 pub const MAX_TYPE_DEPTH: usize = 8;
 /// The maximum number of declarations in one field, including its own.
 pub(crate) const MAX_TYPE_PARTS: usize = 256;
-/// The default and the upper bound of `maxLength`.
-pub(crate) const MAX_LENGTH: i64 = 4_096;
+/// The default and the upper bound of `maxLength` for a list or a map.
+pub(crate) const MAX_ITEMS: usize = 4_096;
 /// The maximum total size of a context. Without it, lists could grow with every transition.
-const MAX_CONTEXT_BYTES: usize = 256 * 1024;
+pub(crate) const MAX_CONTEXT_BYTES: usize = 256 * 1024;
 
 /// The declaration of a context field, a payload field, or a part of one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -79,7 +80,7 @@ pub enum FieldErrorKind {
     #[error("must have at most {0} items")]
     TooManyItems(i64),
     /// The fields are too large in total, and this one is the largest.
-    #[error("exceeds the total size limit of {} KiB", MAX_CONTEXT_BYTES / 1024)]
+    #[error("exceeds the total size limit of {} KiB; store large data elsewhere and pass a reference", MAX_CONTEXT_BYTES / 1024)]
     ContextTooLarge,
     /// The string is not a value of the enum. The text lists the first few of them.
     #[error("must be one of {0}")]
@@ -317,6 +318,13 @@ pub fn size_cost(values: &[Data]) -> usize {
 pub fn to_json(fields: &[Field], values: &[Data]) -> Map<String, serde_json::Value> {
     let set = fields.iter().zip(values).filter(|(_, value)| **value != Data::Null);
     set.map(|(field, value)| (field.name.clone(), value.to_json())).collect()
+}
+
+/// Returns the JSON text of [`to_json`], without whitespace.
+pub(crate) fn to_text(fields: &[Field], values: &[Data]) -> String {
+    let mut text = Vec::new();
+    write_json(fields, values, &mut text);
+    String::from_utf8(text).expect("JSON is UTF-8")
 }
 
 /// Appends the JSON text of [`to_json`] to `out`, without whitespace and without building a map.

@@ -45,7 +45,7 @@ impl Writer {
         let mut sections = Vec::new();
         for Member { key, item, .. } in members {
             let is_declaration = path.is_empty() && ["context", "migrate"].contains(&key.as_str());
-            let is_list = key == "states" || path.is_empty() && key == "events";
+            let is_list = key == "states" || path.is_empty() && (key == "events" || key == "tasks");
             match table(item) {
                 Some(parts) if is_declaration => sections.push((key.clone(), parts, false)),
                 Some(parts) if is_list && parts.iter().all(is_section) => {

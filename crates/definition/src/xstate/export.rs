@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::check::members::find;
+use crate::check::timers::SCHEDULE_KEYS;
 use crate::check::transitions::duration_ms;
 use crate::check::wording::{format_duration, join};
 use crate::diagnostic::{Report, Span};
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
+use crate::task::STOPPED_EVENT;
 use crate::xstate::import::{fixed_ms, is_timer_name};
 use crate::xstate::table::{
     Table, as_list, as_object, as_str, get, get_bool, get_object, get_str, text,
@@ -17,7 +19,7 @@ use crate::xstate::{MAX_CONFIG_BYTES, context};
 
 /// The keys of the machine and its states that XState can express. Any other is saved in
 /// `meta.quorate`.
-const STATE_KEYS: [&str; 18] = [
+const STATE_KEYS: [&str; 19] = [
     "format",
     "machine",
     "version",
@@ -35,13 +37,27 @@ const STATE_KEYS: [&str; 18] = [
     "onTimeout",
     "always",
     "onDone",
+    "invoke",
     "states",
 ];
 /// The same for a transition, which may share its table with a timer.
-const TRANSITION_KEYS: [&str; 9] =
-    ["target", "guard", "assign", "reenter", "description", "meta", "from", "at", "delay"];
+const TRANSITION_KEYS: [&str; 12] = [
+    "target",
+    "guard",
+    "assign",
+    "reenter",
+    "description",
+    "meta",
+    "from",
+    "at",
+    "delay",
+    "every",
+    "cron",
+    "zone",
+];
 /// Saved keys that change what an instance does, and how XState differs.
-const DIFFERENCES: [(&str, &str); 4] = [
+const DIFFERENCES: [(&str, &str); 5] = [
+    ("tasks", "XState does not retry, limit or time out an actor, and does not validate its data"),
     ("roles", "XState lets every caller take this transition"),
     ("limit", "XState does not enforce this limit"),
     ("retain", "XState does not delete finished actors"),
@@ -102,6 +118,9 @@ impl<'a> Exporter<'a, '_> {
         for key in ["entry", "exit"] {
             out.list(key, actions(members, key));
         }
+        if let Some(invoke) = get(members, "invoke") {
+            out.nest("invoke", self.invoke(index, invoke));
+        }
         let on = self.handlers(index);
         out.nest("on", on);
         let after = self.timers(index, &mut saved);
@@ -120,6 +139,22 @@ impl<'a> Exporter<'a, '_> {
             saved.nest("delays", std::mem::replace(&mut self.delays, Table::new(span)));
         }
         out.nest("meta", self.meta(members, &STATE_KEYS, place, saved));
+        out
+    }
+
+    fn invoke(&mut self, index: usize, invoke: &Item) -> Table {
+        let members = as_object(invoke).unwrap_or_default();
+        let place = join(&self.tree.nodes[index].place, "invoke");
+        let task = get_str(members, "task").unwrap_or_default();
+        let mut out = Table::new(invoke.span).with("src", text(task, invoke.span));
+        if let Some(input) = get(members, "input") {
+            out.put("input", cel(input));
+        }
+        for key in ["onDone", "onError"] {
+            if let Some(found) = get(members, key) {
+                out.list(key, self.transitions(index, found, &join(&place, key), false));
+            }
+        }
         out
     }
 
@@ -157,6 +192,10 @@ impl<'a> Exporter<'a, '_> {
             let place = join(&join(&node.place, "on"), key);
             if key == "*" {
                 tree.check_wildcard(index, *key_span, &place, self.report);
+            } else if key == STOPPED_EVENT {
+                let message = "XState does not raise this event";
+                let hint = Some("send it yourself once the cancelled work has ended".to_owned());
+                self.report.warning(*key_span, &place, message, hint);
             }
             let mut own = Vec::new();
             let mut copies: BTreeMap<usize, Vec<Item>> = BTreeMap::new();
@@ -208,16 +247,20 @@ impl<'a> Exporter<'a, '_> {
                 None => (
                     join(&join(&node.place, "after"), &timer.key),
                     timer.key.as_str(),
-                    find(members, "at").or(find(members, "delay")),
+                    SCHEDULE_KEYS.into_iter().find_map(|key| find(members, key)),
                 ),
             };
             let fixed = match named {
-                Some(named) if named.key == "at" => None,
+                Some(named) if named.key == "at" || named.key == "cron" => None,
                 Some(named) => fixed_ms(&named.item),
                 None => {
                     duration_ms(written).or(written.parse().ok().filter(|_| on_timeout.is_none()))
                 }
             };
+            if named.is_some_and(|named| named.key == "every" || named.key == "cron") {
+                let message = "XState has no repeating timers, and fires this one only once";
+                self.report.warning(span, &place, message, None);
+            }
             if fixed.is_some_and(|ms| ms > MAX_JAVASCRIPT_DELAY_MS) {
                 let message = "XState fires a delay of more than 24.8 days at once";
                 let hint = Some("give the actor a `clock` that supports long delays".to_owned());
@@ -240,6 +283,7 @@ impl<'a> Exporter<'a, '_> {
                         Some(named) => schedule.members.push(named.clone()),
                         None => schedule.put("delay", text(written, span)),
                     }
+                    schedule.members.extend(find(members, "zone").cloned());
                     if let Some(ms) = fixed.and_then(|ms| i64::try_from(ms).ok()) {
                         schedule.set("ms", Value::Int(ms));
                     }
@@ -329,7 +373,8 @@ impl<'a> Exporter<'a, '_> {
         }
         let top =
             target.and_then(|target| tree.ancestors(target).filter(|state| *state != ROOT).last());
-        let shows_reentry = |state| tree.declares(state, &["entry", "exit", "after", "timeout"]);
+        let shows_reentry =
+            |state| tree.declares(state, &["entry", "exit", "after", "timeout", "invoke"]);
         if imported && !written && top.is_some_and(|top| tree.subtree(top).any(shows_reentry)) {
             let message = "XState leaves the target and enters it again if it is already active";
             let hint = Some("add `reenter` to do the same in Quorate".to_owned());

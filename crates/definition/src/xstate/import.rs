@@ -3,9 +3,10 @@
 //! Every error here goes with a mark in the output that the checker refuses: a key `TODO`, or a
 //! string that starts with `TODO:` where an expression or a target belongs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::check::members::{find, object};
+use crate::check::timers::SCHEDULE_KEYS;
 use crate::check::transitions::duration_ms;
 use crate::check::wording::{format_duration, join, quoted};
 use crate::diagnostic::{Report, Span};
@@ -13,6 +14,7 @@ use crate::names::{check_event, check_name};
 use crate::parse::MAX_SOURCE_BYTES;
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
+use crate::xstate::invoke::{actor_name, constant_input};
 use crate::xstate::table::{
     FUNCTION_MARKER, Table, as_list, as_object, as_str, get, get_bool, get_object, get_str,
     is_blank, text,
@@ -73,12 +75,15 @@ pub(super) fn definition(
         context::import(get_object(members, "context"), get_object(saved, "context"), report);
     let events = tree.nodes.iter().flat_map(|node| get_object(node.members, "on"));
     let delays = get_object(saved, "delays").iter().map(|delay| (delay.key.as_str(), &delay.item));
+    let invocations = tree.nodes.iter().filter_map(|node| get(node.members, "invoke"));
+    let actors = invocations.flat_map(as_list).filter_map(as_object).filter_map(actor_name);
     let mut importer = Importer {
         tree: &tree,
         version: version
             .or(had_timer_lists.then_some(Version::V4))
             .or_else(|| detect_version(&tree)),
         events: Names::new(events.map(|event| event.key.as_str()), is_descriptor),
+        tasks: Names::new(actors, |name| check_name(name).is_ok()),
         fields: field_names,
         delays: delays.collect(),
         lifted: BTreeMap::new(),
@@ -91,7 +96,8 @@ pub(super) fn definition(
         return too_large("the definition", MAX_SOURCE_BYTES, report);
     }
     let position = |key: &str| body.members.iter().position(|member| member.key == key);
-    let rest = position("events").or(position("states")).unwrap_or(body.members.len());
+    let rest = ["events", "tasks", "states"].into_iter().filter_map(position).min();
+    let rest = rest.unwrap_or(body.members.len());
     out.members.extend(body.members.drain(..rest));
     out.nest("context", fields);
     out.members.append(&mut body.members);
@@ -161,6 +167,7 @@ struct Importer<'a, 'r> {
     /// `None` if neither the user nor the config says which it is.
     version: Option<Version>,
     events: Names,
+    tasks: Names,
     fields: Names,
     delays: BTreeMap<&'a str, &'a Item>,
     /// By the state that declared them, and by event.
@@ -232,7 +239,8 @@ impl Importer<'_, '_> {
             let found = keys.iter().filter_map(|key| find(members, key));
             out.list(keys[0], found.flat_map(|found| self.actions(found, place)).collect());
         }
-        let on = self.handlers(index, &mut todo);
+        self.invocations(index, &mut out, &mut todo);
+        let on = self.handlers(index);
         out.nest("on", on);
         self.timers(index, &mut out);
         let eventless = find(get_object(members, "on"), "").map(|found| (found, join(place, "on")));
@@ -287,6 +295,10 @@ impl Importer<'_, '_> {
                 format!("`{}` is not supported", member.key),
                 "assign the result to the context, which `quorate wait` returns",
             ),
+            ("onSnapshot", _) => (
+                "`onSnapshot` is not supported".to_owned(),
+                "let the handler of the task report its progress, or propose an event",
+            ),
             ("initial", Some(name)) => {
                 (format!("unknown initial state {}", quoted(name)), "name a child of this state")
             }
@@ -328,8 +340,8 @@ impl Importer<'_, '_> {
         out.nest("meta", meta);
     }
 
-    /// Converts `on`, and the results of `invoke` to further events.
-    fn handlers(&mut self, index: usize, todo: &mut Table) -> Table {
+    /// Converts `on`.
+    fn handlers(&mut self, index: usize) -> Table {
         let node = &self.tree.nodes[index];
         let place = join(&node.place, "on");
         let mut all = Vec::new();
@@ -378,8 +390,6 @@ impl Importer<'_, '_> {
             }
             all.push((event, transitions));
         }
-        let taken = all.iter().map(|(event, _)| event.clone()).collect();
-        all.extend(self.invocations(index, taken, todo));
         let mut lifted = self.lifted.remove(&index).unwrap_or_default();
         let mut on = Table::new(node.item.span);
         for (event, own) in all {
@@ -403,55 +413,68 @@ impl Importer<'_, '_> {
         (is_ancestor && is_affordable).then_some((declarer, usize::try_from(position).ok()?))
     }
 
-    /// Reports each `invoke`, and converts its `onDone` and `onError` to events for a worker.
-    /// `taken` has the other events of the state.
-    fn invocations(
-        &mut self,
-        index: usize,
-        mut taken: BTreeSet<String>,
-        todo: &mut Table,
-    ) -> Vec<(String, Vec<Table>)> {
+    /// Converts the `invoke` of a state. A state has one task at most, so others go to `todo`.
+    fn invocations(&mut self, index: usize, out: &mut Table, todo: &mut Table) {
         let node = &self.tree.nodes[index];
-        let Some(found) = find(node.members, "invoke") else { return Vec::new() };
-        let (mut handlers, mut rest) = (Vec::new(), Vec::new());
-        let mut uses = BTreeMap::new();
-        for src in as_list(&found.item).iter().filter_map(|it| get_str(as_object(it)?, "src")) {
-            *uses.entry(src).or_insert(0) += 1;
-        }
-        let mut number = 1;
-        for (item, place) in alternatives(found, &node.place) {
-            let members = as_object(item).unwrap_or_default();
-            let (src, id) = (get_str(members, "src"), get_str(members, "id"));
-            let names = if src.is_some_and(|src| uses[src] > 1) { [id, src] } else { [src, id] };
-            let is_valid = |name: &&str| check_event(&format!("{name}.error")).is_ok();
-            let stem = names.into_iter().flatten().find(is_valid).unwrap_or("invoke");
-            let events = |actor: &str| [format!("{actor}.done"), format!("{actor}.error")];
-            let mut actor = stem.to_owned();
-            while events(&actor).iter().any(|event| taken.contains(event)) {
-                number += 1;
-                actor = format!("{stem}_{number}");
-            }
-            taken.extend(events(&actor));
-            let hint =
-                format!("let a worker do this, and propose \"{actor}.done\" or \"{actor}.error\"");
-            self.report.todo(item.span, &place, "`invoke` is not supported", Some(hint));
-            let mut kept = Table::new(item.span);
-            for member in members {
-                let result = match member.key.as_str() {
-                    "onDone" => "done",
-                    "onError" => "error",
-                    _ => {
-                        kept.members.push(member.clone());
-                        continue;
-                    }
-                };
-                let transitions = self.transitions(index, member, &place, Trigger::Event);
-                handlers.push((format!("{actor}.{result}"), transitions));
-            }
-            rest.push(if members.is_empty() { item.clone() } else { kept.item() });
+        let Some(found) = find(node.members, "invoke") else { return };
+        let mut rest = Vec::new();
+        for (position, (item, place)) in alternatives(found, &node.place).enumerate() {
+            let (message, hint) = if index == ROOT {
+                (
+                    "the machine itself cannot invoke a task",
+                    "put the states into a parent that does",
+                )
+            } else if position > 0 {
+                ("a state can invoke only one task", "invoke this one in a parent or a child")
+            } else if as_object(item).is_none() {
+                ("cannot convert \"invoke\"", "it is kept under `TODO`")
+            } else {
+                out.nest("invoke", self.invocation(index, item, &place));
+                continue;
+            };
+            self.report.todo(item.span, &place, message, Some(hint.to_owned()));
+            rest.push(item.clone());
         }
         todo.list("invoke", rest);
-        handlers
+    }
+
+    fn invocation(&mut self, index: usize, item: &Item, place: &str) -> Table {
+        let members = as_object(item).unwrap_or_default();
+        let mut out = Table::new(item.span);
+        let mut todo = Table::new(item.span);
+        let actor = actor_name(members);
+        let name = actor.or(get_str(members, "id")).unwrap_or(&self.tree.nodes[index].path);
+        let task = self.tasks.get("task", name, item.span, place, self.report);
+        out.put("task", text(&task, item.span));
+        if actor.is_none() {
+            let hint =
+                format!("move its code to a handler of the task {task:?}, and remove `TODO`");
+            self.report.todo(item.span, place, "this actor is defined inline", Some(hint));
+            todo.put("src", get(members, "src").cloned().unwrap_or_else(|| text("", item.span)));
+        }
+        for member in members {
+            match member.key.as_str() {
+                // Only actions use these ids, and those are reported on their own.
+                "src" | "id" | "systemId" => {}
+                "input" => out.put("input", self.input(&member.item, &join(place, "input"))),
+                key @ ("onDone" | "onError") => {
+                    out.list(key, short(self.transitions(index, member, place, Trigger::Other)));
+                }
+                _ if is_blank(&member.item) => {}
+                _ => self.unsupported(member, place, &mut todo),
+            }
+        }
+        out.nest("TODO", todo);
+        out
+    }
+
+    fn input(&mut self, input: &Item, place: &str) -> Item {
+        cel(input).cloned().or_else(|| constant_input(input)).unwrap_or_else(|| {
+            let message = "this input is a JavaScript function, or is not an object";
+            let hint = "replace its `TODO` by expressions, or remove `input` to pass the context";
+            self.report.todo(input.span, place, message, Some(hint.to_owned()));
+            Table::new(input.span).with("TODO", text(&describe(input), input.span)).item()
+        })
     }
 
     /// Converts `after` to `after`, `timeout` and `onTimeout`.
@@ -492,13 +515,12 @@ impl Importer<'_, '_> {
                 }
                 continue;
             }
-            let (key, schedule) = self.delay(member, &here);
+            let mut timer = self.delay(member, &here);
             if is_timeout {
-                out.put("timeout", schedule);
+                out.put("timeout", timer.members.remove(0).item);
                 out.list("onTimeout", short(transitions));
                 continue;
             }
-            let mut timer = Table::new(member.item.span).with(key, schedule);
             match &mut transitions[..] {
                 [only] => timer.members.append(&mut only.members),
                 _ => timer.list("transitions", transitions.into_iter().map(Table::item).collect()),
@@ -522,16 +544,21 @@ impl Importer<'_, '_> {
         Some(key.to_owned())
     }
 
-    /// Looks up a named delay. Returns `at` or `delay`, and its value.
-    fn delay(&mut self, timer: &Member, place: &str) -> (&'static str, Item) {
+    /// Looks up a named delay. Returns its schedule: one of the [`SCHEDULE_KEYS`], and any `zone`.
+    fn delay(&mut self, timer: &Member, place: &str) -> Table {
+        let table = Table::new(timer.item.span);
         let known = self.delays.get(timer.key.as_str()).and_then(|delay| as_object(delay));
         let known = known.unwrap_or_default();
         let ms = get(known, "ms").and_then(|ms| Some((describe(ms).parse::<u64>().ok()?, ms.span)));
-        let schedule = ["at", "delay"].into_iter().find_map(|key| Some((key, get(known, key)?)));
-        let understood = usize::from(ms.is_some()) + usize::from(schedule.is_some());
+        let schedule = SCHEDULE_KEYS.into_iter().find_map(|key| Some((key, get(known, key)?)));
+        let zone = find(known, "zone").filter(|_| get(known, "cron").is_some());
+        let understood = usize::from(ms.is_some())
+            + usize::from(zone.is_some())
+            + usize::from(schedule.is_some());
         if known.len() == understood && self.repeated_bytes <= MAX_SOURCE_BYTES {
-            let fixed =
-                schedule.filter(|(key, _)| *key == "delay").and_then(|(_, it)| fixed_ms(it));
+            let fixed = schedule
+                .filter(|(key, _)| matches!(*key, "delay" | "every"))
+                .and_then(|(_, it)| fixed_ms(it));
             // In XState, `ms` is what counts.
             if let Some((ms, span)) = ms.filter(|(ms, _)| fixed != Some(*ms)) {
                 if let Some((key, _)) = schedule {
@@ -539,15 +566,18 @@ impl Importer<'_, '_> {
                     let hint = Some(format!("remove `ms` to use `{key}`"));
                     self.report.warning(span, place, message, hint);
                 }
-                return ("delay", text(&format_duration(ms), span));
+                return table.with("delay", text(&format_duration(ms), span));
             } else if let Some((key, schedule)) = schedule {
                 self.repeated_bytes += canonical(&schedule.value).len();
-                return (key, schedule.clone());
+                self.repeated_bytes += zone.map_or(0, |zone| canonical(&zone.item.value).len());
+                let mut table = table.with(key, schedule.clone());
+                table.members.extend(zone.cloned());
+                return table;
             }
         }
         let hint = "replace its `TODO` by a duration or an expression";
         let delay = self.code("delay", &text(&timer.key, timer.key_span), place, hint);
-        ("delay", text(&format!("TODO: {delay}"), timer.key_span))
+        table.with("delay", text(&format!("TODO: {delay}"), timer.key_span))
     }
 
     fn transitions(
@@ -737,7 +767,7 @@ impl Importer<'_, '_> {
                     table.members.extend(fields.iter().map(renamed));
                 }
                 None => {
-                    let hint = "replace its `TODO` by assignments, or use a webhook for an effect";
+                    let hint = "replace its `TODO` by assignments, or invoke a task for an effect";
                     table.set("TODO", Value::String(self.code("action", item, &place, hint)));
                 }
             }
@@ -848,7 +878,10 @@ fn detect_version(tree: &Tree<'_>) -> Option<Version> {
         tree.nodes.iter().any(|node| {
             let (on, after) = (get_object(node.members, "on"), get_object(node.members, "after"));
             let others = ["always", "onDone"].into_iter().filter_map(|key| find(node.members, key));
-            let transitions = on.iter().chain(after).chain(others);
+            let invocations = get(node.members, "invoke").map(as_list).unwrap_or_default();
+            let outcomes = invocations.iter().filter_map(as_object).flatten();
+            let outcomes = outcomes.filter(|it| it.key == "onDone" || it.key == "onError");
+            let transitions = on.iter().chain(after).chain(others).chain(outcomes);
             let transitions = transitions.flat_map(|member| as_list(&member.item));
             transitions.filter_map(as_object).any(|members| has(members, keys))
         })

@@ -23,6 +23,7 @@
 mod context;
 mod export;
 mod import;
+mod invoke;
 mod table;
 mod tree;
 
@@ -68,7 +69,7 @@ pub struct Converted {
 /// Without a `version`, keys that only one version knows decide. If there are none, the config is
 /// read as XState 5, with a warning at each transition that would differ in XState 4.
 ///
-/// What has no equivalent, such as a named guard or an `invoke`, is reported as an error and marked
+/// What has no equivalent, such as a named guard or action, is reported as an error and marked
 /// with `TODO` in the definition, which is invalid at that place until the mark is replaced. Never
 /// panics, whatever the input.
 pub fn import(config: &str, name: &str, version: Option<Version>, format: Format) -> Converted {

@@ -217,6 +217,12 @@ impl<'a> Tree<'a> {
             "in XState, this `*` also swallows the timers of the enclosing states"
         } else if self.subtree(state).any(|state| has_timer(state) || is_done(state)) {
             "in XState, this `*` also catches timers and done events that take no transition"
+        } else if self
+            .ancestors(state)
+            .chain(self.subtree(state))
+            .any(|it| self.declares(it, &["invoke"]))
+        {
+            "in XState, this `*` can also catch the outcome of an `invoke`"
         } else {
             return;
         };

@@ -23,10 +23,10 @@ fn files(dir: &Path, extension: &str) -> Vec<(String, String)> {
     all
 }
 
-/// The ten XState configs in `tests/xstate`, by file name.
+/// The XState configs in `tests/xstate`, by file name.
 pub(crate) fn configs() -> Vec<(String, String)> {
     let all = files(&root().join("crates/definition/tests/xstate"), "json");
-    assert_eq!(all.len(), 10);
+    assert_eq!(all.len(), 11);
     all
 }
 

@@ -134,7 +134,7 @@ fn defaults_of_members_cannot_blow_up_a_value() {
     let empty = |count| format!("[{}]", vec!["{}"; count].join(","));
     assert_eq!(
         store(&declare(&items), &empty(4_000)),
-        "f[65] exceeds the total size limit of 256 KiB"
+        "f[65] exceeds the total size limit of 256 KiB; store large data elsewhere and pass a reference"
     );
     let errors = machine(&format!("context.f = {{ {items}, default = {} }}", empty(3))).errors;
     assert_eq!(errors[0].message, "default value is too large with the defaults of its members");

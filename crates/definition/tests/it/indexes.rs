@@ -1,10 +1,10 @@
-//! The keys `indexes`, `order` and `sequence`, and the equalities of a filter.
+//! The key `indexes`, and the equalities of a filter.
 
 use quorate_definition::expr::{Data, Expression};
-use quorate_definition::{Checked, Definition, Format, SortKey, parse};
+use quorate_definition::{Checked, Definition, Format, parse};
 
-/// Parses a machine with `top` as its first line, and `queued` as its second.
-fn machine(top: &str, queued: &str) -> Checked {
+/// Parses a machine with `top` as its first line.
+fn machine(top: &str) -> Checked {
     let rest = r#"
 format = 1
 machine = "job"
@@ -18,37 +18,21 @@ states.Queued.on.start = "Running"
 states.Running.on.finish = "Done"
 states.Done.type = "final"
 "#;
-    parse(&format!("{top}\n{queued}{rest}"), Format::Toml)
+    parse(&format!("{top}{rest}"), Format::Toml)
 }
 
 #[test]
-fn indexes_order_and_sequence_are_part_of_the_canonical_form() {
-    let order = r#"states.Queued.order = ["ctx.urgent", "-ctx.priority"]"#;
-    let with = |indexes: &str, states: &str| {
-        let top =
-            format!("indexes = {indexes}\nsequence = {{ per = 'ctx.tenant', states = {states} }}");
-        machine(&top, order).definition.unwrap()
-    };
-    let one = with("['ctx.urgent', 'ctx.tenant']", "['Running', 'Queued']");
-    assert_eq!(one, with("['ctx.tenant', 'ctx.urgent']", "['Queued', 'Running']"));
+fn indexes_are_part_of_the_canonical_form() {
+    let with = |indexes: &str| machine(&format!("indexes = {indexes}")).definition.unwrap();
+    let one = with("['ctx.urgent', 'ctx.tenant']");
+    assert_eq!(one, with("['ctx.tenant', 'ctx.urgent']"));
     assert_eq!(Definition::from_canonical_json(one.canonical_json()).unwrap(), *one);
-
-    let (queued, running) = (one.state("Queued").unwrap(), one.state("Running").unwrap());
     assert_eq!(one.indexes(), [2, 3]);
-    let keys =
-        [SortKey { field: 3, is_descending: false }, SortKey { field: 0, is_descending: true }];
-    assert_eq!((one.order(queued), one.order(running)), (&keys[..], &[][..]));
-    let sequence = one.sequence().unwrap();
-    assert_eq!((sequence.per, &sequence.states[..]), (2, &[queued, running][..]));
-
-    let empty = machine("indexes = []", "states.Queued.order = []");
-    assert_eq!(empty.definition.unwrap(), machine("", "").definition.unwrap());
+    assert_eq!(with("[]"), machine("").definition.unwrap());
 }
 
 #[test]
 fn errors_point_to_the_offending_item() {
-    let sequence = |per, states| format!("sequence = {{ per = '{per}', states = [{states}] }}");
-    let order = |state, keys| format!("states.{state}.order = [{keys}]");
     for (line, marked, message) in [
         ("indexes = ['ctx.tenat']".to_owned(), "'ctx.tenat'", "unknown context field \"tenat\""),
         ("indexes = ['ctx.tags']".to_owned(), "'ctx.tags'", "context field \"tags\" is a list"),
@@ -61,27 +45,13 @@ fn errors_point_to_the_offending_item() {
         ("indexes = 'a'".to_owned(), "'a'", "expected an array of strings, found a string"),
         ("indexes = [7]".to_owned(), "7", "expected a string, found an integer"),
         (format!("indexes = [{}]", "'a', ".repeat(9)), "indexes", "too many fields: 9 (limit 8)"),
-        (order("Queued", "'-ctx.prio'"), "'-ctx.prio'", "unknown context field \"prio\""),
-        (order("Queued", "'ctx.tags'"), "'ctx.tags'", "context field \"tags\" is a list"),
         (
-            order("Queued", "'ctx.urgent', '-ctx.urgent'"),
-            "'-ctx.urgent'",
+            "indexes = [\"ctx.urgent\", 'ctx.urgent']".to_owned(),
+            "'ctx.urgent'",
             "duplicate field \"ctx.urgent\"",
         ),
-        (order("Queued", "'', '', '', '', ''"), "order", "too many fields: 5 (limit 4)"),
-        (order("Done", "'ctx.urgent'"), "order", "a final state cannot have an `order`"),
-        (sequence("ctx.tags", "'Queued'"), "'ctx.tags'", "context field \"tags\" is a list"),
-        (sequence("ctx.tenant", ""), "[]", "expected at least one state"),
-        (sequence("ctx.tenant", "'Queud'"), "'Queud'", "unknown state \"Queud\""),
-        (sequence("ctx.tenant", "'Done'"), "'Done'", "a final state cannot be part of a sequence"),
-        (sequence("ctx.tenant", "\"Queued\", 'Queued'"), "'Queued'", "duplicate state \"Queued\""),
-        (
-            "sequence.per = 'ctx.tenant'".to_owned(),
-            "sequence",
-            "`sequence` requires `per` and `states`",
-        ),
     ] {
-        let errors = machine(&line, "").errors;
+        let errors = machine(&line).errors;
         let found: Vec<_> = errors
             .iter()
             .map(|error| (error.line, &line[error.span.start..error.span.end], &*error.message))
@@ -92,7 +62,7 @@ fn errors_point_to_the_offending_item() {
 
 #[test]
 fn equalities_are_the_conjuncts_that_fix_a_field() {
-    let definition = machine("", "").definition.unwrap();
+    let definition = machine("").definition.unwrap();
     let fields = definition.context();
     let of = |text| Expression::parse_filter(text, fields).unwrap().equalities(fields);
     let acme = || ("tenant", Data::String("acme".into()));

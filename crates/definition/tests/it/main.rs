@@ -16,6 +16,8 @@ mod indexes;
 mod object;
 mod parse;
 mod parse_limits;
+mod repeating_timers;
 mod statecharts;
+mod tasks;
 mod tools;
 mod xstate;

@@ -104,7 +104,7 @@ fn reports_syntax_errors() {
 #[test]
 fn unsupported_keys_are_named() {
     let machine = ["guards", "invariants", "retain", "limit", "roles", "bind"];
-    let state = ["invoke"];
+    let state = ["spawn"];
     let transition = ["limit", "actions", "emit"];
     for (keys, before, after) in [
         (&machine[..], "", "[states.A]\non.go = { target = \"A\" }\n"),

@@ -1,5 +1,4 @@
-//! The extensions for months, schedules and backoff. The tables also pin what jiff and croner
-//! contribute to `apply`.
+//! The extensions for months and backoff. The tables also pin what jiff contributes to `apply`.
 
 use quorate_definition::expr::Timestamp;
 
@@ -56,65 +55,6 @@ fn a_monthly_anniversary_returns_to_the_day_of_its_anchor() {
 fn after_downtime_a_recurring_time_is_the_next_one_and_not_a_missed_one() {
     fires("nextMonthly(created)", "2029-06-30 08:59:59.999", "2029-06-30 09:00:00");
     fires("nextMonthly(created)", "2029-06-30 09:00:00.001", "2029-07-31 09:00:00");
-    fires("cron('0 3 * * *')", "2029-06-30 02:59:59.999", "2029-06-30 03:00:00");
-    fires("cron('0 3 * * *')", "2029-06-30 03:00:00.001", "2029-07-01 03:00:00");
-}
-
-#[test]
-fn schedules_fire_at_these_times() {
-    // 2027-03-15 is a Monday.
-    for (schedule, expected) in [
-        ("* * * * *", "2027-03-15 10:21:00, 2027-03-15 10:22:00"),
-        ("*/25 10 * * *", "2027-03-15 10:25:00, 2027-03-15 10:50:00, 2027-03-16 10:00:00"),
-        ("5,59 9-23/14 * * *", "2027-03-15 23:05:00, 2027-03-15 23:59:00, 2027-03-16 09:05:00"),
-        ("5/25 * * * *", "2027-03-15 10:30:00, 2027-03-15 10:55:00, 2027-03-15 11:05:00"),
-        // croniter 8.0.1 reads `3-3` as every hour.
-        ("0 3-3 * * *", "2027-03-16 03:00:00, 2027-03-17 03:00:00"),
-        ("0 0 31 * *", "2027-03-31, 2027-05-31, 2027-07-31, 2027-08-31"),
-        ("0 0 29 2 *", "2028-02-29, 2032-02-29"),
-        ("0 0 * * 0", "2027-03-21, 2027-03-28"),
-        ("0 0 * * 7", "2027-03-21, 2027-03-28"),
-        ("0 0 * * sat-SUN", "2027-03-20, 2027-03-21, 2027-03-27"),
-        ("0 0 1 jan,Jul *", "2027-07-01, 2028-01-01"),
-        // A step starts again in each month.
-        ("0 0 */10 * *", "2027-03-21, 2027-03-31, 2027-04-01"),
-        // If neither day field is `*`, either may match; also with a step, unlike in Vixie cron.
-        ("0 0 1 * 5", "2027-03-19, 2027-03-26, 2027-04-01, 2027-04-02"),
-        ("0 0 */10 * 5", "2027-03-19, 2027-03-21, 2027-03-26"),
-        ("0 0 30 2 1", "2028-02-07"),
-        ("0 0 13 * +5", "2027-08-13, 2028-10-13"),
-        ("0 0 29 2 +1", "2044-02-29, 2072-02-29, 2112-02-29"),
-        ("0 0 L * *", "2027-03-31, 2027-04-30"),
-        ("0 0 * * 1#2", "2027-04-12, 2027-05-10"),
-        ("0 0 * * 5L", "2027-03-26, 2027-04-30"),
-        ("0 0 1W * *", "2027-04-01, 2027-05-03"),
-        ("@weekly", "2027-03-21"),
-    ] {
-        fires(&format!("cron('{schedule}')"), "2027-03-15 10:20:30", expected);
-        fires(&format!("cron('' + '{schedule}')"), "2027-03-15 10:20:30", expected);
-    }
-    let last = Timestamp::parse("9999-12-31T23:59:00Z").unwrap().floor_ms().unsigned_abs();
-    let every_minute = compile("cron('* * * * *')").unwrap();
-    assert_eq!(outcome(&every_minute, last - 1), "\"9999-12-31T23:59:00Z\"");
-    assert_eq!(outcome(&every_minute, last), "fails: timestamp or duration out of range");
-}
-
-#[test]
-fn a_schedule_that_is_invalid_or_never_fires_is_refused() {
-    check(
-        "cron('0 0 30 2 *') => refused: this schedule never fires
-        cron('0 0 31 2,4,6,9,11 *') => refused: this schedule never fires
-        cron('0 0 1 * +1#2') => refused: this schedule never fires
-        cron('0 0 * *') => refused: invalid schedule
-        cron('0 0 0 * * *') => refused: invalid schedule
-        cron('60 * * * *') => refused: invalid schedule
-        cron('*/0 * * * *') => refused: invalid schedule
-        cron('0 22-2 * * *') => refused: invalid schedule
-        cron('0 0 * * 8') => refused: invalid schedule
-        cron('@reboot') => refused: invalid schedule
-        cron('' + '0 0 30 2 *') => fails: invalid schedule
-        cron(ctx.name) => fails: invalid schedule",
-    );
 }
 
 #[test]

@@ -149,15 +149,13 @@ fn the_costs_of_expressions_are_stable() {
         "ctx.items.map(i, {'sku': i.sku, 'all': ctx.many})",
         "ctx.stock + {'c': math.least(ctx.many)}",
         "string(timestamp(string(time)).addMonths(1))",
-        "cron('0 3 * * *')",
-        "cron('0 0 29 2 +1')",
     ]
     .map(|text| {
         let meter = Meter::default();
         eval(&compile(text).unwrap(), NOW_MS, &meter).unwrap();
         meter.spent()
     });
-    assert_eq!(costs, [11, 128, 11, 3002, 514, 261, 28, 228, 689]);
+    assert_eq!(costs, [11, 128, 11, 3002, 514, 261, 28]);
 }
 
 #[test]
@@ -166,7 +164,7 @@ fn time_and_memory_are_bounded_by_the_budget() {
     for text in [
         "ctx.many.all(a, ctx.many.all(b, ctx.many.all(c, true)))".to_owned(),
         "ctx.many.all(a, ctx.many.all(b, true)) || true".to_owned(),
-        "ctx.many.exists(a, cron('* * * * *') < time)".to_owned(),
+        "ctx.many.exists(a, nextMonthly(created) < time.addMonths(-1))".to_owned(),
         "ctx.many.map(a, ctx.many)".to_owned(),
         doubled(".map(x, [x, x, x, x, x, x, x, x])", 12),
         format!("[[]]{}", ".map(x, [x, x, x, x, x, x, x, x])".repeat(12)),
@@ -187,7 +185,7 @@ fn time_and_memory_are_bounded_by_the_budget() {
 const PIECES: &[&str] = &[
     "null", "[]", "{}", "ctx.o", "ctx.args", "ctx.many", "ctx.address", "ctx.stock", "actor", "x",
     "1", "1.5", "'a'", "time", "ctx.grace", "{'a': null}", "{id: null}", "[[]]", "[{}]", "ctx.items",
-    "(true ? null : ctx.n)", "cron('0 0 L * *')", "cron(ctx.name)", "nextMonthly(ctx.due, ctx.n)",
+    "(true ? null : ctx.n)", "nextMonthly(ctx.due, ctx.n)",
     "time.addMonths(now)", "backoff(ctx.n, ctx.grace, now)", "+", "*", "-", "==", " in ", ".", "é", "\\",
 ];
 
@@ -236,7 +234,7 @@ fn documented_values_are_accurate() {
     let page = include_str!("../../../../../docs/expressions.md");
     let tables = page.split("\n\n").filter(|block| block.starts_with("| Expression | Value |"));
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
-    assert_eq!(rows.len(), 17, "the page lost its examples");
+    assert_eq!(rows.len(), 12, "the page lost its examples");
     for row in rows {
         let cells: Vec<&str> = row.split('`').collect();
         assert_eq!(run(&cells[1].replace("\\|", "|")), cells[3]);

@@ -48,7 +48,7 @@ def cron(cases):
 
     for schedule, now, ours in cases:
         try:
-            theirs = next(CronSim(schedule, datetime.fromisoformat(now))).strftime('"%FT%TZ"')
+            theirs = next(CronSim(schedule, datetime.fromisoformat(now))).strftime("%FT%TZ")
         except CronSimError:
             theirs = None
         yield f"{schedule} after {now}", ours, theirs

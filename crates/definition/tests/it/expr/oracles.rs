@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use fastrand::Rng;
+use quorate_definition::Cron;
 use quorate_definition::expr::{Expression, Timestamp};
 use quorate_definition::meter::Meter;
 use serde_json::{Value, json};
@@ -76,8 +77,11 @@ fn random_schedules_fire_at_the_same_times_as_in_cronsim() {
             continue;
         }
         let (schedule, now_ms) = (fields.join(" "), random.u64(..150_000_000) * 30_000);
-        let next = compile(&format!("cron('{schedule}')")).ok().and_then(|it| answer(&it, now_ms));
-        cases.push(json!([schedule, Timestamp::from_ms(now_ms).to_string(), next]));
+        let now = Timestamp::from_ms(now_ms);
+        let cron = schedule.parse::<Cron>().ok();
+        let next = cron.and_then(|cron| cron.next(now.seconds(), &Meter::default()));
+        let next = next.map(|seconds| Timestamp::new(seconds, 0).unwrap().to_string());
+        cases.push(json!([schedule, now.to_string(), next]));
     }
     let summary = ask("cron", &cases);
     assert!(summary == "2000 agree\n", "{summary}");

@@ -89,6 +89,9 @@ fn transitions<'a>(
 ) -> Vec<(String, &'a quorate_definition::Transition)> {
     let mut all = vec![("always", &state.always), ("onDone", &state.on_done)];
     all.extend(state.timers.iter().map(|timer| ("", &definition.timer(*timer).transitions)));
+    if let Some(invoke) = &state.invoke {
+        all.extend([("done", &invoke.on_done), ("error", &invoke.on_error)]);
+    }
     for (event, handler) in &state.handlers {
         if let Handler::Transitions(transitions) = handler {
             all.push((definition.event_name(*event), transitions));
@@ -117,6 +120,9 @@ fn the_schema_accepts_every_example_and_refuses_mistakes() {
         ("machine", json!("my machine")),
         ("version", json!("1")),
         ("invoke", json!({})),
+        ("states", json!({ "A": { "invoke": { "onDone": "A" } } })),
+        ("tasks", json!({ "t": { "rate": { "max": 1 } } })),
+        ("tasks", json!({ "t": { "retry": { "attempts": 0 } } })),
         ("context", json!({ "n": { "type": "integer" } })),
         ("context", json!({ "n": { "type": "list", "items": { "type": "int", "default": 1 } } })),
         ("on", json!({ "a*": "A" })),
@@ -164,7 +170,7 @@ fn the_documented_export_loses_no_function() {
         r#""action () => track()""#,
         r#"on.SKIP = "ignore""#,
         "TODO.context",
-        "TODO.invoke",
+        "invoke.TODO.src",
     ] {
         assert!(text.contains(expected), "{expected} in {text}");
     }

@@ -292,20 +292,40 @@ fn a_comparison_with_a_renamed_state_is_reported() {
 }
 
 #[test]
-fn each_invocation_gets_its_own_events() {
-    let invoke = json!([
-        { "src": "f", "id": "one", "onDone": "b" },
-        { "src": "f", "id": "two", "onDone": "a" },
-        { "src": "g", "onDone": "b" },
-        { "onDone": "a" },
-        { "onDone": "b" },
-    ]);
-    let (definition, _) = imported(&machine(&json!({ "on": { "g.done": "a" }, "invoke": invoke })));
+fn an_invoked_actor_becomes_a_task() {
+    let invoke = json!([{
+        "src": "load user", "id": "one", "input": { "page": 1, "sort": "name" },
+        "onDone": "b", "onError": { "actions": cel(json!({ "n": "size(event.error.code)" })) },
+    }]);
+    let (definition, converted) = imported(&machine(&json!({ "invoke": invoke })));
     let expected = json!({
-        "g.done": "a", "one.done": "b", "two.done": "a", "g_2.done": "b",
-        "invoke.done": "a", "invoke_3.done": "b",
+        "task": "load_user", "input": { "page": "1", "sort": "'name'" },
+        "onDone": "b", "onError": { "assign": { "n": "size(event.error.code)" } },
     });
-    assert_eq!(definition["states"]["a"]["on"], expected);
+    assert_eq!(definition["states"]["a"]["invoke"], expected);
+    assert_eq!(converted.errors, []);
+}
+
+#[test]
+fn no_part_of_an_invocation_is_dropped_silently() {
+    for (invoke, expected) in [
+        (json!([{ "src": "f" }, { "src": "g" }]), "[1]: a state can invoke only one task"),
+        (json!({ "src": "$function () => 1" }), "defined inline"),
+        (json!({ "onDone": "b" }), "defined inline"),
+        (json!({ "src": "f", "input": "$function () => 1" }), "input is a JavaScript function"),
+        (json!({ "src": "f", "onSnapshot": "b" }), "`onSnapshot` is not supported"),
+    ] {
+        let errors = messages(&imported(&machine(&json!({ "invoke": invoke }))).1.errors);
+        assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
+    }
+}
+
+#[test]
+fn a_retry_of_xstate_4_starts_its_task_again() {
+    let invoke =
+        json!({ "src": { "type": "f" }, "onError": { "target": "a", "cond": cel("true") } });
+    let (definition, _) = imported(&machine(&json!({ "invoke": invoke })));
+    assert_eq!(definition["states"]["a"]["invoke"]["onError"]["reenter"], true);
 }
 
 #[test]
@@ -376,7 +396,7 @@ fn what_cannot_be_converted_is_reported_and_fails_the_check() {
     "a": {
       "entry": ["track", { "type": "notify", "params": { "to": "ops" } }],
       "exit": [null],
-      "invoke": { "src": "load", "onDone": "b", "onError": "c" },
+      "invoke": { "src": "load", "input": "$function () => 1", "onDone": "b", "onError": "c" },
       "after": { "SLOW": "b" },
       "timeout": "5m",
       "on": {
@@ -421,7 +441,7 @@ fn null_is_reported_when_toml_cannot_hold_it() {
 const QUORATE_ONLY: &str = r#"
 history = 10
 indexes = ["ctx.tenant"]
-sequence = { per = "ctx.tenant", states = ["A.X"] }
+tasks.t = { key = "ctx.tenant", ordered = true, output.n = { type = "int" } }
 meta = { quorate = "mine" }
 on.stop = [{ from = ["A.X", "B"], target = "End", roles = ["operator"] }, { assign = { n = "0" } }]
 
@@ -444,10 +464,11 @@ timeout = "60m"
 onTimeout = "B"
 
 [states.A.states.X]
-order = ["-ctx.n"]
+invoke = { task = "t", input.a = "ctx.n", onDone.assign.n = "event.output.n", onError = ["B"] }
 on.stop = { guard = "ctx.n > 2", target = "B" }
 
 [states.B]
+on."invoke.stopped" = "End"
 after.retry = { at = "ctx.due", transitions = [{ guard = "ctx.n > 1", target = "A" }, {}] }
 after.soon = { delay = 500, target = "A" }
 timeout = "backoff(ctx.n, '1s', '1h')"
@@ -555,4 +576,20 @@ fn mutated_documents_keep_the_invariants() {
         }
         invariants::check(&document.to_string());
     });
+}
+
+#[test]
+fn a_repeating_timer_is_exported_with_a_warning_and_comes_back_unchanged() {
+    for (keys, expected) in [
+        ("every = '1h'", json!({ "every": "1h", "target": "A" })),
+        (
+            "cron = '@daily', zone = 'UTC'",
+            json!({ "cron": "@daily", "zone": "UTC", "target": "A" }),
+        ),
+    ] {
+        let (config, warnings) =
+            exported(&format!("states.A.after.t = {{ {keys}, target = 'A' }}"));
+        assert!(warnings[0].contains("XState has no repeating timers"), "{warnings:?}");
+        assert_eq!(imported(&config).0["states"]["A"]["after"]["t"], expected);
+    }
 }

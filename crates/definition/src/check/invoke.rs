@@ -1,0 +1,245 @@
+//! Reads the `invoke` of a state, and checks that each task gets the input that it expects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::chart::StateId;
+use crate::check::document::StateReader;
+use crate::check::draft::{DraftInvoke, DraftState, DraftTransition};
+use crate::check::fields::check_field_name;
+use crate::check::keys::{INVOKE_KEYS, check_keys, unfinished};
+use crate::check::members::{find, string};
+use crate::check::transitions::Trigger;
+use crate::check::wording::{assignment, join, quoted};
+use crate::diagnostic::Span;
+use crate::expr::{Declarations, Expression, Type};
+use crate::field::{self, Field, MAX_FIELDS, MAX_TYPE_PARTS};
+use crate::names::check_name;
+use crate::syntax::tree::{Member, Value};
+use crate::task::event::ERROR_FIELDS;
+use crate::task::{Input, Task};
+
+/// The maximum number of declarations in `event.tasks`. It is the limit for any expression's type.
+const MAX_STOPPED_PARTS: usize = 2 * MAX_TYPE_PARTS;
+
+impl StateReader<'_, '_> {
+    /// Reads the key `invoke` among the `members` of a state.
+    pub(crate) fn invoke(&mut self, members: &[Member], state: &DraftState) -> Option<DraftInvoke> {
+        let found = find(members, "invoke")?;
+        let path = join(&state.key_path, "invoke");
+        if state.is_final {
+            let hint = "invoke it in a state before this one, whose `onDone` leads here".to_owned();
+            let message = "a final state cannot invoke a task";
+            self.report.error(found.key_span, &path, message, Some(hint));
+        }
+        if let Value::Array(_) = found.item.value {
+            let hint = "to run two at once, invoke one in a parent and the other in its child";
+            let message = "a state can invoke only one task";
+            self.report.error(found.key_span, &path, message, Some(hint.to_owned()));
+            return None;
+        }
+        let parts = found.item.value.members().unwrap_or_default();
+        check_keys(parts, &path, &INVOKE_KEYS, self.report);
+        let task = self.invoked_task(parts, found.key_span, &path)?;
+
+        let input = find(parts, "input").map(|input| self.input(input, &path, &task));
+        if input.is_none() {
+            self.check_context_as_input(&task, found.key_span, &path);
+        }
+        self.event_hint = Some(
+            "`onDone` reads `event.output.FIELD`; declare the field under the task's `output`",
+        );
+        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, task.done_fields());
+        self.event_hint = Some("`onError` reads `event.error.code` and `event.error.message`");
+        let on_error = self.outcome(find(parts, "onError"), &path, state.id, &*ERROR_FIELDS);
+        self.event_hint = None;
+        Some(DraftInvoke { key_span: found.key_span, task, input, on_done, on_error })
+    }
+
+    /// Reads the transitions for `invoke.stopped`.
+    pub(crate) fn stopped_handler(
+        &mut self,
+        found: &Member,
+        path: &str,
+        source: Option<StateId>,
+    ) -> Vec<DraftTransition> {
+        let fields = Arc::clone(&self.stopped_fields);
+        if !fields[0].kind.is_within(usize::MAX, &mut { MAX_STOPPED_PARTS }) {
+            let message = format!(
+                "too many declarations in the outputs of all tasks (limit {MAX_STOPPED_PARTS})"
+            );
+            let hint = "this event can carry any of them; declare only what the machine reads";
+            self.report.error(found.key_span, path, message, Some(hint.to_owned()));
+            return Vec::new();
+        }
+        let names = Declarations { context: self.context, event: Some(&fields) };
+        self.event_hint =
+            Some("this event has `event.tasks`, a list of `{id, task, outcome, output}`");
+        let transitions = self.transitions(found, path, source, names, Trigger::Stopped);
+        self.event_hint = None;
+        transitions
+    }
+
+    /// Checks that all invocations of a task without a declared input pass the same fields, because
+    /// one handler serves them all.
+    pub(crate) fn check_inferred_inputs(&mut self, states: &[DraftState]) {
+        // An invalid expression is missing from its input, which would look like a disagreement.
+        if self.report.has_faults() {
+            return;
+        }
+        let mut agreed: BTreeMap<&str, InputTypes<'_>> = BTreeMap::new();
+        for state in states {
+            let invoke = state.invoke.as_ref().filter(|it| it.task.declared_input.is_none());
+            let Some(invoke) = invoke else { continue };
+            let name = &*invoke.task.name;
+            let types = input_types(invoke, self.context);
+            let Some(others) = agreed.get_mut(name) else {
+                agreed.insert(name, types);
+                continue;
+            };
+            if let Err(problem) = merge(others, &types) {
+                let message = format!("the states that invoke {name:?} disagree: {problem}");
+                let hint = format!("pass the same fields, or declare `tasks.{name}.input`");
+                let path = join(&state.key_path, "invoke");
+                self.report.error(invoke.key_span, &path, message, Some(hint));
+            }
+        }
+    }
+
+    fn invoked_task(&mut self, parts: &[Member], span: Span, path: &str) -> Option<Arc<Task>> {
+        let Some(found) = find(parts, "task") else {
+            let example = assignment(self.report, "task", "\"charge\"");
+            let hint = format!("`invoke` is a table that names a task, as in {example}");
+            self.report.error(span, path, "missing key `task`", Some(hint));
+            return None;
+        };
+        let path = join(path, "task");
+        let name = string(&found.item, &path, self.report)?;
+        if let Err(error) = check_name(name) {
+            let hint = "workers ask for the task by this name, such as \"send_mail\"".to_owned();
+            self.report.error(found.item.span, &path, error.to_string(), Some(hint));
+            return None;
+        }
+        self.tasks.iter().find(|task| *task.name == *name).cloned()
+    }
+
+    /// Reads `onDone` or `onError`, whose expressions see `fields` as `event`.
+    fn outcome(
+        &mut self,
+        found: Option<&Member>,
+        path: &str,
+        source: Option<StateId>,
+        fields: &[Field],
+    ) -> Vec<DraftTransition> {
+        let Some(found) = found else { return Vec::new() };
+        let path = join(path, &found.key);
+        if found.item.value == Value::string("ignore") {
+            let hint = "to end the task and stay in the state, write `{}`".to_owned();
+            self.report.error(found.item.span, &path, "`ignore` is not a state", Some(hint));
+            return Vec::new();
+        }
+        let names = Declarations { context: self.context, event: Some(fields) };
+        self.transitions(found, &path, source, names, Trigger::Internal)
+    }
+
+    fn input(&mut self, found: &Member, path: &str, task: &Task) -> Input {
+        let path = join(path, "input");
+        let Some(members) = found.item.value.members().filter(|it| it.len() <= MAX_FIELDS) else {
+            let message = format!("`input` must be a table of at most {MAX_FIELDS} expressions");
+            let example = assignment(self.report, "card", "\"ctx.card\"");
+            let hint = format!("write each field as in {example}, or omit `input` to pass `ctx`");
+            self.report.error(found.key_span, &path, message, Some(hint));
+            return Vec::new();
+        };
+        self.event_hint = Some("`input` reads only the context; `assign` the value to it first");
+        let mut input = Vec::new();
+        for member in members {
+            let expression = self.input_field(member, &join(&path, &member.key), task);
+            input.extend(expression.map(|expression| (member.key.clone(), expression)));
+        }
+        self.event_hint = None;
+        for field in task.declared_input.iter().flatten() {
+            if field.default.is_none() && find(members, &field.name).is_none() {
+                let message = format!("missing input field {:?}", field.name);
+                let hint = format!("pass it, or make it optional in `tasks.{}.input`", task.name);
+                self.report.error(found.key_span, &path, message, Some(hint));
+            }
+        }
+        input.sort_by(|a, b| a.0.cmp(&b.0));
+        input
+    }
+
+    fn input_field(&mut self, found: &Member, path: &str, task: &Task) -> Option<Arc<Expression>> {
+        if found.key == "TODO" {
+            unfinished(found.key_span, path, self.report);
+            return None;
+        }
+        let names = Declarations { context: self.context, event: None };
+        let Some(declared) = &task.declared_input else {
+            check_field_name(found, path, self.report)?;
+            // A field of the type `json` accepts any expression.
+            return self.expression(&found.item, path, &[Type::Json], names);
+        };
+        let Some(index) = field::position(declared, &found.key) else {
+            let known = declared.iter().map(|field| field.name.as_str());
+            let hint = self.report.suggestion(&found.key, known);
+            let hint = hint.unwrap_or_else(|| format!("declare it in `tasks.{}.input`", task.name));
+            let message = format!("unknown input field {}", quoted(&found.key));
+            self.report.error(found.key_span, path, message, Some(hint));
+            return None;
+        };
+        let value = self.field_value(&found.item, path, &declared[index], names)?;
+        if value.kind == Type::Null && declared[index].default.is_none() {
+            let hint = format!("make it optional in `tasks.{}.input`", task.name);
+            self.report.error(found.item.span, path, "a required field cannot be null", Some(hint));
+        }
+        Some(value)
+    }
+
+    /// Without `input`, each declared field gets the context field of the same name.
+    fn check_context_as_input(&mut self, task: &Task, span: Span, path: &str) {
+        for Field { name, kind, default, .. } in task.declared_input.iter().flatten() {
+            let given = field::position(self.context, name).map(|index| &self.context[index].kind);
+            let message = match given {
+                None if default.is_none() => format!("the context lacks the input field {name:?}"),
+                Some(given) if !kind.accepts(given) => format!(
+                    "the input field {name:?} is {}, but the context has {}",
+                    kind.name(),
+                    given.name()
+                ),
+                Some(_) | None => continue,
+            };
+            let hint = "add `input`, with an expression for each field".to_owned();
+            self.report.error(span, path, message, Some(hint));
+        }
+    }
+}
+
+/// The type of each field that an invocation passes.
+type InputTypes<'a> = BTreeMap<&'a str, Type>;
+
+fn input_types<'a>(invoke: &'a DraftInvoke, context: &'a [Field]) -> InputTypes<'a> {
+    match &invoke.input {
+        Some(input) => input.iter().map(|(name, it)| (name.as_str(), it.kind.clone())).collect(),
+        None => context.iter().map(|field| (field.name.as_str(), field.kind.clone())).collect(),
+    }
+}
+
+/// Widens the types in `all` to cover `next`, or describes why they cannot.
+fn merge(all: &mut InputTypes<'_>, next: &InputTypes<'_>) -> Result<(), String> {
+    if let Some(name) = next.keys().find(|name| !all.contains_key(**name)) {
+        return Err(format!("another one does not pass {name:?}"));
+    }
+    for (name, kind) in all {
+        let here = next.get(*name).ok_or_else(|| format!("this one does not pass {name:?}"))?;
+        if here == kind {
+            continue;
+        }
+        // Objects with different members can be unified too, but then neither type is the result.
+        let wider = kind.unify(here).filter(|wider| wider == kind || wider == here);
+        *kind = wider.ok_or_else(|| {
+            format!("{name:?} is {} here, and {} elsewhere", here.name(), kind.name())
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,58 @@
+//! Describes the value of an expression as a field, for the input of a task that declares none.
+//!
+//! A static type alone would make poor generated code: it knows neither the values of an enum nor
+//! whether a value can be absent. So where an expression only copies from the context, we copy the
+//! declaration too.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "the other operations compute a new value")]
+
+use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
+use crate::expr::{Data, Member, Type};
+use crate::field::Field;
+
+impl Node {
+    /// Declares a field for the value of this node, whose static type is `kind`.
+    pub(super) fn to_field(&self, name: &str, kind: &Type, context: &[Field]) -> Field {
+        if let Some(declared) = self.declaration(context) {
+            let mut field = declared.clone();
+            field.name = name.to_owned();
+            return field;
+        }
+        if let (Operation::Map(parts), Type::Object(members)) = (&self.what, kind) {
+            let member = |member: &Member| {
+                let key = Operation::Value(Data::String(member.name.clone()));
+                let entry = parts.chunks(2).find(|entry| entry[0].what == key)?;
+                Some(entry[1].to_field(&member.name, &member.kind, context))
+            };
+            return Field::object(name, members.iter().filter_map(member).collect());
+        }
+        let field = Field::of_type(name, kind);
+        if self.may_be_unset(context) { field.into_optional() } else { field }
+    }
+
+    /// Returns the declaration of the part of the context that this node copies, if it does.
+    fn declaration<'f>(&self, context: &'f [Field]) -> Option<&'f Field> {
+        match &self.what {
+            Operation::Context(index) => Some(&context[*index]),
+            Operation::Member(object, name) => object.declaration(context)?.member(name),
+            Operation::BinaryOp(BinaryOp::At, parts) => parts[0].declaration(context)?.item(),
+            Operation::Macro(Macro::Filter, parts) => {
+                parts[0].declaration(context).filter(|range| !range.kind.is_keyed())
+            }
+            _ => None,
+        }
+    }
+
+    fn may_be_unset(&self, context: &[Field]) -> bool {
+        match &self.what {
+            Operation::Value(Data::Null) | Operation::Actor => true,
+            Operation::If(parts) => parts[1..].iter().any(|branch| branch.may_be_unset(context)),
+            Operation::Context(_)
+            | Operation::Member(..)
+            | Operation::BinaryOp(BinaryOp::At, _) => {
+                self.declaration(context).is_none_or(Field::is_optional)
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The events that tasks cause, and the fields that expressions read from them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use crate::definition::Definition;
+use crate::expr::{Data, Type};
+use crate::field::{self, Field, FieldError};
+use crate::meter::{FIELD_COST, Meter};
+use crate::object::{JsonError, Object, parse_object};
+use crate::task::Task;
+
+/// The event that a state gets once no cancelled task of its instance is running any more. Callers
+/// cannot propose it, and it matches no wildcard.
+pub const STOPPED_EVENT: &str = "invoke.stopped";
+
+/// The fields of `event` in `onError`, which are the same for all tasks.
+pub(crate) static ERROR_FIELDS: LazyLock<[Field; 1]> = LazyLock::new(|| {
+    let members = vec![Field::new("code", Type::String), Field::new("message", Type::String)];
+    [Field::object("error", members)]
+});
+
+/// An event that a task causes, ready for guards and assignments to read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TaskEvent<'d> {
+    /// `(done NAME)`, `(error NAME)` or `invoke.stopped`.
+    pub name: Arc<str>,
+    /// The fields of `event` with which the transitions were parsed.
+    pub fields: &'d [Field],
+    /// The value of each field, for [`Scope::event`](crate::expr::Scope::event).
+    pub values: Vec<Data>,
+}
+
+impl TaskEvent<'_> {
+    /// Returns the values as a JSON object, such as `{"output":{"id":"ch_1"}}`.
+    pub fn to_json(&self) -> String {
+        field::to_text(self.fields, &self.values)
+    }
+}
+
+/// The output of a task does not fit its declaration.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum OutputError {
+    /// The text cannot be read.
+    #[error("invalid output: {0}")]
+    Json(#[from] JsonError),
+    /// A declared field is missing, invalid or too large. Its path starts with `output`.
+    #[error(transparent)]
+    Field(#[from] FieldError),
+}
+
+/// A cancelled task that no worker holds any more.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub struct StoppedTask<'a> {
+    /// Its id.
+    pub id: &'a str,
+    /// Its name.
+    pub task: &'a str,
+    /// What became of its work.
+    pub outcome: StoppedOutcome,
+    /// The JSON that the worker reported, if it completed the task.
+    pub output: Option<&'a str>,
+}
+
+/// What became of the work of a cancelled task.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum StoppedOutcome {
+    /// The worker reported a success.
+    Completed,
+    /// The worker reported a failure.
+    Failed,
+    /// No worker began the work.
+    NotStarted,
+    /// A worker began, and its lease ended without a report.
+    Unknown,
+}
+
+impl StoppedOutcome {
+    /// Returns the value of `outcome` in expressions, such as `not_started`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            StoppedOutcome::Completed => "completed",
+            StoppedOutcome::Failed => "failed",
+            StoppedOutcome::NotStarted => "not_started",
+            StoppedOutcome::Unknown => "unknown",
+        }
+    }
+}
+
+impl Task {
+    /// Returns the event for `onDone`, given the JSON that a worker reported.
+    ///
+    /// Fields that the task does not declare are ignored, at any depth. A missing output, and one
+    /// that is not an object, count as `{}`.
+    ///
+    /// # Errors
+    /// If a declared field is missing or invalid, or if they exceed 256 KiB together.
+    pub fn done_event(
+        &self,
+        output: Option<&str>,
+        meter: &Meter,
+    ) -> Result<TaskEvent<'_>, OutputError> {
+        Ok(TaskEvent {
+            name: Arc::clone(&self.done_name),
+            fields: self.done_fields(),
+            values: vec![self.read_output(output, meter)?],
+        })
+    }
+
+    /// Returns the event for `onError`.
+    pub fn error_event(&self, code: &str, message: &str) -> TaskEvent<'_> {
+        let error = [text_member("code", code), text_member("message", message)];
+        TaskEvent {
+            name: Arc::clone(&self.error_name),
+            fields: &*ERROR_FIELDS,
+            values: vec![Data::Map(error.into())],
+        }
+    }
+
+    pub(crate) fn done_fields(&self) -> &[Field] {
+        std::slice::from_ref(&self.output)
+    }
+
+    fn read_output(&self, output: Option<&str>, meter: &Meter) -> Result<Data, OutputError> {
+        if self.output().is_empty() {
+            return Ok(Data::Map(Arc::default()));
+        }
+        let object = match output {
+            Some(text) if text.trim_start().starts_with('{') => parse_object(text, meter)?,
+            Some(_) | None => Object::new(),
+        };
+        let members = object.into_iter().map(|(name, value)| (name.into(), value));
+        let value = self.output.inherit(Data::Map(members.collect()), meter)?;
+        meter.charge(value.size_cost());
+        field::check_size(self.done_fields(), std::slice::from_ref(&value))?;
+        Ok(value)
+    }
+}
+
+impl Definition {
+    /// Returns the event `invoke.stopped` for these tasks, or `None` if no state handles it.
+    ///
+    /// An output that does not fit this version of its task is left out. The event must arrive
+    /// regardless, and the outcome still says that the work was done.
+    pub fn stopped_event(&self, tasks: &[StoppedTask<'_>], meter: &Meter) -> Option<TaskEvent<'_>> {
+        let event = self.event(STOPPED_EVENT)?;
+        let fields = self.payload(event)?;
+        let any_output = fields.first()?.item()?.member("output")?;
+        let output = |stopped: &StoppedTask<'_>| {
+            let own = self.task(stopped.task)?.read_output(stopped.output, meter).ok()?;
+            any_output.accept(own, meter).ok()
+        };
+        let item = |stopped: &StoppedTask<'_>| {
+            // The members of an object are kept in the order of their names.
+            let mut members = vec![
+                text_member("id", stopped.id),
+                text_member("outcome", stopped.outcome.as_str()),
+            ];
+            if stopped.outcome == StoppedOutcome::Completed {
+                members.extend(output(stopped).map(|value| ("output".into(), value)));
+            }
+            members.push(text_member("task", stopped.task));
+            meter.charge(FIELD_COST * members.len());
+            Data::Map(members.into())
+        };
+        let values = vec![Data::List(tasks.iter().map(item).collect())];
+        Some(TaskEvent { name: self.shared_event(event), fields, values })
+    }
+}
+
+/// Declares `event.tasks`, the only field of `invoke.stopped`.
+///
+/// The list mixes tasks but needs one type, so its `output` has the fields of all of them, each as
+/// optional. A field to which two tasks give different types becomes opaque JSON.
+pub(crate) fn stopped_field(tasks: &[Arc<Task>]) -> Field {
+    use StoppedOutcome::{Completed, Failed, NotStarted, Unknown};
+    let mut outputs: BTreeMap<&str, Field> = BTreeMap::new();
+    for field in tasks.iter().flat_map(|task| task.output()) {
+        let merged = match outputs.get(field.name.as_str()) {
+            None => field.clone(),
+            Some(other) if other.kind == field.kind => Field::of_type(&field.name, &field.kind),
+            Some(_) => Field::new(&field.name, Type::Json),
+        };
+        outputs.insert(&field.name, merged.into_optional());
+    }
+    let outcomes = [Completed, Failed, NotStarted, Unknown].map(|it| it.as_str().to_owned());
+    let members = vec![
+        Field::new("id", Type::String),
+        Field::enumeration("outcome", outcomes.into()),
+        Field::object("output", outputs.into_values().collect()).into_optional(),
+        Field::enumeration("task", tasks.iter().map(|task| task.name.to_string()).collect()),
+    ];
+    Field::container("tasks", Type::List, Field::object("", members))
+}
+
+fn text_member(name: &str, text: &str) -> (Arc<str>, Data) {
+    (name.into(), Data::String(text.into()))
+}

@@ -1,0 +1,154 @@
+//! What is computed when a task is created: its input, its key and its priority.
+
+use crate::check::wording::quoted;
+use crate::definition::Definition;
+use crate::expr::{Data, EvalError, Expression, Scope};
+use crate::field::{self, Field, FieldError};
+use crate::meter::{FIELD_COST, JSON_BYTES_PER_UNIT};
+use crate::object::Object;
+use crate::task::{Input, Invoke, Task};
+
+/// The maximum length of the key of a task, in bytes.
+pub const MAX_KEY_BYTES: usize = 256;
+
+/// The input, the key or the priority of a task cannot be computed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum InputError {
+    /// An expression failed.
+    #[error("cannot evaluate {}: {error}", quoted(.expression))]
+    Eval {
+        /// Its text.
+        expression: String,
+        /// What went wrong.
+        error: EvalError,
+    },
+    /// A value violates the declaration of the input, or the input is too large.
+    #[error("input {0}")]
+    Field(#[from] FieldError),
+    /// The key has this many bytes, which is more than [`MAX_KEY_BYTES`].
+    #[error("key is too long: {0} bytes (limit {MAX_KEY_BYTES})")]
+    KeyTooLong(usize),
+}
+
+impl Task {
+    /// Computes the key of a new task. An integer becomes its decimal digits. The key is empty if
+    /// the task declares none, or if it is an optional field that is not set.
+    ///
+    /// # Errors
+    /// If the expression fails, or the key exceeds [`MAX_KEY_BYTES`].
+    pub fn eval_key(&self, scope: &Scope<'_>) -> Result<String, InputError> {
+        match self.key.as_ref().map(|key| eval(key, scope)).transpose()? {
+            Some(Data::String(text)) if text.len() > MAX_KEY_BYTES => {
+                Err(InputError::KeyTooLong(text.len()))
+            }
+            Some(Data::String(text)) => Ok(text.to_string()),
+            Some(Data::Int(number)) => Ok(number.to_string()),
+            Some(_) | None => Ok(String::new()),
+        }
+    }
+
+    /// Computes the priority of a new task; higher ones run first. It is 0 if the task declares
+    /// none, or if it is an optional field that is not set.
+    ///
+    /// # Errors
+    /// If the expression fails.
+    pub fn eval_priority(&self, scope: &Scope<'_>) -> Result<i64, InputError> {
+        match self.priority.as_ref().map(|priority| eval(priority, scope)).transpose()? {
+            Some(Data::Int(priority)) => Ok(priority),
+            Some(_) | None => Ok(0),
+        }
+    }
+}
+
+impl Invoke {
+    /// Computes the input of a new task as the text of a JSON object, without the fields that are
+    /// not set. `definition` is the one that contains this invocation.
+    ///
+    /// # Errors
+    /// If an expression fails, a value violates the declared input, or the values exceed 256 KiB.
+    pub fn eval_input(
+        &self,
+        definition: &Definition,
+        scope: &Scope<'_>,
+    ) -> Result<String, InputError> {
+        let text = match (&self.task.declared_input, &self.input) {
+            (Some(declared), _) => {
+                let given = self.given(declared, definition, scope)?;
+                field::to_text(declared, &field::read_values(declared, &given, scope.meter)?)
+            }
+            (None, Some(input)) => undeclared_input(input, scope)?,
+            (None, None) => field::to_text(definition.context(), scope.context),
+        };
+        scope.meter.charge(text.len() / JSON_BYTES_PER_UNIT);
+        Ok(text)
+    }
+
+    /// Returns the values that this invocation has for the `declared` fields.
+    fn given(
+        &self,
+        declared: &[Field],
+        definition: &Definition,
+        scope: &Scope<'_>,
+    ) -> Result<Object, InputError> {
+        let mut given = Object::new();
+        if let Some(input) = &self.input {
+            for (name, expression) in input {
+                given.insert(name.clone(), eval(expression, scope)?);
+            }
+        } else {
+            for Field { name, .. } in declared {
+                if let Some(index) = field::position(definition.context(), name) {
+                    given.insert(name.clone(), scope.context[index].clone());
+                }
+            }
+        }
+        given.retain(|_, value| *value != Data::Null);
+        Ok(given)
+    }
+
+    /// Describes what this invocation passes to a task that declares no input.
+    fn inferred_fields(&self, context: &[Field]) -> Vec<Field> {
+        let Some(input) = &self.input else { return context.to_vec() };
+        input.iter().map(|(name, expression)| expression.to_field(name, context)).collect()
+    }
+}
+
+impl Definition {
+    /// Returns the fields that a handler of `task` reads, sorted by name: those that it declares,
+    /// or else those that its invocations pass. Only [optional](Field::is_optional) ones can be
+    /// absent.
+    ///
+    /// This is meant for code generators. It is computed on each call.
+    pub fn input_fields(&self, task: &Task) -> Vec<Field> {
+        if let Some(declared) = &task.declared_input {
+            return declared.clone();
+        }
+        self.states()
+            .filter_map(|state| self.invoke(state))
+            .filter(|invoke| invoke.task.name == task.name)
+            .map(|invoke| invoke.inferred_fields(self.context()))
+            // Validation has made sure that all invocations pass the same names and types.
+            .reduce(|all, next| all.iter().zip(&next).map(|(one, other)| one.or(other)).collect())
+            .unwrap_or_default()
+    }
+}
+
+fn undeclared_input(input: &Input, scope: &Scope<'_>) -> Result<String, InputError> {
+    let mut fields = Vec::with_capacity(input.len());
+    let mut values = Vec::with_capacity(input.len());
+    for (name, expression) in input {
+        // The field checks what no static type rules out, such as a reserved key in a map.
+        let field = Field::of_type(name, expression.kind()).into_optional();
+        scope.meter.charge(FIELD_COST * field.declarations());
+        values.push(field.accept(eval(expression, scope)?, scope.meter)?);
+        fields.push(field);
+    }
+    scope.meter.charge(field::size_cost(&values));
+    field::check_size(&fields, &values)?;
+    Ok(field::to_text(&fields, &values))
+}
+
+fn eval(expression: &Expression, scope: &Scope<'_>) -> Result<Data, InputError> {
+    let failed = |error| InputError::Eval { expression: expression.text().to_owned(), error };
+    expression.eval_optional(scope).map_err(failed)
+}

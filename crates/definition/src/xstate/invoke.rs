@@ -1,0 +1,33 @@
+//! The parts of `invoke` that need no knowledge of the chart: the name of the task, and its input.
+
+use crate::syntax::canonical::canonical;
+use crate::syntax::tree::{Item, Member, Value};
+use crate::xstate::table::{Table, as_object, get, get_object, get_str, has_function, text};
+
+/// Returns the name of the actor, or `None` if `src` is inline code or has parameters.
+pub(super) fn actor_name(invoke: &[Member]) -> Option<&str> {
+    // XState 4 and the Stately editor also write `{"type": NAME}`.
+    let long = Some(get_object(invoke, "src")).filter(|members| members.len() == 1);
+    let name = long.map_or(get_str(invoke, "src"), |members| get_str(members, "type"));
+    name.filter(|_| !get(invoke, "src").is_some_and(has_function))
+}
+
+/// Converts an `input` of constants to expressions. `None` if it is not a plain object.
+pub(super) fn constant_input(input: &Item) -> Option<Item> {
+    let mut table = Table::new(input.span);
+    for Member { key, item, .. } in as_object(input).filter(|_| !has_function(input))? {
+        table.put(key, text(&literal(&item.value), item.span));
+    }
+    Some(table.item())
+}
+
+/// Writes a JSON value as an expression. JSON is already one, but single quotes read better in TOML.
+fn literal(value: &Value) -> String {
+    let is_plain = |c: char| !c.is_control() && c != '\'' && c != '\\';
+    if let Value::String(text) = value
+        && text.chars().all(is_plain)
+    {
+        return format!("'{text}'");
+    }
+    canonical(value)
+}

@@ -11,7 +11,9 @@
 //! | `apply` | the effect of each command; [`fire`](fn@fire) decides a single proposal |
 //! | `store` | the state: machines, instances, indexes, the event log, principals and webhooks |
 //! | `query` | read-only queries, on a [`View`] |
+//! | [`task`] | the work that states invoke: its commands, its state and its queries |
 //! | [`simulation`] | one machine in memory, with a simulated clock |
+//! | `time_zone` | the replicated rules of time zones, for cron timers |
 //! | `wire` | the Protocol Buffers encoding of commands and replies |
 //!
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
@@ -23,6 +25,8 @@ mod query;
 mod registry;
 pub mod simulation;
 mod store;
+pub mod task;
+mod time_zone;
 mod wire;
 
 pub use apply::chart::MAX_MICROSTEPS;
@@ -60,13 +64,14 @@ pub use quorate_api::token::Etag;
 pub use quorate_definition::expr::{EvalError, EvalErrorKind, Kind, Timestamp};
 pub use quorate_definition::field::{Field, FieldError, FieldErrorKind};
 pub use quorate_definition::meter::Meter;
+pub use quorate_definition::task::{STOPPED_EVENT, Task as TaskDefinition};
 pub use quorate_definition::{
     BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, JSON_SCHEMA, MAX_ID_BYTES,
     MAX_NAME_BYTES, MAX_SOURCE_BYTES, NameError, Severity, Span, StateId, check_event, check_id,
     check_name, check_path, diagram, did_you_mean, is_wildcard, is_within_path, parse, parse_bytes,
     xstate,
 };
-pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry};
+pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry, StateObserver};
 pub use store::View;
 pub use store::checkpoint::snapshot_totals;
 pub use store::counters::{Counted, MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL, Series};
@@ -77,3 +82,4 @@ pub use store::principals::{
 };
 pub use store::statistics::MAX_TRIGGERS_PER_EDGE;
 pub use store::webhooks::{MAX_WEBHOOKS, Retry, Webhook, Webhooks};
+pub use time_zone::{TimeZoneError, TimeZones};

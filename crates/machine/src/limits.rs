@@ -38,6 +38,14 @@ pub struct Limits {
     pub max_instances_per_timer_step: usize,
     /// The maximum number of instances that one command migrates. At least 1.
     pub max_instances_per_migration_step: usize,
+    /// The maximum number of failed tasks that one command resolves. It is also the most of each kind
+    /// of background work that one log entry does for a task queue, such as ending leases. At least 1.
+    pub max_tasks_per_step: usize,
+    /// The work that one log entry may spend on ending attempts of tasks, and again on starting
+    /// them, in the units of a [`Meter`](crate::Meter). A small task costs about 150. At least 1.
+    pub task_budget: usize,
+    /// The maximum number of outcomes that an instance keeps for `invoke.stopped`. At least 1.
+    pub max_stopped_tasks: usize,
     /// The maximum number of segments that are evicted from the feed after one command, or in one
     /// timer entry. At least 1.
     pub max_evictions: usize,
@@ -64,6 +72,9 @@ impl Default for Limits {
             max_edges: 20_000,
             max_instances_per_timer_step: 1_000,
             max_instances_per_migration_step: 1_000,
+            max_tasks_per_step: 1_000,
+            task_budget: 200_000,
+            max_stopped_tasks: 64,
             max_evictions: 64,
             sweep_budget: 20_000,
             landmark_interval: 32,

@@ -18,6 +18,7 @@ use crate::limits::{Limits, Tuning};
 use crate::store::index::NextDeadlines;
 use crate::store::principals::Principals;
 use crate::store::{Head, View, checkpoint, key};
+use crate::task::TaskStep;
 
 /// The highest feature level that this release of the registry supports.
 ///
@@ -46,6 +47,9 @@ pub struct Registry {
     /// The definitions of deleted machines. Freeing thousands of large ones at once would take
     /// seconds, so each command frees one.
     pub(crate) dropped: Vec<Arc<Definition>>,
+    /// The machines and ids of the instances for which the current command has made `invoke.stopped`
+    /// due. It is empty between commands.
+    pub(crate) newly_stopped: Vec<(Arc<str>, String)>,
     entry_work: EntryWork,
     observers: Observers,
 }
@@ -73,11 +77,23 @@ pub trait ApplyObserver: Send + Sync {
     fn after(&mut self, context: &Context);
 }
 
+/// Sees the state after each change, for example to wake the requests that wait for tasks. It runs
+/// on the thread that applies commands, so it must be quick.
+pub trait StateObserver: Send + Sync {
+    /// Called after a command has been applied, before its reply is sent.
+    fn applied(&self, view: &View, context: &Context, reply: &Reply);
+    /// Called after timers have fired, and after the state was replaced.
+    fn changed(&self);
+    /// Called for each step that an entry takes on tasks of its own choice.
+    fn task_step(&self, _step: TaskStep<'_>) {}
+}
+
 /// Observers belong to one node and are not replicated, so a clone does not inherit them.
 #[derive(Default)]
 struct Observers {
     principals: Option<Box<ObserverFn>>,
     apply: Option<Box<dyn ApplyObserver>>,
+    state: Option<Arc<dyn StateObserver>>,
 }
 
 type ObserverFn = dyn Fn(&Principals) + Send + Sync;
@@ -136,6 +152,7 @@ impl Registry {
             max_cached_deadlines: Tuning::default().max_cached_deadlines,
             buffer: Vec::new(),
             dropped: Vec::new(),
+            newly_stopped: Vec::new(),
             entry_work: EntryWork { entry: EntryId::ZERO, units: 0 },
             observers: Observers::default(),
         }
@@ -167,6 +184,24 @@ impl Registry {
         self.observers.apply = Some(Box::new(observer));
     }
 
+    /// Registers an observer of the state. It replaces any earlier one, and clones of the registry
+    /// do not inherit it.
+    pub fn observe_state(&mut self, observer: Arc<dyn StateObserver>) {
+        self.observers.state = Some(observer);
+    }
+
+    pub(crate) fn notify_task_step(&self, step: TaskStep<'_>) {
+        if let Some(observer) = &self.observers.state {
+            observer.task_step(step);
+        }
+    }
+
+    fn notify_changed(&self) {
+        if let Some(observer) = &self.observers.state {
+            observer.changed();
+        }
+    }
+
     pub(crate) fn notify_principals(&self) {
         if let Some(observer) = &self.observers.principals {
             observer(&self.head.principals);
@@ -178,6 +213,7 @@ impl Registry {
         self.view.head = checkpoint::load_head(&self.table)?;
         self.next_deadlines.take();
         self.notify_principals();
+        self.notify_changed();
         Ok(())
     }
 
@@ -187,6 +223,7 @@ impl Registry {
             head.reset_time(context.entry.index.0, context.timestamp_ms);
         }
         head.now_ms = context.timestamp_ms;
+        head.tasks.advance(context.timestamp_ms);
         head.epochs.observe(context);
         head.feed.begin(context);
     }
@@ -241,6 +278,10 @@ impl StateMachine for Registry {
         let meter = Meter::default();
         let is_fully_metered = is_fully_metered(&command);
         let reply = self.dispatch_and_count(context, command, &meter);
+        self.deliver_newly_stopped(context, &meter);
+        if let Some(observer) = &self.observers.state {
+            observer.applied(&self.view, context, &reply);
+        }
         if let Some(observer) = &mut self.observers.apply {
             observer.after(context);
         }
@@ -257,15 +298,19 @@ impl StateMachine for Registry {
     fn wake_at_ms(&self) -> Option<u64> {
         let deadline = self.next_deadline().map(|(at_ms, _)| at_ms);
         let has_backlog = self.has_retention_backlog() || self.has_index_backlog();
-        deadline.into_iter().chain(has_backlog.then_some(self.head.now_ms)).min()
+        let backlog = has_backlog.then_some(self.head.now_ms);
+        [deadline, backlog, self.head.tasks.wake_at_ms()].into_iter().flatten().min()
     }
 
     fn wake(&mut self, context: &Context) {
         self.begin(context);
         self.fire_due_timeouts(context);
+        self.wake_tasks(context);
+        self.deliver_newly_stopped(context, &Meter::default());
         self.finish(&Meter::default());
         self.view.sweep();
         self.view.maintain_indexes();
+        self.notify_changed();
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {

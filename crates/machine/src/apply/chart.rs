@@ -17,10 +17,11 @@ use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::Data;
 use quorate_definition::field::{self, Field, check_size};
 use quorate_definition::meter::ITEMS_PER_UNIT;
-use quorate_definition::{Assignments, Definition, State, StateId, Transition};
+use quorate_definition::{Assignments, Definition, Schedule, State, StateId, Transition};
 
 use crate::apply::cost::{MACROSTEP_BUDGET, TRANSITION_COST};
 use crate::apply::fire::{EvalContext, scope};
+use crate::apply::repeat::{Recurrence, is_unchanged};
 use crate::apply::timers;
 use crate::command::reason::{FieldSource, Reason};
 use crate::store::instance::StateChange;
@@ -145,7 +146,29 @@ impl<'a> Macrostep<'a> {
         if let Some(context) = &self.change.context {
             check_size(self.definition.context(), context).map_err(invalid_assignment)?;
         }
+        self.schedule_repeating_timers()?;
         Ok(self.change)
+    }
+
+    /// Starts the repeating timers whose state was entered, or whose schedule has changed. This
+    /// comes last, because they follow the context with which the instance comes to rest.
+    fn schedule_repeating_timers(&mut self) -> Result<(), Reason> {
+        let definition = self.definition;
+        for id in definition.timers(self.change.to) {
+            let Schedule::Repeat(repeat) = &definition.timer(id).schedule else { continue };
+            let new = Recurrence::of(definition, &self.current(), repeat);
+            let was_entered = self.change.started.find(id).is_some();
+            if !was_entered && is_unchanged(&Recurrence::of(definition, self.eval, repeat), &new) {
+                continue;
+            }
+            let running = match new {
+                Ok(new) => new.start(id, self.eval.now_ms, self.eval.meter),
+                Err(reason) if self.mode == Mode::Proposed => return Err(reason),
+                Err(_) => timers::failed(self.eval, id),
+            };
+            self.change.started.extend([running]);
+        }
+        Ok(())
     }
 
     /// Finds the innermost `always` transition that is enabled (`selectEventlessTransitions`).

@@ -1,6 +1,6 @@
 //! `Delete` and `Drop`: delete an instance or a machine.
 
-use quorate_api::take::Deleted;
+use quorate_api::deletion::Deleted;
 use quorate_api::token::Etag;
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;

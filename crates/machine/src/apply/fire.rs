@@ -5,6 +5,7 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, Handler, StateId, Transition, is_wildcard, is_within_path};
 use quorate_replica::state_machine::Context;
 
@@ -15,6 +16,7 @@ use crate::apply::payload::Payload;
 use crate::command::Trigger;
 use crate::command::reason::Reason;
 use crate::store::instance::{Instance, Loaded, StateChange};
+use crate::time_zone::TimeZones;
 
 /// The inputs for deciding a proposal: the instance, the caller and the time.
 #[derive(Copy, Clone, Debug)]
@@ -29,6 +31,7 @@ pub struct EvalContext<'a> {
     pub(crate) now_ms: u64,
     pub(crate) created_ms: u64,
     pub(crate) meter: &'a Meter,
+    pub(crate) zones: &'a TimeZones,
     /// The other instances of the machine, needed to check a state's limit on its number of
     /// instances.
     pub(crate) occupancy: Option<Occupancy<'a>>,
@@ -45,6 +48,7 @@ impl<'a> EvalContext<'a> {
     ) -> EvalContext<'a> {
         let Instance { state, revision, context: values, .. } = instance;
         let (actor, now_ms) = (context.actor.as_deref(), context.timestamp_ms);
+        let zones = &*occupancy.view.head.time_zones;
         let (state, revision, occupancy) = (*state, *revision, Some(occupancy));
         let created_ms = instance.created_ms;
         EvalContext {
@@ -57,6 +61,7 @@ impl<'a> EvalContext<'a> {
             now_ms,
             created_ms,
             meter,
+            zones,
             occupancy,
         }
     }
@@ -75,6 +80,7 @@ impl<'a> EvalContext<'a> {
             now_ms: 0,
             created_ms: 0,
             meter,
+            zones: TimeZones::none(),
             occupancy: None,
         }
     }
@@ -121,6 +127,10 @@ pub fn fire(
         return Decision::Reject { reason };
     }
     let decided = match trigger {
+        // Only the cluster knows when cancelled tasks have stopped.
+        Trigger::Event(name) if name == STOPPED_EVENT => {
+            Err(Reason::UnknownEvent { event: name.clone() })
+        }
         Trigger::Event(name) => choose(definition, eval, name, data, |_| true),
         Trigger::State(name) => fire_to(definition, eval, name, data),
         Trigger::Force(name) => force(definition, eval, name),
@@ -302,7 +312,8 @@ pub(crate) fn scope<'a>(
     }
 }
 
-fn permit(
+/// Checks the roles and the guard of a transition.
+pub(crate) fn permit(
     eval: &EvalContext<'_>,
     scope: &Scope<'_>,
     event: &str,

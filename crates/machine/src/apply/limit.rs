@@ -50,6 +50,16 @@ fn entered_limits<'a>(
         .filter(move |new| from.is_none_or(|from| limits(definition, from).all(|old| old != *new)))
 }
 
+/// Formats the `per` value for a rejection. Replies are stored, and a value can fill a context.
+fn abbreviated(value: &Data) -> String {
+    const MAX_CHARS: usize = 256;
+    let text = value.to_string();
+    match text.char_indices().nth(MAX_CHARS) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text,
+    }
+}
+
 /// The cost of comparing or looking up the `limit.per` values of an instance.
 pub(crate) fn group_cost(definition: &Definition, leaf: StateId, context: &[Data]) -> usize {
     let groups = limits(definition, (leaf, context)).filter_map(|limit| limit.group);
@@ -76,7 +86,7 @@ impl Occupancy<'_> {
         meter.charge(from.map_or(0, |_| group_cost(definition, to.0, to.1)));
         let full = entered_limits(definition, from, to).find(|it| self.count(*it) >= it.max);
         let Some(Limit { state, max, group }) = full else { return Ok(()) };
-        let group = group.filter(|it| **it != Data::Null).map(Data::to_string);
+        let group = group.filter(|it| **it != Data::Null).map(abbreviated);
         Err(Reason::StateLimit { state: state.to_owned(), max, group })
     }
 }

@@ -27,6 +27,8 @@ use crate::store::View;
 use crate::store::instance::{Instance, Loaded, MigratingInstance};
 use crate::store::log::EventId;
 use crate::store::machine::Machine;
+use crate::task::TaskForecast;
+use crate::time_zone::TimeZones;
 
 /// The targets of `migrate.from`: for a version, the newest version that names it.
 type Shortcuts = BTreeMap<u64, u64>;
@@ -73,12 +75,12 @@ impl Machine {
 
     /// Returns the state that a migration gives to the instances with this version and state, or
     /// why none of them can migrate.
-    fn migration_target<'a>(
-        &'a self,
-        shortcuts: &'a Shortcuts,
+    fn migration_target(
+        &self,
+        shortcuts: &Shortcuts,
         (version, mut state): (u64, StateId),
         meter: &Meter,
-    ) -> Result<&'a str, Blocker> {
+    ) -> Result<StateId, Blocker> {
         let mut old = self.definition(version);
         // A step costs less here than in a migration, so a chain that is too long here fails there.
         let own = Meter::default();
@@ -96,7 +98,7 @@ impl Machine {
             check_fields(old, new)?;
             old = new;
         }
-        Ok(old.state_name(state))
+        Ok(state)
     }
 
     /// The (version, state) pairs that have instances, except those of the newest version.
@@ -135,23 +137,42 @@ impl View {
                 cursor = Some(format!("{version} {}", state.0));
                 break;
             }
-            let (to, error) = match found.migration_target(&shortcuts, slot, &page_meter) {
-                Ok(to) => (
-                    Some(to.to_owned()),
-                    reading(|| Ok(self.dry_run(found, &shortcuts, slot, now_ms, &sample_meter)))?,
-                ),
-                Err(blocker) => (None, Some(blocker.to_string())),
+            let mut row = MigrationRow {
+                version,
+                state: found.path(slot).to_owned(),
+                to: None,
+                instances: found.occupants(slot).count,
+                tasks_cancelled: 0,
+                tasks_started: 0,
+                error: None,
             };
-            let instances = found.occupants(slot).count;
-            let state = found.definition(version).state_name(state).to_owned();
-            rows.push(MigrationRow { version, state, to, instances, error });
+            match found.migration_target(&shortcuts, slot, &page_meter) {
+                Ok(to) => {
+                    let sample = reading(|| {
+                        Ok(self.dry_run(found, &shortcuts, slot, now_ms, &sample_meter))
+                    })?;
+                    let each = TaskForecast::by_states(
+                        found.definition(version),
+                        state,
+                        found.latest(),
+                        to,
+                    );
+                    let others = row.instances - sample.tried;
+                    row.to = Some(found.latest().state_name(to).to_owned());
+                    row.tasks_cancelled = sample.tasks_cancelled + others * each.cancelled;
+                    row.tasks_started = sample.tasks_started + others * each.started;
+                    row.error = sample.error;
+                }
+                Err(blocker) => row.error = Some(blocker.to_string()),
+            }
+            rows.push(row);
         }
         let version = found.latest().version();
         Ok(MigrationPlan { machine: machine.to_owned(), version, rows, cursor })
     }
 
     /// Dry run: tries to migrate the instances with the given version and state, until the budget
-    /// is spent. Returns the first failure.
+    /// is spent or one of them fails.
     fn dry_run(
         &self,
         machine: &Machine,
@@ -159,17 +180,34 @@ impl View {
         slot: (u64, StateId),
         now_ms: u64,
         meter: &Meter,
-    ) -> Option<String> {
+    ) -> Sample {
+        let zones = &self.head.time_zones;
+        let mut sample = Sample::default();
         let mut instances = self.by_age(machine, &[slot], None, meter);
-        while !meter.is_exhausted() {
-            let (_, id) = instances.next()?;
+        while !meter.is_exhausted() && sample.error.is_none() {
+            let Some((_, id)) = instances.next() else { break };
             let loaded = self.load_indexed(machine, &id, meter);
-            if let Err(reason) = migrate_to_latest(machine, shortcuts, &loaded, now_ms, meter) {
-                return Some(format!("{id}: {reason}"));
+            sample.tried += 1;
+            match migrate_to_latest(machine, shortcuts, &loaded, zones, now_ms, meter) {
+                Ok(migrated) => {
+                    let tasks = TaskForecast::exact(&loaded, machine.latest(), &migrated);
+                    sample.tasks_cancelled += tasks.cancelled;
+                    sample.tasks_started += tasks.started;
+                }
+                Err(reason) => sample.error = Some(format!("{id}: {reason}")),
             }
         }
-        None
+        sample
     }
+}
+
+/// What a dry run has found out about the oldest instances with one version and state.
+#[derive(Default)]
+struct Sample {
+    tried: u64,
+    tasks_cancelled: u64,
+    tasks_started: u64,
+    error: Option<String>,
 }
 
 impl Registry {
@@ -250,7 +288,14 @@ impl Registry {
         // The instance is deleted instead if its retention time in a final state has expired.
         let Some(mut loaded) = self.load_current(context, name, id, meter) else { return };
         let machine = &self.head.machines[name];
-        match migrate_to_latest(machine, shortcuts, &loaded, context.timestamp_ms, meter) {
+        match migrate_to_latest(
+            machine,
+            shortcuts,
+            &loaded,
+            &self.head.time_zones,
+            context.timestamp_ms,
+            meter,
+        ) {
             Ok(migrating) => {
                 self.write_migration(context, &mut loaded, migrating, meter);
                 reply.moved += 1;
@@ -290,12 +335,13 @@ fn migrate_to_latest(
     machine: &Machine,
     shortcuts: &Shortcuts,
     Loaded { id, instance, definition, .. }: &Loaded<'_>,
+    zones: &TimeZones,
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
     let Instance { state, ended_ms, created_ms, .. } = *instance;
     let (context, timers) = (instance.context.clone(), instance.timers.clone());
-    let start = MigratingInstance { state, context, ended_ms, timers, has_moved_on: false };
+    let start = MigratingInstance { state, context, ended_ms, timers, exited: None };
     let mut before = definition;
     // The chain of versions has a budget of its own, so that an instance does not fail because of
     // its position in the batch.
@@ -306,10 +352,10 @@ fn migrate_to_latest(
                 return Err(Reason::OverBudget);
             }
             let old = std::mem::replace(&mut before, next);
-            migrate_one_version(old, next, migrating, (id, created_ms), now_ms, &own)
+            migrate_one_version(old, next, migrating, (id, created_ms), zones, now_ms, &own)
         });
     let migrated =
-        migrated.and_then(|it| settle(machine.latest(), it, (id, created_ms), now_ms, &own));
+        migrated.and_then(|it| settle(machine.latest(), it, (id, created_ms), zones, now_ms, &own));
     meter.charge(own.spent());
     migrated
 }
@@ -320,6 +366,7 @@ fn settle(
     definition: &Definition,
     mut migrated: MigratingInstance,
     (id, created_ms): (&str, u64),
+    zones: &TimeZones,
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
@@ -328,20 +375,20 @@ fn settle(
     }
     meter.start_instance();
     let eval = EvalContext::at(migrated.state, 0, meter);
-    let eval = EvalContext { id, context: &migrated.context, now_ms, created_ms, ..eval };
+    let eval = EvalContext { id, context: &migrated.context, now_ms, created_ms, zones, ..eval };
     let change = Macrostep::new(definition, &eval, Mode::Proposed).resume()?;
     change.update_timers(definition, &mut migrated.timers);
-    let (state, has_moved_on) = (change.to, change.exited.is_some());
+    let state = change.to;
     Ok(MigratingInstance {
         state,
         context: change.context.map_or(migrated.context, Into::into),
-        ended_ms: if has_moved_on && definition.is_final(state) {
+        ended_ms: if change.exited.is_some() && definition.is_final(state) {
             now_ms
         } else {
             migrated.ended_ms
         },
         timers: migrated.timers,
-        has_moved_on,
+        exited: change.exited,
     })
 }
 
@@ -388,6 +435,7 @@ fn migrate_one_version(
     new: &Definition,
     migrating: MigratingInstance,
     (id, created_ms): (&str, u64),
+    zones: &TimeZones,
     now_ms: u64,
     meter: &Meter,
 ) -> Result<MigratingInstance, Reason> {
@@ -399,15 +447,22 @@ fn migrate_one_version(
         Scope { context: &values, state: name, id, now_ms, created_ms, ..Scope::empty(meter) };
     let context = migrated_context((old, new), migration_of(old, new), &scope)?;
     let assign = migration_of(old, new).map_or(&[][..], |migration| &migration.assign);
-    let eval =
-        EvalContext { id, context: &context, now_ms, created_ms, ..EvalContext::at(to, 0, meter) };
+    let eval = EvalContext {
+        id,
+        context: &context,
+        now_ms,
+        created_ms,
+        zones,
+        ..EvalContext::at(to, 0, meter)
+    };
     let assigns = !assign.is_empty();
-    let before = Migrating { definition: old, state, timers: &timers, ended_ms, assigns };
-    let timers = timers::migrate(&before, new, &eval, |path| renamed_state(old, new, path));
+    let before =
+        Migrating { definition: old, state, context: &values, timers: &timers, ended_ms, assigns };
+    let timers = timers::migrate(&before, new, &eval, |path| renamed_state(old, new, path))?;
     let ended_ms = match (old.is_final(state), new.is_final(to)) {
         (_, false) => 0,
         (false, true) => now_ms,
         (true, true) => ended_ms,
     };
-    Ok(MigratingInstance { state: to, context, ended_ms, timers, has_moved_on: false })
+    Ok(MigratingInstance { state: to, context, ended_ms, timers, exited: None })
 }

@@ -2,7 +2,7 @@
 //!
 //! [`fire`](mod@fire) decides a proposal without changing anything, with the help of [`payload`].
 //! It selects a transition, and [`chart`] works out what follows from it; [`timers`] does the same
-//! for a timer.
+//! for a timer, with the help of [`repeat`].
 //!
 //! [`define`], [`propose`], [`signed`], [`transaction`], [`create_if_missing`], [`bulk`] (with
 //! [`condition`]), [`migration`], [`delete`] and [`timeout`] carry commands out.
@@ -24,6 +24,7 @@ pub(crate) mod limit;
 pub(crate) mod migration;
 pub(crate) mod payload;
 pub(crate) mod propose;
+pub(crate) mod repeat;
 pub(crate) mod signed;
 pub(crate) mod timeout;
 pub(crate) mod timers;
@@ -80,6 +81,7 @@ impl Registry {
                 self.create(context, machine, id, given.as_deref(), origin, meter)
             }
             Command::Signed(signed) => self.propose_signed(context, &signed, meter),
+            Command::Task(command) => self.apply_task_command(context, command, meter),
             Command::Transact(steps) => self.transact(context, steps, meter),
             Command::Delete { machine, id, force, etag } => {
                 self.delete(context, (machine, id), force, etag, meter)
@@ -96,6 +98,10 @@ impl Registry {
             }
             Command::Webhook { name, change } => {
                 table_reply(context, self.view.change_webhook(context, name, change))
+            }
+            Command::UpdateTimeZones(zones) => {
+                self.view.update_time_zones(&zones);
+                table_reply(context, TableOutcome::Done)
             }
             Command::Configure(change) => {
                 self.view.head.configure(change);
@@ -127,11 +133,13 @@ fn reject_invalid(context: &Context, command: &Command, error: &CheckError) -> R
         Command::Access(_)
         | Command::AccessBy { .. }
         | Command::Webhook { .. }
-        | Command::Configure(_) => table_reply(context, TableOutcome::Invalid),
+        | Command::Configure(_)
+        | Command::UpdateTimeZones(_) => table_reply(context, TableOutcome::Invalid),
         Command::Create { .. }
         | Command::Propose(_)
         | Command::Signed(_)
         | Command::Import(_)
+        | Command::Task(_)
         | Command::Transact(_)
         | Command::Delete { .. }
         | Command::Bulk(_)

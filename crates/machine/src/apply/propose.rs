@@ -20,6 +20,7 @@ use crate::registry::Registry;
 use crate::store::event::{Details, Signature};
 use crate::store::instance::{Cause, Loaded, StateChange};
 use crate::store::quota::{MAX_DATA_BYTES_OVER_QUOTA, Work};
+use crate::task::started_by;
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
@@ -177,10 +178,7 @@ impl Registry {
         meter: &Meter,
     ) -> Result<Committed, Reason> {
         let definition = &loaded.definition;
-        let event = match cause {
-            Cause::Event(event) => Some(event),
-            Cause::Timer(_) | Cause::Force => None,
-        };
+        let event = if let Cause::Event(event) = cause { Some(event) } else { None };
         let finishes = event.is_none() || definition.is_final(change.to);
         if !finishes || details.data_bytes() > MAX_DATA_BYTES_OVER_QUOTA {
             self.head.check_quota(definition.name(), Work::Existing)?;
@@ -195,6 +193,11 @@ impl Registry {
             index: context.entry.index.0,
             term: context.entry.term.0,
             etag: Etag(self.position(self.head.feed.next_position(context.entry.index.0))),
+            started_tasks: if cause == Cause::Force {
+                started_by(definition, &change)
+            } else {
+                Vec::new()
+            },
         };
         self.write_transition(context, loaded, (cause, change), details, meter);
         Ok(committed)
@@ -210,11 +213,13 @@ fn initialize(
     occupancy: Occupancy<'_>,
     meter: &Meter,
 ) -> Result<StateChange, Reason> {
+    let zones = &*occupancy.view.head.time_zones;
     let (now_ms, occupancy) = (context.timestamp_ms, Some(occupancy));
     let eval = EvalContext {
         id,
         now_ms,
         created_ms,
+        zones,
         occupancy,
         ..EvalContext::at(state.unwrap_or(definition.initial()), 0, meter)
     };

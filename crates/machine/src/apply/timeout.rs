@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_definition::TimerKind;
 use quorate_definition::meter::Meter;
-use quorate_definition::{TimerId, TimerKind};
 use quorate_replica::state_machine::Context;
 
 use crate::apply::cost::MACROSTEP_BUDGET;
@@ -15,6 +15,7 @@ use crate::registry::Registry;
 use crate::store::event::Details;
 use crate::store::instance::{Cause, Loaded};
 use crate::store::quota::{MIN_TIMEOUT_MS_OVER_QUOTA, Work};
+use crate::store::timers::RunningTimer;
 
 /// A timer can start another one that is overdue already. After this many in a row, or after
 /// [`MACROSTEP_BUDGET`], new ones wait for [`LOOP_PAUSE_MS`].
@@ -35,36 +36,57 @@ impl Registry {
         let machine = self.head.machines.get(machine)?;
         let mut loaded = self.load(machine, id, meter)?;
         let (now_ms, spent) = (context.timestamp_ms, meter.spent());
-        let mut fired = 0;
-        while let Some(due) = loaded.instance.timers.first().filter(|it| it.at_ms <= now_ms) {
-            let timer = due.id;
-            if loaded.definition.timer(timer).kind == TimerKind::Retain {
+        for fired in 1.. {
+            let is_loop = fired >= MAX_TIMERS_IN_A_ROW || meter.spent() - spent > MACROSTEP_BUDGET;
+            let timer = loaded.instance.timers.first().copied().filter(|it| it.at_ms <= now_ms);
+            let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
+            if loaded.instance.tasks.stopped_due_ms().is_some_and(|due_ms| due_ms <= next_ms) {
+                self.fire_stopped(context, &mut loaded, is_loop, meter);
+                continue;
+            }
+            let Some(due) = timer else { break };
+            if loaded.definition.timer(due.id).kind == TimerKind::Retain {
                 self.delete_instance(context, loaded, Details::default(), meter);
                 return None;
             }
-            fired += 1;
-            let is_loop = fired >= MAX_TIMERS_IN_A_ROW || meter.spent() - spent > MACROSTEP_BUDGET;
-            self.fire_timer(context, &mut loaded, timer, is_loop, meter);
+            self.fire_timer(context, &mut loaded, due, is_loop, meter);
         }
         Some(loaded)
+    }
+
+    /// Delivers `invoke.stopped`, which counts as a timer of the instance once it is due.
+    fn fire_stopped(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        is_loop: bool,
+        meter: &Meter,
+    ) {
+        if !is_loop {
+            return self.deliver_stopped(context, loaded, meter);
+        }
+        let has_room = self.head.check_quota(loaded.definition.name(), Work::Existing).is_ok();
+        let pause_ms = if has_room { LOOP_PAUSE_MS } else { MIN_TIMEOUT_MS_OVER_QUOTA };
+        self.postpone_stopped(loaded, pause_ms, meter);
     }
 
     fn fire_timer(
         &mut self,
         context: &Context,
         loaded: &mut Loaded<'_>,
-        id: TimerId,
+        due: RunningTimer,
         is_loop: bool,
         meter: &Meter,
     ) {
         let definition = Arc::clone(&loaded.definition);
+        let id = due.id;
         let (name, timer, now_ms) = (definition.name(), definition.timer(id), context.timestamp_ms);
         meter.start_instance();
         let occupancy = Occupancy { machine: &self.head.machines[name], view: self };
         // The caller of the command that finds a timer overdue has nothing to do with it.
         let eval =
             EvalContext { actor: None, ..EvalContext::of(loaded, context, None, occupancy, meter) };
-        let Expiry { change, failure } = expire(&definition, &eval, timer);
+        let Expiry { change, failure, next } = expire(&definition, &eval, due);
         if let Some(code) = failure {
             self.view.head.counters.count_timer_failure((loaded.version, &definition), id);
             if self.head.check_quota(name, Work::New).is_ok() {
@@ -72,7 +94,10 @@ impl Registry {
                 self.record_rejection(context, loaded, rejection, Details::default(), meter);
             }
         }
-        let Some(mut change) = change else { return self.spend_timer(loaded, id, meter) };
+        let Some(mut change) = change else { return self.spend_timer(loaded, id, next, meter) };
+        if change.started.find(id).is_none() && definition.timers(change.to).any(|it| it == id) {
+            change.started.extend(next);
+        }
         if !definition.is_final(change.to) {
             if self.head.check_quota(name, Work::Existing).is_err() {
                 let earliest_ms = now_ms.saturating_add(MIN_TIMEOUT_MS_OVER_QUOTA);

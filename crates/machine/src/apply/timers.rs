@@ -11,6 +11,7 @@ use quorate_definition::{
 use crate::apply::chart::{Macrostep, Mode};
 use crate::apply::cost::MACROSTEP_BUDGET;
 use crate::apply::fire::{EvalContext, check_capacity, scope};
+use crate::apply::repeat::{Recurrence, is_unchanged};
 use crate::command::reason::Reason;
 use crate::store::instance::StateChange;
 use crate::store::timers::{RunningTimer, Timers};
@@ -26,6 +27,8 @@ pub(crate) fn start(
     let expression = match schedule {
         Schedule::Fixed(delay_ms) => return running(now_ms.saturating_add(*delay_ms)),
         Schedule::Delay(expression) | Schedule::At(expression) => expression,
+        // It gets its deadline at the end of the macrostep.
+        Schedule::Repeat(_) => return running(RunningTimer::NEVER),
     };
     let (scope, is_after) = (scope(definition, eval, &[]), *kind == TimerKind::After);
     let value = if is_after { expression.eval_optional(&scope) } else { expression.eval(&scope) };
@@ -43,22 +46,47 @@ pub(crate) fn start(
 }
 
 /// Stands in for a timer whose expression has failed. It expires after 1 ms, so that the instance
-/// does not stay in its state for ever.
+/// does not stay in its state for ever. A repeating timer then only records the failure.
 pub(crate) fn failed(eval: &EvalContext<'_>, id: TimerId) -> RunningTimer {
     RunningTimer { at_ms: eval.now_ms.saturating_add(1), id, started_ms: eval.now_ms }
 }
 
 /// What an expired timer does.
 pub(crate) struct Expiry {
-    /// `None` if the timer is spent without a transition.
+    /// `None` if the timer takes no transition.
     pub(crate) change: Option<StateChange>,
     /// Why the first transition that has failed did so. A false guard and a full state are no
     /// failures.
     pub(crate) failure: Option<RejectionCode>,
+    /// How a repeating timer goes on, unless the transition stops or restarts it.
+    pub(crate) next: Option<RunningTimer>,
+}
+
+/// Decides what a timer does whose deadline has passed.
+pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: RunningTimer) -> Expiry {
+    let timer = definition.timer(due.id);
+    let Schedule::Repeat(repeat) = &timer.schedule else {
+        return take_transition(definition, eval, timer);
+    };
+    let recurrence = match Recurrence::of(definition, eval, repeat) {
+        Ok(recurrence) => recurrence,
+        Err(reason) => {
+            let next = Some(RunningTimer::off(due.id, eval.now_ms));
+            return Expiry { change: None, failure: Some(reason.code()), next };
+        }
+    };
+    // The deadline may come from older rules of its time zone. If the new rules make it later,
+    // firing now would run the same local time twice.
+    let current = recurrence.start(due.id, due.started_ms, eval.meter);
+    if current.at_ms > eval.now_ms {
+        return Expiry { change: None, failure: None, next: Some(current) };
+    }
+    let next = Some(recurrence.restart(due, eval.now_ms, eval.meter));
+    Expiry { next, ..take_transition(definition, eval, timer) }
 }
 
 /// Takes the first transition of a timer that is enabled and succeeds.
-pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, timer: &Timer) -> Expiry {
+fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Timer) -> Expiry {
     let scope = scope(definition, eval, &[]);
     let is_enabled = |transition: &&Transition| {
         transition.guard.as_ref().is_none_or(|guard| guard.eval(&scope) == Ok(Data::Bool(true)))
@@ -74,26 +102,31 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, timer: &Ti
             break;
         }
         match take(transition).map_err(|reason| reason.code()) {
-            Ok(change) => return Expiry { change: Some(change), failure },
+            Ok(change) => return Expiry { change: Some(change), failure, next: None },
             Err(RejectionCode::LimitReached) => {}
             Err(code) => failure = failure.or(Some(code)),
         }
     }
     let Some(last) = timer.transitions.last().filter(|_| timer.kind == TimerKind::Timeout) else {
-        return Expiry { change: None, failure };
+        return Expiry { change: None, failure, next: None };
     };
     // A timeout keeps its guarantee, with as much of its last transition as works.
     eval.meter.start_instance();
     let change = take(&Transition { assign: [].into(), ..last.clone() })
         .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last))
         .expect("a forced macrostep cannot fail");
-    Expiry { change: Some(change), failure: failure.or(Some(RejectionCode::LimitReached)) }
+    Expiry {
+        change: Some(change),
+        failure: failure.or(Some(RejectionCode::LimitReached)),
+        next: None,
+    }
 }
 
 /// An instance before it migrates from one version to the next.
 pub(crate) struct Migrating<'a> {
     pub(crate) definition: &'a Definition,
     pub(crate) state: StateId,
+    pub(crate) context: &'a [Data],
     pub(crate) timers: &'a Timers,
     /// When its retention period began, if it has ended.
     pub(crate) ended_ms: u64,
@@ -105,13 +138,14 @@ pub(crate) struct Migrating<'a> {
 /// path of an old state.
 ///
 /// A timer continues the old one with the same name in the corresponding state: it keeps its start,
-/// or stays spent, but the new version decides how long it lasts. Other timers start now.
+/// or stays spent, but the new version decides how long it lasts. Other timers start now, and so
+/// does a repeating one whose schedule has changed. Fails if such a schedule is invalid.
 pub(crate) fn migrate<'a>(
     old: &Migrating<'a>,
     new: &Definition,
     eval: &EvalContext<'_>,
     rename: impl Fn(&'a str) -> Cow<'a, str>,
-) -> Timers {
+) -> Result<Timers, Reason> {
     let corresponds = |before: &Timer, after: &Timer| {
         before.name == after.name
             && match (before.state, after.state) {
@@ -128,6 +162,13 @@ pub(crate) fn migrate<'a>(
             && (before.state, after.state) == (Some(old.state), Some(eval.state))
             && !new.timers(eval.state).any(|other| corresponds(before, new.timer(other)))
     };
+    let predecessor = |id: TimerId| {
+        let find = |is_match: &dyn Fn(&Timer, &Timer) -> bool| {
+            let mut timers = old.definition.timers(old.state);
+            timers.find(|it| is_match(old.definition.timer(*it), new.timer(id)))
+        };
+        find(&corresponds).or_else(|| find(&moves_with_leaf))
+    };
     let start_at = |now_ms, id| start(new, &EvalContext { now_ms, ..*eval }, id);
     let not_past =
         |timer: RunningTimer| RunningTimer { at_ms: timer.at_ms.max(eval.now_ms), ..timer };
@@ -136,13 +177,12 @@ pub(crate) fn migrate<'a>(
         if after.kind == TimerKind::Retain && old.definition.is_final(old.state) {
             return start_at(old.ended_ms, id).ok().map(not_past);
         }
-        let find = |is_match: &dyn Fn(&Timer, &Timer) -> bool| {
-            old.definition.timers(old.state).find(|it| is_match(old.definition.timer(*it), after))
-        };
-        let Some(previous) = find(&corresponds).or_else(|| find(&moves_with_leaf)) else {
+        let is_single =
+            |it: &TimerId| !matches!(old.definition.timer(*it).schedule, Schedule::Repeat(_));
+        let Some(previous) = predecessor(id).filter(is_single) else {
             return Some(start_at(eval.now_ms, id).unwrap_or(failed(eval, id)));
         };
-        let kept = RunningTimer { id, ..*old.timers.iter().find(|it| it.id == previous)? };
+        let kept = RunningTimer { id, ..old.timers.find(previous)? };
         match (&old.definition.timer(previous).schedule, &after.schedule) {
             // The context may have changed since the timer started, so evaluating the same
             // expression again could move the deadline.
@@ -160,8 +200,23 @@ pub(crate) fn migrate<'a>(
     };
     let mut timers = Timers::default();
     eval.meter.charge(new.timers(eval.state).count().saturating_sub(1) * old.timers.len().max(1));
-    timers.extend(new.timers(eval.state).filter_map(carry_over));
-    timers
+    let before = EvalContext { state: old.state, context: old.context, ..*eval };
+    for id in new.timers(eval.state) {
+        let Schedule::Repeat(repeat) = &new.timer(id).schedule else {
+            timers.extend(carry_over(id));
+            continue;
+        };
+        let recurrence = Recurrence::of(new, eval, repeat);
+        if let Some(kept) = predecessor(id).and_then(|previous| old.timers.find(previous))
+            && let Schedule::Repeat(previous) = &old.definition.timer(kept.id).schedule
+            && is_unchanged(&Recurrence::of(old.definition, &before, previous), &recurrence)
+        {
+            timers.extend([RunningTimer { id, ..kept }]);
+        } else {
+            timers.extend([recurrence?.start(id, eval.now_ms, eval.meter)]);
+        }
+    }
+    Ok(timers)
 }
 
 /// The name of a timer where that of an event is expected: in metrics, and in the record of a

@@ -80,6 +80,7 @@ impl Registry {
             Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
                 self.propose_step(context, &proposal, Source::Import(original_time_ms), meter)
             }
+            Command::Task(command) => self.apply_task_command(context, command, meter),
             _ => reject(context, "", Reason::Malformed, None),
         }
     }

@@ -10,7 +10,7 @@ pub enum CheckError {
         detail: String,
     },
     /// The command is too large (HTTP 413).
-    #[error("{what} is too large: {bytes} bytes (limit {max_bytes})")]
+    #[error("{what} is too large: {bytes} bytes (limit {max_bytes}){}", size_advice(what))]
     TooLarge {
         /// The part that is too large, such as `data`.
         what: &'static str,
@@ -32,4 +32,11 @@ pub(crate) fn at_most(
 /// Returns a function that turns an error about the part `what` into [`CheckError::Malformed`].
 pub(crate) fn malformed<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> CheckError {
     move |error| CheckError::Malformed { detail: format!("{what}: {error}") }
+}
+
+fn size_advice(what: &str) -> &'static str {
+    match what {
+        "data" | "context" => "; store large data elsewhere and pass a reference",
+        _ => "",
+    }
 }

@@ -14,6 +14,8 @@ pub(crate) mod signed;
 pub(crate) mod table_outcome;
 pub(crate) mod webhook;
 
+use std::sync::Arc;
+
 use quorate_api::proposal::{Expect, Propose};
 use quorate_api::storage::StorageChange;
 use quorate_api::token::Etag;
@@ -27,6 +29,8 @@ use crate::command::import::ImportCommand;
 use crate::command::signed::SignedProposal;
 use crate::command::webhook::WebhookChange;
 use crate::store::principals::{AccessChange, Requester};
+use crate::task::TaskCommand;
+use crate::time_zone::TimeZones;
 
 /// The maximum size of the data of a proposal, in bytes.
 pub const MAX_DATA_BYTES: usize = 64 * 1024;
@@ -64,8 +68,10 @@ pub enum Command {
     Signed(SignedProposal),
     /// Creates an instance in its present state, or records a change with its original time.
     Import(ImportCommand),
-    /// Applies several creations and proposals atomically: at most [`MAX_TRANSACTION_STEPS`] steps
-    /// and 1 MiB.
+    /// Starts, ends or manages tasks.
+    Task(TaskCommand),
+    /// Applies several creations, proposals and completions of tasks atomically: at most
+    /// [`MAX_TRANSACTION_STEPS`] steps and 1 MiB.
     Transact(Vec<Command>),
     /// Deletes an instance with its history.
     Delete {
@@ -115,6 +121,8 @@ pub enum Command {
     },
     /// Changes the storage quota or the retention of the feed.
     Configure(StorageChange),
+    /// Adopts the rules of time zones, unless the registry has the same release or a later one.
+    UpdateTimeZones(Arc<TimeZones>),
 }
 
 /// A proposal to an instance.
@@ -167,6 +175,7 @@ impl Command {
             }
             Command::Propose(proposal) => proposal.check(),
             Command::Import(import) => import.check(),
+            Command::Task(command) => command.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Bulk(bulk) => bulk.check(),
             Command::Delete { machine, id, .. } => check_instance(machine, id),
@@ -181,7 +190,7 @@ impl Command {
             Command::Signed(signed) => signed.parse().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
-            Command::Configure(_) => Ok(()),
+            Command::Configure(_) | Command::UpdateTimeZones(_) => Ok(()),
         }
     }
 }
@@ -259,8 +268,11 @@ fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
             too_large @ CheckError::TooLarge { .. } => too_large,
         };
         step.check().map_err(in_step)?;
-        if !matches!(step, Command::Create { .. } | Command::Propose(_) | Command::Import(_)) {
-            let detail = format!("step {index} must be a creation or a proposal");
+        if !matches!(step, Command::Create { .. } | Command::Propose(_) | Command::Import(_))
+            && !matches!(step, Command::Task(command) if command.is_step())
+        {
+            let detail =
+                format!("step {index} must be a creation, a proposal or the completion of a task");
             return Err(CheckError::Malformed { detail });
         }
         step.encode(&mut bytes);

@@ -7,10 +7,12 @@ use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
 use quorate_definition::field::{FieldError, FieldErrorKind};
 use quorate_definition::quoted;
+use quorate_definition::task::STOPPED_EVENT;
 
 use crate::apply::chart::MAX_MICROSTEPS;
 use crate::command::error::CheckError;
 use crate::command::signed::SignatureError;
+use crate::task::MAX_OUTPUT_BYTES;
 
 /// Why a command was rejected. Its `Display` is the message for users.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -160,6 +162,16 @@ pub enum Reason {
         /// The newest version of the machine.
         latest: u64,
     },
+    /// No version of the machine has a task with this name.
+    TaskNotFound {
+        /// The requested name.
+        task: String,
+    },
+    /// The output of a task exceeds [`MAX_OUTPUT_BYTES`].
+    OutputTooLarge {
+        /// Its size as JSON, in bytes.
+        bytes: u64,
+    },
 }
 
 /// Where an invalid field value came from.
@@ -195,6 +207,7 @@ impl Reason {
     pub(crate) fn unknown_name(&self) -> Option<&str> {
         match self {
             Reason::MachineNotFound { machine: name }
+            | Reason::TaskNotFound { task: name }
             | Reason::UnknownEvent { event: name }
             | Reason::UnknownState { to: name } => Some(name),
             Reason::InvalidField {
@@ -225,7 +238,8 @@ impl Reason {
             | Reason::UnknownCursor
             | Reason::NotFinal { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
-            Reason::TooLarge => RejectionCode::TooLarge,
+            Reason::TaskNotFound { .. } => RejectionCode::TaskNotFound,
+            Reason::TooLarge | Reason::OutputTooLarge { .. } => RejectionCode::TooLarge,
             Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
             Reason::InvalidField {
                 source: FieldSource::Assignment | FieldSource::Migration,
@@ -257,6 +271,9 @@ impl std::fmt::Display for Reason {
             Reason::StateLimit { state, max, group } => {
                 write!(f, "state {state:?} has reached its limit of {}", counted(*max))?;
                 group.iter().try_for_each(|group| write!(f, " for {group}"))
+            }
+            Reason::UnknownEvent { event } if event == STOPPED_EVENT => {
+                write!(f, "event {event:?} cannot be proposed; it arrives once cancelled tasks have stopped")
             }
             Reason::UnknownEvent { event } => write!(f, "unknown event {}", quoted(event)),
             Reason::UnknownState { to } => write!(f, "unknown state {}", quoted(to)),
@@ -308,7 +325,12 @@ impl std::fmt::Display for Reason {
                 f,
                 "more than {MAX_MICROSTEPS} `always` and `onDone` transitions in a row; look for a cycle through state {state:?}"
             ),
-            Reason::LeaseLost => f.write_str("the lease has ended; stop working on this task"),
+            Reason::LeaseLost => f.write_str("the lease has ended, or its task was cancelled"),
+            Reason::TaskNotFound { task } => write!(f, "unknown task {}", quoted(task)),
+            Reason::OutputTooLarge { bytes } => write!(
+                f,
+                "output is too large: {bytes} bytes (limit {MAX_OUTPUT_BYTES}); store large data elsewhere and pass a reference"
+            ),
             Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
             Reason::NotLatestVersion { latest } => {
                 write!(f, "the migration is not to the latest version, which is {latest}")

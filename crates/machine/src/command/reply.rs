@@ -1,13 +1,14 @@
 //! Replies to commands. They are cached for retries as part of the replicated state, so they stay
 //! small.
 
+use quorate_api::deletion::Deleted;
 use quorate_api::outcome::{Committed, Created, Ignored, Rejection};
-use quorate_api::take::Deleted;
 use quorate_definition::Hash;
 
 use crate::command::bulk::BulkReply;
 use crate::command::reason::Reason;
 use crate::command::table_outcome::TableOutcome;
+use crate::task::TaskReply;
 
 /// The reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +40,8 @@ pub enum Reply {
     Migrated(Migrated),
     /// The reply to `Bulk`.
     Bulk(BulkReply),
+    /// The reply to `Task`.
+    Task(TaskReply),
 }
 
 /// The reply to `Migrate`.

@@ -2,6 +2,7 @@
 
 use quorate_api::outcome::Rejection;
 use quorate_definition::meter::Meter;
+use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, did_you_mean, is_wildcard};
 
 use crate::apply::condition::Condition;
@@ -70,7 +71,12 @@ impl View {
         let definition = definition?;
         let fields = match reason {
             Reason::UnknownEvent { .. } => {
-                return Some(Box::new(definition.events().filter(|name| !is_wildcard(name))));
+                return Some(Box::new(
+                    definition.events().filter(|name| !is_wildcard(name) && *name != STOPPED_EVENT),
+                ));
+            }
+            Reason::TaskNotFound { .. } => {
+                return Some(Box::new(definition.tasks().iter().map(|task| &*task.name)));
             }
             Reason::UnknownState { .. } => {
                 return Some(Box::new(

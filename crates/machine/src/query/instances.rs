@@ -100,6 +100,7 @@ impl View {
             context: field::to_json(definition.context(), &instance.context),
             deadline_ms: instance.deadline_ms(),
             timers: instance.timers.scheduled().map(|timer| timer.describe(&definition)).collect(),
+            tasks: reading(|| Ok(self.tasks_of_instance(&instance)))?,
             created_ms: instance.created_ms,
             since_ms: instance.since_ms,
             changed_ms: instance.changed_ms,

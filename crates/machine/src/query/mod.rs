@@ -97,6 +97,19 @@ pub enum QueryError {
         /// An existing state name that is similar to the requested name, for a "did you mean" hint.
         suggestion: Option<String>,
     },
+    /// The machine has no task with this name, or no open task with this id.
+    #[error("task {task:?} not found in machine {machine:?}{}", hint(.suggestion.as_ref()))]
+    TaskNotFound {
+        /// The name of the machine.
+        machine: String,
+        /// The requested name or id.
+        task: String,
+        /// An existing name that is similar to the requested one, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
+    /// The cursor is not one that a page of this list has returned.
+    #[error("invalid cursor; pass that of the previous page, unchanged")]
+    InvalidCursor,
     /// The `where` expression of a list query is invalid.
     #[error("invalid `where` expression: {what}")]
     Condition {

@@ -2,6 +2,7 @@
 //! the commands `check --run`, `test` and `import --dry-run` use it instead of a cluster.
 
 mod run;
+mod worker;
 
 use quorate_api::batch::Mutation;
 use quorate_api::instance::Instance;
@@ -11,6 +12,7 @@ use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::Value;
 
 pub use self::run::{SimulationError, simulate};
+pub use self::worker::{Failure, TaskAction, Worked, describe_tasks};
 use crate::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
 
 /// The time at which a simulation starts by default: 2026-01-01T00:00:00Z.
@@ -43,6 +45,9 @@ impl Simulation {
     pub fn new(definition: &Definition, now_ms: u64) -> Simulation {
         let machine = definition.name().to_owned();
         let mut simulation = Simulation { registry: Registry::new(), machine, index: 0, now_ms };
+        if definition.uses_time_zones() {
+            simulation.apply(Command::UpdateTimeZones(crate::TimeZones::bundled()), None);
+        }
         let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
         simulation.apply(Command::Define { canonical_json, hash }, None);
         simulation

@@ -3,14 +3,14 @@
 use quorate_api::batch::Mutation;
 use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::history::{HistoryKind, HistoryRecord, MAX_ORIGINAL_TIME_MS};
-use quorate_api::outcome::Outcome;
+use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::simulation::{
     MAX_SIMULATION_STEPS, Simulate, Simulated, SimulationStep, StepRejection,
 };
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, MAX_ID_BYTES};
 
-use super::{Caller, Simulation};
+use super::{Caller, Failure, Simulation, TaskAction};
 use crate::query::PAGE_BYTES;
 use crate::store::decode;
 use crate::store::event::Event;
@@ -25,9 +25,9 @@ pub enum SimulationError {
     /// The request has more than [`MAX_SIMULATION_STEPS`] steps.
     #[error("a simulation has at most {MAX_SIMULATION_STEPS} steps")]
     TooManySteps,
-    /// The step with this index is neither a proposal nor an advance of the clock.
+    /// The step with this index has no action, several, or keys that do not belong to its action.
     #[error(
-        "step {0} needs either `event`, with optional `data` and an `actor` of at most {MAX_ID_BYTES} bytes, or only `advance_ms`"
+        "step {0} needs exactly one of `event` (with optional `data`, and an `actor` of at most {MAX_ID_BYTES} bytes), `advance_ms`, `start`, `complete` (with optional `output`) and `fail` (with optional `code`, `message` and `permanent`)"
     )]
     InvalidStep(u64),
     /// The step with this index advances the clock too far.
@@ -63,6 +63,7 @@ pub fn simulate(
     let simulation = Simulation::new(definition, start_ms);
     let mut run = Run {
         position: simulation.registry.head.feed.end,
+        recorded_index: simulation.index,
         simulation,
         records: Vec::new(),
         rejections: Vec::new(),
@@ -72,14 +73,8 @@ pub fn simulate(
     };
     run.mutate(None, Mutation { context, ..Mutation::default() }, None)?;
     let steps = if run.rejections.is_empty() { steps } else { Vec::new() };
-    for (index, SimulationStep { event, data, actor, advance_ms }) in (0..).zip(steps) {
-        match advance_ms.map(|ms| run.simulation.now_ms.saturating_add(ms)) {
-            Some(until_ms @ ..=MAX_ORIGINAL_TIME_MS) => run.advance(until_ms)?,
-            Some(_) => return Err(SimulationError::EndOfTime(index)),
-            None => {
-                run.mutate(Some(index), Mutation { event, data, ..Mutation::default() }, actor)?;
-            }
-        }
+    for (index, step) in (0..).zip(steps) {
+        run.step(index, step)?;
     }
     let Run { simulation, records, rejections, .. } = run;
     Ok(Simulated {
@@ -90,17 +85,23 @@ pub fn simulate(
     })
 }
 
-fn is_valid(SimulationStep { event, data, actor, advance_ms }: &SimulationStep) -> bool {
-    match advance_ms {
-        Some(_) => event.is_none() && data.is_none() && actor.is_none(),
-        None => event.is_some() && actor.as_ref().is_none_or(|it| it.len() <= MAX_ID_BYTES),
-    }
+fn is_valid(step: &SimulationStep) -> bool {
+    let named = [&step.event, &step.start, &step.complete, &step.fail];
+    let actions = named.into_iter().flatten().count() + usize::from(step.advance_ms.is_some());
+    let has_error = step.code.is_some() || step.message.is_some() || step.permanent.is_some();
+    actions == 1
+        && (step.event.is_some() || (step.data.is_none() && step.actor.is_none()))
+        && (step.complete.is_some() || step.output.is_none())
+        && (step.fail.is_some() || !has_error)
+        && step.actor.as_ref().is_none_or(|actor| actor.len() <= MAX_ID_BYTES)
 }
 
 struct Run<'a> {
     simulation: Simulation,
     /// The feed has been copied to `records` up to here.
     position: LogPosition,
+    /// The same for rejections, as the index of a log entry.
+    recorded_index: u64,
     records: Vec<HistoryRecord>,
     rejections: Vec<StepRejection>,
     /// The size of the data and the contexts in `records`.
@@ -110,21 +111,59 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    fn step(&mut self, index: u64, step: SimulationStep) -> Result<(), SimulationError> {
+        if let Some(advance_ms) = step.advance_ms {
+            self.wait(index, self.simulation.now_ms.saturating_add(advance_ms))
+        } else if let Some(task) = &step.start {
+            self.work(index, task, TaskAction::Start)
+        } else if let Some(task) = &step.complete {
+            self.work(index, task, TaskAction::Complete(step.output))
+        } else if let Some(task) = &step.fail {
+            let permanent = step.permanent.unwrap_or(false);
+            let failure = Failure { code: step.code, message: step.message, permanent };
+            self.work(index, task, TaskAction::Fail(failure))
+        } else {
+            let proposal = Mutation { event: step.event, data: step.data, ..Mutation::default() };
+            self.mutate(Some(index), proposal, step.actor)
+        }
+    }
+
+    fn wait(&mut self, step: u64, until_ms: u64) -> Result<(), SimulationError> {
+        if until_ms > MAX_ORIGINAL_TIME_MS {
+            return Err(SimulationError::EndOfTime(step));
+        }
+        self.advance(until_ms)
+    }
+
+    fn work(&mut self, step: u64, task: &str, action: TaskAction) -> Result<(), SimulationError> {
+        self.wait(step, self.simulation.task_ready_ms(ID, task, &action))?;
+        if let Err(rejection) = self.simulation.work(ID, task, action) {
+            self.reject(Some(step), *rejection);
+        }
+        self.settle()
+    }
+
     fn mutate(
         &mut self,
         step: Option<u64>,
         mutation: Mutation,
         actor: Option<String>,
     ) -> Result<(), SimulationError> {
-        let (mutation, index) = (Mutation { id: ID.to_owned(), ..mutation }, self.simulation.index);
+        let mutation = Mutation { id: ID.to_owned(), ..mutation };
         let outcome = self.simulation.mutate(mutation, Caller { actor, roles: None });
-        if let Outcome::Rejected(it) = outcome {
-            self.rejections.push(StepRejection { step, code: it.code, detail: it.detail });
+        if let Outcome::Rejected(rejection) = outcome {
+            self.reject(step, rejection);
         }
-        // A malformed proposal gets no entry.
-        if self.simulation.index > index {
-            self.record_entry()?;
-        }
+        self.settle()
+    }
+
+    fn reject(&mut self, step: Option<u64>, Rejection { code, detail, .. }: Rejection) {
+        self.rejections.push(StepRejection { step, code, detail });
+    }
+
+    /// Records what a step has done, and what follows from it without any time passing.
+    fn settle(&mut self) -> Result<(), SimulationError> {
+        self.record_entries()?;
         // A cluster would at once fire the timers that have no delay.
         self.advance(self.simulation.now_ms)
     }
@@ -132,14 +171,14 @@ impl Run<'_> {
     fn advance(&mut self, until_ms: u64) -> Result<(), SimulationError> {
         while self.simulation.advance(until_ms) {
             self.wakes += 1;
-            self.record_entry()?;
+            self.record_entries()?;
         }
         Ok(())
     }
 
-    /// Copies the records of the last entry. The history at the end would not do, because retention
-    /// shortens or deletes it.
-    fn record_entry(&mut self) -> Result<(), SimulationError> {
+    /// Copies the records of the entries since the last call. The history at the end would not do,
+    /// because retention shortens or deletes it.
+    fn record_entries(&mut self) -> Result<(), SimulationError> {
         let Simulation { registry, machine, index, .. } = &self.simulation;
         let first = self.records.len();
         let mut record = |event: &Event<'_>| {
@@ -159,11 +198,12 @@ impl Run<'_> {
         if let Some(loaded) = machine.and_then(|it| registry.load(it, ID, &Meter::default())) {
             for bytes in registry.rejections(&loaded.instance.history) {
                 let event: Event<'_> = decode(&bytes);
-                if event.index == *index {
+                if event.index > self.recorded_index {
                     record(&event);
                 }
             }
         }
+        self.recorded_index = *index;
         self.records[first..]
             .sort_by_key(|it| (it.revision, matches!(it.kind, HistoryKind::Rejected { .. })));
         if self.records.len().max(self.wakes) > MAX_RECORDS || self.bytes > PAGE_BYTES {
@@ -179,6 +219,40 @@ mod tests {
 
     use super::{SimulationError, simulate};
     use crate::{Format, parse};
+
+    #[test]
+    fn steps_start_fail_and_complete_tasks() {
+        let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n\
+                    context.n = { type = 'int', default = 0 }\n\
+                    tasks.t = { output.n.type = 'int', retry.delay = '1h' }\n\
+                    states.A.invoke = { task = 't', onDone.assign.n = 'event.output.n' }\n\
+                    states.A.on.cancel = 'B'\nstates.B.on.'invoke.stopped' = 'A'";
+        let definition = parse(text, Format::Toml).definition.unwrap();
+        let run = |steps| {
+            let request = serde_json::from_value(json!({ "steps": steps })).unwrap();
+            simulate(&definition, 1, request, &|| false).map(|result| json!(result))
+        };
+        let complete = json!({ "complete": "t", "output": { "n": 7 } });
+
+        let retried = run(json!([{ "fail": "t" }, complete, complete])).unwrap();
+        assert!(retried["time_ms"].as_u64() > Some(1_800_000), "{retried}");
+        assert_eq!(retried["instance"]["context"]["n"], 7);
+        assert_eq!(retried["rejections"][0]["step"], 2);
+        assert_eq!(retried["rejections"][0]["code"], "task_not_found");
+
+        let late = run(json!([{ "start": "t" }, { "event": "cancel" }, complete])).unwrap();
+        let records = late["records"].as_array().unwrap();
+        let events: Vec<_> = records.iter().filter_map(|it| it["event"].as_str()).collect();
+        assert_eq!(events, ["cancel", "(done t)", "invoke.stopped"]);
+        assert_eq!(late["instance"]["context"]["n"], 0);
+
+        let failed = run(json!([{ "fail": "t", "code": "no", "permanent": true }])).unwrap();
+        assert_eq!(failed["instance"]["tasks"][0]["status"], "failed");
+        assert_eq!(failed["instance"]["tasks"][0]["error"]["code"], "no");
+        for step in [json!({ "start": "t", "fail": "t" }), json!({ "fail": "t", "output": {} })] {
+            assert_eq!(run(json!([step])), Err(SimulationError::InvalidStep(0)));
+        }
+    }
 
     #[test]
     fn records_bytes_and_time_are_bounded() {

@@ -26,6 +26,8 @@ use super::machine::{Handle, Population, Version};
 use super::retention::Sweep;
 use super::time_resets::TimeResets;
 use super::{Head, Totals, View, encode, inconsistent, key, to_slice};
+use crate::task::Tasks;
+use crate::time_zone::TimeZones;
 use crate::wire::tables;
 
 const MAGIC: [u8; 4] = *b"QREG";
@@ -39,6 +41,7 @@ struct HeadRecord {
     machines: BTreeMap<Arc<str>, (u64, BTreeMap<u64, Population>, Indexes)>,
     /// The principals and the webhooks, in the encoding that commands use for them.
     tables: Vec<u8>,
+    tasks: Tasks,
     epochs: Epochs,
     log: Log,
     feed: Feed,
@@ -64,6 +67,7 @@ impl View {
     /// Adds a version to its machine.
     pub(crate) fn add_version(&mut self, definition: &Arc<Definition>, author: Option<&str>) {
         let handle = self.head.add_version(Arc::clone(definition), author.map(str::to_owned));
+        self.head.tasks.define(definition);
         let record =
             DefinitionRecord { handle, author, canonical_json: definition.canonical_json() };
         self.table.insert(key::definition(handle), to_slice(&record));
@@ -72,6 +76,7 @@ impl View {
     /// Removes a machine without instances, and returns its definitions.
     pub(crate) fn remove_machine(&mut self, name: &str) -> Vec<Arc<Definition>> {
         self.head.counters.forget(name);
+        self.head.tasks.drop_machine(name);
         let machine = Arc::make_mut(&mut self.head.machines).remove(name);
         machine.iter().for_each(|machine| self.remove_statistics(machine));
         let versions = machine.iter().flat_map(|machine| machine.versions.values());
@@ -95,6 +100,7 @@ impl View {
         let record = HeadRecord {
             machines: machines.collect(),
             tables: tables::encode_tables(&head.principals, &head.webhooks),
+            tasks: head.tasks,
             epochs: head.epochs,
             log: head.log,
             feed: head.feed,
@@ -183,6 +189,7 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         machines: head.machines,
         principals,
         webhooks,
+        tasks: record.tasks,
         epochs: record.epochs,
         log: record.log,
         feed: record.feed,
@@ -196,6 +203,7 @@ pub(crate) fn load_head(table: &Table) -> io::Result<Head> {
         signatures_expire_ms: record.signatures_expire_ms,
         signatures_forgotten_ms: record.signatures_forgotten_ms,
         time_resets: record.time_resets,
+        time_zones: TimeZones::load(table)?,
         now_ms: record.now_ms,
     })
 }

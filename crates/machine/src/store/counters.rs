@@ -13,7 +13,6 @@ use super::Head;
 use super::event::EventKind;
 use super::instance::Cause;
 use super::machine::Handle;
-use crate::apply::timers::label;
 
 /// The label value that stands for all names without a series of their own. No name can equal it.
 pub const OVERFLOW_LABEL: &str = "(other)";
@@ -40,8 +39,8 @@ pub enum Counted {
     Transitions {
         /// The state that they leave.
         from: Arc<str>,
-        /// The event, `(timeout)`, `(after NAME)` or `(force)`. An event that the definition does not
-        /// name counts under the wildcard that has matched it.
+        /// The event, `(timeout)`, `(after NAME)`, `(done TASK)`, `(error TASK)` or `(force)`. An
+        /// event that the definition does not name counts under the wildcard that has matched it.
         event: Arc<str>,
         /// The state that they enter.
         to: Arc<str>,
@@ -97,11 +96,7 @@ impl Counters {
         to: StateId,
     ) {
         self.add(Key::Transition(version, from, cause, to), || {
-            let event = match cause {
-                Cause::Event(event) => definition.shared_event(event),
-                Cause::Timer(id) => label(definition.timer(id)).into(),
-                Cause::Force => "(force)".into(),
-            };
+            let event = cause.label(definition).into();
             let (from, to) = (definition.shared_state(from), definition.shared_state(to));
             (definition.shared_name(), Counted::Transitions { from, event, to })
         });

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::broken_invariant;
 use super::log::EventId;
+use crate::task::EndedTask;
 
 /// One event, as it is stored. It spells out all names, because it can outlive its machine; they
 /// repeat within a block, so they compress well.
@@ -89,9 +90,11 @@ pub(crate) struct Details<'a> {
     pub(crate) request_id: Option<Cow<'a, str>>,
     pub(crate) data: Option<&'a str>,
     pub(crate) original_time_ms: Option<u64>,
-    /// If this is set, the other fields are not, because the signed text contains their values.
+    /// If this is set, the fields above are not, because the signed text contains their values.
     #[serde(borrow)]
     pub(crate) signed: Option<Signature<'a>>,
+    /// The tasks that the change has ended or cancelled.
+    pub(crate) tasks: Vec<EndedTask>,
 }
 
 /// A signed proposal, with the key that its principal had at that time.
@@ -165,12 +168,13 @@ impl<'a> Event<'a> {
 
     /// The size of the parts that callers choose, in bytes.
     pub(crate) fn payload_bytes(&self) -> usize {
-        self.context.map_or(0, str::len) + self.details.data_bytes()
+        let tasks: usize = self.details.tasks.iter().map(EndedTask::payload_bytes).sum();
+        self.context.map_or(0, str::len) + self.details.data_bytes() + tasks
     }
 
     pub(crate) fn to_record(&self) -> HistoryRecord<String> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
-        let Details { actor, request_id, data, original_time_ms, signed } = &self.details;
+        let Details { actor, request_id, data, original_time_ms, signed, tasks } = &self.details;
         let context = self.context.map(|json| {
             serde_json::from_str(json)
                 .unwrap_or_else(|_| broken_invariant("invalid context in an event"))
@@ -193,6 +197,7 @@ impl<'a> Event<'a> {
             data: data.map(str::to_owned),
             context,
             signed,
+            tasks: tasks.iter().map(EndedTask::describe).collect(),
         }
     }
 }

@@ -1,12 +1,14 @@
 //! The record of an instance, and the only functions that write it. They keep its history, the
 //! indexes, the counts and the quota consistent.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::token::Etag;
 use quorate_definition::expr::Data;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, MAX_ID_BYTES, StateId, TimerId, field};
 use quorate_replica::state_machine::Context;
 use quorate_store::Slice;
@@ -16,11 +18,13 @@ use super::event::{Details, Event, EventKind};
 use super::history::History;
 use super::log::EventId;
 use super::machine::{Handle, Machine};
-use super::timers::Timers;
+use super::timers::{RunningTimer, Timers};
 use super::{View, broken_invariant, decode, encode, key};
 use crate::apply::cost::{DECODED_ITEMS_PER_UNIT, WRITE_COST};
 use crate::apply::limit::group_cost;
+use crate::apply::timers;
 use crate::registry::Registry;
+use crate::task::{InstanceTasks, Movement, invocation};
 
 /// The logical size of an instance with its index entries, without its id, context and history.
 const INSTANCE_BYTES: usize = 128;
@@ -45,6 +49,7 @@ pub(crate) struct Instance {
     /// from `since_ms` if a migration ended it.
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
+    pub(crate) tasks: InstanceTasks,
     /// The timestamp and the log position of the last transition.
     pub(crate) changed_ms: u64,
     pub(crate) index: u64,
@@ -91,7 +96,7 @@ pub struct StateChange {
     /// The outermost of the instance's states that was exited, even if it was entered again. `None`
     /// if it has stayed in its leaf.
     pub(crate) exited: Option<StateId>,
-    /// The timers of the states that were entered.
+    /// The timers of the states that were entered, and the repeating ones that start again.
     pub(crate) started: Timers,
     /// The name of the event, if a wildcard has matched it.
     pub(crate) event_name: Option<Box<str>>,
@@ -105,11 +110,12 @@ impl StateChange {
 
     /// Stops the timers of the states that were exited, and adds the new ones.
     pub(crate) fn update_timers(&self, definition: &Definition, timers: &mut Timers) {
-        let Some(exited) = self.exited else { return };
-        if definition.is_final(self.to) {
-            *timers = Timers::default();
+        if let Some(exited) = self.exited {
+            if definition.is_final(self.to) {
+                *timers = Timers::default();
+            }
+            timers.stop_within(definition, exited);
         }
-        timers.stop_within(definition, exited);
         timers.extend(self.started.iter().copied());
     }
 }
@@ -120,8 +126,15 @@ pub(crate) struct MigratingInstance {
     pub(crate) context: Box<[Data]>,
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
-    /// Whether an eventless transition has left the leaf to which the migration led.
-    pub(crate) has_moved_on: bool,
+    /// The outermost of the states to which the migration led that an eventless transition has left.
+    pub(crate) exited: Option<StateId>,
+}
+
+/// How an instance comes to its next revision.
+struct Revision<'a> {
+    kind: EventKind<'a>,
+    details: Details<'a>,
+    movement: Movement<'a>,
 }
 
 /// The cause of a transition.
@@ -133,6 +146,26 @@ pub(crate) enum Cause {
     Timer(TimerId),
     /// An operator has forced the instance into the state.
     Force,
+    /// The task that this state invokes has completed.
+    TaskDone(StateId),
+    /// The task that this state invokes has failed its last attempt.
+    TaskError(StateId),
+    /// No cancelled task of the instance is running any more.
+    Stopped,
+}
+
+impl Cause {
+    /// The name under which statistics and metrics count the transition.
+    pub(crate) fn label(self, definition: &Definition) -> Cow<'_, str> {
+        match self {
+            Cause::Event(event) => definition.event_name(event).into(),
+            Cause::Timer(id) => timers::label(definition.timer(id)).into(),
+            Cause::Force => "(force)".into(),
+            Cause::TaskDone(state) => invocation(definition, state).task.done_name().into(),
+            Cause::TaskError(state) => invocation(definition, state).task.error_name().into(),
+            Cause::Stopped => STOPPED_EVENT.into(),
+        }
+    }
 }
 
 impl Loaded<'_> {
@@ -142,9 +175,10 @@ impl Loaded<'_> {
 
     /// The logical size of the instance with its history, in bytes.
     pub(super) fn size(&self) -> u64 {
-        let Instance { context, history, timers, .. } = &self.instance;
+        let Instance { context, history, timers, tasks, .. } = &self.instance;
         let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);
-        (INSTANCE_BYTES + timer_bytes + self.id.len() + field::bytes(context)) as u64
+        (INSTANCE_BYTES + timer_bytes + tasks.bytes() + self.id.len() + field::bytes(context))
+            as u64
             + history.bytes()
     }
 
@@ -239,6 +273,7 @@ impl Registry {
             entered: event,
             ended_ms: if definition.is_final(change.to) { now_ms } else { 0 },
             timers: change.started,
+            tasks: InstanceTasks::default(),
             changed_ms: 0,
             index: 0,
             sub: 0,
@@ -258,6 +293,7 @@ impl Registry {
             key,
         };
         self.view.count_creation(&loaded);
+        self.update_tasks(context, &mut loaded, Movement::Creation, meter);
         let kind = EventKind::Created { to: definition.state_name(change.to) };
         let details = Details { original_time_ms, ..Details::of(context, None) };
         self.record(context, &mut loaded, kind, details, meter);
@@ -281,39 +317,71 @@ impl Registry {
         let (from, to) =
             (definition.state_name(loaded.instance.state), definition.state_name(change.to));
         let values = change.context.take();
+        let label = cause.label(&definition);
         let kind = match cause {
             Cause::Event(event) => {
                 EventKind::Committed { event: change.event_name(&definition, event), from, to }
             }
             Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
             Cause::Force => EventKind::Forced { from, to },
+            Cause::TaskDone(_) | Cause::TaskError(_) | Cause::Stopped => {
+                EventKind::Committed { event: &label, from, to }
+            }
         };
         let (counters, version) = (&mut self.view.head.counters, (loaded.version, &*definition));
         counters.count_transition(version, loaded.instance.state, cause, change.to);
         self.view.count_transition(context, loaded, (cause, change.to), details.original_time_ms);
         let (event, now_ms) = (self.head.log.next_id(), context.timestamp_ms);
-        self.change(context, loaded, (kind, details), meter, |Loaded { instance, .. }| {
-            instance.state = change.to;
-            if let Some(values) = values {
-                instance.context = values.into();
-            }
-            if let Cause::Timer(id) = cause {
-                instance.timers.stop(id);
-            }
-            change.update_timers(&definition, &mut instance.timers);
-            if change.exited.is_some() {
-                (instance.entered, instance.since_ms) = (event, now_ms);
-                instance.ended_ms = if definition.is_final(change.to) { now_ms } else { 0 };
-            }
+        let movement = Movement::Transition { cause, exited: change.exited };
+        self.change(
+            context,
+            loaded,
+            Revision { kind, details, movement },
+            meter,
+            |Loaded { instance, .. }| {
+                instance.state = change.to;
+                if let Some(values) = values {
+                    instance.context = values.into();
+                }
+                if let Cause::Timer(id) = cause {
+                    instance.timers.stop(id);
+                }
+                change.update_timers(&definition, &mut instance.timers);
+                if change.exited.is_some() {
+                    (instance.entered, instance.since_ms) = (event, now_ms);
+                    instance.ended_ms = if definition.is_final(change.to) { now_ms } else { 0 };
+                }
+            },
+        );
+    }
+
+    /// Removes a timer that has expired without a transition, or replaces it by `next` if it
+    /// repeats. This makes no revision.
+    pub(crate) fn spend_timer(
+        &mut self,
+        loaded: &mut Loaded<'_>,
+        id: TimerId,
+        next: Option<RunningTimer>,
+        meter: &Meter,
+    ) {
+        self.amend(loaded, meter, |_, loaded| {
+            loaded.instance.timers.stop(id);
+            loaded.instance.timers.extend(next);
         });
     }
 
-    /// Removes a timer that has expired without a transition. This makes no revision.
-    pub(crate) fn spend_timer(&mut self, loaded: &mut Loaded<'_>, id: TimerId, meter: &Meter) {
+    /// Changes the timers or the tasks of an instance, without a revision or an event.
+    pub(crate) fn amend<'a>(
+        &mut self,
+        loaded: &mut Loaded<'a>,
+        meter: &Meter,
+        change: impl FnOnce(&mut Registry, &mut Loaded<'a>),
+    ) {
         let copy_cost = field::bytes(&loaded.instance.context) / COPY_BYTES_PER_UNIT;
         meter.charge(WRITE_COST + copy_cost + 2 * loaded.index_cost());
-        let (entries, size) = (loaded.index_entries(), loaded.size());
-        loaded.instance.timers.stop(id);
+        let entries = loaded.index_entries();
+        let size = loaded.size();
+        change(self, loaded);
         self.reindex(loaded.id, Some(&entries), Some(&loaded.index_entries()), meter);
         self.save(loaded, size);
     }
@@ -326,21 +394,24 @@ impl Registry {
         migrated: MigratingInstance,
         meter: &Meter,
     ) {
-        let MigratingInstance { state, context: values, ended_ms, timers, has_moved_on } = migrated;
+        let MigratingInstance { state, context: values, ended_ms, timers, exited } = migrated;
         let event = self.head.log.next_id();
         let machine = &self.head.machines[loaded.definition.name()];
         let latest = Arc::clone(machine.latest());
         let handle = machine.versions[&latest.version()].handle;
         self.view.keep_start(loaded);
         let kind = EventKind::Migrated { to: latest.state_name(state) };
-        self.change(context, loaded, (kind, Details::default()), meter, |loaded| {
+        let old = Arc::clone(&loaded.definition);
+        let movement = Movement::Migration { old: &old, old_leaf: loaded.instance.state, exited };
+        let revision = Revision { kind, details: Details::default(), movement };
+        self.change(context, loaded, revision, meter, |loaded| {
             (loaded.definition, loaded.version) = (Arc::clone(&latest), handle);
             let instance = &mut loaded.instance;
             (instance.version, instance.state, instance.context) =
                 (latest.version(), state, values);
             instance.ended_ms = ended_ms;
             instance.timers = timers;
-            if has_moved_on {
+            if exited.is_some() {
                 (instance.entered, instance.since_ms) = (event, context.timestamp_ms);
             }
         });
@@ -350,13 +421,14 @@ impl Registry {
         &mut self,
         context: &Context,
         loaded: &mut Loaded<'a>,
-        (kind, details): (EventKind<'_>, Details<'_>),
+        Revision { kind, mut details, movement }: Revision<'_>,
         meter: &Meter,
         change: impl FnOnce(&mut Loaded<'a>),
     ) {
         meter.charge(loaded.index_cost());
         let (entries, size) = (loaded.index_entries(), loaded.size());
         change(loaded);
+        details.tasks.extend(self.update_tasks(context, loaded, movement, meter));
         self.record(context, loaded, kind, details, meter);
         self.reindex(loaded.id, Some(&entries), Some(&loaded.index_entries()), meter);
         self.save(loaded, size);
@@ -409,15 +481,16 @@ impl Registry {
     pub(crate) fn delete_instance(
         &mut self,
         context: &Context,
-        loaded: Loaded<'_>,
-        details: Details<'_>,
+        mut loaded: Loaded<'_>,
+        mut details: Details<'_>,
         meter: &Meter,
     ) {
         meter.charge(WRITE_COST + loaded.index_cost());
         self.view.take_start(&loaded);
+        self.reindex(loaded.id, Some(&loaded.index_entries()), None, meter);
+        self.view.head.resize(loaded.definition.name(), loaded.size(), 0);
+        details.tasks = self.delete_tasks(&mut loaded, meter);
         let Loaded { id, instance, definition, .. } = &loaded;
-        self.reindex(id, Some(&loaded.index_entries()), None, meter);
-        self.view.head.resize(definition.name(), loaded.size(), 0);
         self.view.head.totals.instances -= 1;
         let kind = EventKind::Deleted { from: loaded.state_name() };
         let revision = instance.revision;

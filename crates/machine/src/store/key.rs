@@ -17,6 +17,8 @@
 //! | `PARKED` webhook, position | a copy of an event that the webhook has [parked](super::parked) |
 //! | `STATISTICS` machine | its [`Statistics`](super::statistics::Statistics) |
 //! | `START` instance | the time from which its next [duration](super::statistics) counts |
+//! | `TIME_ZONES` | the rules of all [time zones](crate::time_zone) |
+//! | 48 to 63 | private to [tasks](crate::task) |
 //!
 //! Machines and versions are given by their [`Handle`], and an instance by the event that created
 //! it, which tells it from earlier instances with the same id.
@@ -45,6 +47,7 @@ pub(super) const INDEX: u8 = 16;
 const PARKED: u8 = 20;
 const STATISTICS: u8 = 21;
 const START: u8 = 22;
+pub(crate) const TIME_ZONES: &[u8] = &[40];
 
 /// Fits the longest key, that of an instance.
 const MAX_KEY_BYTES: usize = 16 + quorate_definition::MAX_ID_BYTES;

@@ -21,7 +21,7 @@ pub(crate) mod counters;
 pub(crate) mod epochs;
 pub(crate) mod event;
 pub(crate) mod feed;
-mod histogram;
+pub(crate) mod histogram;
 pub(crate) mod history;
 pub(crate) mod index;
 pub(crate) mod instance;
@@ -60,6 +60,8 @@ use self::retention::Sweep;
 use self::time_resets::TimeResets;
 use self::webhooks::Webhooks;
 use crate::limits::Limits;
+use crate::task::Tasks;
+use crate::time_zone::TimeZones;
 
 /// The state of a [`Registry`](crate::Registry) after one log entry, for queries.
 ///
@@ -87,6 +89,7 @@ pub(crate) struct Head {
     pub(crate) machines: Arc<BTreeMap<Arc<str>, Arc<Machine>>>,
     pub(crate) principals: Principals,
     pub(crate) webhooks: Webhooks,
+    pub(crate) tasks: Tasks,
     pub(crate) epochs: Epochs,
     pub(crate) log: Log,
     pub(crate) feed: Feed,
@@ -106,6 +109,7 @@ pub(crate) struct Head {
     /// the signed text.
     pub(crate) signatures_forgotten_ms: Arc<BTreeMap<String, u64>>,
     pub(crate) time_resets: TimeResets,
+    pub(crate) time_zones: Arc<TimeZones>,
     /// The timestamp of the last entry.
     pub(crate) now_ms: u64,
 }

@@ -5,8 +5,8 @@
 //!
 //! At the quota, new instances and definitions are rejected. Existing instances may use another
 //! tenth; after that, they can only enter a final state or be forced, with little data, and
-//! timeouts follow each other slowly. Migrations and deletions always work. A machine that uses
-//! less than a thousandth of the quota is stopped only at 120 %, so that it keeps working when
+//! timeouts follow each other slowly. Tasks, migrations and deletions always work. A machine that
+//! uses less than a thousandth of the quota is stopped only at 120 %, so that it keeps working when
 //! another one fills the cluster.
 
 use quorate_api::storage::{StorageChange, StorageUsage};
@@ -39,8 +39,8 @@ impl Head {
         self.totals.data_bytes + self.totals.definitions_bytes
     }
 
-    /// Accounts for an instance whose logical size has changed.
-    pub(super) fn resize(&mut self, machine: &str, old_bytes: u64, new_bytes: u64) {
+    /// Accounts for an instance or a task whose logical size has changed.
+    pub(crate) fn resize(&mut self, machine: &str, old_bytes: u64, new_bytes: u64) {
         let machine = self.machine_mut(machine);
         machine.bytes = machine.bytes - old_bytes + new_bytes;
         self.totals.data_bytes = self.totals.data_bytes - old_bytes + new_bytes;

@@ -8,7 +8,6 @@
 //! the transition was imported or a migration has followed it. Then the time is kept under a key of
 //! its own, a *start*, until the next transition.
 
-use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
@@ -23,7 +22,6 @@ use super::instance::{Cause, Loaded};
 use super::log::EventId;
 use super::machine::Machine;
 use super::{Head, View, decode, key, to_slice};
-use crate::apply::timers::label;
 
 /// The most triggers that an edge counts by name.
 pub const MAX_TRIGGERS_PER_EDGE: usize = 16;
@@ -113,12 +111,7 @@ impl View {
         }
         // An import can claim any time. If that is before the previous one, the duration is unknown.
         let duration_ms = original_time_ms.unwrap_or(context.timestamp_ms).checked_sub(start_ms);
-        let definition = &loaded.definition;
-        let trigger: Cow<'_, str> = match cause {
-            Cause::Event(event) => definition.event_name(event).into(),
-            Cause::Timer(id) => label(definition.timer(id)).into(),
-            Cause::Force => "(force)".into(),
-        };
+        let trigger = cause.label(&loaded.definition);
         self.count_edge(loaded, (Some(loaded.instance.state), to), &trigger, duration_ms);
     }
 

@@ -20,9 +20,14 @@ pub(crate) struct RunningTimer {
 }
 
 impl RunningTimer {
-    /// The `at_ms` of a timer whose expression was null. It is stored so that a migration can tell it
-    /// from one that is spent.
+    /// The `at_ms` of a timer whose expression was null, or whose schedule is invalid. It is stored
+    /// so that a migration can tell it from one that is spent.
     pub(crate) const NEVER: u64 = u64::MAX;
+
+    /// Returns a timer that never expires.
+    pub(crate) fn off(id: TimerId, started_ms: u64) -> RunningTimer {
+        RunningTimer { at_ms: RunningTimer::NEVER, id, started_ms }
+    }
 
     pub(crate) fn describe(&self, definition: &Definition) -> quorate_api::instance::Timer {
         let timer = definition.timer(self.id);
@@ -47,6 +52,10 @@ impl Timers {
     /// The timers that will expire, in ascending order.
     pub(crate) fn scheduled(&self) -> impl Iterator<Item = &RunningTimer> {
         self.0.iter().take_while(|timer| timer.at_ms != RunningTimer::NEVER)
+    }
+
+    pub(crate) fn find(&self, id: TimerId) -> Option<RunningTimer> {
+        self.0.iter().copied().find(|timer| timer.id == id)
     }
 
     pub(crate) fn stop(&mut self, id: TimerId) {
@@ -77,9 +86,11 @@ impl Deref for Timers {
     }
 }
 
+/// Each new timer replaces the one with the same id, if there is one.
 impl Extend<RunningTimer> for Timers {
     fn extend<I: IntoIterator<Item = RunningTimer>>(&mut self, timers: I) {
         for timer in timers {
+            self.stop(timer.id);
             self.0.insert(self.0.partition_point(|other| *other < timer), timer);
         }
     }

@@ -10,14 +10,18 @@ use quorate_replica::state_machine::{Codec, DecodeError};
 use super::bulk::BulkProto;
 use super::tables::AccessProto;
 use super::webhook::WebhookChangeProto;
-use super::{Strings, TokenProto, array, decode, decode_steps, encode, hash, required};
+use super::{
+    Strings, TokenProto, array, decode, decode_derived, decode_steps, encode, encode_derived, hash,
+    required,
+};
 use crate::command::import::ImportCommand;
 use crate::command::signed::SignedProposal;
 use crate::command::{Command, ProposeCommand, Trigger};
+use crate::time_zone::TimeZones;
 
 #[derive(Clone, PartialEq, Message)]
 struct CommandProto {
-    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(oneof = "CommandKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 30")]
     kind: Option<CommandKind>,
 }
 
@@ -31,6 +35,8 @@ enum CommandKind {
     Propose(ProposeProto),
     #[prost(message, tag = "4")]
     Signed(SignedProto),
+    #[prost(bytes = "vec", tag = "5")]
+    Task(Vec<u8>),
     #[prost(message, tag = "6")]
     Transact(TransactProto),
     #[prost(message, tag = "7")]
@@ -51,6 +57,8 @@ enum CommandKind {
     ImportInstance(ImportInstanceProto),
     #[prost(message, tag = "15")]
     ImportEvent(ImportEventProto),
+    #[prost(bytes = "vec", tag = "30")]
+    UpdateTimeZones(Vec<u8>),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -211,6 +219,7 @@ impl From<&Command> for CommandProto {
                 }
             },
             Command::Signed(signed) => CommandKind::Signed(signed.into()),
+            Command::Task(command) => CommandKind::Task(encode_derived(command)),
             Command::Transact(steps) => {
                 let steps =
                     steps.iter().map(|step| CommandProto::from(step).encode_to_vec()).collect();
@@ -229,6 +238,7 @@ impl From<&Command> for CommandProto {
                     feed_max_bytes,
                 })
             }
+            Command::UpdateTimeZones(zones) => CommandKind::UpdateTimeZones(zones.to_bytes()),
             Command::Bulk(bulk) => CommandKind::Bulk(bulk.clone().into()),
             Command::Drop { machine } => CommandKind::Drop(machine.clone()),
             Command::Migrate { machine, after, version } => CommandKind::Migrate(MigrateProto {
@@ -278,6 +288,7 @@ impl TryFrom<CommandProto> for Command {
                 Command::Import(ImportCommand::Event { proposal, original_time_ms })
             }
             CommandKind::Signed(signed) => Command::Signed(signed.try_into()?),
+            CommandKind::Task(bytes) => Command::Task(decode_derived(&bytes)?),
             CommandKind::Transact(transaction) => {
                 let steps = decode_steps::<CommandProto>(&transaction.steps)?;
                 if steps.iter().any(|step| matches!(step.kind, Some(CommandKind::Transact(_)))) {
@@ -297,6 +308,10 @@ impl TryFrom<CommandProto> for Command {
             }) => {
                 Command::Configure(StorageChange { quota_bytes, feed_max_age_ms, feed_max_bytes })
             }
+            CommandKind::UpdateTimeZones(bytes) => match TimeZones::from_bytes(&bytes) {
+                Some(zones) => Command::UpdateTimeZones(zones.into()),
+                None => return Err(DecodeError::new("invalid rules of time zones")),
+            },
             CommandKind::Bulk(bulk) => Command::Bulk(bulk.try_into()?),
             CommandKind::Drop(machine) => Command::Drop { machine },
             CommandKind::Migrate(MigrateProto { machine, after, version }) => {

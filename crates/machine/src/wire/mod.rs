@@ -67,6 +67,20 @@ fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, DecodeError> {
     Ok(message)
 }
 
+/// Encodes a type that derives its encoding, for a `bytes` field of a message.
+fn encode_derived(value: &impl serde::Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("a Vec grows as needed")
+}
+
+/// Refuses bytes after the value, as [`decode`] refuses unknown fields.
+fn decode_derived<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    match postcard::take_from_bytes(bytes) {
+        Ok((value, [])) => Ok(value),
+        Ok(_) => Err(DecodeError::new("message has trailing bytes")),
+        Err(error) => Err(DecodeError::new(error.to_string())),
+    }
+}
+
 /// Decodes the steps or replies of a transaction.
 ///
 /// They are stored as bytes rather than as nested messages, so that their number is checked before

@@ -4,8 +4,9 @@ use prost::{Message, Oneof};
 use quorate_definition::expr::{EvalError, EvalErrorKind, Kind};
 use quorate_definition::field::{FieldError, FieldErrorKind};
 use quorate_replica::state_machine::DecodeError;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{required, size, variant};
+use super::{decode, required, size, variant};
 use crate::command::reason::{FieldSource, Reason};
 use crate::command::signed::SignatureError;
 
@@ -13,7 +14,7 @@ use crate::command::signed::SignatureError;
 pub(super) struct ReasonProto {
     #[prost(
         oneof = "ReasonKind",
-        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28"
+        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
     )]
     kind: Option<ReasonKind>,
 }
@@ -74,6 +75,10 @@ enum ReasonKind {
     Unsettled(String),
     #[prost(uint64, tag = "28")]
     NotLatestVersion(u64),
+    #[prost(string, tag = "29")]
+    TaskNotFound(String),
+    #[prost(uint64, tag = "30")]
+    OutputTooLarge(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -212,7 +217,7 @@ const SIGNATURE_ERRORS: [SignatureError; 8] = {
     [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated, ExpiredBeforeReset]
 };
 
-const EVAL_ERRORS: [EvalErrorKind; 13] = {
+const EVAL_ERRORS: [EvalErrorKind; 14] = {
     use EvalErrorKind as E;
     [
         E::Overflow,
@@ -228,6 +233,7 @@ const EVAL_ERRORS: [EvalErrorKind; 13] = {
         E::TimeOutOfRange,
         E::Schedule,
         E::EmptyList,
+        E::TimeZone,
     ]
 };
 
@@ -235,6 +241,20 @@ const TYPES: [Kind; 11] = {
     use Kind::{Bool, Double, Duration, Int, Json, List, Map, Null, Object, String, Timestamp};
     [Null, Bool, Int, String, Double, Timestamp, Duration, Json, List, Map, Object]
 };
+
+/// Lets types with a derived encoding contain a reason, as the bytes of its message.
+impl Serialize for Reason {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        ReasonProto::from(self.clone()).encode_to_vec().serialize(out)
+    }
+}
+
+impl<'de> Deserialize<'de> for Reason {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Reason, D::Error> {
+        let message = decode::<ReasonProto>(&Vec::deserialize(source)?);
+        message.and_then(Reason::try_from).map_err(serde::de::Error::custom)
+    }
+}
 
 impl From<Reason> for ReasonProto {
     fn from(reason: Reason) -> ReasonProto {
@@ -279,6 +299,8 @@ impl From<Reason> for ReasonProto {
             Reason::UnknownCursor => ReasonKind::UnknownCursor(()),
             Reason::Unsettled { state } => ReasonKind::Unsettled(state),
             Reason::OverBudget => ReasonKind::OverBudget(()),
+            Reason::TaskNotFound { task } => ReasonKind::TaskNotFound(task),
+            Reason::OutputTooLarge { bytes } => ReasonKind::OutputTooLarge(bytes),
             Reason::LeaseLost => ReasonKind::LeaseLost(()),
             Reason::EtagChanged => ReasonKind::EtagChanged(()),
             Reason::NotLatestVersion { latest } => ReasonKind::NotLatestVersion(latest),
@@ -339,6 +361,8 @@ impl TryFrom<ReasonProto> for Reason {
             ReasonKind::UnknownCursor(()) => Reason::UnknownCursor,
             ReasonKind::Unsettled(state) => Reason::Unsettled { state },
             ReasonKind::OverBudget(()) => Reason::OverBudget,
+            ReasonKind::TaskNotFound(task) => Reason::TaskNotFound { task },
+            ReasonKind::OutputTooLarge(bytes) => Reason::OutputTooLarge { bytes },
             ReasonKind::LeaseLost(()) => Reason::LeaseLost,
             ReasonKind::EtagChanged(()) => Reason::EtagChanged,
             ReasonKind::NotLatestVersion(latest) => Reason::NotLatestVersion { latest },

@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
+use quorate_api::deletion::Deleted;
 use quorate_api::outcome::{Committed, Created, Ignored};
-use quorate_api::take::Deleted;
 use quorate_api::token::Etag;
 use quorate_replica::state_machine::{Codec, DecodeError};
 
 use super::bulk::BulkReplyProto;
 use super::reason::ReasonProto;
-use super::{Strings, TokenProto, decode, decode_steps, encode, hash, required, size};
+use super::{
+    Strings, TokenProto, decode, decode_derived, decode_steps, encode, encode_derived, hash,
+    required, size,
+};
 use crate::command::reply::{
     DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, Transacted,
 };
@@ -21,7 +24,7 @@ struct ReplyProto {
     index: u64,
     #[prost(uint64, tag = "2")]
     term: u64,
-    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 11, 12, 13, 14, 16")]
+    #[prost(oneof = "ReplyKind", tags = "3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 16")]
     kind: Option<ReplyKind>,
 }
 
@@ -39,6 +42,8 @@ enum ReplyKind {
     Rejected(Box<RejectedProto>),
     #[prost(message, tag = "8")]
     Table(TableProto),
+    #[prost(bytes = "vec", tag = "9")]
+    Task(Vec<u8>),
     #[prost(message, tag = "11")]
     Deleted(DeletedProto),
     #[prost(message, tag = "12")]
@@ -129,6 +134,8 @@ struct CommittedProto {
     etag: Option<TokenProto>,
     #[prost(bool, tag = "7")]
     created: bool,
+    #[prost(string, repeated, tag = "8")]
+    started_tasks: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -314,6 +321,7 @@ impl From<Reply> for ReplyProto {
                     .collect();
                 (index, term, ReplyKind::Transacted(TransactedProto { replies, failed }))
             }
+            Reply::Task(reply) => (0, 0, ReplyKind::Task(encode_derived(&reply))),
             Reply::Bulk(bulk) => (bulk.index, bulk.term, ReplyKind::Bulk(bulk.into())),
             Reply::Dropped { index, term } => (index, term, ReplyKind::Dropped(())),
             Reply::Migrated(Migrated { version, moved, failed, failure, next, index, term }) => {
@@ -388,6 +396,7 @@ impl TryFrom<ReplyProto> for Reply {
                 let replies = replies.into_iter().map(Reply::try_from).collect::<Result<_, _>>()?;
                 Reply::Transacted(Transacted { replies, failed, index, term })
             }
+            ReplyKind::Task(bytes) => Reply::Task(decode_derived(&bytes)?),
             ReplyKind::Bulk(bulk) => Reply::Bulk(bulk.at(index, term)?),
             ReplyKind::Dropped(()) => Reply::Dropped { index, term },
             ReplyKind::Migrated(migrated) => {
@@ -406,18 +415,40 @@ impl TryFrom<ReplyProto> for Reply {
 
 impl From<Committed> for CommittedProto {
     fn from(committed: Committed) -> CommittedProto {
-        let Committed { event, from, to, revision, created, version, index, term: _, etag } =
-            committed;
+        let Committed {
+            event,
+            from,
+            to,
+            revision,
+            created,
+            version,
+            index,
+            term: _,
+            etag,
+            started_tasks,
+        } = committed;
         let etag = Some(TokenProto::new(etag.0, index));
-        CommittedProto { event, from, to, revision, created, version, etag }
+        CommittedProto { event, from, to, revision, created, version, etag, started_tasks }
     }
 }
 
 impl CommittedProto {
     fn at(self, index: u64, term: u64) -> Result<Committed, DecodeError> {
-        let CommittedProto { event, from, to, revision, created, version, etag } = self;
+        let CommittedProto { event, from, to, revision, created, version, etag, started_tasks } =
+            self;
         let etag = Etag(required(etag, "etag")?.at(index));
-        Ok(Committed { event, from, to, revision, created, version, index, term, etag })
+        Ok(Committed {
+            event,
+            from,
+            to,
+            revision,
+            created,
+            version,
+            index,
+            term,
+            etag,
+            started_tasks,
+        })
     }
 }
 

@@ -68,17 +68,15 @@ impl Loaded<'_> {
         for (state, _, per) in definition.limits(instance.state) {
             groups.extend(per.map(|field| (state, keys::value(&instance.context[field]))));
         }
+        // An `at` in the past must not count as overdue at times before it has started.
+        let timer_ms = instance.timers.scheduled().next().map(|it| it.at_ms.max(it.started_ms));
+        let due_ms = timer_ms.into_iter().chain(instance.tasks.stopped_due_ms()).min();
         IndexEntries {
             definition: Arc::clone(definition),
             version: self.version,
             state: instance.state,
             entered: instance.entered,
-            // An `at` in the past must not count as overdue at times before it has started.
-            deadline: instance
-                .timers
-                .scheduled()
-                .next()
-                .map(|it| (it.at_ms.max(it.started_ms), instance.entered)),
+            deadline: due_ms.map(|due_ms| (due_ms, instance.entered)),
             groups,
             machine: self.machine,
             declared: self.has_indexes.then(|| Indexed::of(self)),

@@ -1,0 +1,163 @@
+//! The worker of a simulation. It polls and reports with the same commands as a real one, so
+//! priorities, limits and retries apply. It never renews a lease.
+
+use quorate_api::outcome::{Rejection, RejectionCode};
+use quorate_api::task::{
+    Lease, Poll, Report, ReportResult, ReportTasks, Task, TaskError, TaskStatus, error_code,
+};
+use quorate_definition::quoted;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::Simulation;
+use crate::task::{Operation, TaskCommand, TaskReply};
+use crate::{Command, Reply};
+
+/// What the simulated worker does with a task.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TaskAction {
+    /// Starts it, and leaves it running.
+    Start,
+    /// Completes it with this output.
+    Complete(Option<Map<String, Value>>),
+    /// Fails one attempt.
+    Fail(Failure),
+}
+
+/// The error with which a simulated attempt fails.
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Failure {
+    /// The value of `event.error.code`; by default, `error`.
+    pub code: Option<String>,
+    /// The value of `event.error.message`; by default, empty.
+    pub message: Option<String>,
+    /// Whether there are no further attempts.
+    #[serde(default)]
+    pub permanent: bool,
+}
+
+/// The result of a [`TaskAction`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Worked {
+    /// The input that the worker got.
+    pub input: Map<String, Value>,
+    /// What its report led to. `None` for [`TaskAction::Start`].
+    pub report: Option<ReportResult>,
+}
+
+impl Simulation {
+    /// Returns the time (Unix milliseconds) from which [`work`](Self::work) can act on a task: that
+    /// of its retry if it waits for one, and otherwise now.
+    pub fn task_ready_ms(&self, id: &str, name: &str, action: &TaskAction) -> u64 {
+        let task = self.open_task(id, name, action).ok();
+        task.and_then(|task| task.ready_ms).unwrap_or(0).max(self.now_ms)
+    }
+
+    /// Acts on the task `name` of the instance `id`, after starting it unless it is running.
+    ///
+    /// # Errors
+    /// `task_not_found` if the instance has no such task, `limit_reached` if the task cannot start
+    /// yet, and `conflict` if the poll has started that of another instance instead.
+    pub fn work(
+        &mut self,
+        id: &str,
+        name: &str,
+        action: TaskAction,
+    ) -> Result<Worked, Box<Rejection>> {
+        let mut task = self.open_task(id, name, &action)?;
+        if task.lease.is_none() {
+            task = self.start_task(id, name)?;
+        }
+        let lease = task.lease.expect("the task is running");
+        let input = self.registry.task(&self.machine, task.id).ok().and_then(|task| task.input);
+        let mut result = None;
+        if let Some(report) = action.into_report(lease) {
+            let reply = self.task_command(ReportTasks { reports: vec![report] }.into())?;
+            if let TaskReply::Polled { mut results, .. } = reply {
+                result = results.pop().map(Into::into);
+            }
+        }
+        Ok(Worked { input: input.unwrap_or_default(), report: result })
+    }
+
+    /// Returns the open tasks of an instance. One that does not exist has none.
+    pub fn open_tasks(&self, id: &str) -> Vec<Task> {
+        self.instance(id).map(|instance| instance.tasks).unwrap_or_default()
+    }
+
+    /// Finds the task that `action` means. A cancelled task and its successor can have the same
+    /// name; an outcome is then meant for the one that is running.
+    fn open_task(&self, id: &str, name: &str, action: &TaskAction) -> Result<Task, Box<Rejection>> {
+        let tasks = self.open_tasks(id);
+        let fits = |task: &&Task| match task.status {
+            TaskStatus::Scheduled | TaskStatus::Ready => true,
+            TaskStatus::Running | TaskStatus::Cancelling => *action != TaskAction::Start,
+            TaskStatus::Failed => false,
+        };
+        let candidates = tasks.iter().filter(|task| task.task == name).filter(fits);
+        candidates.min_by_key(|task| task.lease.is_none()).cloned().ok_or_else(|| {
+            let detail = format!(
+                "no task {} waits for a worker; the instance has [{}]",
+                quoted(name),
+                describe_tasks(&tasks)
+            );
+            Rejection::new(RejectionCode::TaskNotFound, detail).into()
+        })
+    }
+
+    fn start_task(&mut self, id: &str, name: &str) -> Result<Task, Box<Rejection>> {
+        let poll = Poll {
+            worker: "simulated".to_owned(),
+            tasks: vec![name.to_owned()],
+            max: Some(1),
+            key: None,
+            reports: Vec::new(),
+        };
+        let reply = self.task_command(poll.into())?;
+        let leases = if let TaskReply::Polled { leases, .. } = reply { leases } else { Vec::new() };
+        let Some(lease) = leases.first() else {
+            let detail = format!("`concurrency`, `rate` or `ordered` holds back the task {name:?}");
+            return Err(Rejection::new(RejectionCode::LimitReached, detail).into());
+        };
+        self.open_tasks(id).into_iter().find(|task| task.lease == Some(*lease)).ok_or_else(|| {
+            let detail = format!("the task {name:?} of another instance is first, and has started");
+            Rejection::new(RejectionCode::Conflict, detail).into()
+        })
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "these commands have no other replies")]
+    fn task_command(&mut self, operation: Operation) -> Result<TaskReply, Box<Rejection>> {
+        let command = TaskCommand { machine: self.machine.clone(), cluster: 0, operation };
+        match self.apply(Command::Task(command), None) {
+            Reply::Task(reply) => Ok(reply),
+            Reply::Rejected(rejected) => Err(self.registry.describe(rejected).into()),
+            other => unreachable!("{other:?} in reply to a poll or a report"),
+        }
+    }
+}
+
+impl TaskAction {
+    fn into_report(self, lease: Lease) -> Option<Report> {
+        match self {
+            TaskAction::Start => None,
+            TaskAction::Complete(output) => {
+                Some(Report::Complete { lease, output: output.map(Value::Object) })
+            }
+            TaskAction::Fail(Failure { code, message, permanent }) => {
+                let error = TaskError {
+                    code: code.unwrap_or_else(|| error_code::DEFAULT.to_owned()),
+                    message: message.unwrap_or_default(),
+                    stack: None,
+                };
+                Some(Report::Fail { lease, error, permanent, delay_ms: None })
+            }
+        }
+    }
+}
+
+/// Lists tasks for a message, as in `charge cancelling, refund ready`.
+pub fn describe_tasks(tasks: &[Task]) -> String {
+    let each = tasks.iter().map(|task| format!("{} {}", task.task, task.status.as_str()));
+    each.collect::<Vec<_>>().join(", ")
+}

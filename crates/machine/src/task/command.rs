@@ -1,0 +1,484 @@
+//! The commands of workers and operators, and how they are made from the bodies of requests.
+//!
+//! The log stores these types as they are declared, without tags. Changing or reordering a field or
+//! a variant therefore needs a new `FORMAT_VERSION`.
+
+use std::fmt;
+use std::str::FromStr;
+
+use quorate_api::task::{self as api, Lease, TaskId, error_code};
+use quorate_definition::task::{MAX_COUNT, MAX_KEY_BYTES};
+use quorate_definition::{MAX_NAME_BYTES, check_name};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::command::error::{CheckError, at_most, malformed};
+
+/// The maximum size of an output as JSON, in bytes. It leaves room for escapes and undeclared
+/// fields beside the 256 KiB that a context can take.
+pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
+/// The length to which the code of an error is cut, in bytes.
+pub const MAX_CODE_BYTES: usize = 128;
+/// The length to which the message of an error is cut, in bytes.
+pub const MAX_MESSAGE_BYTES: usize = 2 << 10;
+/// The length to which a stack trace is cut, in bytes.
+pub const MAX_STACK_BYTES: usize = 8 << 10;
+/// The longest delay that a handler can ask for, and the longest period of an operator's rate, in
+/// milliseconds: ten years.
+pub const MAX_DELAY_MS: u64 = 3_650 * 24 * 60 * 60 * 1_000;
+
+/// A command about the tasks of one machine. The [module](super) has an example.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TaskCommand {
+    /// The machine's name.
+    pub machine: String,
+    /// A number that changes when the cluster is restored from a backup. Under a new number, all
+    /// earlier leases are lost, and each queue is paused until it is resumed. An application that
+    /// does not need this always passes 0.
+    pub cluster: u32,
+    /// What to do.
+    pub operation: Operation,
+}
+
+/// What a [`TaskCommand`] does.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Operation {
+    /// Ends attempts, and then starts new ones.
+    Poll {
+        /// At most [`api::MAX_REPORTS`] outcomes.
+        reports: Vec<Report>,
+        /// The tasks to start, if any.
+        request: Option<LeaseRequest>,
+    },
+    /// Extends at most [`api::MAX_RENEWALS`] leases.
+    Renew(Vec<Renewal>),
+    /// Completes a task as a step of a transaction. It replies like a proposal, and a rejection
+    /// leaves the task running.
+    Complete {
+        /// The lease of the attempt.
+        lease: Lease,
+        /// What the handler returned.
+        output: Output,
+    },
+    /// Retries or completes failed tasks, as many as one entry has room for.
+    Resolve {
+        /// What to do with each.
+        resolution: Resolution,
+        /// Which ones.
+        selection: Selection,
+        /// Where the previous step of the operation stopped.
+        cursor: Option<ResolveCursor>,
+    },
+    /// Pauses or resumes a queue, or overrides its limits.
+    Update {
+        /// The name of the task.
+        task: String,
+        /// `Some(false)` also ends the pause after a restore.
+        paused: Option<bool>,
+        /// Replaces all earlier overrides.
+        overrides: Option<FlowLimits>,
+    },
+    /// Makes the command's `cluster` that of all queues that are defined later, in any machine.
+    /// Propose this before a definition if [`View::task_cluster`](crate::View::task_cluster) is
+    /// another number; otherwise its new queues start out paused.
+    Identify,
+}
+
+/// The tasks that a worker asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LeaseRequest {
+    /// The worker's id: 1 to [`api::MAX_WORKER_BYTES`] bytes, without control characters.
+    pub worker: String,
+    /// The names of 1 to [`api::MAX_POLL_NAMES`] tasks, which take turns.
+    pub tasks: Vec<String>,
+    /// The most tasks to start, from 1 to [`api::MAX_POLL_TASKS`].
+    pub max: u32,
+    /// Starts only tasks with this key.
+    pub key: Option<String>,
+}
+
+/// The end of an attempt.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Report {
+    /// The lease of the attempt.
+    pub lease: Lease,
+    /// How it ended.
+    pub action: Action,
+}
+
+/// How a handler ended an attempt. Delays are cut to [`MAX_DELAY_MS`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Action {
+    /// It did the work.
+    Complete(Output),
+    /// It failed.
+    Fail {
+        /// Why.
+        error: HandlerError,
+        /// Whether another attempt is pointless.
+        permanent: bool,
+        /// The wait before the next attempt, instead of that of the retry policy.
+        delay_ms: Option<u64>,
+    },
+    /// It gave the task back, which uses no attempt.
+    Release {
+        /// The wait before the task is ready again.
+        delay_ms: u64,
+    },
+}
+
+/// What a handler returned.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Output {
+    /// Nothing, which counts as `{}`.
+    None,
+    /// At most [`MAX_OUTPUT_BYTES`] of JSON. Text that cannot be read fails only its own task.
+    Json(String),
+    /// So many bytes that they were kept out of the log. The success must still be recorded, or the
+    /// work would be done again.
+    TooLarge(u64),
+}
+
+/// An error that a handler raised.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HandlerError {
+    /// What the guards of `onError` tell errors apart by. At most [`MAX_CODE_BYTES`].
+    pub code: String,
+    /// At most [`MAX_MESSAGE_BYTES`].
+    pub message: String,
+    /// At most [`MAX_STACK_BYTES`].
+    pub stack: Option<String>,
+}
+
+/// One lease to extend.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The lease.
+    pub lease: Lease,
+    /// Replaces the task's progress: JSON of at most [`api::MAX_PROGRESS_BYTES`].
+    pub progress: Option<String>,
+}
+
+/// What an operator does with a failed task.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Resolution {
+    /// Makes it ready, with a fresh set of attempts.
+    Retry,
+    /// Takes `onDone`. [`Output::None`] stands for the output that the worker reported.
+    Complete(Output),
+}
+
+/// The failed tasks that an operator resolves.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Selection {
+    /// These, at most [`api::MAX_RESOLVE_IDS`].
+    Ids(Vec<TaskId>),
+    /// Those of a queue that had failed when the operation began.
+    Queue {
+        /// The name of the task.
+        task: String,
+        /// Only those whose error has this code.
+        code: Option<String>,
+    },
+}
+
+/// What is left of a [`Selection`]: a range of positions in its ids, or in the order of failure.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ResolveCursor {
+    pub(super) next: u64,
+    pub(super) end: u64,
+}
+
+/// Limits on a queue. Each count is from 1 to 1,000,000, and `None` sets no limit.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct FlowLimits {
+    /// The most tasks with a lease.
+    pub max_running: Option<u32>,
+    /// The same for each key.
+    pub max_running_per_key: Option<u32>,
+    /// How many attempts may start within a period.
+    pub rate: Option<RateLimit>,
+}
+
+/// A limit on the starts in any interval of a given length.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RateLimit {
+    /// Over all keys.
+    pub max: Option<u32>,
+    /// For each key.
+    pub per_key: Option<u32>,
+    /// The length of the interval, in milliseconds.
+    pub per_ms: u64,
+}
+
+impl TaskCommand {
+    pub(crate) fn check(&self) -> Result<(), CheckError> {
+        check_name(&self.machine).map_err(malformed("machine"))?;
+        match &self.operation {
+            Operation::Poll { reports, request } => {
+                check_count("reports", reports.len(), 0, api::MAX_REPORTS)?;
+                reports.iter().try_for_each(|report| report.action.check())?;
+                request.iter().try_for_each(LeaseRequest::check)
+            }
+            Operation::Renew(renewals) => {
+                check_count("leases", renewals.len(), 0, api::MAX_RENEWALS)?;
+                let mut all = renewals.iter().filter_map(|renewal| renewal.progress.as_ref());
+                all.try_for_each(|text| at_most("progress", text.len(), api::MAX_PROGRESS_BYTES))
+            }
+            Operation::Complete { output, .. } => output.check(),
+            Operation::Resolve { resolution, selection, .. } => {
+                if let Resolution::Complete(output) = resolution {
+                    output.check()?;
+                }
+                match selection {
+                    Selection::Ids(ids) => check_count("ids", ids.len(), 1, api::MAX_RESOLVE_IDS),
+                    Selection::Queue { task, .. } => check_task(task),
+                }
+            }
+            Operation::Update { task, overrides, .. } => {
+                check_task(task)?;
+                overrides.iter().try_for_each(FlowLimits::check)
+            }
+            Operation::Identify => Ok(()),
+        }
+    }
+
+    /// Whether the command may be a step of a transaction.
+    pub(crate) fn is_step(&self) -> bool {
+        matches!(self.operation, Operation::Complete { .. })
+    }
+}
+
+impl LeaseRequest {
+    fn check(&self) -> Result<(), CheckError> {
+        check_count("length of worker", self.worker.len(), 1, api::MAX_WORKER_BYTES)?;
+        if self.worker.contains(char::is_control) {
+            return Err(malformed("worker")("must not contain control characters"));
+        }
+        check_count("tasks", self.tasks.len(), 1, api::MAX_POLL_NAMES)?;
+        self.tasks.iter().try_for_each(|task| check_task(task))?;
+        check_count("max", self.max, 1, api::MAX_POLL_TASKS)?;
+        check_count("length of key", self.key.as_ref().map_or(0, String::len), 0, MAX_KEY_BYTES)
+    }
+}
+
+impl Action {
+    fn check(&self) -> Result<(), CheckError> {
+        match self {
+            Action::Complete(output) => output.check(),
+            Action::Fail { error, .. } => {
+                at_most("code", error.code.len(), MAX_CODE_BYTES)?;
+                at_most("message", error.message.len(), MAX_MESSAGE_BYTES)?;
+                at_most("stack", error.stack.as_ref().map_or(0, String::len), MAX_STACK_BYTES)
+            }
+            Action::Release { .. } => Ok(()),
+        }
+    }
+}
+
+impl Output {
+    pub(super) fn text(&self) -> Option<&str> {
+        match self {
+            Output::Json(text) => Some(text),
+            Output::None | Output::TooLarge(_) => None,
+        }
+    }
+
+    fn check(&self) -> Result<(), CheckError> {
+        at_most("output", self.text().map_or(0, str::len), MAX_OUTPUT_BYTES)
+    }
+}
+
+impl FlowLimits {
+    fn check(&self) -> Result<(), CheckError> {
+        let check = |what, limit: Option<u32>| check_count(what, limit.unwrap_or(1), 1, MAX_COUNT);
+        check("concurrency.max", self.max_running)?;
+        check("concurrency.per_key", self.max_running_per_key)?;
+        let Some(rate) = self.rate else { return Ok(()) };
+        if rate.max.is_none() && rate.per_key.is_none() {
+            return Err(malformed("rate")("must have `max` or `per_key`"));
+        }
+        check("rate.max", rate.max)?;
+        check("rate.per_key", rate.per_key)?;
+        check_count("rate.per_ms", rate.per_ms, 1, MAX_DELAY_MS)
+    }
+}
+
+/// Any other wrong name is simply not found. The length matters because the rejection repeats it.
+fn check_task(name: &str) -> Result<(), CheckError> {
+    check_count("length of a task's name", name.len(), 1, MAX_NAME_BYTES)
+}
+
+fn check_count<T>(what: &str, found: T, min: T, max: T) -> Result<(), CheckError>
+where
+    T: Copy + Ord + fmt::Display,
+{
+    if (min..=max).contains(&found) {
+        return Ok(());
+    }
+    Err(malformed(what)(format!("must be {min} to {max}, found {found}")))
+}
+
+impl Operation {
+    /// Builds the update of a queue from the body of a request.
+    pub fn update(task: impl Into<String>, update: api::UpdateTaskQueue) -> Operation {
+        Operation::Update {
+            task: task.into(),
+            paused: update.paused,
+            overrides: update.overrides.map(FlowLimits::from),
+        }
+    }
+}
+
+impl From<api::Poll> for Operation {
+    fn from(poll: api::Poll) -> Operation {
+        let api::Poll { worker, tasks, max, key, reports } = poll;
+        Operation::Poll {
+            reports: reports.into_iter().map(Report::from).collect(),
+            request: Some(LeaseRequest { worker, tasks, max: max.unwrap_or(1), key }),
+        }
+    }
+}
+
+impl From<api::ReportTasks> for Operation {
+    fn from(body: api::ReportTasks) -> Operation {
+        let reports = body.reports.into_iter().map(Report::from).collect();
+        Operation::Poll { reports, request: None }
+    }
+}
+
+impl From<api::Renew> for Operation {
+    fn from(body: api::Renew) -> Operation {
+        let convert = |renewal: api::Renewal| Renewal {
+            lease: renewal.lease,
+            progress: renewal.progress.map(|progress| progress.to_string()),
+        };
+        Operation::Renew(body.leases.into_iter().map(convert).collect())
+    }
+}
+
+impl From<api::CompleteTask> for Operation {
+    fn from(step: api::CompleteTask) -> Operation {
+        Operation::Complete { lease: step.lease, output: step.output.into() }
+    }
+}
+
+impl TryFrom<api::Resolve> for Operation {
+    type Error = CheckError;
+
+    fn try_from(body: api::Resolve) -> Result<Operation, CheckError> {
+        let resolution = match body.action {
+            api::ResolveAction::Complete => Resolution::Complete(body.output.into()),
+            api::ResolveAction::Retry if body.output.is_none() => Resolution::Retry,
+            api::ResolveAction::Retry => {
+                return Err(malformed("output")("needs the action `complete`"));
+            }
+        };
+        let selection = match body.task {
+            Some(task) if body.ids.is_empty() => Selection::Queue { task, code: body.code },
+            None if !body.ids.is_empty() && body.code.is_none() => Selection::Ids(body.ids),
+            Some(_) | None => {
+                let detail = "give either `ids`, or `task` with an optional `code`".to_owned();
+                return Err(CheckError::Malformed { detail });
+            }
+        };
+        let cursor = body.cursor.as_deref().map(str::parse).transpose()?;
+        Ok(Operation::Resolve { resolution, selection, cursor })
+    }
+}
+
+impl From<api::Report> for Report {
+    fn from(report: api::Report) -> Report {
+        let lease = report.lease();
+        let action = match report {
+            api::Report::Complete { output, .. } => Action::Complete(output.into()),
+            api::Report::Fail { error, permanent, delay_ms, .. } => {
+                Action::Fail { error: error.into(), permanent, delay_ms }
+            }
+            api::Report::Release { delay_ms, .. } => {
+                Action::Release { delay_ms: delay_ms.unwrap_or(0) }
+            }
+        };
+        Report { lease, action }
+    }
+}
+
+impl From<Option<Value>> for Output {
+    fn from(value: Option<Value>) -> Output {
+        match value.map(|value| value.to_string()) {
+            None => Output::None,
+            Some(text) if text.len() > MAX_OUTPUT_BYTES => Output::TooLarge(text.len() as u64),
+            Some(text) => Output::Json(text),
+        }
+    }
+}
+
+impl From<api::TaskError> for HandlerError {
+    fn from(error: api::TaskError) -> HandlerError {
+        let code = if error.code.is_empty() { error_code::DEFAULT } else { &error.code };
+        HandlerError {
+            code: shorten(code, MAX_CODE_BYTES),
+            message: shorten(&error.message, MAX_MESSAGE_BYTES),
+            stack: error.stack.map(|stack| shorten(&stack, MAX_STACK_BYTES)),
+        }
+    }
+}
+
+/// Cuts the middle out of a long text. Some languages put the cause at the start of a stack trace,
+/// and others at its end.
+///
+/// It also replaces U+0000. Errors often quote binary data, and they end up in the feed, whose
+/// consumers may be unable to store that character (PostgreSQL is).
+fn shorten(text: &str, max_bytes: usize) -> String {
+    const GAP: &str = "…";
+    let mut text = text.replace('\0', "\u{fffd}");
+    if text.len() > max_bytes {
+        let half = (max_bytes - GAP.len()) / 2;
+        let is_boundary = |at: &usize| text.is_char_boundary(*at);
+        let from = (0..=half).rfind(is_boundary).unwrap_or(0);
+        let to = (text.len() - half..text.len()).find(is_boundary).unwrap_or(text.len());
+        text.replace_range(from..to, GAP);
+    }
+    text
+}
+
+impl From<api::TaskLimits> for FlowLimits {
+    fn from(limits: api::TaskLimits) -> FlowLimits {
+        let rate = |api::RateLimit { max, per_key, per_ms }| RateLimit { max, per_key, per_ms };
+        FlowLimits {
+            max_running: limits.concurrency.and_then(|limit| limit.max),
+            max_running_per_key: limits.concurrency.and_then(|limit| limit.per_key),
+            rate: limits.rate.map(rate),
+        }
+    }
+}
+
+impl From<FlowLimits> for api::TaskLimits {
+    fn from(limits: FlowLimits) -> api::TaskLimits {
+        let rate = |RateLimit { max, per_key, per_ms }| api::RateLimit { max, per_key, per_ms };
+        let max = limits.max_running;
+        let per_key = limits.max_running_per_key;
+        api::TaskLimits {
+            concurrency: max.or(per_key).map(|_| api::ConcurrencyLimit { max, per_key }),
+            rate: limits.rate.map(rate),
+        }
+    }
+}
+
+impl fmt::Display for ResolveCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.next, self.end)
+    }
+}
+
+impl FromStr for ResolveCursor {
+    type Err = CheckError;
+
+    fn from_str(text: &str) -> Result<ResolveCursor, CheckError> {
+        let read = || {
+            let (next, end) = text.split_once('-')?;
+            Some(ResolveCursor { next: next.parse().ok()?, end: end.parse().ok()? })
+        };
+        read().ok_or_else(|| malformed("cursor")("pass that of the previous response, unchanged"))
+    }
+}

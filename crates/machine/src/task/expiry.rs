@@ -1,0 +1,157 @@
+//! The background work of a queue: leases end, delays pass, starts leave the window of the rate, and
+//! keys are checked against changed limits.
+//!
+//! Timer entries do it in bounded steps. A poll does a step for its own queues first, so that a busy
+//! worker does not depend on how punctual they are.
+
+use quorate_api::task::TaskStatus;
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+use quorate_store::Slice;
+
+use super::TaskStep;
+use super::keys::{self, Prefix, QueueId};
+use super::record::{Phase, TIMED_STATUSES, Task};
+use super::reply::Failure;
+use super::report::Ending;
+use super::rotation::KeyWriter;
+use super::transition::anonymous;
+use crate::apply::cost::SEEK_COST;
+use crate::registry::Registry;
+use crate::store::View;
+use crate::store::key::last_number;
+
+/// An index of a queue whose entries expire in their order.
+struct Expiring {
+    prefix: Prefix,
+    len: u64,
+    /// How long after the time in its key an entry expires.
+    after_ms: u64,
+}
+
+impl Expiring {
+    fn expiry_ms(&self, entry: &[u8]) -> u64 {
+        keys::rank_of(entry).saturating_add(self.after_ms)
+    }
+}
+
+impl Registry {
+    /// Does the background work of a timer entry.
+    pub(crate) fn wake_tasks(&mut self, context: &Context) {
+        let due = self.head.tasks.due_queues().take(self.limits.max_tasks_per_step);
+        let due: Vec<QueueId> = due.collect();
+        self.catch_up(context, due, &Meter::new(self.limits.task_budget));
+    }
+
+    /// Does one step for each of these queues that is due, until the budget is spent.
+    pub(super) fn catch_up(
+        &mut self,
+        context: &Context,
+        queues: impl IntoIterator<Item = QueueId>,
+        meter: &Meter,
+    ) {
+        for id in queues {
+            if meter.is_exhausted() || !self.head.tasks.is_due(id) {
+                continue;
+            }
+            // Each kind of work handles at least one entry, so none can starve the others.
+            self.view.recheck_keys(id, meter);
+            self.view.expire_starts(id, meter);
+            let context = anonymous(context);
+            for status in TIMED_STATUSES {
+                for (entry, _) in self.expired(id, &self.with_status(id, status), meter) {
+                    self.expire_task(&context, last_number(&entry), meter);
+                    if meter.is_exhausted() {
+                        break;
+                    }
+                }
+            }
+            self.view.plan_next_step(id, meter);
+        }
+    }
+
+    fn expire_task(&mut self, context: &Context, number: u64, meter: &Meter) {
+        self.notify_task_step(TaskStep::Expire(number));
+        // The expiry of another task of the instance may have cancelled this one.
+        let task = self.read_task(number, meter);
+        let Some(task) = task.and_then(|it| self.after_timers(context, it, meter)) else { return };
+        if let Some(grant) = task.grant() {
+            let is_timeout = grant.expires_ms == grant.timeout_at_ms;
+            let failure = if is_timeout { Failure::Timeout } else { Failure::LeaseExpired };
+            let ending = Ending::Failed { failure: &failure, permanent: false, delay_ms: None };
+            self.end_attempt(context, &task, ending, meter);
+        } else if let Phase::Scheduled { ready_ms } = task.phase {
+            let phase = Phase::Ready { ready_ms, sequence: self.view.head.tasks.next_sequence() };
+            self.view.write_task(Some(&task), Some(&Task { phase, ..task.clone() }), meter);
+        }
+    }
+}
+
+impl View {
+    fn with_status(&self, id: QueueId, status: TaskStatus) -> Expiring {
+        let len = self.head.tasks.queue(id).counts.get(status);
+        Expiring { prefix: keys::status(id, status), len, after_ms: 0 }
+    }
+
+    fn recent_starts(&self, id: QueueId) -> Expiring {
+        let queue = self.head.tasks.queue(id);
+        let after_ms = queue.limits().rate.map_or(0, |rate| rate.per_ms);
+        Expiring { prefix: keys::starts(id), len: queue.recent_starts, after_ms }
+    }
+
+    /// Reads as many expired entries as one step handles. In a deleted machine, all have expired.
+    fn expired(&self, id: QueueId, index: &Expiring, meter: &Meter) -> Vec<(Slice, Slice)> {
+        if index.len == 0 {
+            return Vec::new();
+        }
+        let tasks = &self.head.tasks;
+        let until_ms = if tasks.queue(id).is_dropped { u64::MAX } else { tasks.now_ms() };
+        let entries = keys::scan(self, &index.prefix).take(self.limits.max_tasks_per_step);
+        let expired: Vec<_> =
+            entries.take_while(|(it, _)| index.expiry_ms(it) <= until_ms).collect();
+        meter.charge(SEEK_COST + expired.len());
+        expired
+    }
+
+    fn expire_starts(&mut self, id: QueueId, meter: &Meter) {
+        for (entry, key) in self.expired(id, &self.recent_starts(id), meter) {
+            let mut key = KeyWriter::new(self, id, keys::text_of(&key), meter);
+            key.forget_start(entry);
+            key.finish();
+        }
+    }
+
+    fn recheck_keys(&mut self, id: QueueId, meter: &Meter) {
+        let Some(from) = &self.head.tasks.queue(id).recheck_from else { return };
+        meter.charge(SEEK_COST);
+        let prefix = keys::key_states(id);
+        let mut rest = keys::scan_from(self, &prefix, from).map(|(entry, _)| entry);
+        let entries: Vec<Slice> = rest.by_ref().take(self.limits.max_tasks_per_step).collect();
+        let next = rest.next().map(|entry| entry.to_vec());
+        drop(rest);
+        self.head.tasks.queue_mut(id).recheck_from = next;
+        for entry in entries {
+            KeyWriter::new(self, id, keys::text_of(&entry[prefix.len()..]), meter).finish();
+        }
+    }
+
+    fn plan_next_step(&mut self, id: QueueId, meter: &Meter) {
+        let now_ms = self.head.tasks.now_ms();
+        let queue = self.head.tasks.queue(id);
+        if queue.is_dropped && queue.is_at_rest() {
+            return self.head.tasks.remove_queue(id);
+        }
+        if queue.is_dropped || queue.recheck_from.is_some() {
+            return self.head.tasks.set_due(id, Some(now_ms));
+        }
+        let first_expiry = |index: Expiring| {
+            meter.charge(SEEK_COST);
+            keys::scan(self, &index.prefix).next().map(|(entry, _)| index.expiry_ms(&entry))
+        };
+        let indexes = TIMED_STATUSES.map(|status| self.with_status(id, status));
+        let indexes = indexes.into_iter().chain([self.recent_starts(id)]);
+        let next_ms = indexes.filter(|index| index.len > 0).filter_map(first_expiry).min();
+        // A queue with a backlog goes behind the others that are due, so that they take turns.
+        self.head.tasks.set_due(id, next_ms.map(|next_ms| next_ms.max(now_ms)));
+    }
+}

@@ -1,0 +1,356 @@
+//! Creates and cancels tasks as an instance moves (SCXML, section 6.4).
+//!
+//! The write path of instances calls this after each macrostep, so a state that an instance only
+//! passes through starts nothing.
+
+use std::sync::Arc;
+
+use quorate_api::task::TaskOutcome;
+use quorate_definition::expr::Scope;
+use quorate_definition::meter::Meter;
+use quorate_definition::task::{Invoke, STOPPED_EVENT};
+use quorate_definition::{Definition, StateId};
+use quorate_replica::state_machine::Context;
+use serde::{Deserialize, Serialize};
+
+use super::keys::{self, Part};
+use super::record::{Effect, EndedTask, Phase, Task};
+use super::reply::Failure;
+use super::stopped::Stopping;
+use crate::registry::Registry;
+use crate::store::instance::{Cause, Loaded, MigratingInstance, StateChange};
+use crate::store::{View, broken_invariant};
+
+/// What the record of an instance holds about its tasks. Attempts never change it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct InstanceTasks {
+    /// The open tasks of its active states.
+    invoked: Vec<Invoked>,
+    pub(super) stopping: Stopping,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Invoked {
+    state: u16,
+    number: u64,
+}
+
+/// How an instance has come to its present states. `exited` is the outermost state that it has
+/// left, even if it has entered it again.
+#[derive(Copy, Clone, Debug)]
+pub(crate) enum Movement<'a> {
+    Creation,
+    Transition {
+        cause: Cause,
+        exited: Option<StateId>,
+    },
+    /// `exited` is a state of the new version, which an eventless transition has left.
+    Migration {
+        old: &'a Definition,
+        old_leaf: StateId,
+        exited: Option<StateId>,
+    },
+}
+
+/// An invocation that goes on through a migration, with its state in both versions.
+struct Kept {
+    old: StateId,
+    new: StateId,
+}
+
+/// What is evaluated for a new task, besides its key.
+pub(super) struct Evaluated {
+    pub(super) input: String,
+    pub(super) priority: i64,
+}
+
+impl InstanceTasks {
+    pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.invoked.iter().map(|invoked| invoked.number)
+    }
+
+    /// The state that has invoked a task which is not cancelled.
+    pub(super) fn state_of(&self, task: &Task) -> StateId {
+        let invoked = self.invoked.iter().find(|invoked| invoked.number == task.number);
+        StateId(invoked.unwrap_or_else(|| broken_invariant("an instance has lost a task")).state)
+    }
+
+    pub(super) fn remove(&mut self, task: &Task) {
+        self.invoked.retain(|invoked| invoked.number != task.number);
+    }
+}
+
+impl Movement<'_> {
+    /// Whether a state that was active before, or is now, has been active throughout.
+    fn stays_in(self, definition: &Definition, state: StateId) -> bool {
+        match self {
+            Movement::Creation => false,
+            Movement::Transition { exited, .. } | Movement::Migration { exited, .. } => {
+                is_above(definition, state, exited)
+            }
+        }
+    }
+
+    /// Whether an active state that handles `invoke.stopped` has done so before the movement.
+    fn was_waiting_in(self, definition: &Definition, state: StateId) -> bool {
+        let stays = self.stays_in(definition, state);
+        let Movement::Migration { old, old_leaf, .. } = self else { return stays };
+        let earlier = old.state(definition.state_name(state));
+        stays && earlier.is_some_and(|it| old.is_within(old_leaf, it) && declares_stopped(old, it))
+    }
+
+    /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
+    fn actor(self, context: &Context) -> Option<&str> {
+        match self {
+            Movement::Migration { .. }
+            | Movement::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
+            Movement::Creation | Movement::Transition { .. } => context.actor.as_deref(),
+        }
+    }
+}
+
+fn declares_stopped(definition: &Definition, state: StateId) -> bool {
+    definition.event(STOPPED_EVENT).is_some_and(|it| definition.node(state).handler(it).is_some())
+}
+
+fn is_above(definition: &Definition, state: StateId, exited: Option<StateId>) -> bool {
+    exited.is_none_or(|exited| exited != state && definition.is_within(exited, state))
+}
+
+/// The active states that invoke a task, outermost first.
+fn invoking_states(definition: &Definition, leaf: StateId) -> Vec<StateId> {
+    let invokes = |state: &StateId| definition.invoke(*state).is_some();
+    let mut states: Vec<StateId> = definition.ancestors(leaf).filter(invokes).collect();
+    states.reverse();
+    states
+}
+
+pub(crate) fn invocation(definition: &Definition, state: StateId) -> &Invoke {
+    definition.invoke(state).unwrap_or_else(|| broken_invariant("a task has no invoking state"))
+}
+
+/// The names of the tasks that a transition starts.
+pub(crate) fn started_by(definition: &Definition, change: &StateChange) -> Vec<String> {
+    let states = invoking_states(definition, change.to).into_iter();
+    let entered = states.filter(|state| !is_above(definition, *state, change.exited));
+    entered.map(|state| invocation(definition, state).task.name.to_string()).collect()
+}
+
+/// Pairs the active states before and after a migration that invoke the same task. If several do,
+/// those with the same path come first.
+fn kept_invocations(
+    old: &Definition,
+    old_leaf: StateId,
+    new: &Definition,
+    new_leaf: StateId,
+) -> Vec<Kept> {
+    let mut old_states = invoking_states(old, old_leaf);
+    let mut new_states = invoking_states(new, new_leaf);
+    let mut kept = Vec::new();
+    for needs_same_path in [true, false] {
+        new_states.retain(|state| {
+            let continues = |earlier: &StateId| {
+                invocation(old, *earlier).task.name == invocation(new, *state).task.name
+                    && (!needs_same_path || old.state_name(*earlier) == new.state_name(*state))
+            };
+            let Some(index) = old_states.iter().position(continues) else { return true };
+            kept.push(Kept { old: old_states.remove(index), new: *state });
+            false
+        });
+    }
+    kept
+}
+
+/// How many tasks the migration of one instance would cancel and start.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct TaskForecast {
+    pub(crate) cancelled: u64,
+    pub(crate) started: u64,
+}
+
+impl TaskForecast {
+    pub(crate) fn exact(loaded: &Loaded<'_>, new: &Definition, to: &MigratingInstance) -> Self {
+        let mut kept = kept_invocations(&loaded.definition, loaded.instance.state, new, to.state);
+        kept.retain(|kept| is_above(new, kept.new, to.exited));
+        let open = loaded.instance.tasks.invoked.iter();
+        let cancelled = open.filter(|open| kept.iter().all(|kept| kept.old.0 != open.state));
+        TaskForecast {
+            cancelled: cancelled.count() as u64,
+            started: (invoking_states(new, to.state).len() - kept.len()) as u64,
+        }
+    }
+
+    /// Assumes that all tasks are still open, and that the instance rests in `new_leaf`.
+    pub(crate) fn by_states(
+        old: &Definition,
+        old_leaf: StateId,
+        new: &Definition,
+        new_leaf: StateId,
+    ) -> Self {
+        let kept = kept_invocations(old, old_leaf, new, new_leaf).len();
+        TaskForecast {
+            cancelled: (invoking_states(old, old_leaf).len() - kept) as u64,
+            started: (invoking_states(new, new_leaf).len() - kept) as u64,
+        }
+    }
+}
+
+/// What the input, the key and the priority of a task can read.
+pub(super) fn input_scope<'a>(
+    loaded: &'a Loaded<'_>,
+    actor: Option<&'a str>,
+    now_ms: u64,
+    meter: &'a Meter,
+) -> Scope<'a> {
+    meter.start_instance();
+    Scope {
+        context: &loaded.instance.context,
+        event: &[],
+        state: loaded.state_name(),
+        id: loaded.id,
+        actor,
+        now_ms,
+        created_ms: loaded.instance.created_ms,
+        meter,
+    }
+}
+
+/// Evaluates a task. The key is set first, so that a task with a bad input still holds up the later
+/// ones of its key if they are `ordered`.
+pub(super) fn evaluate(
+    definition: &Definition,
+    state: StateId,
+    scope: &Scope<'_>,
+    key: &mut Arc<str>,
+) -> Result<Evaluated, Failure> {
+    let invoke = invocation(definition, state);
+    *key = invoke.task.eval_key(scope)?.into();
+    let priority = invoke.task.eval_priority(scope)?;
+    Ok(Evaluated { input: invoke.eval_input(definition, scope)?, priority })
+}
+
+impl Registry {
+    /// Makes the tasks of an instance match the states that it has just come to rest in, and returns
+    /// those that it cancels. The caller must then write the instance.
+    pub(crate) fn update_tasks(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        movement: Movement<'_>,
+        meter: &Meter,
+    ) -> Vec<EndedTask> {
+        if loaded.definition.tasks().is_empty()
+            && loaded.definition.event(STOPPED_EVENT).is_none()
+            && loaded.instance.tasks == InstanceTasks::default()
+        {
+            return Vec::new();
+        }
+        let definition = Arc::clone(&loaded.definition);
+        let leaf = loaded.instance.state;
+        if matches!(movement, Movement::Transition { cause: Cause::Stopped, .. }) {
+            self.view.consume_stopped(loaded);
+        }
+
+        let invoking = invoking_states(&definition, leaf);
+        let mut kept = if let Movement::Migration { old, old_leaf, .. } = movement {
+            kept_invocations(old, old_leaf, &definition, leaf)
+        } else {
+            invoking.iter().map(|state| Kept { old: *state, new: *state }).collect()
+        };
+        kept.retain(|kept| movement.stays_in(&definition, kept.new));
+
+        let mut cancelled = Vec::new();
+        for Invoked { state, number } in std::mem::take(&mut loaded.instance.tasks.invoked) {
+            let Some(kept) = kept.iter().find(|kept| kept.old.0 == state) else {
+                cancelled.push(self.view.cancel_task(loaded, number, meter));
+                continue;
+            };
+            loaded.instance.tasks.invoked.push(Invoked { state: kept.new.0, number });
+            if matches!(movement, Movement::Migration { .. }) {
+                let old = self.indexed_task(number, meter);
+                let new = Task { state: definition.shared_state(kept.new), ..old.clone() };
+                self.view.write_task(Some(&old), Some(&new), meter);
+            }
+        }
+        // An invocation that is kept starts nothing, even if its task has ended already.
+        for state in invoking.into_iter().filter(|state| kept.iter().all(|it| it.new != *state)) {
+            let scope = input_scope(loaded, movement.actor(context), context.timestamp_ms, meter);
+            let number = self.view.create_task(context, loaded, state, &scope);
+            loaded.instance.tasks.invoked.push(Invoked { state: state.0, number });
+        }
+
+        let begins_to_wait = definition.ancestors(leaf).any(|state| {
+            declares_stopped(&definition, state) && !movement.was_waiting_in(&definition, state)
+        });
+        self.plan_stopped(loaded, begins_to_wait || !cancelled.is_empty());
+        cancelled
+    }
+
+    /// Cancels the tasks of an instance that is being deleted, and returns them.
+    pub(crate) fn delete_tasks(
+        &mut self,
+        loaded: &mut Loaded<'_>,
+        meter: &Meter,
+    ) -> Vec<EndedTask> {
+        let invoked = std::mem::take(&mut loaded.instance.tasks.invoked);
+        let cancel = |invoked: Invoked| self.view.cancel_task(loaded, invoked.number, meter);
+        let cancelled = invoked.into_iter().map(cancel).collect();
+        self.view.consume_stopped(loaded);
+        cancelled
+    }
+}
+
+impl View {
+    fn create_task(
+        &mut self,
+        context: &Context,
+        loaded: &Loaded<'_>,
+        state: StateId,
+        scope: &Scope<'_>,
+    ) -> u64 {
+        let definition = &loaded.definition;
+        let tasks = &mut self.head.tasks;
+        let queue = tasks.find(definition.name(), &invocation(definition, state).task.name);
+        let mut task = Task {
+            number: tasks.next_number(),
+            epoch: context.epoch,
+            queue: queue.unwrap_or_else(|_| broken_invariant("a task has no queue")),
+            instance: loaded.id.into(),
+            instance_created: loaded.instance.history.created,
+            state: definition.shared_state(state),
+            key: Arc::default(),
+            priority: 0,
+            created_ms: tasks.now_ms(),
+            attempt: 0,
+            starts: 0,
+            phase: tasks.ready_in(0),
+            effect: Effect::NotStarted,
+            part_bytes: [0; Part::ALL.len()],
+        };
+        match evaluate(definition, state, scope, &mut task.key) {
+            Ok(Evaluated { input, priority }) => {
+                task.priority = priority;
+                self.write_part(&mut task, Part::Input, input.as_bytes(), scope.meter);
+            }
+            Err(failure) => self.mark_failed(&mut task, &failure, scope.meter),
+        }
+        self.write_task(None, Some(&task), scope.meter);
+        task.number
+    }
+
+    fn cancel_task(&mut self, loaded: &mut Loaded<'_>, number: u64, meter: &Meter) -> EndedTask {
+        let task = self.indexed_task(number, meter);
+        let attempts = self.recent_attempts(&task, meter);
+        if let Some(grant) = task.grant() {
+            // The handler is still at work, so the task keeps its place in all limits.
+            let cancelling = Task { phase: Phase::Cancelling(grant.clone()), ..task.clone() };
+            self.write_task(Some(&task), Some(&cancelling), meter);
+            loaded.instance.tasks.stopping.cancelling += 1;
+        } else {
+            let output = self.read_part(&task, Part::Output, meter);
+            self.keep_outcome(loaded, &task, output.as_deref().map(keys::text_of), meter);
+            self.write_task(Some(&task), None, meter);
+        }
+        self.ended_task(&task, TaskOutcome::Cancelled, attempts)
+    }
+}

@@ -1,0 +1,212 @@
+//! Starts attempts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_api::task::{Lease, ReportStatus};
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+
+use super::command::{LeaseRequest, Report};
+use super::keys::{Part, Position, QueueId};
+use super::record::{Grant, Phase, Task};
+use super::reply::TaskReply;
+use super::rotation::{KeyWriter, ReadAhead};
+use super::{Target, TaskStep};
+use crate::command::reason::Reason;
+use crate::query::PAGE_BYTES;
+use crate::registry::Registry;
+use crate::store::View;
+
+/// What a poll has read of one queue. A seek costs more than all else in a start, so the poll reads
+/// the front of the rotation once, and keeps its copy up to date.
+struct Source {
+    queue: QueueId,
+    /// When the queue last served a poll like this one. The one that has waited longest is next.
+    last_start: u64,
+    front: BTreeMap<Position, EligibleKey>,
+    /// For how many more starts `front` is certain to begin as the rotation does.
+    starts_left: usize,
+    /// The queue's `changed` after the last start. Any other change makes the copy useless.
+    changed: u64,
+}
+
+struct EligibleKey {
+    key: Arc<str>,
+    ahead: ReadAhead,
+}
+
+/// What all starts of a poll have in common.
+struct Poller<'a> {
+    context: &'a Context,
+    cluster: u32,
+    worker: Arc<str>,
+    key: Option<&'a str>,
+    meter: &'a Meter,
+}
+
+enum Step {
+    /// `bytes` is what the task adds to the response.
+    Started {
+        lease: Lease,
+        bytes: usize,
+    },
+    /// The first key could not start its task after all, and the rotation now reflects that.
+    Skipped,
+    Empty,
+}
+
+impl Registry {
+    pub(super) fn poll(
+        &mut self,
+        context: &Context,
+        target: Target<'_>,
+        reports: Vec<Report>,
+        request: Option<&LeaseRequest>,
+    ) -> Result<TaskReply, Reason> {
+        // This comes first, because a rejected command must not have applied any report.
+        let names = request.iter().flat_map(|request| &request.tasks);
+        let queues = names.map(|name| self.head.tasks.find(target.machine, name));
+        let queues = queues.collect::<Result<BTreeSet<QueueId>, Reason>>()?;
+
+        let meter = Meter::new(self.limits.task_budget);
+        let mut results = Vec::with_capacity(reports.len());
+        for report in reports {
+            if meter.is_exhausted() {
+                results.push(ReportStatus::Unprocessed.into());
+                continue;
+            }
+            results.push(self.report(context, target, report, &meter));
+        }
+        // Both can make tasks ready, which this poll can then start.
+        self.catch_up(context, queues.iter().copied(), &meter);
+        self.deliver_newly_stopped(context, &meter);
+
+        let leases = request.map(|it| self.start_tasks(context, target.cluster, &queues, it));
+        let index = context.entry.index.0;
+        Ok(TaskReply::Polled { results, leases: leases.unwrap_or_default(), index })
+    }
+
+    fn start_tasks(
+        &mut self,
+        context: &Context,
+        cluster: u32,
+        queues: &BTreeSet<QueueId>,
+        request: &LeaseRequest,
+    ) -> Vec<Lease> {
+        let meter = &Meter::new(self.limits.task_budget);
+        let worker = request.worker.as_str().into();
+        let poller = Poller { context, cluster, worker, key: request.key.as_deref(), meter };
+        let mut sources: Vec<Source> = queues.iter().map(|id| self.source(*id, &poller)).collect();
+        let max = request.max as usize;
+        let mut leases = Vec::new();
+        let mut total_bytes = 0;
+        while let Some(next) = (0..sources.len()).min_by_key(|index| sources[*index].last_start) {
+            let share = (max - leases.len()).div_ceil(sources.len());
+            match self.start_next(&mut sources[next], share, &poller) {
+                Step::Started { lease, bytes } => {
+                    total_bytes += bytes;
+                    self.notify_task_step(TaskStep::Start(lease));
+                    leases.push(lease);
+                }
+                Step::Skipped => {}
+                Step::Empty => {
+                    sources.remove(next);
+                    continue;
+                }
+            }
+            if leases.len() == max || total_bytes >= PAGE_BYTES || meter.is_exhausted() {
+                break;
+            }
+        }
+        leases
+    }
+
+    /// Starts the next task of a queue, from which the poll expects to start `share` more.
+    fn start_next(&mut self, source: &mut Source, share: usize, poller: &Poller<'_>) -> Step {
+        let Poller { context, meter, .. } = *poller;
+        let id = source.queue;
+        let queue = self.head.tasks.queue(id);
+        let capacity = usize::try_from(queue.capacity(poller.cluster)).unwrap_or(usize::MAX);
+        if capacity == 0 {
+            return Step::Empty;
+        }
+        if source.starts_left == 0 || source.changed != queue.changed {
+            source.starts_left = share.min(capacity);
+            source.changed = queue.changed;
+            let front = self.rotation_front(id, poller.key, source.starts_left, meter);
+            let eligible = |key| EligibleKey { key, ahead: ReadAhead::default() };
+            source.front = front.into_iter().map(|(at, key)| (at, eligible(key))).collect();
+        }
+        let Some((_, mut first)) = source.front.pop_first() else { return Step::Empty };
+        first.ahead.len = source.starts_left.div_ceil(source.front.len() + 1);
+        source.starts_left -= 1;
+
+        // After a change of the limits, the rotation may hold a key that they no longer allow.
+        let state = self.key_state(id, &first.key, meter);
+        let candidate = state.and_then(|mut it| self.candidate(id, &first.key, &mut it, meter));
+        let Some(candidate) = candidate else {
+            KeyWriter::new(&mut self.view, id, &first.key, meter).finish();
+            source.changed = self.head.tasks.queue(id).changed;
+            return Step::Skipped;
+        };
+        let ready = self.indexed_task(candidate.number, meter);
+        let machine = &self.head.tasks.queue(id).machine;
+        self.notify_task_step(TaskStep::FireTimers { machine, id: &ready.instance });
+        let ready = self.after_timers(context, ready, meter);
+        let Some(ready) = ready.filter(|_| self.head.tasks.queue(id).changed == source.changed)
+        else {
+            return Step::Skipped;
+        };
+
+        let view = &mut self.view;
+        let running = view.with_new_lease(&ready, poller);
+        let position =
+            view.write_task_reading_ahead(Some(&ready), Some(&running), &mut first.ahead, meter);
+        source.front.extend(position.map(|position| (position, first)));
+
+        let wait_ms = view.head.tasks.now_ms().saturating_sub(ready.phase.rank());
+        let queue = view.head.tasks.queue_mut(id);
+        queue.statistics.wait_ms.record(wait_ms);
+        source.changed = queue.changed;
+        source.last_start = queue.changed;
+        // A worker for one key must not use up the turn that the other keys of the queue wait for.
+        if poller.key.is_none() {
+            queue.last_start = source.last_start;
+        }
+        Step::Started {
+            lease: running.lease().expect("it was just granted"),
+            bytes: running.bytes_of(Part::Input) + running.bytes_of(Part::Progress),
+        }
+    }
+}
+
+impl View {
+    fn source(&self, queue: QueueId, poller: &Poller<'_>) -> Source {
+        let last_start = match poller.key {
+            Some(key) => self.key_state(queue, key, poller.meter).map_or(0, |it| it.last_start),
+            None => self.head.tasks.queue(queue).last_start,
+        };
+        Source { queue, last_start, front: BTreeMap::new(), starts_left: 0, changed: 0 }
+    }
+
+    fn with_new_lease(&self, task: &Task, poller: &Poller<'_>) -> Task {
+        let settings = self.head.tasks.queue(task.queue).settings;
+        let now_ms = self.head.tasks.now_ms();
+        let grant = Grant {
+            worker: Arc::clone(&poller.worker),
+            epoch: poller.context.epoch,
+            cluster: poller.cluster,
+            started_ms: now_ms,
+            lease_ms: settings.lease_ms,
+            expires_ms: now_ms.saturating_add(settings.lease_ms.min(settings.timeout_ms)),
+            timeout_at_ms: now_ms.saturating_add(settings.timeout_ms),
+        };
+        Task {
+            attempt: task.attempt + 1,
+            starts: task.starts.wrapping_add(1),
+            phase: Phase::Running(grant),
+            ..task.clone()
+        }
+    }
+}

@@ -1,0 +1,386 @@
+//! Read-only queries about tasks. They return the types of the HTTP API.
+
+use std::collections::BTreeSet;
+
+use quorate_api::task::{self as api, Lease, LeasedTask, TaskId, TaskList, TaskQueue, TaskStatus};
+use quorate_definition::did_you_mean;
+use quorate_definition::meter::Meter;
+use quorate_definition::task::MAX_KEY_BYTES;
+use serde_json::{Map, Value};
+
+use super::Target;
+use super::command::LeaseRequest;
+use super::keys::{self, Part, QueueId};
+use super::queue::Queue;
+use super::record::{Attempt, Phase, Task};
+use crate::query::describe::MAX_SUGGESTION_CANDIDATES;
+use crate::query::{PAGE_BYTES, QueryError, reading};
+use crate::store::instance::Instance;
+use crate::store::key::last_number;
+use crate::store::{View, broken_invariant};
+
+/// The most cancelling tasks that an instance shows. The list of tasks has all of them.
+const MAX_CANCELLING_SHOWN: usize = 100;
+/// Progress and outputs that are nested deeper are not shown. Parsers have limits of their own, and
+/// one such value would keep a client from reading all other tasks in the response.
+const MAX_SHOWN_DEPTH: usize = 64;
+/// The order of a list: what may need attention comes before the backlog.
+const LISTED_STATUSES: [TaskStatus; 5] = [
+    TaskStatus::Failed,
+    TaskStatus::Cancelling,
+    TaskStatus::Running,
+    TaskStatus::Scheduled,
+    TaskStatus::Ready,
+];
+
+/// Tells a waiting request whether it is worth looking again. Only equality has a meaning.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+pub struct TaskChanges {
+    /// Changes whenever the result of [`View::startable_tasks`] may.
+    pub queues: u64,
+    /// Changes whenever the result of [`View::cancelled_leases`] may.
+    pub cancellations: u64,
+}
+
+/// The position of a task in a list.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
+struct ListCursor {
+    /// An index into [`LISTED_STATUSES`].
+    status: u64,
+    queue: QueueId,
+    rank: u64,
+    number: u64,
+}
+
+impl ListCursor {
+    fn read(text: &str) -> Option<ListCursor> {
+        let numbers: Option<Vec<u64>> = text.splitn(4, '-').map(|it| it.parse().ok()).collect();
+        let [status, queue, rank, number] = numbers?.try_into().ok()?;
+        Some(ListCursor { status, queue, rank, number })
+    }
+
+    fn write(self) -> String {
+        format!("{}-{}-{}-{}", self.status, self.queue, self.rank, self.number)
+    }
+}
+
+impl View {
+    /// Returns the [cluster](super::TaskCommand::cluster) that new queues get.
+    pub fn task_cluster(&self) -> u32 {
+        self.head.tasks.cluster()
+    }
+
+    /// Returns the names of the machines of which any version has a task, sorted.
+    pub fn machines_with_tasks(&self) -> impl Iterator<Item = &str> {
+        self.head.tasks.machines()
+    }
+
+    /// Returns a value that changes with the tasks of a machine, without reading the disk. Time
+    /// changes tasks only through timer entries, so a waiting request needs no clock.
+    pub fn task_changes(&self, machine: &str) -> TaskChanges {
+        let mut changes = TaskChanges::default();
+        for (_, queue) in self.head.tasks.of_machine(machine) {
+            changes.queues = changes.queues.max(queue.changed);
+            changes.cancellations = changes.cancellations.max(queue.cancellations_changed);
+        }
+        changes
+    }
+
+    /// Returns how many tasks a poll could start now, up to its `max`.
+    ///
+    /// # Errors
+    /// If the machine or one of the tasks does not exist, or the store fails.
+    pub fn startable_tasks(
+        &self,
+        machine: &str,
+        request: &LeaseRequest,
+        cluster: u32,
+    ) -> Result<u32, QueryError> {
+        let queues = request.tasks.iter().map(|task| self.queue_named(machine, task));
+        let queues = queues.collect::<Result<BTreeSet<QueueId>, QueryError>>()?;
+        let key = request.key.as_deref();
+        if key.is_some_and(|key| key.len() > MAX_KEY_BYTES) {
+            return Ok(0);
+        }
+        reading(|| {
+            let mut found = 0;
+            for id in queues {
+                let wanted =
+                    at_most(self.head.tasks.queue(id).capacity(cluster), request.max - found);
+                found += self.startable_in(id, key, wanted);
+            }
+            Ok(found)
+        })
+    }
+
+    fn startable_in(&self, id: QueueId, only: Option<&str>, max: u32) -> u32 {
+        let meter = &Meter::default();
+        let mut found = 0;
+        for (_, key) in self.rotation_front(id, only, max as usize, meter) {
+            if found == max {
+                break;
+            }
+            if let Some(mut state) = self.key_state(id, &key, meter)
+                && self.candidate(id, &key, &mut state, meter).is_some()
+            {
+                found += at_most(state.capacity(self.head.tasks.queue(id)), max - found);
+            }
+        }
+        found
+    }
+
+    /// Returns what a worker needs to run the tasks of a poll's reply, in the same order. Those
+    /// whose lease no longer holds at the log time `now_ms` are left out.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn leased_tasks(
+        &self,
+        machine: &str,
+        leases: &[Lease],
+        cluster: u32,
+        now_ms: u64,
+    ) -> Result<Vec<LeasedTask>, QueryError> {
+        let meter = &Meter::default();
+        let now_ms = self.head.tasks.time_at(now_ms);
+        let describe = |lease: &Lease| {
+            let task = self.held_task(Target { machine, cluster }, *lease, meter)?;
+            let grant = task.grant().filter(|grant| now_ms < grant.expires_ms)?;
+            let queue = self.head.tasks.queue(task.queue);
+            Some(LeasedTask {
+                id: task.id(),
+                task: queue.name.to_string(),
+                instance: task.instance.to_string(),
+                key: shown_key(&task),
+                input: self.input_of(&task, meter)?,
+                attempt: task.attempt,
+                max_attempts: queue.settings.retry.attempts.max(task.attempt),
+                lease: *lease,
+                lease_ms: grant.lease_ms,
+                expires_in_ms: grant.expires_ms - now_ms,
+                timeout_ms: grant.timeout_at_ms - now_ms,
+                progress: self.json_part(&task, Part::Progress, meter),
+            })
+        };
+        reading(|| Ok(leases.iter().filter_map(describe).collect()))
+    }
+
+    /// Returns the leases of a worker whose tasks were cancelled, at most [`api::MAX_RENEWALS`].
+    ///
+    /// # Errors
+    /// If the machine does not exist, or the store fails.
+    pub fn cancelled_leases(&self, machine: &str, worker: &str) -> Result<Vec<Lease>, QueryError> {
+        self.machine(machine)?;
+        if worker.len() > api::MAX_WORKER_BYTES {
+            return Ok(Vec::new());
+        }
+        let meter = &Meter::default();
+        let queues = self.head.tasks.of_machine(machine).filter(|(_, it)| it.counts.cancelling > 0);
+        let entries = queues.flat_map(|(id, _)| keys::scan(self, &keys::by_worker(id, worker)));
+        let leases =
+            entries.filter_map(|(it, _)| self.indexed_task(last_number(&it), meter).lease());
+        reading(|| Ok(leases.take(api::MAX_RENEWALS).collect()))
+    }
+
+    /// Returns an open task with its input.
+    ///
+    /// # Errors
+    /// If the machine does not exist, it has no such open task, or the store fails.
+    pub fn task(&self, machine: &str, id: TaskId) -> Result<api::Task, QueryError> {
+        self.machine(machine)?;
+        let meter = &Meter::default();
+        reading(|| {
+            let task = self.task_of(machine, id.number, meter).filter(|task| task.id() == id);
+            let task = task.ok_or_else(|| QueryError::TaskNotFound {
+                machine: machine.to_owned(),
+                task: id.to_string(),
+                suggestion: None,
+            })?;
+            let mut described = self.describe_task(&task, meter);
+            described.input = self.input_of(&task, meter);
+            Ok(described)
+        })
+    }
+
+    /// Returns a page of open tasks, without their inputs: the failed ones first, and then those
+    /// that are cancelling, running, scheduled and ready. A page of large tasks may be shorter than
+    /// `limit`. A task that changes between two pages can be missed or repeated.
+    ///
+    /// # Errors
+    /// If the machine or the task does not exist, the cursor is invalid, or the store fails.
+    pub fn list_tasks(
+        &self,
+        machine: &str,
+        task: Option<&str>,
+        status: Option<TaskStatus>,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<TaskList, QueryError> {
+        self.machine(machine)?;
+        let queues: BTreeSet<QueueId> = match task {
+            Some(task) => [self.queue_named(machine, task)?].into(),
+            None => self.head.tasks.of_machine(machine).map(|(id, _)| id).collect(),
+        };
+        let from = cursor.map_or(Some(ListCursor::default()), ListCursor::read);
+        let from = from.ok_or(QueryError::InvalidCursor)?;
+        let meter = &Meter::default();
+        reading(|| {
+            let mut tasks = Vec::new();
+            let mut bytes = 0;
+            for position in self.listed(&queues, status, from) {
+                if tasks.len() >= limit.max(1) || bytes >= PAGE_BYTES {
+                    return Ok(TaskList { tasks, cursor: Some(position.write()) });
+                }
+                let task = self.indexed_task(position.number, meter);
+                bytes += task.part_bytes.iter().sum::<usize>() - task.bytes_of(Part::Input);
+                tasks.push(self.describe_task(&task, meter));
+            }
+            Ok(TaskList { tasks, cursor: None })
+        })
+    }
+
+    fn listed(
+        &self,
+        queues: &BTreeSet<QueueId>,
+        only: Option<TaskStatus>,
+        from: ListCursor,
+    ) -> impl Iterator<Item = ListCursor> {
+        let mut ranges = Vec::new();
+        for (index, status) in (0..).zip(LISTED_STATUSES) {
+            for &queue in queues.iter().filter(|_| only.is_none_or(|only| only == status)) {
+                let start = ListCursor { status: index, queue, rank: 0, number: 0 }.max(from);
+                let is_passed = start.status != index || start.queue != queue;
+                if !is_passed && self.head.tasks.queue(queue).counts.get(status) > 0 {
+                    ranges.push((keys::status(queue, status), start));
+                }
+            }
+        }
+        ranges.into_iter().flat_map(|(prefix, start)| {
+            let first = prefix.clone().number(start.rank).number(start.number);
+            keys::scan_from(self, &prefix, &first).map(move |(entry, _)| ListCursor {
+                rank: keys::rank_of(&entry),
+                number: last_number(&entry),
+                ..start
+            })
+        })
+    }
+
+    /// Returns the queues of a machine, sorted by name. `workers` is 0, because workers are not part
+    /// of the replicated state. Empty queues that no instance can use any more are left out.
+    ///
+    /// # Errors
+    /// If the machine does not exist, or the store fails.
+    pub fn task_queues(&self, machine: &str, cluster: u32) -> Result<Vec<TaskQueue>, QueryError> {
+        let found = self.machine(machine)?;
+        let versions = std::iter::once(found.latest()).chain(found.versions_in_use());
+        let in_use: BTreeSet<&str> =
+            versions.flat_map(|it| it.tasks()).map(|it| &*it.name).collect();
+        let queues = self.head.tasks.of_machine(machine);
+        let shown = queues.filter(|(_, it)| in_use.contains(&*it.name) || !it.states.is_empty());
+        reading(|| Ok(shown.map(|(id, queue)| self.describe_queue(id, queue, cluster)).collect()))
+    }
+
+    fn describe_queue(&self, id: QueueId, queue: &Queue, cluster: u32) -> TaskQueue {
+        let wait = queue.statistics.wait_ms.describe();
+        let mut ready = keys::scan(self, &keys::status(id, TaskStatus::Ready));
+        let oldest = if queue.counts.ready > 0 { ready.next() } else { None };
+        TaskQueue {
+            machine: queue.machine.to_string(),
+            task: queue.name.to_string(),
+            paused: queue.pause(cluster),
+            ordered: queue.settings.ordered,
+            limits: queue.limits().into(),
+            overrides: queue.overrides.into(),
+            counts: queue.counts,
+            states: queue.states.iter().map(|(path, counts)| (path.to_string(), *counts)).collect(),
+            oldest_ready_ms: oldest.map(|(it, _)| self.head.tasks.log_time(keys::rank_of(&it))),
+            started: wait.count,
+            completed: queue.statistics.completed,
+            failed_attempts: queue.statistics.failed_attempts,
+            wait,
+            run: queue.statistics.run_ms.describe(),
+            workers: 0,
+        }
+    }
+
+    /// Describes the tasks of an instance's active states, and then its cancelling ones.
+    pub(crate) fn tasks_of_instance(&self, instance: &Instance) -> Vec<api::Task> {
+        let meter = &Meter::default();
+        let len = instance.tasks.stopping.cancelling.min(MAX_CANCELLING_SHOWN);
+        let cancelling = keys::scan(self, &keys::by_instance(instance.history.created)).take(len);
+        let numbers = instance.tasks.numbers().chain(cancelling.map(|(it, _)| last_number(&it)));
+        numbers.map(|number| self.describe_task(&self.indexed_task(number, meter), meter)).collect()
+    }
+
+    fn describe_task(&self, task: &Task, meter: &Meter) -> api::Task {
+        let tasks = &self.head.tasks;
+        let queue = tasks.queue(task.queue);
+        let grant = task.grant();
+        api::Task {
+            id: task.id(),
+            task: queue.name.to_string(),
+            instance: task.instance.to_string(),
+            state: task.state.to_string(),
+            status: task.phase.status(),
+            key: shown_key(task),
+            priority: task.priority,
+            attempt: task.attempt,
+            max_attempts: queue.settings.retry.attempts.max(task.attempt),
+            created_ms: tasks.log_time(task.created_ms),
+            ready_ms: match task.phase {
+                Phase::Scheduled { ready_ms } | Phase::Ready { ready_ms, .. } => {
+                    Some(tasks.log_time(ready_ms))
+                }
+                Phase::Running(_) | Phase::Failed { .. } | Phase::Cancelling(_) => None,
+            },
+            worker: grant.map(|grant| grant.worker.to_string()),
+            lease: task.lease(),
+            started_ms: grant.map(|grant| tasks.log_time(grant.started_ms)),
+            lease_expires_ms: grant.map(|grant| tasks.log_time(grant.expires_ms)),
+            progress: self.json_part(task, Part::Progress, meter),
+            error: self.last_failure(task, meter).map(Into::into),
+            output: self.json_part(task, Part::Output, meter),
+            input: None,
+            attempts: self.recent_attempts(task, meter).iter().map(Attempt::describe).collect(),
+        }
+    }
+
+    fn input_of(&self, task: &Task, meter: &Meter) -> Option<Map<String, Value>> {
+        let input = serde_json::from_slice(&self.read_part(task, Part::Input, meter)?);
+        Some(input.unwrap_or_else(|_| broken_invariant("invalid input of a task")))
+    }
+
+    /// Reads JSON from a worker, which `apply` has stored without looking at it.
+    fn json_part(&self, task: &Task, part: Part, meter: &Meter) -> Option<Value> {
+        let value = serde_json::from_slice(&self.read_part(task, part, meter)?).ok()?;
+        (depth(&value) <= MAX_SHOWN_DEPTH).then_some(value)
+    }
+
+    fn queue_named(&self, machine: &str, task: &str) -> Result<QueueId, QueryError> {
+        let latest = self.machine(machine)?.latest();
+        self.head.tasks.find(machine, task).map_err(|_| {
+            let names = latest.tasks().iter().take(MAX_SUGGESTION_CANDIDATES).map(|it| &*it.name);
+            QueryError::TaskNotFound {
+                machine: machine.to_owned(),
+                task: task.to_owned(),
+                suggestion: did_you_mean(task, names).map(str::to_owned),
+            }
+        })
+    }
+}
+
+fn shown_key(task: &Task) -> Option<String> {
+    (!task.key.is_empty()).then(|| task.key.to_string())
+}
+
+fn at_most(count: u64, max: u32) -> u32 {
+    u32::try_from(count).map_or(max, |count| count.min(max))
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(members) => 1 + members.values().map(depth).max().unwrap_or(0),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+    }
+}

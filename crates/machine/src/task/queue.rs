@@ -1,0 +1,378 @@
+//! The state of tasks that stays in memory: for each queue, its settings and its counts.
+//!
+//! A *queue* is all open tasks with one name in one machine. It lives as long as the machine, so a
+//! worker that still polls for the task of an old version keeps working.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_api::task::{PauseReason, TaskCounts, TaskDurations, TaskStatus};
+use quorate_definition::Definition;
+use quorate_definition::task::{self as declared, Retry};
+use serde::{Deserialize, Serialize};
+
+use super::command::{FlowLimits, RateLimit};
+use super::keys::QueueId;
+use super::record::{Phase, TIMED_STATUSES};
+use crate::command::reason::Reason;
+use crate::store::broken_invariant;
+use crate::store::histogram::Histogram;
+
+/// All queues. This is part of the head, so it is saved and rolled back with it. A clone is cheap.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Tasks {
+    queues: Arc<BTreeMap<QueueId, Arc<Queue>>>,
+    by_machine: Arc<BTreeMap<Arc<str>, Arc<QueuesByName>>>,
+    /// The `due_ms` of each queue that has one.
+    due: Arc<BTreeSet<(u64, QueueId)>>,
+    last_number: u64,
+    last_sequence: u64,
+    /// The cluster of new queues.
+    cluster: u32,
+    now_ms: u64,
+    /// How far `now_ms` is ahead of log time.
+    offset_ms: u64,
+}
+
+type QueuesByName = BTreeMap<Arc<str>, QueueId>;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Queue {
+    pub(super) machine: Arc<str>,
+    pub(super) name: Arc<str>,
+    pub(super) settings: Settings,
+    pub(super) overrides: FlowLimits,
+    pub(super) is_paused: bool,
+    /// The cluster in which it was defined or last resumed.
+    pub(super) cluster: u32,
+    /// Whether the machine was deleted, so that the queue only waits to be cleaned up.
+    pub(super) is_dropped: bool,
+    pub(super) counts: TaskCounts,
+    /// `counts` by the path of the invoking state. States without tasks are left out.
+    pub(super) states: BTreeMap<Arc<str>, TaskCounts>,
+    /// The number of keys in the rotation.
+    pub(super) eligible_keys: usize,
+    /// The number of starts that still count towards the rate.
+    pub(super) recent_starts: u64,
+    /// The sequence number of the last start by a poll for all keys.
+    pub(super) last_start: u64,
+    /// After the limits have changed, the table key from which on the keys are yet to be checked
+    /// against them.
+    pub(super) recheck_from: Option<Vec<u8>>,
+    /// Time changes nothing in the queue before this. It may be too early, because finding the next
+    /// expiry whenever a lease ends would cost a seek for each task.
+    due_ms: Option<u64>,
+    /// The sequence numbers of the last change, and of the last one to the cancelling tasks.
+    pub(super) changed: u64,
+    pub(super) cancellations_changed: u64,
+    pub(super) statistics: Statistics,
+}
+
+/// What the newest version that has the task declares.
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Settings {
+    #[serde(with = "RetryDef")]
+    pub(super) retry: Retry,
+    pub(super) timeout_ms: u64,
+    pub(super) lease_ms: u64,
+    pub(super) ordered: bool,
+    limits: FlowLimits,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Retry")]
+struct RetryDef {
+    attempts: u32,
+    delay_ms: u64,
+    max_delay_ms: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Statistics {
+    pub(super) completed: u64,
+    pub(super) failed_attempts: u64,
+    pub(super) wait_ms: Durations,
+    pub(super) run_ms: Durations,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Durations {
+    histogram: Histogram,
+    count: u64,
+    total_ms: u64,
+}
+
+impl Durations {
+    pub(super) fn record(&mut self, duration_ms: u64) {
+        self.histogram.record(duration_ms);
+        self.count += 1;
+        self.total_ms = self.total_ms.saturating_add(duration_ms);
+    }
+
+    pub(super) fn describe(&self) -> TaskDurations {
+        TaskDurations {
+            count: self.count,
+            total_ms: self.total_ms,
+            median_ms: self.histogram.percentile(50),
+            p90_ms: self.histogram.percentile(90),
+        }
+    }
+}
+
+impl Settings {
+    fn of(task: &declared::Task) -> Settings {
+        let rate = |declared::Rate { max, per_key, per_ms }| RateLimit { max, per_key, per_ms };
+        Settings {
+            retry: task.retry,
+            timeout_ms: task.timeout_ms,
+            lease_ms: task.lease_ms,
+            ordered: task.ordered,
+            limits: FlowLimits {
+                max_running: task.concurrency.and_then(|limit| limit.max),
+                max_running_per_key: task.concurrency.and_then(|limit| limit.per_key),
+                rate: task.rate.map(rate),
+            },
+        }
+    }
+}
+
+impl Queue {
+    /// The limits in effect. A rate is overridden as a whole, because its counts share one period.
+    pub(super) fn limits(&self) -> FlowLimits {
+        let declared = self.settings.limits;
+        let overrides = self.overrides;
+        FlowLimits {
+            max_running: overrides.max_running.or(declared.max_running),
+            max_running_per_key: overrides.max_running_per_key.or(declared.max_running_per_key),
+            rate: overrides.rate.or(declared.rate),
+        }
+    }
+
+    pub(super) fn pause(&self, cluster: u32) -> Option<PauseReason> {
+        if self.is_paused {
+            return Some(PauseReason::Operator);
+        }
+        (self.cluster != cluster).then_some(PauseReason::Restore)
+    }
+
+    /// How many tasks may start now, as far as the queue as a whole is concerned.
+    pub(super) fn capacity(&self, cluster: u32) -> u64 {
+        if self.pause(cluster).is_some() {
+            return 0;
+        }
+        let limits = self.limits();
+        let by_leases = room(limits.max_running, self.counts.running + self.counts.cancelling);
+        let by_rate = room(limits.rate.and_then(|rate| rate.max), self.recent_starts);
+        self.counts.ready.min(by_leases).min(by_rate)
+    }
+
+    /// Adds `change` to the number of tasks with this state and status.
+    pub(super) fn count(&mut self, state: &Arc<str>, status: TaskStatus, change: i64) {
+        let of_state = self.states.entry(Arc::clone(state)).or_default();
+        for counts in [&mut self.counts, &mut *of_state] {
+            let count = match status {
+                TaskStatus::Scheduled => &mut counts.scheduled,
+                TaskStatus::Ready => &mut counts.ready,
+                TaskStatus::Running => &mut counts.running,
+                TaskStatus::Failed => &mut counts.failed,
+                TaskStatus::Cancelling => &mut counts.cancelling,
+            };
+            let sum = count.checked_add_signed(change);
+            *count = sum.unwrap_or_else(|| broken_invariant("a task is not counted"));
+        }
+        if *of_state == TaskCounts::default() {
+            self.states.remove(state);
+        }
+    }
+
+    /// Whether the queue stays as it is until a command changes it.
+    pub(super) fn is_at_rest(&self) -> bool {
+        TIMED_STATUSES.iter().all(|status| self.counts.get(*status) == 0)
+            && self.recent_starts == 0
+            && self.recheck_from.is_none()
+    }
+}
+
+/// How much of a limit is unused.
+pub(super) fn room(limit: Option<u32>, used: u64) -> u64 {
+    limit.map_or(u64::MAX, |limit| u64::from(limit).saturating_sub(used))
+}
+
+impl Tasks {
+    /// The clock of tasks, in milliseconds. It is log time until a restore sets that back (ADR 72).
+    /// It then runs on from where it was, so that leases, delays and rates keep their lengths.
+    pub(super) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Follows the timestamp of an entry.
+    pub(crate) fn advance(&mut self, log_ms: u64) {
+        self.now_ms = self.time_at(log_ms);
+        self.offset_ms = self.now_ms - log_ms;
+    }
+
+    /// What the clock would show for a next entry with this timestamp.
+    pub(super) fn time_at(&self, log_ms: u64) -> u64 {
+        self.now_ms.max(log_ms.saturating_add(self.offset_ms))
+    }
+
+    pub(super) fn log_time(&self, time_ms: u64) -> u64 {
+        time_ms.saturating_sub(self.offset_ms)
+    }
+
+    pub(super) fn cluster(&self) -> u32 {
+        self.cluster
+    }
+
+    pub(super) fn identify(&mut self, cluster: u32) {
+        self.cluster = cluster;
+    }
+
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// Returns a number that is greater than all earlier ones. Such numbers order everything that
+    /// happens to tasks, also within one entry.
+    pub(super) fn next_sequence(&mut self) -> u64 {
+        self.last_sequence += 1;
+        self.last_sequence
+    }
+
+    /// The phase of a task that may start after `delay_ms`.
+    pub(super) fn ready_in(&mut self, delay_ms: u64) -> Phase {
+        if delay_ms > 0 {
+            return Phase::Scheduled { ready_ms: self.now_ms.saturating_add(delay_ms) };
+        }
+        Phase::Ready { ready_ms: self.now_ms, sequence: self.next_sequence() }
+    }
+
+    pub(super) fn queue(&self, id: QueueId) -> &Queue {
+        self.queues.get(&id).unwrap_or_else(|| broken_invariant("a task queue is missing"))
+    }
+
+    pub(super) fn queue_mut(&mut self, id: QueueId) -> &mut Queue {
+        let sequence = self.next_sequence();
+        let queue = Arc::make_mut(&mut self.queues).get_mut(&id);
+        let queue = queue.unwrap_or_else(|| broken_invariant("a task queue is missing"));
+        let queue = Arc::make_mut(queue);
+        queue.changed = sequence;
+        queue
+    }
+
+    pub(super) fn find(&self, machine: &str, task: &str) -> Result<QueueId, Reason> {
+        let id = self.by_machine.get(machine).and_then(|queues| queues.get(task));
+        id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
+    }
+
+    /// The queues of a machine, sorted by name.
+    pub(super) fn of_machine<'a>(
+        &'a self,
+        machine: &str,
+    ) -> impl Iterator<Item = (QueueId, &'a Queue)> + use<'a> {
+        let ids = self.by_machine.get(machine).into_iter().flat_map(|queues| queues.values());
+        ids.map(|id| (*id, self.queue(*id)))
+    }
+
+    pub(super) fn machines(&self) -> impl Iterator<Item = &str> {
+        self.by_machine.keys().map(AsRef::as_ref)
+    }
+
+    /// Takes over the tasks of a machine's new version.
+    pub(crate) fn define(&mut self, definition: &Definition) {
+        for task in definition.tasks() {
+            match self.find(definition.name(), &task.name) {
+                Ok(id) => self.configure(id, |queue| queue.settings = Settings::of(task)),
+                Err(_) => self.add_queue(definition.shared_name(), task),
+            }
+        }
+    }
+
+    fn add_queue(&mut self, machine: Arc<str>, task: &declared::Task) {
+        let id = self.next_sequence();
+        let queue = Queue {
+            machine: Arc::clone(&machine),
+            name: Arc::clone(&task.name),
+            settings: Settings::of(task),
+            overrides: FlowLimits::default(),
+            is_paused: false,
+            cluster: self.cluster,
+            is_dropped: false,
+            counts: TaskCounts::default(),
+            states: BTreeMap::new(),
+            eligible_keys: 0,
+            recent_starts: 0,
+            last_start: 0,
+            recheck_from: None,
+            due_ms: None,
+            changed: id,
+            cancellations_changed: id,
+            statistics: Statistics::default(),
+        };
+        Arc::make_mut(&mut self.queues).insert(id, Arc::new(queue));
+        let by_name = Arc::make_mut(&mut self.by_machine).entry(machine).or_default();
+        Arc::make_mut(by_name).insert(Arc::clone(&task.name), id);
+    }
+
+    /// Changes the settings or the overrides of a queue. If that affects which keys are eligible,
+    /// later entries go through all of them.
+    pub(super) fn configure(&mut self, id: QueueId, change: impl FnOnce(&mut Queue)) {
+        let queue = self.queue_mut(id);
+        let old_limits = queue.limits();
+        let was_ordered = queue.settings.ordered;
+        change(queue);
+        if queue.limits() != old_limits || queue.settings.ordered != was_ordered {
+            queue.recheck_from = Some(Vec::new());
+            self.wake_by(id, self.now_ms);
+        }
+    }
+
+    /// Forgets a deleted machine. Later entries remove its cancelling tasks and its recent starts.
+    pub(crate) fn drop_machine(&mut self, machine: &str) {
+        let Some(queues) = Arc::make_mut(&mut self.by_machine).remove(machine) else { return };
+        for id in queues.values() {
+            self.queue_mut(*id).is_dropped = true;
+            self.wake_by(*id, self.now_ms);
+        }
+    }
+
+    pub(super) fn remove_queue(&mut self, id: QueueId) {
+        self.set_due(id, None);
+        Arc::make_mut(&mut self.queues).remove(&id);
+    }
+
+    /// The log time at which a queue needs a timer entry.
+    pub(crate) fn wake_at_ms(&self) -> Option<u64> {
+        self.due.first().map(|(due_ms, _)| self.log_time(*due_ms))
+    }
+
+    /// The queues whose time has come, starting with the one that has waited the longest.
+    pub(super) fn due_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.due.iter().take_while(|(due_ms, _)| *due_ms <= self.now_ms).map(|(_, id)| *id)
+    }
+
+    pub(super) fn is_due(&self, id: QueueId) -> bool {
+        self.queue(id).due_ms.is_some_and(|due_ms| due_ms <= self.now_ms)
+    }
+
+    /// Makes sure that a timer entry looks at the queue no later than `time_ms`.
+    pub(super) fn wake_by(&mut self, id: QueueId, time_ms: u64) {
+        if self.queue(id).due_ms.is_none_or(|due_ms| time_ms < due_ms) {
+            self.set_due(id, Some(time_ms));
+        }
+    }
+
+    pub(super) fn set_due(&mut self, id: QueueId, due_ms: Option<u64>) {
+        let old_ms = self.queue(id).due_ms;
+        if old_ms == due_ms {
+            return;
+        }
+        self.queue_mut(id).due_ms = due_ms;
+        let due = Arc::make_mut(&mut self.due);
+        if let Some(old_ms) = old_ms {
+            due.remove(&(old_ms, id));
+        }
+        due.extend(due_ms.map(|due_ms| (due_ms, id)));
+    }
+}

@@ -1,0 +1,272 @@
+//! What is stored for one task. Times are on the [clock of tasks](super::Tasks::now_ms), except
+//! those of an [`Attempt`].
+
+use std::sync::Arc;
+
+use quorate_api::task::{self as api, AttemptOutcome, Lease, TaskId, TaskOutcome, TaskStatus};
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::Target;
+use super::keys::{self, Part, QueueId};
+use super::reply::Failure;
+use crate::apply::cost::LOOKUP_COST;
+use crate::store::log::EventId;
+use crate::store::{View, broken_invariant, decode};
+
+/// The logical size of a task with its index entries, without its texts and parts.
+const TASK_BYTES: usize = 128;
+/// How many attempts of a task are kept.
+const MAX_RECENT_ATTEMPTS: usize = 5;
+
+/// An open task. It is small, and a clone is cheap.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Task {
+    pub(super) number: u64,
+    /// The epoch of the entry that created it.
+    pub(super) epoch: u64,
+    pub(super) queue: QueueId,
+    pub(super) instance: Arc<str>,
+    /// The event that created the instance. A cancelling task can outlive its instance, and must
+    /// not be taken for a task of a later one with the same id.
+    pub(super) instance_created: EventId,
+    /// The path of the invoking state.
+    pub(super) state: Arc<str>,
+    pub(super) key: Arc<str>,
+    pub(super) priority: i64,
+    pub(super) created_ms: u64,
+    /// The attempts that count towards the retry policy, including a running one.
+    pub(super) attempt: u32,
+    /// The number of leases that it has had.
+    pub(super) starts: u32,
+    pub(super) phase: Phase,
+    pub(super) effect: Effect,
+    /// The size of each [`Part`], or 0 if the task does not have it.
+    pub(super) part_bytes: [usize; Part::ALL.len()],
+}
+
+/// The status of a task, with what belongs to it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Phase {
+    Scheduled { ready_ms: u64 },
+    Ready { ready_ms: u64, sequence: u64 },
+    Running(Grant),
+    Failed { sequence: u64 },
+    Cancelling(Grant),
+}
+
+/// The terms of a lease.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Grant {
+    pub(super) worker: Arc<str>,
+    pub(super) epoch: u64,
+    pub(super) cluster: u32,
+    pub(super) started_ms: u64,
+    /// By how much a renewal extends it. The worker paces its renewals by this length, so a new
+    /// version must not shorten it during the attempt.
+    pub(super) lease_ms: u64,
+    /// The first time at which it no longer holds. Never after `timeout_at_ms`.
+    pub(super) expires_ms: u64,
+    pub(super) timeout_at_ms: u64,
+}
+
+/// What is known about the effect of all attempts on the outside world. It only ever rises: a
+/// failure of the second attempt does not prove that a silent first one did nothing.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) enum Effect {
+    NotStarted,
+    Failed,
+    Unknown,
+    Completed,
+}
+
+/// An attempt that has ended. It goes into the history, so its times are log times.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Attempt {
+    pub(super) attempt: u32,
+    pub(super) worker: Arc<str>,
+    pub(super) started_ms: u64,
+    pub(super) ended_ms: u64,
+    pub(super) outcome: AttemptOutcome,
+    pub(super) error: Option<Failure>,
+}
+
+/// A task in the event that has ended or cancelled it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct EndedTask {
+    number: u64,
+    epoch: u64,
+    task: Arc<str>,
+    outcome: TaskOutcome,
+    attempts: Vec<Attempt>,
+}
+
+impl Phase {
+    pub(super) fn status(&self) -> TaskStatus {
+        match self {
+            Phase::Scheduled { .. } => TaskStatus::Scheduled,
+            Phase::Ready { .. } => TaskStatus::Ready,
+            Phase::Running(_) => TaskStatus::Running,
+            Phase::Failed { .. } => TaskStatus::Failed,
+            Phase::Cancelling(_) => TaskStatus::Cancelling,
+        }
+    }
+
+    /// Orders the tasks of one status, so that the first is the one that time will change next, or
+    /// that has waited the longest.
+    pub(super) fn rank(&self) -> u64 {
+        match self {
+            Phase::Scheduled { ready_ms } | Phase::Ready { ready_ms, .. } => *ready_ms,
+            Phase::Running(grant) | Phase::Cancelling(grant) => grant.expires_ms,
+            Phase::Failed { sequence } => *sequence,
+        }
+    }
+}
+
+/// The statuses that end by themselves, at the time that is their [rank](Phase::rank).
+pub(super) const TIMED_STATUSES: [TaskStatus; 3] =
+    [TaskStatus::Cancelling, TaskStatus::Running, TaskStatus::Scheduled];
+
+impl Task {
+    pub(super) fn id(&self) -> TaskId {
+        TaskId { number: self.number, epoch: self.epoch }
+    }
+
+    pub(super) fn grant(&self) -> Option<&Grant> {
+        match &self.phase {
+            Phase::Running(grant) | Phase::Cancelling(grant) => Some(grant),
+            Phase::Scheduled { .. } | Phase::Ready { .. } | Phase::Failed { .. } => None,
+        }
+    }
+
+    pub(super) fn lease(&self) -> Option<Lease> {
+        Some(Lease { number: self.number, serial: self.starts, epoch: self.grant()?.epoch })
+    }
+
+    pub(super) fn is_cancelling(&self) -> bool {
+        matches!(self.phase, Phase::Cancelling(_))
+    }
+
+    pub(super) fn bytes_of(&self, part: Part) -> usize {
+        self.part_bytes[part as usize]
+    }
+
+    /// What the task adds to the quota of its machine. A cancelling task adds nothing: it is gone
+    /// within its timeout, and the machine may be deleted before that.
+    pub(super) fn size(&self) -> u64 {
+        if self.is_cancelling() {
+            return 0;
+        }
+        let texts = self.instance.len() + self.state.len() + self.key.len();
+        (TASK_BYTES + texts + self.part_bytes.iter().sum::<usize>()) as u64
+    }
+}
+
+impl Attempt {
+    /// Adds the attempt to the recent ones. Only the newest error keeps its stack trace.
+    pub(super) fn append_to(self, recent: &mut Vec<Attempt>) {
+        if self.error.is_some() {
+            for earlier in recent.iter_mut() {
+                if let Some(Failure::Handler(error)) = &mut earlier.error {
+                    error.stack = None;
+                }
+            }
+        }
+        recent.push(self);
+        recent.drain(..recent.len().saturating_sub(MAX_RECENT_ATTEMPTS));
+    }
+
+    pub(super) fn describe(&self) -> api::Attempt {
+        api::Attempt {
+            attempt: self.attempt,
+            worker: self.worker.to_string(),
+            started_ms: self.started_ms,
+            ended_ms: self.ended_ms,
+            outcome: self.outcome,
+            error: self.error.clone().map(Into::into),
+        }
+    }
+}
+
+impl EndedTask {
+    pub(crate) fn describe(&self) -> api::EndedTask {
+        api::EndedTask {
+            id: TaskId { number: self.number, epoch: self.epoch },
+            task: self.task.to_string(),
+            outcome: self.outcome,
+            attempts: self.attempts.iter().map(Attempt::describe).collect(),
+        }
+    }
+
+    /// The size of the texts that workers have chosen, in bytes.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        let bytes = |attempt: &Attempt| {
+            let Some(Failure::Handler(error)) = &attempt.error else { return 0 };
+            error.message.len() + error.stack.as_ref().map_or(0, String::len)
+        };
+        self.attempts.iter().map(bytes).sum()
+    }
+}
+
+impl View {
+    pub(super) fn read_task(&self, number: u64, meter: &Meter) -> Option<Task> {
+        meter.charge(LOOKUP_COST);
+        self.get(&keys::task(number)).map(|record| decode(&record))
+    }
+
+    /// Reads a task that an index or an instance refers to.
+    pub(super) fn indexed_task(&self, number: u64, meter: &Meter) -> Task {
+        self.read_task(number, meter).unwrap_or_else(|| broken_invariant("a task is missing"))
+    }
+
+    /// Reads a task whose number comes from a caller.
+    pub(super) fn task_of(&self, machine: &str, number: u64, meter: &Meter) -> Option<Task> {
+        let task = self.read_task(number, meter)?;
+        let queue = self.head.tasks.queue(task.queue);
+        (*queue.machine == *machine && !queue.is_dropped).then_some(task)
+    }
+
+    /// Reads the task of a lease, if that holds at the time of the last entry.
+    pub(super) fn held_task(
+        &self,
+        target: Target<'_>,
+        lease: Lease,
+        meter: &Meter,
+    ) -> Option<Task> {
+        let task = self.task_of(target.machine, lease.number, meter)?;
+        let grant = task.grant()?;
+        let holds = task.lease() == Some(lease)
+            && grant.cluster == target.cluster
+            && self.head.tasks.now_ms() < grant.expires_ms;
+        holds.then_some(task)
+    }
+
+    pub(super) fn read_part(&self, task: &Task, part: Part, meter: &Meter) -> Option<Slice> {
+        if task.bytes_of(part) == 0 {
+            return None;
+        }
+        meter.charge(LOOKUP_COST + task.bytes_of(part) / COPY_BYTES_PER_UNIT);
+        let bytes = self.get(&keys::part(part, task.number));
+        Some(bytes.unwrap_or_else(|| broken_invariant("a part of a task is missing")))
+    }
+
+    pub(super) fn recent_attempts(&self, task: &Task, meter: &Meter) -> Vec<Attempt> {
+        self.read_part(task, Part::Attempts, meter).map(|bytes| decode(&bytes)).unwrap_or_default()
+    }
+
+    pub(super) fn last_failure(&self, task: &Task, meter: &Meter) -> Option<Failure> {
+        self.read_part(task, Part::Error, meter).map(|bytes| decode(&bytes))
+    }
+
+    /// Describes a task for the history.
+    pub(super) fn ended_task(
+        &self,
+        task: &Task,
+        outcome: TaskOutcome,
+        attempts: Vec<Attempt>,
+    ) -> EndedTask {
+        let name = Arc::clone(&self.head.tasks.queue(task.queue).name);
+        EndedTask { number: task.number, epoch: task.epoch, task: name, outcome, attempts }
+    }
+}

@@ -1,0 +1,340 @@
+//! Ends attempts, and extends their leases.
+
+use std::sync::Arc;
+
+use quorate_api::outcome::{Committed, Ignored, RejectionCode};
+use quorate_api::task::{
+    AttemptOutcome, Lease, LeaseStatus, RenewalResult, ReportStatus, TaskOutcome, error_code,
+};
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+
+use super::Target;
+use super::command::{Action, MAX_DELAY_MS, Output, Renewal, Report};
+use super::keys::Part;
+use super::record::{Attempt, Effect, Phase, Task};
+use super::reply::{Failure, ReportResult};
+use super::transition::{Refusal, done_event, is_unhandled};
+use crate::apply::{reject, state_of};
+use crate::command::Trigger;
+use crate::command::reason::Reason;
+use crate::command::reply::Reply;
+use crate::registry::Registry;
+use crate::store::event::Details;
+use crate::store::instance::{Cause, Loaded};
+use crate::store::{View, to_slice};
+
+/// How an attempt ends: by an [`Action`] of its handler, or with its lease.
+#[derive(Copy, Clone)]
+pub(super) enum Ending<'a> {
+    Completed(&'a Output),
+    Failed { failure: &'a Failure, permanent: bool, delay_ms: Option<u64> },
+    Released { delay_ms: u64 },
+}
+
+impl<'a> Ending<'a> {
+    fn effect(self) -> Effect {
+        match self {
+            Ending::Completed(_) => Effect::Completed,
+            // With this code, a client says that the handler succeeded but its output cannot be sent.
+            Ending::Failed { failure, .. } if failure.code() == error_code::OUTPUT_INVALID => {
+                Effect::Completed
+            }
+            Ending::Failed { failure, .. } if failure.is_lost_lease() => Effect::Unknown,
+            Ending::Failed { .. } => Effect::Failed,
+            Ending::Released { .. } => Effect::NotStarted,
+        }
+    }
+
+    fn output(self) -> Option<&'a str> {
+        if let Ending::Completed(output) = self { output.text() } else { None }
+    }
+}
+
+/// Shortens a delay by up to half, so that tasks that fail together do not return together. All
+/// nodes must agree, so the amount comes from the task's number, by Fibonacci hashing.
+fn with_jitter(delay_ms: u64, task: &Task) -> u64 {
+    let seed = task.number.wrapping_add(u64::from(task.starts) << 32);
+    let fraction = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    delay_ms - ((u128::from(delay_ms / 2) * u128::from(fraction)) >> 64) as u64
+}
+
+impl View {
+    pub(super) fn renew(
+        &mut self,
+        target: Target<'_>,
+        renewal: &Renewal,
+        meter: &Meter,
+    ) -> RenewalResult {
+        let Some(old) = self.held_task(target, renewal.lease, meter) else {
+            return RenewalResult { status: LeaseStatus::Lost, expires_in_ms: 0 };
+        };
+        let now_ms = self.head.tasks.now_ms();
+        let mut new = old.clone();
+        let (Phase::Running(grant) | Phase::Cancelling(grant)) = &mut new.phase else {
+            unreachable!("a task that is held has a lease");
+        };
+        grant.expires_ms = now_ms.saturating_add(grant.lease_ms).min(grant.timeout_at_ms);
+        let expires_in_ms = grant.expires_ms - now_ms;
+        if let Some(progress) = &renewal.progress {
+            self.write_part(&mut new, Part::Progress, progress.as_bytes(), meter);
+        }
+        self.write_task(Some(&old), Some(&new), meter);
+        let status = if old.is_cancelling() { LeaseStatus::Cancelled } else { LeaseStatus::Held };
+        RenewalResult { status, expires_in_ms }
+    }
+
+    /// Counts the attempt that is ending, and returns it after the other recent ones.
+    fn close_attempt(&mut self, task: &Task, ending: Ending<'_>, meter: &Meter) -> Vec<Attempt> {
+        let grant = task.grant().expect("an attempt has a lease");
+        let tasks = &mut self.head.tasks;
+        let ended_ms = tasks.now_ms().min(grant.expires_ms);
+        let attempt = Attempt {
+            attempt: task.attempt,
+            worker: Arc::clone(&grant.worker),
+            started_ms: tasks.log_time(grant.started_ms),
+            ended_ms: tasks.log_time(ended_ms),
+            outcome: match ending {
+                Ending::Completed(_) => AttemptOutcome::Completed,
+                Ending::Failed { .. } => AttemptOutcome::Failed,
+                Ending::Released { .. } => AttemptOutcome::Released,
+            },
+            error: match ending {
+                Ending::Failed { failure, .. } => Some(failure.clone()),
+                Ending::Completed(_) | Ending::Released { .. } => None,
+            },
+        };
+        let statistics = &mut tasks.queue_mut(task.queue).statistics;
+        statistics.run_ms.record(ended_ms - grant.started_ms);
+        statistics.failed_attempts += u64::from(attempt.error.is_some());
+        let mut recent = self.recent_attempts(task, meter);
+        attempt.append_to(&mut recent);
+        recent
+    }
+}
+
+/// What follows from the end of an attempt, if the task stays open.
+enum Next {
+    Release { delay_ms: u64 },
+    Retry { failure: Failure, delay_ms: u64 },
+    WaitForOperator(Failure),
+}
+
+impl Registry {
+    pub(super) fn report(
+        &mut self,
+        context: &Context,
+        target: Target<'_>,
+        report: Report,
+        meter: &Meter,
+    ) -> ReportResult {
+        let held = self.held_task(target, report.lease, meter);
+        let Some(task) = held.and_then(|task| self.after_timers(context, task, meter)) else {
+            return ReportStatus::LeaseLost.into();
+        };
+        let mut end = |ending: Ending<'_>| self.end_attempt(context, &task, ending, meter);
+        match report.action {
+            Action::Complete(output) => end(Ending::Completed(&output)),
+            Action::Fail { error, permanent, delay_ms } => {
+                let delay_ms = delay_ms.map(|delay_ms| delay_ms.min(MAX_DELAY_MS));
+                end(Ending::Failed { failure: &Failure::Handler(error), permanent, delay_ms })
+            }
+            Action::Release { delay_ms } => {
+                end(Ending::Released { delay_ms: delay_ms.min(MAX_DELAY_MS) })
+            }
+        }
+    }
+
+    /// Ends the attempt of a task with a lease. The overdue timers of its instance must have fired.
+    pub(super) fn end_attempt(
+        &mut self,
+        context: &Context,
+        task: &Task,
+        ending: Ending<'_>,
+        meter: &Meter,
+    ) -> ReportResult {
+        let task = &Task { effect: task.effect.max(ending.effect()), ..task.clone() };
+        let attempts = self.view.close_attempt(task, ending, meter);
+        if task.is_cancelling() {
+            self.confirm_cancellation(context, task, ending, attempts, meter);
+            return ReportStatus::Cancelled.into();
+        }
+        let retry = self.head.tasks.queue(task.queue).settings.retry;
+        let next = match ending {
+            Ending::Released { delay_ms } => Next::Release { delay_ms },
+            Ending::Completed(output) => {
+                let mut loaded = self.instance_of(task, meter);
+                match self.decide_done(context, &loaded, task, output, meter) {
+                    Ok(decided) => {
+                        self.end_task(context, &mut loaded, task, attempts, decided, meter);
+                        return ReportStatus::Completed.into();
+                    }
+                    Err(refusal) => Next::WaitForOperator(refusal.into()),
+                }
+            }
+            // The work was done, so neither another attempt nor `onError` would be right.
+            Ending::Failed { failure, .. } if ending.effect() == Effect::Completed => {
+                Next::WaitForOperator(failure.clone())
+            }
+            Ending::Failed { failure, permanent: false, delay_ms }
+                if task.attempt < retry.attempts =>
+            {
+                let by_policy = with_jitter(retry.delay_after(task.attempt), task);
+                Next::Retry { failure: failure.clone(), delay_ms: delay_ms.unwrap_or(by_policy) }
+            }
+            Ending::Failed { failure, .. } => {
+                let mut loaded = self.instance_of(task, meter);
+                match self.decide_error(context, &loaded, task, failure, meter) {
+                    Ok(decided) => {
+                        self.end_task(context, &mut loaded, task, attempts, Some(decided), meter);
+                        return ReportStatus::Handled.into();
+                    }
+                    Err(reason) if is_unhandled(&reason) => Next::WaitForOperator(failure.clone()),
+                    Err(reason) => Next::WaitForOperator(Failure::Transition(reason.into())),
+                }
+            }
+        };
+        self.keep_open(task, next, &attempts, ending.output(), meter)
+    }
+
+    fn keep_open(
+        &mut self,
+        old: &Task,
+        next: Next,
+        attempts: &[Attempt],
+        output: Option<&str>,
+        meter: &Meter,
+    ) -> ReportResult {
+        let view = &mut self.view;
+        let mut new = old.clone();
+        view.write_part(&mut new, Part::Attempts, &to_slice(&attempts), meter);
+        let result = match next {
+            Next::Release { delay_ms } => {
+                new.attempt -= 1;
+                new.phase = view.head.tasks.ready_in(delay_ms);
+                ReportStatus::Released.into()
+            }
+            Next::Retry { failure, delay_ms } => {
+                view.write_part(&mut new, Part::Error, &to_slice(&failure), meter);
+                new.phase = view.head.tasks.ready_in(delay_ms);
+                ReportStatus::Retrying.into()
+            }
+            Next::WaitForOperator(failure) => {
+                view.write_part(&mut new, Part::Output, output.unwrap_or("").as_bytes(), meter);
+                view.mark_failed(&mut new, &failure, meter);
+                let error = Some(failure).filter(|it| !matches!(it, Failure::Handler(_)));
+                ReportResult { result: ReportStatus::Failed, error }
+            }
+        };
+        view.write_task(Some(old), Some(&new), meter);
+        result
+    }
+
+    /// Removes a cancelling task, and tells its instance, if that still exists.
+    fn confirm_cancellation(
+        &mut self,
+        context: &Context,
+        task: &Task,
+        ending: Ending<'_>,
+        attempts: Vec<Attempt>,
+        meter: &Meter,
+    ) {
+        self.view.write_task(Some(task), None, meter);
+        let machine = self.head.machines.get(&self.head.tasks.queue(task.queue).machine);
+        let loaded = machine.and_then(|machine| self.load(machine, &task.instance, meter));
+        let is_same =
+            |loaded: &Loaded<'_>| loaded.instance.history.created == task.instance_created;
+        let Some(mut loaded) = loaded.filter(is_same) else { return };
+        self.record_late_outcome(context, &mut loaded, task, ending, attempts, meter);
+        self.amend(&mut loaded, meter, |registry, loaded| {
+            loaded.instance.tasks.stopping.cancelling -= 1;
+            registry.view.keep_outcome(loaded, task, ending.output(), meter);
+            registry.plan_stopped(loaded, false);
+        });
+    }
+
+    fn record_late_outcome(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        task: &Task,
+        ending: Ending<'_>,
+        attempts: Vec<Attempt>,
+        meter: &Meter,
+    ) {
+        let name = &self.head.tasks.queue(task.queue).name;
+        // A migration may have removed the task from the instance's version.
+        let declared = loaded.definition.task(name);
+        let (event_name, event) = match ending {
+            Ending::Released { .. } => return,
+            Ending::Completed(output) => {
+                let event = declared.and_then(|it| done_event(it, output, meter).ok());
+                (format!("(done {name})"), event)
+            }
+            Ending::Failed { failure, .. } => {
+                let event = declared.map(|it| it.error_event(failure.code(), &failure.message()));
+                (format!("(error {name})"), event)
+            }
+        };
+        let data = event.map(|event| event.to_json());
+        let mut details = Details::of(context, data.as_deref());
+        details.tasks = vec![self.ended_task(task, TaskOutcome::Cancelled, attempts)];
+        let rejection = (&Trigger::Event(event_name), RejectionCode::Conflict);
+        self.record_rejection(context, loaded, rejection, details, meter);
+    }
+
+    /// Completes a task as a step of a transaction: entirely or not at all.
+    pub(super) fn complete_or_reject(
+        &mut self,
+        context: &Context,
+        target: Target<'_>,
+        lease: Lease,
+        output: &Output,
+        meter: &Meter,
+    ) -> Reply {
+        let held = self.held_task(target, lease, meter);
+        let current = held.and_then(|task| self.after_timers(context, task, meter));
+        let Some(task) = current.filter(|task| !task.is_cancelling()) else {
+            return reject(context, target.machine, Reason::LeaseLost, None);
+        };
+        let mut loaded = self.instance_of(&task, meter);
+        let decided = match self.decide_done(context, &loaded, &task, output, meter) {
+            Ok(decided) => decided,
+            Err(Refusal::Output(reason) | Refusal::Transition(reason)) => {
+                return reject(context, target.machine, reason, Some(state_of(&loaded)));
+            }
+        };
+        let cause = Cause::TaskDone(loaded.instance.tasks.state_of(&task));
+        let event = cause.label(&loaded.definition).into_owned();
+        let from = loaded.state_name().to_owned();
+        let has_transition = decided.is_some();
+        let attempts = self.view.close_attempt(&task, Ending::Completed(output), meter);
+        self.end_task(context, &mut loaded, &task, attempts, decided, meter);
+
+        let revision = loaded.instance.revision;
+        let version = loaded.instance.version;
+        let index = context.entry.index.0;
+        let term = context.entry.term.0;
+        let etag = self.etag(&loaded.instance);
+        let created = false;
+        if !has_transition {
+            let ignored =
+                Ignored { event, state: from, revision, created, version, index, term, etag };
+            return Reply::Ignored(ignored);
+        }
+        let to = loaded.state_name().to_owned();
+        let started_tasks = Vec::new();
+        Reply::Committed(Committed {
+            event,
+            from,
+            to,
+            revision,
+            created,
+            version,
+            index,
+            term,
+            etag,
+            started_tasks,
+        })
+    }
+}

@@ -1,0 +1,297 @@
+//! Decides which task starts next: round robin over the keys, within each priority.
+//!
+//! Each key has its own sorted list of ready tasks. The *rotation* of a queue has one entry for each
+//! key that may start a task now, sorted by the priority of that task and then by the key's turn.
+//! A start moves the key to the back. A key that a limit holds up is not in the rotation, so a poll
+//! reads only the front of it, however many keys and tasks wait.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use quorate_definition::meter::Meter;
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::keys::{self, Position, QueueId};
+use super::queue::{Queue, room};
+use super::record::{Phase, Task};
+use crate::apply::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
+use crate::store::key::last_number;
+use crate::store::{View, broken_invariant, decode, to_slice};
+
+/// What is stored for one key of a queue, for as long as it has open tasks or recent starts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct KeyState {
+    open: u64,
+    ready: usize,
+    leased: u64,
+    recent_starts: u64,
+    /// The sequence number of its last start, or else of its first task.
+    pub(super) last_start: u64,
+    /// No open task has a lower number.
+    oldest: u64,
+    /// The first of its ready tasks. Searches continue from here and from `oldest`, and so never
+    /// cross the tombstones that finished tasks have left in the store.
+    first: Option<ReadyTask>,
+    /// Its entry in the rotation.
+    position: Option<Position>,
+}
+
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+struct ReadyTask {
+    number: u64,
+    /// Its position among the tasks of its key.
+    position: Position,
+    /// The sequence number with which the key stands in the rotation while this task is its first.
+    /// It belongs to the task, so that a key has a turn in each priority: its urgent tasks must not
+    /// send its other tasks to the back for ever.
+    turn: u64,
+}
+
+/// The task that a key may start, and the position in the rotation that follows from it.
+pub(super) struct Candidate {
+    pub(super) number: u64,
+    position: Position,
+}
+
+/// The ready tasks after the first one of a key. With it, a poll that starts many needs one seek.
+#[derive(Debug, Default)]
+pub(super) struct ReadAhead {
+    tasks: VecDeque<ReadyTask>,
+    /// How many to read at the next seek. At least one is read.
+    pub(super) len: usize,
+}
+
+impl KeyState {
+    /// How many tasks the limits for one key allow to start now.
+    pub(super) fn capacity(&self, queue: &Queue) -> u64 {
+        let limits = queue.limits();
+        let max_running = if queue.settings.ordered { Some(1) } else { limits.max_running_per_key };
+        let by_leases = room(max_running, self.leased);
+        let by_rate = room(limits.rate.and_then(|rate| rate.per_key), self.recent_starts);
+        (self.ready as u64).min(by_leases).min(by_rate)
+    }
+}
+
+impl Task {
+    fn ready_position(&self) -> Option<Position> {
+        let Phase::Ready { sequence, .. } = self.phase else { return None };
+        Some(Position { priority: Reverse(self.priority), sequence })
+    }
+}
+
+impl View {
+    pub(super) fn key_state(&self, queue: QueueId, key: &str, meter: &Meter) -> Option<KeyState> {
+        meter.charge(LOOKUP_COST);
+        self.get(&keys::key_states(queue).text(key)).map(|record| decode(&record))
+    }
+
+    /// Reads the first `max` entries of the rotation, or only that of one key.
+    pub(super) fn rotation_front(
+        &self,
+        queue: QueueId,
+        only: Option<&str>,
+        max: usize,
+        meter: &Meter,
+    ) -> Vec<(Position, Arc<str>)> {
+        if let Some(key) = only {
+            let position = self.key_state(queue, key, meter).and_then(|state| state.position);
+            return position.map(|position| (position, key.into())).into_iter().collect();
+        }
+        let len = max.min(self.head.tasks.queue(queue).eligible_keys);
+        meter.charge(SEEK_COST + len);
+        let entries = keys::scan(self, &keys::rotation(queue)).take(len);
+        entries
+            .map(|(entry, key)| (keys::position_of(&entry), keys::text_of(&key).into()))
+            .collect()
+    }
+
+    /// Finds the task that a key may start under the present limits.
+    pub(super) fn candidate(
+        &self,
+        id: QueueId,
+        key: &str,
+        state: &mut KeyState,
+        meter: &Meter,
+    ) -> Option<Candidate> {
+        let queue = self.head.tasks.queue(id);
+        if state.capacity(queue) == 0 {
+            return None;
+        }
+        if !queue.settings.ordered {
+            let first = state.first?;
+            let position = Position { priority: first.position.priority, sequence: first.turn };
+            return Some(Candidate { number: first.number, position });
+        }
+        let oldest = self.oldest_task(id, key, state.oldest, meter);
+        state.oldest = oldest.number;
+        let mut position = oldest.ready_position()?;
+        position.sequence = position.sequence.max(state.last_start);
+        Some(Candidate { number: oldest.number, position })
+    }
+
+    fn oldest_task(&self, queue: QueueId, key: &str, from: u64, meter: &Meter) -> Task {
+        if let Some(task) = self.read_task(from, meter).filter(|task| *task.key == *key) {
+            return task;
+        }
+        meter.charge(SEEK_COST);
+        let open = keys::open(queue, key);
+        let first = keys::scan_from(self, &open, &open.clone().number(from)).next();
+        let (entry, _) = first.unwrap_or_else(|| broken_invariant("a key has lost its tasks"));
+        self.indexed_task(last_number(&entry), meter)
+    }
+}
+
+/// Changes the state of one key. [`finish`](Self::finish) stores it and updates the rotation.
+#[must_use]
+pub(super) struct KeyWriter<'a> {
+    view: &'a mut View,
+    queue: QueueId,
+    key: &'a str,
+    state: KeyState,
+    is_new: bool,
+    meter: &'a Meter,
+}
+
+impl<'a> KeyWriter<'a> {
+    pub(super) fn new(view: &'a mut View, queue: QueueId, key: &'a str, meter: &'a Meter) -> Self {
+        let stored = view.key_state(queue, key, meter);
+        let is_new = stored.is_none();
+        let mut state = stored.unwrap_or_default();
+        if is_new {
+            // Otherwise a key that keeps running empty would always seem to have waited longest.
+            state.last_start = view.head.tasks.next_sequence();
+        }
+        KeyWriter { view, queue, key, state, is_new, meter }
+    }
+
+    /// Follows a task from `old` to `new`. `None` means that it does not belong to the key.
+    pub(super) fn update(&mut self, old: Option<&Task>, new: Option<&Task>, ahead: &mut ReadAhead) {
+        let open = |task: &Task| Slice::from(keys::open(task.queue, &task.key).number(task.number));
+        match (old, new) {
+            (None, Some(new)) => {
+                if self.state.open == 0 || new.number < self.state.oldest {
+                    self.state.oldest = new.number;
+                }
+                self.state.open += 1;
+                self.view.table.insert(open(new), Slice::new(&[]));
+            }
+            (Some(old), None) => {
+                self.state.open -= 1;
+                self.view.table.delete(open(old));
+            }
+            (Some(_), Some(_)) | (None, None) => {}
+        }
+
+        let was_leased = old.and_then(Task::grant).is_some();
+        let is_leased = new.and_then(Task::grant).is_some();
+        if is_leased && !was_leased {
+            self.count_start();
+        } else if was_leased && !is_leased {
+            self.state.leased -= 1;
+        }
+
+        let old_position = old.and_then(Task::ready_position);
+        let new_position = new.and_then(Task::ready_position);
+        if old_position != new_position {
+            if let Some(position) = old_position {
+                self.remove_ready(position, is_leased, ahead);
+            }
+            if let Some((task, position)) = new.zip(new_position) {
+                self.add_ready(ReadyTask {
+                    number: task.number,
+                    position,
+                    turn: position.sequence,
+                });
+            }
+        }
+    }
+
+    fn count_start(&mut self) {
+        let tasks = &mut self.view.head.tasks;
+        self.state.leased += 1;
+        self.state.last_start = tasks.next_sequence();
+        let Some(rate) = tasks.queue(self.queue).limits().rate else { return };
+        let now_ms = tasks.now_ms();
+        self.state.recent_starts += 1;
+        tasks.queue_mut(self.queue).recent_starts += 1;
+        tasks.wake_by(self.queue, now_ms.saturating_add(rate.per_ms));
+        let entry = keys::starts(self.queue).number(now_ms).number(self.state.last_start);
+        self.view.table.insert(entry.into(), self.key.into());
+    }
+
+    /// Removes the `START` entry of a start that no longer counts towards the rate.
+    pub(super) fn forget_start(&mut self, entry: Slice) {
+        self.state.recent_starts -= 1;
+        self.view.head.tasks.queue_mut(self.queue).recent_starts -= 1;
+        self.view.table.delete(entry);
+    }
+
+    fn ready_entry(&self, position: Position) -> Slice {
+        keys::ready(self.queue, self.key).position(position).into()
+    }
+
+    fn add_ready(&mut self, task: ReadyTask) {
+        self.state.ready += 1;
+        let entry = self.ready_entry(task.position);
+        self.view.table.insert(entry, to_slice(&task));
+        if self.state.first.is_some_and(|first| first.position < task.position) {
+            return;
+        }
+        // A task that a higher priority displaces keeps its turn for later.
+        if let Some(displaced) = self.state.first.replace(task) {
+            let entry = self.ready_entry(displaced.position);
+            self.view.table.put(entry, to_slice(&displaced));
+        }
+    }
+
+    fn remove_ready(&mut self, position: Position, has_started: bool, ahead: &mut ReadAhead) {
+        self.state.ready -= 1;
+        let entry = self.ready_entry(position);
+        self.view.table.delete(entry);
+        let Some(first) = self.state.first.filter(|it| it.position == position) else { return };
+        if ahead.tasks.is_empty() && self.state.ready > 0 {
+            let len = ahead.len.clamp(1, self.state.ready);
+            self.meter.charge(SEEK_COST + len);
+            let from = self.ready_entry(Position { sequence: position.sequence + 1, ..position });
+            let entries = keys::scan_from(self.view, &keys::ready(self.queue, self.key), &from);
+            ahead.tasks.extend(entries.take(len).map(|(_, task)| decode::<ReadyTask>(&task)));
+        }
+        self.state.first = ahead.tasks.pop_front();
+        if let Some(next) = &mut self.state.first
+            && next.position.priority == position.priority
+        {
+            // A start uses up the turn of the key. A cancelled task leaves it to the next one.
+            next.turn = if has_started { self.state.last_start } else { first.turn };
+        }
+    }
+
+    /// Returns the key's position in the rotation, if it may start a task.
+    pub(super) fn finish(self) -> Option<Position> {
+        let KeyWriter { view, queue, key, mut state, is_new, meter } = self;
+        meter.charge(3 * INDEX_ENTRY_COST);
+        let position = view.candidate(queue, key, &mut state, meter).map(|it| it.position);
+        if position != state.position {
+            let eligible_keys = &mut view.head.tasks.queue_mut(queue).eligible_keys;
+            if let Some(old) = state.position {
+                *eligible_keys -= 1;
+                view.table.delete(keys::rotation(queue).position(old).into());
+            }
+            if let Some(new) = position {
+                *eligible_keys += 1;
+                view.table.insert(keys::rotation(queue).position(new).into(), key.into());
+            }
+            state.position = position;
+        }
+        let entry = keys::key_states(queue).text(key).into();
+        if state.open == 0 && state.recent_starts == 0 {
+            view.table.delete(entry);
+        } else if is_new {
+            view.table.insert(entry, to_slice(&state));
+        } else {
+            view.table.put(entry, to_slice(&state));
+        }
+        position
+    }
+}

@@ -1,0 +1,232 @@
+//! Moves an instance because one of its tasks has ended.
+//!
+//! A transition is first decided and then written, so one that cannot be taken changes nothing. The
+//! quota is not checked: finishing tasks is how a full cluster gets room again.
+
+use std::sync::Arc;
+
+use quorate_api::outcome::RejectionCode;
+use quorate_api::task::TaskOutcome;
+use quorate_definition::Transition;
+use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::task::{self as declared, OutputError, TaskEvent};
+use quorate_replica::state_machine::Context;
+
+use super::command::Output;
+use super::invoke::invocation;
+use super::record::{Attempt, Task};
+use super::reply::Failure;
+use crate::apply::chart::{Event, Macrostep, Mode};
+use crate::apply::cost::MACROSTEP_BUDGET;
+use crate::apply::fire::{EvalContext, check_capacity, permit, scope};
+use crate::apply::limit::Occupancy;
+use crate::command::reason::{FieldSource, Reason};
+use crate::registry::Registry;
+use crate::store::View;
+use crate::store::event::Details;
+use crate::store::instance::{Cause, Loaded, StateChange};
+
+/// A transition that can be taken.
+pub(super) struct Decided {
+    cause: Cause,
+    change: StateChange,
+    /// What its expressions saw as `event`, as JSON.
+    data: String,
+}
+
+/// Why a success cannot be applied.
+pub(super) enum Refusal {
+    Output(Reason),
+    Transition(Reason),
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Failure {
+        match refusal {
+            Refusal::Output(reason) => Failure::Output(reason.into()),
+            Refusal::Transition(reason) => Failure::Transition(reason.into()),
+        }
+    }
+}
+
+/// Whether no transition was meant for an event, as opposed to one that was meant and failed.
+pub(super) fn is_unhandled(reason: &Reason) -> bool {
+    matches!(reason, Reason::GuardFalse { .. } | Reason::NotHandled { .. })
+}
+
+/// The context for work that a command only happens to find overdue.
+pub(super) fn anonymous(context: &Context) -> Context {
+    context.clone().with_actor(None).with_request_id(None)
+}
+
+pub(super) fn done_event<'a>(
+    task: &'a declared::Task,
+    output: &Output,
+    meter: &Meter,
+) -> Result<TaskEvent<'a>, Reason> {
+    // Undeclared output is ignored, whatever its size.
+    if let Output::TooLarge(bytes) = *output
+        && !task.output().is_empty()
+    {
+        return Err(Reason::OutputTooLarge { bytes });
+    }
+    task.done_event(output.text(), meter).map_err(|error| match error {
+        OutputError::Json(_) => Reason::Malformed,
+        OutputError::Field(error) => {
+            let source = FieldSource::Payload { event: task.done_name().to_string() };
+            Reason::InvalidField { source, error }
+        }
+    })
+}
+
+impl View {
+    /// Reads the instance of a task that is not cancelled.
+    pub(super) fn instance_of<'a>(&self, task: &'a Task, meter: &Meter) -> Loaded<'a> {
+        let machine = &self.head.machines[&self.head.tasks.queue(task.queue).machine];
+        self.load_indexed(machine, &task.instance, meter)
+    }
+
+    /// Decides `onDone`. Returns `None` if the state has none.
+    pub(super) fn decide_done(
+        &self,
+        context: &Context,
+        loaded: &Loaded<'_>,
+        task: &Task,
+        output: &Output,
+        meter: &Meter,
+    ) -> Result<Option<Decided>, Refusal> {
+        let state = loaded.instance.tasks.state_of(task);
+        let invoke = invocation(&loaded.definition, state);
+        let event = done_event(&invoke.task, output, meter).map_err(Refusal::Output)?;
+        if invoke.on_done.is_empty() {
+            return Ok(None);
+        }
+        let cause = Cause::TaskDone(state);
+        let decided = self.decide(context, loaded, cause, &invoke.on_done, &event, meter);
+        decided.map(Some).map_err(Refusal::Transition)
+    }
+
+    /// Decides `onError`.
+    pub(super) fn decide_error(
+        &self,
+        context: &Context,
+        loaded: &Loaded<'_>,
+        task: &Task,
+        failure: &Failure,
+        meter: &Meter,
+    ) -> Result<Decided, Reason> {
+        let state = loaded.instance.tasks.state_of(task);
+        let invoke = invocation(&loaded.definition, state);
+        let event = invoke.task.error_event(failure.code(), &failure.message());
+        self.decide(context, loaded, Cause::TaskError(state), &invoke.on_error, &event, meter)
+    }
+
+    /// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
+    /// If there is none, a real failure is reported rather than a guard that was merely false.
+    pub(super) fn decide<'a>(
+        &self,
+        context: &Context,
+        loaded: &Loaded<'_>,
+        cause: Cause,
+        transitions: impl IntoIterator<Item = &'a Transition>,
+        event: &TaskEvent<'_>,
+        meter: &Meter,
+    ) -> Result<Decided, Reason> {
+        let definition = &*loaded.definition;
+        meter.start_instance();
+        let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
+        let occupancy = Occupancy { machine: &self.head.machines[definition.name()], view: self };
+        let eval = EvalContext::of(loaded, context, None, occupancy, meter);
+        let scope = scope(definition, &eval, &event.values);
+        let payload = Event { name: &event.name, fields: event.fields, values: &event.values };
+        let mut failure: Option<Reason> = None;
+        let mut limited_in = None;
+        for transition in transitions {
+            if meter.spent() > max_spent {
+                return Err(Reason::OverBudget);
+            }
+            // Only guards fall through to an outer state, which must not undo a limit.
+            if limited_in.is_some_and(|source| source != transition.source) {
+                break;
+            }
+            let reason = match permit(&eval, &scope, &event.name, transition) {
+                Ok(()) => {
+                    let step = Macrostep::new(definition, &eval, Mode::Proposed);
+                    let change = step.propose(transition, payload, &event.values)?;
+                    let Err(reason) = check_capacity(definition, &eval, &change) else {
+                        let data = event.to_json();
+                        meter.charge(data.len() / JSON_BYTES_PER_UNIT);
+                        return Ok(Decided { cause, change, data });
+                    };
+                    limited_in = Some(transition.source);
+                    reason
+                }
+                Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+                Err(reason) => reason,
+            };
+            if failure.as_ref().is_none_or(is_unhandled) {
+                failure = Some(reason);
+            }
+        }
+        Err(failure.unwrap_or_else(|| Reason::NotHandled {
+            state: loaded.state_name().to_owned(),
+            event: event.name.to_string(),
+        }))
+    }
+}
+
+impl Registry {
+    /// Fires the overdue timers of a task's instance, and returns the task as it is then. A state
+    /// that has timed out must not start or finish its task just because timer entries are late.
+    pub(super) fn after_timers(
+        &mut self,
+        context: &Context,
+        task: Task,
+        meter: &Meter,
+    ) -> Option<Task> {
+        if self.next_deadline().is_none_or(|(at_ms, _)| at_ms > context.timestamp_ms) {
+            return Some(task);
+        }
+        let machine = Arc::clone(&self.head.tasks.queue(task.queue).machine);
+        self.load_current(context, &machine, &task.instance, meter);
+        self.read_task(task.number, meter)
+    }
+
+    /// Removes a task, and takes its `onDone` or `onError`. Without a transition, it has completed.
+    pub(super) fn end_task(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        task: &Task,
+        attempts: Vec<Attempt>,
+        decided: Option<Decided>,
+        meter: &Meter,
+    ) {
+        self.view.write_task(Some(task), None, meter);
+        let outcome = if matches!(decided, Some(Decided { cause: Cause::TaskError(_), .. })) {
+            TaskOutcome::Failed
+        } else {
+            self.view.head.tasks.queue_mut(task.queue).statistics.completed += 1;
+            TaskOutcome::Completed
+        };
+        let Some(Decided { cause, change, data }) = decided else {
+            return self.amend(loaded, meter, |_, loaded| loaded.instance.tasks.remove(task));
+        };
+        loaded.instance.tasks.remove(task);
+        let mut details = Details::of(context, Some(&data));
+        details.tasks = vec![self.ended_task(task, outcome, attempts)];
+        self.write_transition(context, loaded, (cause, change), details, meter);
+    }
+
+    /// Takes a transition that ends no task.
+    pub(super) fn write_decided(
+        &mut self,
+        context: &Context,
+        loaded: &mut Loaded<'_>,
+        Decided { cause, change, data }: Decided,
+        meter: &Meter,
+    ) {
+        let details = Details::of(context, Some(&data));
+        self.write_transition(context, loaded, (cause, change), details, meter);
+    }
+}

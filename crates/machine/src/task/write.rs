@@ -1,0 +1,127 @@
+//! The only functions that write a task. They keep its indexes, the counts of its queue and its key,
+//! and the quota consistent.
+
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_store::Slice;
+
+use super::keys::{self, Part, Position};
+use super::record::{Phase, TIMED_STATUSES, Task};
+use super::reply::Failure;
+use super::rotation::{KeyWriter, ReadAhead};
+use crate::apply::cost::INDEX_ENTRY_COST;
+use crate::store::{View, to_slice};
+
+impl Task {
+    fn status_entry(&self) -> Slice {
+        let of_status = keys::status(self.queue, self.phase.status());
+        of_status.number(self.phase.rank()).number(self.number).into()
+    }
+
+    /// The entries by which its worker and its instance find a cancelling task.
+    fn cancellation_entries(&self) -> Option<[Slice; 2]> {
+        let Phase::Cancelling(grant) = &self.phase else { return None };
+        let prefixes =
+            [keys::by_worker(self.queue, &grant.worker), keys::by_instance(self.instance_created)];
+        Some(prefixes.map(|prefix| prefix.number(self.number).into()))
+    }
+}
+
+impl View {
+    /// Replaces a part of a task; no bytes remove it. The caller must then write `task`.
+    pub(super) fn write_part(&mut self, task: &mut Task, part: Part, bytes: &[u8], meter: &Meter) {
+        meter.charge(INDEX_ENTRY_COST + bytes.len() / COPY_BYTES_PER_UNIT);
+        let key = keys::part(part, task.number).into();
+        let old_len = std::mem::replace(&mut task.part_bytes[part as usize], bytes.len());
+        match (old_len, bytes.len()) {
+            (0, 0) => {}
+            (0, _) => self.table.insert(key, Slice::new(bytes)),
+            (_, 0) => self.table.delete(key),
+            (_, _) => self.table.put(key, Slice::new(bytes)),
+        }
+    }
+
+    /// Makes a task wait for an operator. The caller must then write `task`.
+    pub(super) fn mark_failed(&mut self, task: &mut Task, failure: &Failure, meter: &Meter) {
+        task.phase = Phase::Failed { sequence: self.head.tasks.next_sequence() };
+        self.write_part(task, Part::Error, &to_slice(failure), meter);
+    }
+
+    /// Replaces the stored task `old` with `new`. `None` stands for a task that does not exist.
+    pub(super) fn write_task(&mut self, old: Option<&Task>, new: Option<&Task>, meter: &Meter) {
+        self.write_task_reading_ahead(old, new, &mut ReadAhead::default(), meter);
+    }
+
+    /// Like [`write_task`](Self::write_task). Returns the position of its key in the rotation.
+    pub(super) fn write_task_reading_ahead(
+        &mut self,
+        old: Option<&Task>,
+        new: Option<&Task>,
+        ahead: &mut ReadAhead,
+        meter: &Meter,
+    ) -> Option<Position> {
+        let task = new.or(old)?;
+        meter.charge(4 * INDEX_ENTRY_COST);
+        self.write_task_record(old, new);
+        self.index_task(old, new);
+
+        // The key changes if an operator retries a task whose key could not be evaluated.
+        if let Some(old) = old.filter(|old| old.key != task.key) {
+            let mut key = KeyWriter::new(self, old.queue, &old.key, meter);
+            key.update(Some(old), None, ahead);
+            key.finish();
+        }
+        let mut key = KeyWriter::new(self, task.queue, &task.key, meter);
+        key.update(old.filter(|old| old.key == task.key), new, ahead);
+        let position = key.finish();
+
+        let old_size = old.map_or(0, Task::size);
+        let new_size = new.map_or(0, Task::size);
+        if old_size != new_size {
+            let machine = self.head.tasks.queue(task.queue).machine.clone();
+            self.head.resize(&machine, old_size, new_size);
+        }
+        if self.head.tasks.queue(task.queue).is_at_rest() {
+            self.head.tasks.set_due(task.queue, None);
+        }
+        position
+    }
+
+    fn write_task_record(&mut self, old: Option<&Task>, new: Option<&Task>) {
+        match (old, new) {
+            (None, Some(new)) => self.table.insert(keys::task(new.number).into(), to_slice(new)),
+            (Some(_), Some(new)) => self.table.put(keys::task(new.number).into(), to_slice(new)),
+            (Some(old), None) => {
+                self.table.delete(keys::task(old.number).into());
+                for part in Part::ALL.into_iter().filter(|part| old.bytes_of(*part) > 0) {
+                    self.table.delete(keys::part(part, old.number).into());
+                }
+            }
+            (None, None) => {}
+        }
+    }
+
+    fn index_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
+        let Some(task) = new.or(old) else { return };
+        let queue = self.head.tasks.queue_mut(task.queue);
+        if old.is_some_and(Task::is_cancelling) != new.is_some_and(Task::is_cancelling) {
+            queue.cancellations_changed = queue.changed;
+        }
+        if let Some(old) = old {
+            queue.count(&old.state, old.phase.status(), -1);
+            self.table.delete(old.status_entry());
+            for entry in old.cancellation_entries().into_iter().flatten() {
+                self.table.delete(entry);
+            }
+        }
+        if let Some(new) = new {
+            queue.count(&new.state, new.phase.status(), 1);
+            self.table.insert(new.status_entry(), Slice::new(&[]));
+            for entry in new.cancellation_entries().into_iter().flatten() {
+                self.table.insert(entry, Slice::new(&[]));
+            }
+            if TIMED_STATUSES.contains(&new.phase.status()) {
+                self.head.tasks.wake_by(new.queue, new.phase.rank());
+            }
+        }
+    }
+}

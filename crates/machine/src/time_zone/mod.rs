@@ -1,0 +1,117 @@
+//! The rules of time zones, as replicated state (ADR 79).
+//!
+//! Governments change these rules several times a year, so two nodes rarely have the same copy of
+//! them. `apply` therefore knows only the rules that a command has brought through the log. The
+//! node that proposes the command reads them from a [`database`], and turns each [`zone`] into a
+//! plain list of the moments at which its clocks change.
+
+mod database;
+mod zone;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use quorate_api::time_zones::is_newer;
+use quorate_store::Table;
+use serde::{Deserialize, Serialize};
+
+pub use self::database::TimeZoneError;
+pub(crate) use self::zone::Zone;
+use crate::store::{View, encode, key};
+
+/// One release of the [IANA time zone database](https://www.iana.org/time-zones).
+///
+/// A registry starts without any zone. Before the first instance of a definition that
+/// [uses them](crate::Definition::uses_time_zones), propose
+/// [`Command::UpdateTimeZones`](crate::Command::UpdateTimeZones), as the server does.
+///
+/// ```
+/// use quorate_machine::{Command, Definition, TimeZones, simulation::Simulation};
+///
+/// let mut simulation = Simulation::new(&Definition::lifecycle(), 0);
+/// simulation.apply(Command::UpdateTimeZones(TimeZones::bundled()), None);
+/// assert_eq!(simulation.registry.time_zone_version(), Some(TimeZones::bundled_version()));
+/// ```
+#[derive(Clone, PartialEq, Eq, Default)]
+pub struct TimeZones {
+    /// Such as `2026f`. Empty if there are no rules.
+    version: String,
+    zones: BTreeMap<String, Arc<Zone>>,
+}
+
+/// The encoding in commands and in the table. Most zones share their rules with others, so each
+/// set of rules is written once, with the names of its zones.
+#[derive(Serialize, Deserialize)]
+struct Record<'a> {
+    version: &'a str,
+    #[serde(borrow)]
+    names: BTreeMap<Arc<Zone>, Vec<&'a str>>,
+}
+
+impl TimeZones {
+    /// No rules at all.
+    pub(crate) fn none() -> &'static TimeZones {
+        static NONE: TimeZones = TimeZones { version: String::new(), zones: BTreeMap::new() };
+        &NONE
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Zone> {
+        self.zones.get(name).map(AsRef::as_ref)
+    }
+
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut record = Record { version: &self.version, names: BTreeMap::new() };
+        for (name, zone) in &self.zones {
+            record.names.entry(Arc::clone(zone)).or_default().push(name);
+        }
+        let mut bytes = Vec::new();
+        encode(&record, &mut bytes);
+        bytes
+    }
+
+    /// Returns `None` unless `bytes` hold exactly one set of valid rules.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<TimeZones> {
+        let (record, rest) = postcard::take_from_bytes::<Record<'_>>(bytes).ok()?;
+        if !rest.is_empty() || !record.names.keys().all(|zone| zone.is_valid()) {
+            return None;
+        }
+        let mut zones = BTreeMap::new();
+        for (zone, names) in record.names {
+            zones.extend(names.into_iter().map(|name| (name.to_owned(), Arc::clone(&zone))));
+        }
+        Some(TimeZones { version: record.version.to_owned(), zones })
+    }
+
+    /// Reads the rules that [`View::update_time_zones`] has stored.
+    pub(crate) fn load(table: &Table) -> io::Result<Arc<TimeZones>> {
+        let Some(bytes) = table.get(key::TIME_ZONES)? else { return Ok(Arc::default()) };
+        let zones = TimeZones::from_bytes(&bytes).map(Arc::new);
+        zones.ok_or_else(|| io::Error::other("the stored time zones are invalid, which is a bug"))
+    }
+}
+
+impl fmt::Debug for TimeZones {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TimeZones").field("version", &self.version).finish_non_exhaustive()
+    }
+}
+
+impl View {
+    /// The release of the time zone database that timers use, such as `2026f`, if there is one.
+    pub fn time_zone_version(&self) -> Option<&str> {
+        Some(self.head.time_zones.version.as_str()).filter(|version| !version.is_empty())
+    }
+
+    /// Adopts `new` if it is a later release, so the order of concurrent updates does not matter.
+    pub(crate) fn update_time_zones(&mut self, new: &TimeZones) {
+        if !is_newer(&new.version, &self.head.time_zones.version) {
+            return;
+        }
+        let current = Arc::make_mut(&mut self.head.time_zones);
+        current.version.clone_from(&new.version);
+        // A zone that the new release lacks keeps its rules, because instances may still use it.
+        current.zones.extend(new.zones.clone());
+        self.table.put(key::TIME_ZONES.into(), current.to_bytes().into());
+    }
+}

@@ -30,7 +30,9 @@ pub(super) struct Bootstrapping {
 impl Bootstrapping {
     /// Opens or withdraws the operator's request.
     fn follow_operator(&mut self, env: &Env) {
-        let is_asked = self.pid.node == env.init_node && !env.checks.has_cluster();
+        let is_asked = self.pid.node == env.init_node
+            && env.now_us >= env.init_at_us
+            && !env.checks.has_cluster();
         match (self.is_asked, is_asked) {
             (false, true) => self.state.request_init(),
             (true, false) => self.state.withdraw_init(),
@@ -114,6 +116,10 @@ impl SimNode {
             env.after(POLL_US, Event::Bootstrap(Box::new(Step { pid, action: Action::Poll })));
             return Ok(());
         };
+        if env.now_us < env.init_at_us {
+            let what = format!("{} decides on cluster {}", self.node, cluster.id);
+            return Err(Violation::safety("a cluster forms only on request", what));
+        }
         env.log_node(self.node, || format!("decides on cluster {}", cluster.id));
         let written = DataDir::open(self.disk.clone())
             .and_then(|dir| process.record.bootstrap(&dir, cluster));

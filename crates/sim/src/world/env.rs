@@ -37,6 +37,8 @@ pub struct Env {
     pub members_change: bool,
     /// The initial member through which the operator initializes the cluster.
     pub(crate) init_node: NodeId,
+    /// When the operator first asks for that, in microseconds. Until then, no cluster may form.
+    pub(crate) init_at_us: u64,
     /// The newest cluster that the initial members have formed; `None` before the bootstrap.
     pub(crate) cluster: Option<ClusterId>,
     /// Whether a new cluster has replaced one that had a history, because all nodes lost their
@@ -98,6 +100,7 @@ impl Env {
             impersonated: None,
             members_change: false,
             init_node: NodeId::new(1 + seed % profile.nodes),
+            init_at_us: Rng::stream(seed, "init").below(30_000),
             cluster: None,
             is_replaced: false,
             wipes: Wipes::draw(seed, &profile),

@@ -201,6 +201,10 @@ impl Process {
         let id = id.map_err(|error| {
             StartError::Violation(Violation::safety("an intact store opens", error.to_string()))
         })?;
+        if let Some(error) = applier.fatal_damage().filter(|_| damaged_store.is_none()) {
+            let violation = Violation::safety("an intact store is used again", error.to_string());
+            return Err(StartError::Violation(violation));
+        }
         disk.set_store_marked(applier.fatal_damage().is_some());
         let state = id.map_or(StateStorage::InMemory, StateStorage::OnDisk);
         let owner = Owner { cluster, node };

@@ -104,6 +104,9 @@ async fn data_directory_is_locked_and_bound_to_its_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
     let mut cluster = new_cluster(3);
+    // The read at the end waits this long, which is enough for several elections.
+    let config = cluster.config_mut();
+    config.read_timeout = 5 * config.election_timeout;
     let mut nodes = start_all(&mut cluster).await;
     bounded(nodes[0].propose("kept".into())).await.expect("a quorum is running");
     all_connected(&nodes).await;

@@ -26,8 +26,9 @@ async fn a_node_sends_one_backup_at_a_time() {
 /// next backup.
 #[tokio::test]
 async fn a_client_that_does_not_read_its_backup_is_cut_off() {
+    // The timeout is for each of the backup's 9 MiB.
     let cluster =
-        Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(3)).await;
+        Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(1)).await;
     // Make the backup larger than the buffers of both sockets.
     let data = "x".repeat(60_000);
     for id in 0..10 {

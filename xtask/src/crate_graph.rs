@@ -23,7 +23,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("server", &["api", "client", "machine", "quorate", "store", "tls"]),
     ("cli", &["api", "client", "machine", "quorate", "server", "tls", "wal"]),
     ("sim", &["raft", "wal", "replica", "store"]),
-    ("verify", &["machine", "raft", "replica", "sim", "store", "wal"]),
+    ("verify", &["api", "machine", "raft", "replica", "sim", "store", "wal"]),
     ("bench", &["api", "client", "quorate", "tls"]),
     ("e2e", &["api", "client"]),
     ("examples", &["client", "quorate", "sim", "store"]),

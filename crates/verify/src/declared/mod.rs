@@ -75,8 +75,9 @@ impl DeclaredMachines {
         }
     }
 
-    fn observe(&self, registry: Registry) -> Box<dyn ExtensionMachine> {
-        Box::new(ObservedRegistry::new(registry, self.generated.observer(), &self.settings))
+    fn observe(&self, mut registry: Registry) -> Box<dyn ExtensionMachine> {
+        let observer = self.generated.observer(&mut registry);
+        Box::new(ObservedRegistry::new(registry, observer, &self.settings))
     }
 }
 
@@ -264,7 +265,7 @@ mod tests {
     /// Without a cluster, many more definitions fit into a test. `MODEL_SEEDS` sets their number.
     #[test]
     fn one_registry_matches_the_model_and_every_counter_is_hit() {
-        let seeds = std::env::var("MODEL_SEEDS").map_or(16, |seeds| seeds.parse().unwrap());
+        let seeds = std::env::var("MODEL_SEEDS").map_or(32, |seeds| seeds.parse().unwrap());
         let mut missing = COUNTERS.to_vec();
         for seed in 1..=seeds {
             let counters =

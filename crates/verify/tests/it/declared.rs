@@ -13,8 +13,8 @@ fn declared_machines_match_their_models_under_faults() {
         ", defined",
         ", created",
         ", moved to S",
-        ", took ",
-        ", lease_lost",
+        ", leased [l-",
+        "lease_lost",
         " committed, ",
         ", no_transition",
     ] {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorate_machine::Hash;
+use quorate_machine::task::FlowLimits;
 use serde_json::{Map, Value, json};
 
 use super::data::{Assignment, Context, Field, Guard};
@@ -16,6 +17,10 @@ pub(super) const ROOT: &str = "";
 pub(super) const FINISH: &str = "finish";
 /// The one event whose transition lists its source states in `from`.
 pub(super) const CANCEL: &str = "cancel";
+/// The event that reports cancelled tasks.
+pub(super) const STOPPED: &str = "invoke.stopped";
+/// The names of the tasks. Input and output of each are the integer `value`.
+pub(super) const TASKS: [&str; 2] = ["charge", "ship"];
 
 /// One version of a machine.
 #[derive(Clone, Debug, Default)]
@@ -27,8 +32,8 @@ pub(super) struct Chart {
     /// The source states and the transition of [`CANCEL`].
     pub(super) cancel: Option<(Vec<String>, Transition)>,
     pub(super) indexes: Vec<Field>,
-    /// The states of the sequence per [`Field::Account`]. Empty if there is none.
-    pub(super) sequence: Vec<String>,
+    /// The settings of all [`TASKS`], even of those that no state invokes.
+    pub(super) tasks: BTreeMap<&'static str, TaskSettings>,
     pub(super) history: Option<u64>,
     pub(super) migration: Migration,
 }
@@ -46,7 +51,7 @@ pub(super) struct State {
     pub(super) on_done: Vec<Transition>,
     pub(super) timers: Vec<Timer>,
     pub(super) limit: Option<Limit>,
-    pub(super) order: Option<Order>,
+    pub(super) invoke: Option<Invoke>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -78,6 +83,10 @@ pub(super) enum Schedule {
     Backoff,
     /// At the time in [`Field::Due`].
     Due,
+    /// Repeats with this period in milliseconds.
+    Every(u64),
+    /// Repeats with the period of `ByPriority`.
+    EveryByPriority(u64),
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -86,10 +95,65 @@ pub(super) struct Limit {
     pub(super) per: Option<Field>,
 }
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub(super) struct Order {
-    pub(super) field: Field,
-    pub(super) is_descending: bool,
+#[derive(Clone, Debug)]
+pub(super) struct Invoke {
+    pub(super) task: &'static str,
+    /// The input is one more than this field, and fails to evaluate if that is not set.
+    pub(super) input: Field,
+    pub(super) on_done: Vec<Transition>,
+    pub(super) on_error: Vec<Transition>,
+}
+
+#[derive(Copy, Clone, Debug)]
+pub(super) struct TaskSettings {
+    pub(super) attempts: u32,
+    pub(super) delay_ms: u64,
+    pub(super) max_delay_ms: u64,
+    pub(super) lease_ms: u64,
+    pub(super) timeout_ms: u64,
+    /// Whether [`Field::Priority`] is its priority.
+    pub(super) has_priority: bool,
+    pub(super) key: Option<Field>,
+    pub(super) ordered: bool,
+    pub(super) limits: FlowLimits,
+}
+
+impl TaskSettings {
+    fn to_json(self) -> Value {
+        let duration = |ms: u64| json!(format!("{ms}ms"));
+        let mut json = json!({
+            "output": { "value": { "type": "int" } },
+            "retry": {
+                "attempts": self.attempts,
+                "delay": duration(self.delay_ms),
+                "maxDelay": duration(self.max_delay_ms),
+            },
+            "lease": duration(self.lease_ms),
+            "timeout": duration(self.timeout_ms),
+            "ordered": self.ordered,
+        });
+        if self.has_priority {
+            json["priority"] = json!(Field::Priority.reference());
+        }
+        if let Some(key) = self.key {
+            json["key"] = json!(key.reference());
+        }
+        let FlowLimits { max_running, max_running_per_key, rate } = self.limits;
+        for (table, key, count) in [
+            ("concurrency", "max", max_running),
+            ("concurrency", "perKey", max_running_per_key),
+            ("rate", "max", rate.and_then(|rate| rate.max)),
+            ("rate", "perKey", rate.and_then(|rate| rate.per_key)),
+        ] {
+            if let Some(count) = count {
+                json[table][key] = json!(count);
+            }
+        }
+        if let Some(rate) = rate {
+            json["rate"]["per"] = duration(rate.per_ms);
+        }
+        json
+    }
 }
 
 /// How the instances of the previous version migrate.
@@ -183,6 +247,17 @@ impl Chart {
             || self.states.values().any(|state| state.on.contains_key(key))
     }
 
+    /// # Panics
+    /// If the state invokes no task.
+    pub(super) fn invoke(&self, path: &str) -> &Invoke {
+        self.states[path].invoke.as_ref().expect("the state invokes a task")
+    }
+
+    pub(super) fn invoked_tasks(&self) -> impl Iterator<Item = (&&'static str, &TaskSettings)> {
+        let invocations = || self.states.values().flat_map(|state| &state.invoke);
+        self.tasks.iter().filter(move |(name, _)| invocations().any(|it| it.task == **name))
+    }
+
     /// The definition, as a user would write it.
     pub(super) fn to_json(&self) -> Value {
         let mut json = self.state_json(ROOT);
@@ -198,9 +273,8 @@ impl Chart {
             json["on"][CANCEL] = transition.to_json(ROOT);
             json["on"][CANCEL]["from"] = json!(sources);
         }
-        if !self.sequence.is_empty() {
-            json["sequence"] =
-                json!({ "per": Field::Account.reference(), "states": self.sequence });
+        for (name, settings) in self.invoked_tasks() {
+            json["tasks"][name] = settings.to_json();
         }
         if let Some(history) = self.history {
             json["history"] = json!(history);
@@ -253,7 +327,11 @@ impl Chart {
                 }
                 _ if *name == schedule.text() => json["after"][name] = list(transitions),
                 _ => {
-                    let key = if *schedule == Schedule::Due { "at" } else { "delay" };
+                    let key = match schedule {
+                        Schedule::Due => "at",
+                        Schedule::Every(_) | Schedule::EveryByPriority(_) => "every",
+                        Schedule::Fixed(_) | Schedule::ByPriority(_) | Schedule::Backoff => "delay",
+                    };
                     json["after"][name] =
                         json!({ key: schedule.text(), "transitions": list(transitions) });
                 }
@@ -265,9 +343,14 @@ impl Chart {
                 json["limit"]["per"] = json!(per.reference());
             }
         }
-        if let Some(Order { field, is_descending }) = state.order {
-            let sign = if is_descending { "-" } else { "" };
-            json["order"] = json!([format!("{sign}{}", field.reference())]);
+        if let Some(Invoke { task, input, on_done, on_error }) = &state.invoke {
+            let value = format!("{} + 1", input.reference());
+            json["invoke"] = json!({ "task": task, "input": { "value": value } });
+            for (key, transitions) in [("onDone", on_done), ("onError", on_error)] {
+                if !transitions.is_empty() {
+                    json["invoke"][key] = list(transitions);
+                }
+            }
         }
         json
     }
@@ -276,7 +359,9 @@ impl Chart {
 /// The keys under `on` that match an event, in the order in which a state tries them.
 fn keys_of(event: &str) -> impl Iterator<Item = &str> {
     let is_log = is_within(event, "log");
-    [Some(event), is_log.then_some("log.*"), Some("*")].into_iter().flatten()
+    [Some(event), is_log.then_some("log.*"), (event != STOPPED).then_some("*")]
+        .into_iter()
+        .flatten()
 }
 
 impl State {
@@ -285,7 +370,11 @@ impl State {
         let of_events = self.on.values_mut().flatten();
         let of_timers = self.timers.iter_mut().flat_map(|timer| &mut timer.transitions);
         let all = of_events.chain(of_timers).chain(&mut self.always).chain(&mut self.on_done);
-        all.filter_map(|transition| transition.target.as_mut()).chain(&mut self.initial)
+        let of_task =
+            self.invoke.iter_mut().flat_map(|it| it.on_done.iter_mut().chain(&mut it.on_error));
+        all.chain(of_task)
+            .filter_map(|transition| transition.target.as_mut())
+            .chain(&mut self.initial)
     }
 }
 
@@ -314,10 +403,16 @@ impl Transition {
 }
 
 impl Schedule {
+    pub(super) fn repeats(self) -> bool {
+        matches!(self, Schedule::Every(_) | Schedule::EveryByPriority(_))
+    }
+
     fn text(self) -> String {
         match self {
-            Schedule::Fixed(delay_ms) => format!("{delay_ms}ms"),
-            Schedule::ByPriority(step_ms) => format!("(ctx.priority + 1) * {step_ms}"),
+            Schedule::Fixed(delay_ms) | Schedule::Every(delay_ms) => format!("{delay_ms}ms"),
+            Schedule::ByPriority(step_ms) | Schedule::EveryByPriority(step_ms) => {
+                format!("(ctx.priority + 1) * {step_ms}")
+            }
             Schedule::Backoff => "backoff(ctx.tries + 1, '600ms', '2s')".to_owned(),
             Schedule::Due => Field::Due.reference(),
         }
@@ -326,8 +421,10 @@ impl Schedule {
     /// When a timer of the instance `id` expires if it starts at `start_ms`. `None`: never.
     pub(super) fn deadline_ms(self, id: &str, context: &Context, start_ms: u64) -> Option<u64> {
         let delay_ms = match self {
-            Schedule::Fixed(delay_ms) => delay_ms,
-            Schedule::ByPriority(step_ms) => (context[Field::Priority]? + 1) * step_ms,
+            Schedule::Fixed(delay_ms) | Schedule::Every(delay_ms) => delay_ms,
+            Schedule::ByPriority(step_ms) | Schedule::EveryByPriority(step_ms) => {
+                (context[Field::Priority]? + 1) * step_ms
+            }
             Schedule::Backoff => {
                 let tries = context[Field::Tries]?;
                 let ceiling_ms = (600_u64 << tries).min(2_000);

@@ -3,26 +3,30 @@
 
 use std::collections::VecDeque;
 
-use quorate_machine::{
-    BulkAction, BulkCommand, Command, Expect, Lease, ProposeCommand, Reply, TakeCommand, Trigger,
+use quorate_api::task::{Lease, TaskStatus};
+use quorate_machine::task::{
+    Action, HandlerError, LeaseRequest, Operation, Output, Renewal, Report, Resolution, Selection,
+    TaskCommand, TaskReply,
 };
+use quorate_machine::{BulkAction, BulkCommand, Command, Expect, ProposeCommand, Reply, Trigger};
 use quorate_sim::rng::Rng;
 
-use super::chart::{CANCEL, FINISH, lineage};
-use super::data::{CONDITIONS, Context, Field, Guard, MAX_TRIES};
+use super::chart::{CANCEL, FINISH, TASKS, lineage};
+use super::data::{Context, DECLINED, Field, Guard, MAX_TRIES};
+use super::generate::flow_limits;
 use super::model::Model;
 use super::{Catalog, IDS, Key, MACHINES, pick};
 
 const EVENTS: [&str; 8] =
     ["start", "next", "retry", FINISH, "log", "log.slow disk", CANCEL, "unheard of"];
 /// How many leases a client keeps. Most of them have ended.
-const MAX_LEASES: usize = 3;
+const MAX_LEASES: usize = 6;
 
 /// What a client remembers between its commands.
 #[derive(Debug)]
 pub(in crate::declared) struct Client {
     rng: Rng,
-    leases: VecDeque<(Key, Lease)>,
+    leases: VecDeque<Lease>,
     /// The next step of a bulk operation or a migration. It may be sent several times.
     continuation: Option<Command>,
 }
@@ -35,9 +39,17 @@ impl Client {
     /// Keeps the leases and cursors in a reply, for later commands.
     pub(in crate::declared) fn on_reply(&mut self, command: &Command, reply: &Reply) {
         match (command, reply) {
-            (Command::Take(take), Reply::Taken(taken)) => {
-                let leases = taken.instances.iter();
-                self.leases.extend(leases.map(|it| (Key::new(&take.machine, &it.id), it.lease)));
+            (Command::Task(command), Reply::Task(TaskReply::Resolved(step)))
+                if step.cursor.is_some() =>
+            {
+                let mut next = command.clone();
+                if let Operation::Resolve { cursor, .. } = &mut next.operation {
+                    *cursor = step.cursor;
+                }
+                self.continuation = Some(Command::Task(next));
+            }
+            (_, Reply::Task(TaskReply::Polled { leases, .. })) => {
+                self.leases.extend(leases);
                 self.leases.drain(..self.leases.len().saturating_sub(MAX_LEASES));
             }
             (Command::Bulk(bulk), Reply::Bulk(step)) if step.cursor.is_some() => {
@@ -69,9 +81,12 @@ impl Client {
             self.continuation.take_if(|_| self.rng.chance(700));
             return continuation;
         }
+        let has_tasks = model.task_summaries().iter().any(|it| it.instance.machine == machine);
+        if self.rng.chance(if has_tasks { 450 } else { 20 }) {
+            return self.task_command(machine, model);
+        }
         match self.rng.below(100) {
-            0..55 => self.step(model),
-            55..72 => self.take(machine, model),
+            0..72 => self.step(model),
             72..78 => Command::Delete {
                 machine: machine.to_owned(),
                 id: pick(&mut self.rng, &IDS).to_owned(),
@@ -96,7 +111,7 @@ impl Client {
     /// A creation or a proposal.
     fn step(&mut self, model: &Model) -> Command {
         let machine = self.machine();
-        let mut key = self.key(machine);
+        let key = self.key(machine);
         // Long before the log time, so that a timer that counted from it would be overdue.
         let original_time_ms = self.rng.chance(100).then_some(1);
         if self.rng.chance(if model.leaf(key).is_some() { 30 } else { 750 }) {
@@ -105,15 +120,11 @@ impl Client {
             let id = key.id.to_owned();
             return Command::creation(machine.to_owned(), id, context, state, original_time_ms);
         }
-        let mut expect = Expect::default();
-        if self.rng.chance(250)
-            && let Some((leased, lease)) = self.rng.pick(self.leases.make_contiguous())
-        {
-            key = *leased;
-            expect.lease = Some(*lease);
-        }
-        expect.state = self.rng.chance(80).then(|| self.state(key, model));
-        expect.revision = self.rng.chance(30).then(|| self.rng.between(1, 3));
+        let expect = Expect {
+            state: self.rng.chance(80).then(|| self.state(key, model)),
+            revision: self.rng.chance(30).then(|| self.rng.between(1, 3)),
+            etag: None,
+        };
         let trigger = if self.rng.chance(60) {
             Trigger::Force(self.state(key, model))
         } else {
@@ -169,24 +180,6 @@ impl Client {
         Some(self.event(key, model)).filter(|event| *event != FINISH).unwrap_or("next").to_owned()
     }
 
-    fn take(&mut self, machine: &'static str, model: &Model) -> Command {
-        let key = self.key(machine);
-        let state = match model.leaf(key) {
-            Some(leaf) if self.rng.chance(500) => leaf.to_owned(),
-            Some(_) | None => self.state(key, model),
-        };
-        let event = self.plain_event(key, model);
-        let rng = &mut self.rng;
-        Command::Take(TakeCommand {
-            condition: rng.chance(300).then(|| pick(rng, &CONDITIONS).text()),
-            max: pick(rng, &[1, 1, 2, 6]),
-            candidates: rng
-                .chance(150)
-                .then(|| (0..3).map(|_| pick(rng, &IDS).to_owned()).collect()),
-            ..TakeCommand::new(machine, state, event)
-        })
-    }
-
     fn bulk(&mut self, machine: &'static str, model: &Model) -> Command {
         let key = self.key(machine);
         let action = if self.rng.chance(200) {
@@ -210,5 +203,113 @@ impl Client {
 
     fn bulk_limit(&mut self) -> u32 {
         pick(&mut self.rng, &[0, 1, 2, 1_000])
+    }
+}
+
+/// # Workers and operators
+impl Client {
+    fn task_command(&mut self, machine: &'static str, model: &Model) -> Command {
+        let command = |operation| {
+            Command::Task(TaskCommand { machine: machine.to_owned(), cluster: 0, operation })
+        };
+        let leases = self.some_leases(machine, model);
+        command(match self.rng.below(100) {
+            0..8 if !leases.is_empty() => {
+                let complete =
+                    command(Operation::Complete { lease: leases[0], output: self.output() });
+                return Command::Transact(vec![complete, self.step(model)]);
+            }
+            8..22 if !leases.is_empty() => {
+                let renewal = |lease| Renewal {
+                    lease,
+                    progress: self.rng.chance(500).then(|| self.rng.below(100).to_string()),
+                };
+                Operation::Renew(leases.into_iter().map(renewal).collect())
+            }
+            22..34 => self.resolve(machine, model),
+            34..40 => Operation::Update {
+                task: pick(&mut self.rng, &TASKS).to_owned(),
+                paused: self.rng.chance(800).then(|| self.rng.chance(150)),
+                overrides: self.rng.chance(500).then(|| flow_limits(&mut self.rng, true)),
+            },
+            _ => Operation::Poll {
+                reports: leases.into_iter().map(|lease| self.report(lease)).collect(),
+                request: self.rng.chance(900).then(|| self.lease_request(machine, model)),
+            },
+        })
+    }
+
+    /// Some of the valid leases, and sometimes one that has ended, repeats or is another machine's.
+    fn some_leases(&mut self, machine: &str, model: &Model) -> Vec<Lease> {
+        let tasks = model.task_summaries().into_iter().filter(|it| it.instance.machine == machine);
+        let mut leases: Vec<Lease> =
+            tasks.filter_map(|task| task.lease).filter(|_| self.rng.chance(500)).collect();
+        if self.rng.chance(300) {
+            leases.extend(self.rng.pick(self.leases.make_contiguous()));
+        }
+        leases
+    }
+
+    fn lease_request(&mut self, machine: &str, model: &Model) -> LeaseRequest {
+        let rng = &mut self.rng;
+        let queues = model.queues().filter(|name| name.machine == machine);
+        let mut tasks: Vec<String> = queues.map(|name| name.task.to_owned()).collect();
+        if tasks.is_empty() || rng.chance(200) {
+            tasks = vec![pick(rng, &TASKS).to_owned()];
+        }
+        LeaseRequest {
+            worker: format!("worker {}", rng.below(2)),
+            tasks,
+            max: pick(rng, &[1, 1, 1, 2, 6]),
+            key: rng.chance(100).then(|| pick(rng, &["", "0", "owner 0", "owner 1"]).to_owned()),
+        }
+    }
+
+    fn report(&mut self, lease: Lease) -> Report {
+        let delay_ms = pick(&mut self.rng, &[0, 0, 200]);
+        let action = match self.rng.below(10) {
+            0..4 => Action::Complete(self.output()),
+            4..8 => Action::Fail {
+                error: HandlerError {
+                    code: pick(&mut self.rng, &["error", DECLINED]).to_owned(),
+                    message: "it broke".to_owned(),
+                    stack: None,
+                },
+                permanent: self.rng.chance(200),
+                delay_ms: self.rng.chance(300).then_some(delay_ms),
+            },
+            _ => Action::Release { delay_ms },
+        };
+        Report { lease, action }
+    }
+
+    fn output(&mut self) -> Output {
+        let value = self.rng.between(1, MAX_TRIES);
+        match self.rng.below(12) {
+            0 => Output::None,
+            1 => Output::Json(r#"{"value":"wrong"}"#.to_owned()),
+            _ => Output::Json(format!(r#"{{"value":{value},"undeclared":true}}"#)),
+        }
+    }
+
+    fn resolve(&mut self, machine: &str, model: &Model) -> Operation {
+        let resolution = match self.rng.below(4) {
+            0 => Resolution::Complete(Output::None),
+            1 => Resolution::Complete(self.output()),
+            _ => Resolution::Retry,
+        };
+        let rng = &mut self.rng;
+        let mut tasks = model.task_summaries();
+        tasks.retain(|task| {
+            task.instance.machine == machine
+                && rng.chance(if task.status == TaskStatus::Failed { 500 } else { 50 })
+        });
+        let selection = if tasks.is_empty() {
+            let code = rng.chance(200).then(|| DECLINED.to_owned());
+            Selection::Queue { task: pick(rng, &TASKS).to_owned(), code }
+        } else {
+            Selection::Ids(tasks.iter().map(|task| task.id).collect())
+        };
+        Operation::Resolve { resolution, selection, cursor: None }
     }
 }

@@ -21,11 +21,22 @@ pub(super) enum Field {
     Tries,
     /// [`Assignment::Mark`] appends a digit to it, so it shows the order of assignments.
     Trail,
+    /// How often `invoke.stopped` was handled. Its guards read this, so that it cannot loop.
+    Stops,
 }
 
-const FIELDS: [Field; 6] =
-    [Field::Owner, Field::Priority, Field::Account, Field::Due, Field::Tries, Field::Trail];
+const FIELDS: [Field; 7] = [
+    Field::Owner,
+    Field::Priority,
+    Field::Account,
+    Field::Due,
+    Field::Tries,
+    Field::Trail,
+    Field::Stops,
+];
 pub(super) const MAX_TRIES: u64 = 3;
+/// The one error code that guards ask for.
+pub(super) const DECLINED: &str = "declined";
 const TRAIL_MODULUS: u64 = 1_000_003;
 
 impl Field {
@@ -37,12 +48,18 @@ impl Field {
             Field::Due => "due",
             Field::Tries => "tries",
             Field::Trail => "trail",
+            Field::Stops => "stops",
         }
     }
 
     /// The field in an expression.
     pub(super) fn reference(self) -> String {
         format!("ctx.{}", self.name())
+    }
+
+    /// A value of the field as the key of a task.
+    pub(super) fn as_key(self, value: Option<u64>) -> String {
+        value.map(|_| self.to_json(value).to_string().replace('"', "")).unwrap_or_default()
     }
 
     /// A value of the field. As text, it is also a literal in an expression.
@@ -68,6 +85,7 @@ impl Context {
             "due": { "type": "int", "optional": true },
             "tries": { "type": "int", "default": 0, "max": MAX_TRIES },
             "trail": { "type": "int", "default": 0 },
+            "stops": { "type": "int", "default": 0 },
         })
     }
 
@@ -90,6 +108,7 @@ impl Context {
         let mut context = Context::from_json(&serde_json::from_str(text).expect("it is an object"));
         context[Field::Tries].get_or_insert(0);
         context[Field::Trail].get_or_insert(0);
+        context[Field::Stops].get_or_insert(0);
         context
     }
 }
@@ -118,9 +137,13 @@ pub(super) enum Guard {
     TrailDivides(u64),
     /// The `value` in the payload of the event is above this number.
     PayloadAbove(u64),
+    /// The same for the output of a task.
+    OutputAbove(u64),
+    /// The error of a task has the code [`DECLINED`], for which the model's payload is 1.
+    Declined,
 }
 
-/// The conditions of `take` and of queries. An index can answer the equalities.
+/// The conditions of bulk operations and of queries. An index can answer the equalities.
 pub(super) const CONDITIONS: [Guard; 7] = [
     Guard::Below(Field::Tries, 1),
     Guard::Equals(Field::Owner, 0),
@@ -145,7 +168,13 @@ impl Guard {
             Guard::Below(field, bound) => format!("{} < {bound}", field.reference()),
             Guard::TrailDivides(divisor) => format!("ctx.trail % {divisor} == 0"),
             Guard::PayloadAbove(bound) => format!("event.value > {bound}"),
+            Guard::OutputAbove(bound) => format!("event.output.value > {bound}"),
+            Guard::Declined => format!("event.error.code == '{DECLINED}'"),
         }
+    }
+
+    pub(super) fn fails(self, context: &Context) -> bool {
+        matches!(self, Guard::Below(field, _) if context[field].is_none())
     }
 
     pub(super) fn holds(self, context: &Context, payload: Option<u64>) -> bool {
@@ -155,7 +184,10 @@ impl Guard {
             Guard::TrailDivides(divisor) => {
                 context[Field::Trail].is_some_and(|trail| trail.is_multiple_of(divisor))
             }
-            Guard::PayloadAbove(bound) => payload.is_some_and(|value| value > bound),
+            Guard::Declined => payload == Some(1),
+            Guard::PayloadAbove(bound) | Guard::OutputAbove(bound) => {
+                payload.is_some_and(|value| value > bound)
+            }
         }
     }
 }
@@ -171,6 +203,11 @@ pub(super) enum Assignment {
     Swap,
     /// Sets the priority to the `value` in the payload of the event.
     CopyPayload,
+    /// The same for the output of a task.
+    CopyOutput,
+    /// Counts an `invoke.stopped`, and adds a power of ten to the trail for each of its outcomes.
+    /// The model's payload is their sum.
+    CountStop,
 }
 
 impl Assignment {
@@ -185,6 +222,16 @@ impl Assignment {
             }
             Assignment::Swap => json!({ "priority": "ctx.tries", "tries": "ctx.priority" }),
             Assignment::CopyPayload => json!({ "priority": "event.value" }),
+            Assignment::CopyOutput => json!({ "priority": "event.output.value" }),
+            Assignment::CountStop => {
+                let mut trail = Field::Trail.reference();
+                for (power, outcome) in (0..).zip(["not_started", "failed", "unknown", "completed"])
+                {
+                    let count = format!("size(event.tasks.filter(t, t.outcome == '{outcome}'))");
+                    trail += &format!(" + {} * {count}", 10_u64.pow(power));
+                }
+                json!({ "stops": "ctx.stops + 1", "trail": trail })
+            }
         }
     }
 
@@ -205,7 +252,11 @@ impl Assignment {
                 context[Field::Priority] = old[Field::Tries];
                 context[Field::Tries] = old[Field::Priority];
             }
-            Assignment::CopyPayload => context[Field::Priority] = payload,
+            Assignment::CopyPayload | Assignment::CopyOutput => context[Field::Priority] = payload,
+            Assignment::CountStop => {
+                context[Field::Stops] = old[Field::Stops].map(|it| it + 1);
+                context[Field::Trail] = old[Field::Trail].map(|it| it + payload.unwrap_or(0));
+            }
         }
         if context[Field::Tries] > Some(MAX_TRIES) {
             return Err(RejectionCode::InvariantViolated);

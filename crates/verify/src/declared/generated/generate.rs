@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
+use quorate_machine::task::{FlowLimits, RateLimit};
 use quorate_machine::{Command, Format, parse};
 use quorate_sim::rng::Rng;
 
 use super::chart::{
-    Chart, FINISH, Limit, Migration, Order, RETAIN, ROOT, Schedule, State, TIMEOUT, Timer,
-    Transition, is_within, lineage, parent,
+    Chart, FINISH, Invoke, Limit, Migration, RETAIN, ROOT, STOPPED, Schedule, State, TASKS,
+    TIMEOUT, TaskSettings, Timer, Transition, is_within, lineage, parent,
 };
 use super::data::{Assignment, Field, Guard, MAX_TRIES};
 use super::pick;
@@ -43,7 +44,12 @@ pub(super) struct Version {
 /// # Panics
 /// If the parser refuses a definition for an unexpected reason.
 pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<Version> {
-    let mut generator = Generator { max_depth: pick(rng, &[1, 2, 3, 3]), rng, names: 0 };
+    let mut generator = Generator {
+        max_depth: pick(rng, &[1, 2, 3, 3]),
+        invokes_per_mille: pick(rng, &[0, 400, 900, 900]),
+        rng,
+        names: 0,
+    };
     let mut versions: Vec<Version> = Vec::new();
     while versions.len() < len {
         let chart = match versions.last() {
@@ -65,10 +71,24 @@ pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<
     versions
 }
 
+/// Draws limits for a queue, so small that a few tasks reach them.
+pub(super) fn flow_limits(rng: &mut Rng, has_keys: bool) -> FlowLimits {
+    let per_ms = pick(rng, &[200, 600]);
+    let mut count = |is_allowed: bool| (is_allowed && rng.chance(200)).then(|| pick(rng, &[1, 2]));
+    let rate = RateLimit { max: count(true), per_key: count(has_keys), per_ms };
+    FlowLimits {
+        max_running: count(true),
+        max_running_per_key: count(has_keys),
+        rate: rate.max.or(rate.per_key).map(|_| rate),
+    }
+}
+
 struct Generator<'a> {
     rng: &'a mut Rng,
     /// The most levels of states in the first version. 1 makes it flat.
     max_depth: usize,
+    /// The chance that a state invokes a task.
+    invokes_per_mille: u64,
     /// How many states have been named.
     names: u64,
 }
@@ -185,7 +205,49 @@ impl Generator<'_> {
         });
         let indexed = [Field::Owner, Field::Priority, Field::Account, Field::Tries];
         chart.indexes = indexed.into_iter().filter(|_| self.rng.chance(600)).collect();
-        chart.sequence = if self.rng.chance(400) { self.live_states(chart) } else { Vec::new() };
+        for name in TASKS {
+            if self.rng.chance(per_mille.max(500)) {
+                chart.tasks.insert(name, self.task_settings());
+            }
+        }
+    }
+
+    fn task_settings(&mut self) -> TaskSettings {
+        let rng = &mut *self.rng;
+        let key = pick(rng, &[None, Some(Field::Owner), Some(Field::Owner), Some(Field::Account)]);
+        let lease_ms = pick(rng, &[150, 500, 1_500]);
+        TaskSettings {
+            attempts: pick(rng, &[1, 2, 4]),
+            delay_ms: pick(rng, &[0, 100]),
+            max_delay_ms: 300,
+            lease_ms,
+            timeout_ms: lease_ms + pick(rng, &[0, 50, 2_000]),
+            has_priority: rng.chance(400),
+            key,
+            ordered: rng.chance(250),
+            limits: flow_limits(rng, key.is_some()),
+        }
+    }
+
+    fn invoke(&mut self, chart: &Chart) -> Invoke {
+        let mut on_done =
+            if self.rng.chance(900) { self.transitions(chart, None) } else { Vec::new() };
+        if let Some(first) = on_done.first_mut().filter(|_| self.rng.chance(500)) {
+            first.guard = first.guard.map(|_| Guard::OutputAbove(1));
+            first.assign.push(Assignment::CopyOutput);
+        }
+        let mut on_error =
+            if self.rng.chance(600) { self.transitions(chart, None) } else { Vec::new() };
+        if let Some(first) = on_error.first_mut().filter(|_| self.rng.chance(400)) {
+            first.guard = Some(Guard::Declined);
+        }
+        Invoke {
+            // Most tasks share one queue, so that they compete.
+            task: TASKS[usize::from(self.rng.chance(250))],
+            input: if self.rng.chance(100) { Field::Account } else { Field::Trail },
+            on_done,
+            on_error,
+        }
     }
 
     fn state(&mut self, chart: &Chart, path: &str) -> State {
@@ -228,10 +290,13 @@ impl Generator<'_> {
                 max: pick(self.rng, &[1, 1, 2]),
                 per: pick(self.rng, &[None, Some(Field::Owner), Some(Field::Account)]),
             });
-            state.order = self.rng.chance(300).then(|| Order {
-                field: pick(self.rng, &[Field::Priority, Field::Account]),
-                is_descending: self.rng.chance(500),
-            });
+            state.invoke = self.rng.chance(self.invokes_per_mille).then(|| self.invoke(chart));
+            if self.rng.chance(self.invokes_per_mille / 4) {
+                let mut transition = self.transition(chart, None);
+                transition.guard = Some(Guard::Below(Field::Stops, self.rng.between(2, 8)));
+                transition.assign.push(Assignment::CountStop);
+                state.on.insert(STOPPED, vec![transition]);
+            }
         }
         state
     }
@@ -254,6 +319,15 @@ impl Generator<'_> {
         if self.rng.chance(200) {
             let transitions = self.transitions(chart, None);
             timers.push(Timer { name: "remind", schedule: self.schedule(), transitions });
+        }
+        if self.rng.chance(100) {
+            let schedule =
+                pick(self.rng, &[Schedule::Every(1_200), Schedule::EveryByPriority(800)]);
+            timers.push(Timer {
+                name: "tick",
+                schedule,
+                transitions: self.transitions(chart, None),
+            });
         }
         if path != ROOT && self.rng.chance(350) {
             let mut transitions = self.transitions(chart, None);

@@ -20,18 +20,19 @@ mod model;
 mod observe;
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_machine::{Command, Limits, LogPosition, Reply};
+use quorate_machine::{Command, Limits, LogPosition, Registry};
 use quorate_sim::check::Violation;
 use quorate_sim::rng::Rng;
 
 pub(super) use self::commands::Client;
 use self::generate::Version;
-use self::model::Model;
 pub use self::model::coverage::COUNTERS;
 pub(super) use self::model::text::of_reply as reply_text;
+use self::model::{BrokenRule, Model};
 pub(super) use self::observe::Observer;
 use self::observe::{Change, Entry, FeedPart, Observation};
 
@@ -61,6 +62,15 @@ fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
     *rng.pick(items).expect("the list is not empty")
 }
 
+/// Describes how what an entry has left differs from what the model expects.
+fn difference<T: PartialEq + Debug>(found: &[T], expected: &[T]) -> Option<String> {
+    (found != expected).then(|| {
+        let surplus: Vec<_> = found.iter().filter(|it| !expected.contains(it)).collect();
+        let missing: Vec<_> = expected.iter().filter(|it| !found.contains(it)).collect();
+        format!("leaves {surplus:?}, not {missing:?}")
+    })
+}
+
 /// The generated machines of one run, with the model of their instances.
 #[derive(Debug)]
 pub(super) struct Generated {
@@ -70,8 +80,6 @@ pub(super) struct Generated {
     compared: Arc<AtomicU64>,
     /// The events so far, without those that were evicted by their own entry.
     feed: Vec<(LogPosition, Change)>,
-    /// The position of the newest lease.
-    newest_lease: LogPosition,
 }
 
 impl Generated {
@@ -86,15 +94,12 @@ impl Generated {
             model: Model::new(limits),
             compared: Arc::default(),
             feed: Vec::new(),
-            newest_lease: LogPosition::default(),
         }
     }
 
     /// Creates the observer for one node.
-    pub(super) fn observer(&self) -> Observer {
-        let catalog = Arc::clone(&self.catalog);
-        let compared = Arc::clone(&self.compared);
-        Observer { catalog, compared, entries: 0, observations: Vec::new() }
+    pub(super) fn observer(&self, registry: &mut Registry) -> Observer {
+        Observer::attach(registry, Arc::clone(&self.catalog), Arc::clone(&self.compared))
     }
 
     pub(super) fn next_command(&self, client: &mut Client) -> Command {
@@ -116,57 +121,59 @@ impl Generated {
 
     fn check_entry(&mut self, entry: &Entry) -> Result<(), Violation> {
         self.compared.store(entry.index, Ordering::Relaxed);
-        self.model.begin(entry.index, entry.now_ms);
+        self.model.begin(entry);
+        let mut wrong_reply = None;
         if let Some((command, reply)) = &entry.command {
             let expected = self.model.apply(&self.catalog, command, reply);
             let found = reply_text(reply);
-            if found != expected {
-                return Err(self.mismatch(entry, &format!("replies {found:?}, not {expected:?}")));
-            }
-            self.check_leases(reply)?;
+            wrong_reply =
+                (found != expected).then(|| format!("replies {found:?}, not {expected:?}"));
+            self.model.follow_remaining_steps();
         } else {
             self.model.fire_all_timers();
+            self.model.follow_remaining_steps();
+            self.model.check_expiries();
         }
-        entry.built.iter().for_each(|machine| self.model.on_indexes_built(machine));
-
-        let expected = self.model.summaries();
-        if entry.instances != expected {
-            let found: Vec<_> =
-                entry.instances.iter().filter(|it| !expected.contains(it)).collect();
-            let missing: Vec<_> =
-                expected.iter().filter(|it| !entry.instances.contains(it)).collect();
-            return Err(self.mismatch(entry, &format!("leaves {found:?}, not {missing:?}")));
+        let difference = wrong_reply
+            .or_else(|| difference(&entry.instances, &self.model.summaries()))
+            .or_else(|| difference(&entry.tasks, &self.model.task_summaries()));
+        if let Some(what) = difference {
+            return Err(self.violation(
+                "a declared machine matches the reference model",
+                entry,
+                &what,
+            ));
         }
-        // The registry also wakes at once if it has indexes to build or garbage to collect.
-        let due_ms = self.model.due_ms();
-        let with_backlog = Some(due_ms.map_or(entry.now_ms, |due_ms| due_ms.min(entry.now_ms)));
-        if entry.wake_at_ms != due_ms && entry.wake_at_ms != with_backlog {
-            let what =
-                format!("after entry {}, at {:?}, not {due_ms:?}", entry.index, entry.wake_at_ms);
-            return Err(Violation::safety("a registry wakes for its earliest timer", what));
+        self.model.check_startable(&entry.startable);
+        if let Some(BrokenRule { rule, evidence }) = &self.model.broken_rule {
+            return Err(self.violation(rule, entry, evidence));
         }
+        self.check_wake(entry)?;
         self.check_new_events(entry)
     }
 
-    /// Describes a difference, with the definitions that it takes to understand it.
-    fn mismatch(&self, entry: &Entry, what: &str) -> Violation {
+    fn check_wake(&self, entry: &Entry) -> Result<(), Violation> {
+        let task_ms = self.model.task_due_ms().map(|due_ms| due_ms.max(entry.now_ms));
+        let due_ms = self.model.due_ms().into_iter().chain(task_ms).min().unwrap_or(u64::MAX);
+        let wake_at_ms = entry.wake_at_ms.unwrap_or(u64::MAX);
+        // The registry also wakes at once if it has indexes to build or garbage to collect. A queue
+        // wakes it for its rate, and for leases that have been renewed or have ended since.
+        let may_be_early = wake_at_ms == entry.now_ms || self.model.queues().next().is_some();
+        if wake_at_ms == due_ms || (wake_at_ms < due_ms && may_be_early) {
+            return Ok(());
+        }
+        let what = format!("after entry {}, at {wake_at_ms}, not {due_ms}", entry.index);
+        Err(Violation::safety("a registry wakes for its earliest timer", what))
+    }
+
+    /// Describes a violation, with the definitions that it takes to understand it.
+    fn violation(&self, rule: &'static str, entry: &Entry, what: &str) -> Violation {
         let command = entry.command.as_ref().map(|(command, _)| command);
         let mut text = format!("entry {} at {}, {command:?}, {what}", entry.index, entry.now_ms);
         for chart in MACHINES.iter().flat_map(|(machine, _)| self.model.versions(machine)) {
             text += &format!("\n{}", chart.to_json());
         }
-        Violation::safety("a declared machine matches the reference model", text)
-    }
-
-    fn check_leases(&mut self, reply: &Reply) -> Result<(), Violation> {
-        let Reply::Taken(taken) = reply else { return Ok(()) };
-        for instance in &taken.instances {
-            if instance.lease.0.log <= self.newest_lease {
-                return Err(Violation::safety("a lease never repeats", format!("{instance:?}")));
-            }
-            self.newest_lease = instance.lease.0.log;
-        }
-        Ok(())
+        Violation::safety(rule, text)
     }
 
     fn check_new_events(&mut self, entry: &Entry) -> Result<(), Violation> {

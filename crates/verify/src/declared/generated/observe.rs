@@ -2,16 +2,21 @@
 //! the registry's indexes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 
+use quorate_api::task::{Lease, TaskId, TaskStatus};
+use quorate_machine::task::{LeaseRequest, TaskStep};
 use quorate_machine::{
     Command, EventFilter, Filter, HistoryKind, LogPosition, QueryError, Registry, Reply,
+    StateObserver, View,
 };
 use quorate_replica::state_machine::{self, StateMachine};
 use quorate_sim::check::Violation;
 
+use super::chart::TASKS;
 use super::data::{CONDITIONS, Context};
+use super::model::QueueName;
 use super::{Catalog, IDS, Key, MACHINES};
 
 /// Every node audits its indexes and reads its whole feed after this many entries that it observes.
@@ -29,6 +34,54 @@ pub(super) struct Summary {
     pub(super) since_ms: u64,
     /// The state, the name and the deadline of each timer, in the order in which they fire.
     pub(super) timers: Vec<(String, String, u64)>,
+}
+
+/// What the model and a node must agree on about an open task.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct TaskSummary {
+    pub(super) id: TaskId,
+    pub(super) instance: Key,
+    pub(super) task: String,
+    pub(super) state: String,
+    pub(super) status: TaskStatus,
+    pub(super) key: String,
+    pub(super) priority: u64,
+    pub(super) attempt: u32,
+    pub(super) lease: Option<Lease>,
+    /// When its lease or its delay ends.
+    pub(super) due_ms: Option<u64>,
+    /// Only while it has a lease, because reading it takes another query.
+    pub(super) input: Option<u64>,
+    /// The code of its last error.
+    pub(super) error: Option<String>,
+    pub(super) progress: Option<String>,
+}
+
+/// A [`TaskStep`] that borrows nothing.
+#[derive(Copy, Clone, Debug)]
+pub(super) enum Step {
+    FireTimers(Key),
+    Expire(u64),
+    Start(Lease),
+    Resolve(TaskId),
+}
+
+struct StepSender(mpsc::Sender<Step>);
+
+impl StateObserver for StepSender {
+    fn applied(&self, _: &View, _: &state_machine::Context, _: &Reply) {}
+
+    fn changed(&self) {}
+
+    fn task_step(&self, step: TaskStep<'_>) {
+        let step = match step {
+            TaskStep::FireTimers { machine, id } => Step::FireTimers(Key::new(machine, id)),
+            TaskStep::Expire(number) => Step::Expire(number),
+            TaskStep::Start(lease) => Step::Start(lease),
+            TaskStep::Resolve(id) => Step::Resolve(id),
+        };
+        self.0.send(step).expect("the observer lives as long as the registry");
+    }
 }
 
 /// An event of the feed.
@@ -69,8 +122,11 @@ pub(super) struct Entry {
     pub(super) command: Option<(Command, Reply)>,
     pub(super) instances: Vec<Summary>,
     pub(super) wake_at_ms: Option<u64>,
-    /// The machines whose indexes are complete.
-    pub(super) built: Vec<&'static str>,
+    pub(super) epoch: u64,
+    pub(super) steps: Vec<Step>,
+    pub(super) tasks: Vec<TaskSummary>,
+    /// The queues for which the registry would wake a poll.
+    pub(super) startable: Vec<QueueName>,
     /// The end of the feed before the entry.
     pub(super) feed_before: LogPosition,
     /// The events that it has added, unless they are evicted already.
@@ -89,16 +145,27 @@ pub(super) enum Observation {
 /// Collects the observations of one node.
 #[derive(Debug)]
 pub(in crate::declared) struct Observer {
-    pub(super) catalog: Arc<Catalog>,
+    catalog: Arc<Catalog>,
     /// The last entry that was compared with the model. Reading all instances is expensive, so only
     /// the first node to apply an entry does it; the simulator compares the others with that one.
-    pub(super) compared: Arc<AtomicU64>,
+    compared: Arc<AtomicU64>,
     /// How many entries it has observed.
-    pub(super) entries: u64,
+    entries: u64,
+    steps: mpsc::Receiver<Step>,
     pub(super) observations: Vec<Observation>,
 }
 
 impl Observer {
+    pub(super) fn attach(
+        registry: &mut Registry,
+        catalog: Arc<Catalog>,
+        compared: Arc<AtomicU64>,
+    ) -> Observer {
+        let (sender, steps) = mpsc::channel();
+        registry.observe_state(Arc::new(StepSender(sender)));
+        Observer { catalog, compared, entries: 0, steps, observations: Vec::new() }
+    }
+
     /// Observes `registry` after a command for generated machines, or with `None` after `wake`.
     /// `feed_before` is where its feed ended before that.
     pub(in crate::declared) fn on_entry(
@@ -109,16 +176,19 @@ impl Observer {
         feed_before: LogPosition,
     ) {
         let index = context.entry.index.0;
+        let steps = self.steps.try_iter().collect();
         if index > self.compared.load(Ordering::Relaxed) {
             let entry = read_instances(registry).and_then(|instances| {
-                let machines = MACHINES.iter().map(|(machine, _)| *machine);
                 Ok(Entry {
                     index,
                     now_ms: context.timestamp_ms,
                     command,
                     instances,
                     wake_at_ms: registry.wake_at_ms(),
-                    built: machines.filter(|it| !registry.is_building_indexes(it)).collect(),
+                    epoch: context.epoch,
+                    steps,
+                    tasks: read_tasks(registry)?,
+                    startable: read_startable(registry)?,
                     feed_before,
                     feed: read_feed(registry, feed_before)?,
                 })
@@ -178,6 +248,51 @@ fn read_instances(registry: &Registry) -> Result<Vec<Summary>, QueryError> {
     Ok(summaries)
 }
 
+/// Reads all open tasks, in the order of their creation.
+fn read_tasks(registry: &Registry) -> Result<Vec<TaskSummary>, QueryError> {
+    let mut summaries = Vec::new();
+    for machine in registry.machines_with_tasks() {
+        for mut task in registry.list_tasks(machine, None, None, usize::MAX, None)?.tasks {
+            if task.lease.is_some() {
+                task = registry.task(machine, task.id)?;
+            }
+            let delayed_until_ms = task.ready_ms.filter(|_| task.status == TaskStatus::Scheduled);
+            summaries.push(TaskSummary {
+                id: task.id,
+                instance: Key::new(machine, &task.instance),
+                task: task.task,
+                state: task.state,
+                status: task.status,
+                key: task.key.unwrap_or_default(),
+                priority: task.priority.cast_unsigned(),
+                attempt: task.attempt,
+                lease: task.lease,
+                due_ms: task.lease_expires_ms.or(delayed_until_ms),
+                input: task.input.and_then(|input| input.get("value")?.as_u64()),
+                error: task.error.map(|error| error.code),
+                progress: task.progress.map(|progress| progress.to_string()),
+            });
+        }
+    }
+    summaries.sort_by_key(|task| task.id.number);
+    Ok(summaries)
+}
+
+fn read_startable(registry: &Registry) -> Result<Vec<QueueName>, QueryError> {
+    let mut names = Vec::new();
+    for name in defined(registry).flat_map(|machine| TASKS.map(|task| QueueName { machine, task }))
+    {
+        let tasks = vec![name.task.to_owned()];
+        let request = LeaseRequest { worker: String::new(), tasks, max: 1, key: None };
+        match registry.startable_tasks(name.machine, &request, 0) {
+            Ok(0) | Err(QueryError::TaskNotFound { .. }) => {}
+            Ok(_) => names.push(name),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(names)
+}
+
 /// Reads the events after `after` that have not been evicted.
 fn read_feed(registry: &Registry, after: LogPosition) -> Result<Vec<FeedPart>, QueryError> {
     let mut parts = Vec::new();
@@ -215,6 +330,7 @@ fn read_feed(registry: &Registry, after: LogPosition) -> Result<Vec<FeedPart>, Q
 /// Compares counts, lists and histories with what follows from the instances themselves.
 fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, QueryError> {
     let all = read_instances(registry)?;
+    let tasks = read_tasks(registry)?;
     let mut problems = Vec::new();
     for machine in defined(registry) {
         let instances: Vec<&Summary> = all.iter().filter(|it| it.key.machine == machine).collect();
@@ -226,6 +342,16 @@ fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, 
         found.retain(|_, count| *count > 0);
         if found != counts {
             problems.push(format!("{machine} counts {found:?}, not {counts:?}"));
+        }
+
+        for queue in registry.task_queues(machine, 0)? {
+            let own = || {
+                tasks.iter().filter(|it| it.instance.machine == machine && it.task == queue.task)
+            };
+            let count = |status| own().filter(|task| task.status == status).count() as u64;
+            if TaskStatus::ALL.into_iter().any(|status| queue.counts.get(status) != count(status)) {
+                problems.push(format!("{queue:?} miscounts {tasks:?}"));
+            }
         }
 
         // The first list reads the index by age, and the others those that the machine declares.

@@ -1,6 +1,6 @@
 //! What a transition does to one instance, as `docs/statecharts.md` describes it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_machine::RejectionCode;
@@ -17,6 +17,8 @@ pub(super) struct Macrostep {
     pub(super) instance: Instance,
     /// Whether a state was exited, which restarts the age of the instance.
     pub(super) has_exited: bool,
+    /// All states that were entered, even if they were exited again.
+    pub(super) entered: BTreeSet<String>,
     now_ms: u64,
     /// Whether only the states and their timers change.
     is_forced: bool,
@@ -31,6 +33,7 @@ impl Macrostep {
         Macrostep {
             instance: instance.clone(),
             has_exited: false,
+            entered: BTreeSet::new(),
             now_ms,
             is_forced: false,
             done: VecDeque::new(),
@@ -112,6 +115,7 @@ impl Macrostep {
             // An `always` that changes nothing is not taken again.
             tries_always = !is_always || self.instance.leaf != leaf || self.tables != tables;
         }
+        self.instance.follow_schedules(self.now_ms);
         Ok(self)
     }
 
@@ -145,13 +149,13 @@ impl Macrostep {
         let chart = Arc::clone(&self.instance.chart);
         let leaf = chart.initial_leaf(target);
         leaf.clone_into(&mut self.instance.leaf);
-        self.instance.lease.take_if(|claim| !is_within(leaf, &claim.state));
         let entered: Vec<&str> = lineage(leaf).take_while(|path| *path != kept).collect();
         entered.into_iter().rev().try_for_each(|path| self.enter(path))
     }
 
     fn enter(&mut self, path: &str) -> Result<(), RejectionCode> {
         let chart = Arc::clone(&self.instance.chart);
+        self.entered.insert(path.to_owned());
         self.assign(&chart.states[path].entry, None)?;
         if chart.ends(path) {
             self.exit(path)?;

@@ -9,8 +9,8 @@ use super::coverage::{
     MIGRATION_RESUMED,
 };
 use super::macrostep::Macrostep;
-use super::{Claim, Instance, Model, Outcome, RunningTimer, text};
-use crate::declared::generated::chart::{Chart, RETAIN, Schedule, Timer, is_within, lineage};
+use super::{Instance, Model, Outcome, RunningTimer, text};
+use crate::declared::generated::chart::{Chart, RETAIN, Schedule, Timer, lineage};
 
 /// Where a migration continues: after the instance of this version with this `entered`.
 pub(super) type MigrationCursor = (u64, u64);
@@ -78,14 +78,15 @@ impl Model {
         if !old.has_ended() {
             new.ended_ms = self.now_ms;
         }
-        new.lease = old.lease.as_ref().and_then(|claim| migrate_lease(claim, old, &new));
         let mut timers = Vec::new();
         for path in new.chart.active(&new.leaf) {
             for timer in &new.chart.states[path].timers {
                 timers.extend(self.migrate_timer(old, &new, path, timer));
             }
         }
-        Ok(Instance { timers, ..new })
+        new.timers = timers;
+        new.follow_schedules(self.now_ms);
+        Ok(new)
     }
 
     /// How the `timer` of the state `path` runs in the new version. `None` if it stays spent.
@@ -114,7 +115,7 @@ impl Model {
         let keeps_deadline = !matches!(timer.schedule, Schedule::Fixed(_))
             && schedule_of(old, previous, timer.name) == Some(timer.schedule)
             && new.chart.migration.assign.is_none();
-        Some(if keeps_deadline {
+        Some(if keeps_deadline || timer.schedule.repeats() {
             RunningTimer { state: path.to_owned(), ..running.clone() }
         } else {
             restart(if running.deadline_ms.is_some() { running.start_ms } else { now_ms })
@@ -141,15 +142,4 @@ fn predecessor<'a>(old: &'a Instance, new: &Instance, path: &str, name: &str) ->
             && !new.chart.active(&new.leaf).any(|to| corresponds(&old.leaf, to));
         moves_with_leaf.then_some(old.leaf.as_str())
     })
-}
-
-/// A lease ends if the instance lands in an unrelated state that the old version has too.
-fn migrate_lease(claim: &Claim, old: &Instance, new: &Instance) -> Option<Claim> {
-    let known = lineage(&new.leaf).find(|path| old.chart.has_state(path));
-    if known.is_some_and(|it| !is_within(it, &claim.state) && !is_within(&claim.state, it)) {
-        return None;
-    }
-    let paths = [claim.state.clone(), new.chart.migration.translate(&claim.state)];
-    let state = paths.into_iter().find(|path| is_within(&new.leaf, path));
-    Some(Claim { state: state.unwrap_or_else(|| new.leaf.clone()), lease: claim.lease })
 }

@@ -8,29 +8,31 @@ mod bulk;
 pub(in crate::declared) mod coverage;
 mod macrostep;
 mod migration;
-mod take;
+mod task;
 pub(in crate::declared) mod text;
 mod timers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::Debug;
 use std::sync::Arc;
 
+use quorate_machine::task::{Operation, TaskCommand};
 use quorate_machine::{
-    Command, ImportCommand, Lease, Limits, ProposeCommand, RejectionCode, Reply, Trigger,
+    Command, ImportCommand, Limits, ProposeCommand, RejectionCode, Reply, Trigger,
 };
 
 use self::bulk::BulkCursor;
 use self::coverage::{
-    ASSIGNMENT_FAILED, CHILD_MOVED, IMPORTED, LEASE_KEPT, LEASE_USED, LIMIT_REACHED, REVIVED,
-    ROLLED_BACK,
+    ASSIGNMENT_FAILED, CHILD_MOVED, IMPORTED, LIMIT_REACHED, REVIVED, ROLLED_BACK,
 };
 use self::macrostep::Macrostep;
 use self::migration::MigrationCursor;
-use self::take::Queues;
+pub(super) use self::task::QueueName;
+use self::task::{Stopping, Tasks};
 use self::timers::RunningTimer;
 use super::chart::{Chart, FINISH, Limit, ROOT, is_within, lineage};
 use super::data::{Context, Field};
-use super::observe::{Change, Summary};
+use super::observe::{Change, Entry, Step, Summary};
 use super::{Catalog, Key};
 
 /// The expected reply as [`text`], or the expected rejection.
@@ -39,8 +41,9 @@ type Outcome = Result<String, RejectionCode>;
 #[derive(Debug, Default)]
 pub(super) struct Model {
     limits: Limits,
-    /// The index and the timestamp of the current entry.
+    /// The index, the epoch and the timestamp of the current entry.
     index: u64,
+    epoch: u64,
     now_ms: u64,
     /// The versions that have been defined, oldest first.
     versions: BTreeMap<&'static str, Vec<Arc<Chart>>>,
@@ -49,7 +52,17 @@ pub(super) struct Model {
     changes: u64,
     /// The events that the current entry must add to the feed.
     events: Vec<Change>,
-    queues: BTreeMap<&'static str, Queues>,
+    tasks: Tasks,
+    /// Every lease that has ever been granted.
+    granted: BTreeSet<String>,
+    /// The steps of the current entry that the model has yet to follow.
+    steps: VecDeque<Step>,
+    /// When the delay of each task ends after the current entry, according to the registry.
+    observed_due_ms: BTreeMap<u64, u64>,
+    /// Whether the registry has work left after the current entry, and wants to wake at once.
+    has_backlog: bool,
+    /// The first rule that a step has broken.
+    pub(super) broken_rule: Option<BrokenRule>,
     /// The meaning of each cursor that a reply has contained.
     bulk_cursors: BTreeMap<String, BulkCursor>,
     migration_cursors: BTreeMap<String, MigrationCursor>,
@@ -64,15 +77,15 @@ struct Instance {
     context: Context,
     revision: u64,
     timers: Vec<RunningTimer>,
-    lease: Option<Claim>,
+    stopping: Stopping,
     /// When it entered its leaf.
     since_ms: u64,
     /// When its retention began, if it has ended.
     ended_ms: u64,
     /// The number of the change with which it entered its leaf.
     entered: u64,
-    /// The number of the change with which it joined its sequence.
-    joined: u64,
+    /// The time of its last change.
+    changed_ms: u64,
     /// The number of its last change.
     changed: u64,
     /// The number of the change that created it.
@@ -81,11 +94,10 @@ struct Instance {
     bulk_operation: Option<u64>,
 }
 
-/// A valid lease, and the state within which it lasts.
-#[derive(Clone, Debug)]
-struct Claim {
-    lease: Lease,
-    state: String,
+#[derive(Debug)]
+pub(super) struct BrokenRule {
+    pub(super) rule: &'static str,
+    pub(super) evidence: String,
 }
 
 impl Instance {
@@ -162,15 +174,20 @@ impl Model {
 
 /// # Commands
 impl Model {
-    /// Starts an entry with this index and timestamp.
-    pub(super) fn begin(&mut self, index: u64, now_ms: u64) {
-        self.index = index;
-        self.now_ms = now_ms;
+    /// Starts an entry, and notes the choices that the registry has made in it.
+    pub(super) fn begin(&mut self, entry: &Entry) {
+        self.index = entry.index;
+        self.epoch = entry.epoch;
+        self.now_ms = entry.now_ms;
+        self.steps = entry.steps.iter().copied().collect();
+        self.observed_due_ms =
+            entry.tasks.iter().filter_map(|task| Some((task.id.number, task.due_ms?))).collect();
+        self.has_backlog = entry.wake_at_ms.is_some_and(|at_ms| at_ms <= entry.now_ms);
         self.events.clear();
     }
 
     /// Applies a command, and returns the expected reply as [`text`]. The actual `reply` only
-    /// supplies what the model cannot know, such as leases and cursors.
+    /// supplies what the model cannot know, such as cursors.
     pub(super) fn apply(&mut self, catalog: &Catalog, command: &Command, reply: &Reply) -> String {
         let outcome = match command {
             Command::Define { .. } => Ok(self.define(catalog, command)),
@@ -179,7 +196,7 @@ impl Model {
             Command::Delete { machine, id, force, .. } => {
                 self.delete(Key::new(machine, id), *force)
             }
-            Command::Take(take) => self.take(take, reply),
+            Command::Task(command) => self.task_command(command, reply),
             Command::Bulk(bulk) => self.bulk(bulk, reply),
             Command::Migrate { machine, after, .. } => {
                 self.migrate(machine, after.as_deref(), reply)
@@ -189,6 +206,7 @@ impl Model {
             | Command::Signed(_)
             | Command::Webhook { .. }
             | Command::Configure(_)
+            | Command::UpdateTimeZones { .. }
             | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
         };
         self.count(LIMIT_REACHED, outcome == Err(RejectionCode::LimitReached));
@@ -204,12 +222,12 @@ impl Model {
         if versions.last().is_none_or(|newest| newest.version < chart.version) {
             versions.push(Arc::clone(chart));
             self.events.push(Change::definition(chart.machine));
-            self.plan_queues(chart.machine);
+            self.define_queues(chart);
         }
         text::DEFINED.to_owned()
     }
 
-    /// Applies a creation or a proposal.
+    /// Applies a creation, a proposal or the completion of a task.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a transaction has no other steps")]
     fn step(&mut self, command: &Command) -> Outcome {
         match command {
@@ -222,6 +240,11 @@ impl Model {
             Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
                 self.create_and_propose(proposal)
             }
+            Command::Task(TaskCommand {
+                machine,
+                operation: Operation::Complete { lease, output },
+                ..
+            }) => self.complete_step(machine, *lease, output),
             _ => unreachable!("{command:?} is not a step"),
         }
     }
@@ -241,10 +264,12 @@ impl Model {
         change: impl FnOnce(&mut Model) -> Result<T, RejectionCode>,
     ) -> Result<T, RejectionCode> {
         let instances = self.instances.clone();
+        let tasks = self.tasks.clone();
         let events_len = self.events.len();
         let result = change(self);
         if result.is_err() {
             self.instances = instances;
+            self.tasks = tasks;
             self.events.truncate(events_len);
         }
         result
@@ -267,11 +292,11 @@ impl Model {
             context: Context::of_creation(context.expect("clients send a context")),
             revision: 0,
             timers: Vec::new(),
-            lease: None,
+            stopping: Stopping::default(),
             since_ms: 0,
             ended_ms: 0,
             entered: 0,
-            joined: 0,
+            changed_ms: 0,
             changed: 0,
             created: self.changes + 1,
             bulk_operation: None,
@@ -293,9 +318,7 @@ impl Model {
         let key = Key::new(&proposal.machine, &proposal.id);
         self.newest(key.machine)?;
         self.fire_timers(key);
-        let must_create = proposal.create.is_some()
-            && proposal.expect.lease.is_none()
-            && !self.instances.contains_key(&key);
+        let must_create = proposal.create.is_some() && !self.instances.contains_key(&key);
         if !must_create {
             return self.propose(key, proposal);
         }
@@ -309,11 +332,6 @@ impl Model {
     fn propose(&mut self, key: Key, proposal: &ProposeCommand) -> Outcome {
         let ProposeCommand { trigger, data, expect, .. } = proposal;
         let instance = self.instances.get(&key).cloned();
-        let lease = instance.as_ref().and_then(|it| Some(it.lease.as_ref()?.lease));
-        if expect.lease.is_some() && expect.lease != lease {
-            return Err(RejectionCode::LeaseLost);
-        }
-        self.count(LEASE_USED, expect.lease.is_some());
         let instance = instance.ok_or(RejectionCode::InstanceNotFound)?;
         if expect.state.as_ref().is_some_and(|state| !is_within(&instance.leaf, state))
             || expect.revision.is_some_and(|revision| revision != instance.revision)
@@ -329,9 +347,7 @@ impl Model {
             }
             Trigger::Force(state) if instance.chart.has_state(state) => {
                 self.count(REVIVED, instance.has_ended());
-                Some(
-                    Macrostep::new(&Instance { lease: None, ..instance }, self.now_ms).force(state),
-                )
+                Some(Macrostep::new(&instance, self.now_ms).force(state))
             }
             Trigger::Force(_) => return Err(RejectionCode::NoTransition),
             Trigger::State(_) => unreachable!("clients send only events, or force"),
@@ -423,14 +439,11 @@ impl Model {
             new.since_ms = self.now_ms;
             new.ended_ms = self.now_ms;
         }
-        if old.as_ref().is_none_or(|old| self.queues[new.key.machine].joins(old, &new)) {
-            new.joined = self.changes;
-        }
-        if let Some(old) = old.filter(|old| old.leaf != new.leaf) {
+        new.changed_ms = self.now_ms;
+        new.stopping = self.update_tasks(old.as_ref(), &new, &step.entered);
+        if old.is_some_and(|old| old.leaf != new.leaf) {
             let is_kept = |it: &RunningTimer| it.state != ROOT && it.start_ms < self.now_ms;
             self.count(CHILD_MOVED, step.has_exited && new.timers.iter().any(is_kept));
-            let [before, after] = [&old, &new].map(|it| it.lease.as_ref().map(|claim| claim.lease));
-            self.count(LEASE_KEPT, before.is_some() && before == after);
         }
         self.events.push(Change::new(new.key, Some(&new.leaf), new.revision));
         self.instances.entry(new.key).or_insert(new)
@@ -438,6 +451,7 @@ impl Model {
 
     fn remove(&mut self, key: Key) {
         let instance = self.instances.remove(&key).expect("the instance exists");
+        self.cancel_all(&instance);
         self.events.push(Change::new(key, None, instance.revision));
     }
 
@@ -447,6 +461,12 @@ impl Model {
 
     fn instances_of<'a>(&'a self, machine: &'a str) -> impl Iterator<Item = &'a Instance> {
         self.instances.values().filter(move |instance| instance.key.machine == machine)
+    }
+
+    fn require(&mut self, holds: bool, rule: &'static str, evidence: impl Debug) {
+        if !holds {
+            self.broken_rule.get_or_insert(BrokenRule { rule, evidence: format!("{evidence:?}") });
+        }
     }
 
     fn count(&mut self, counter: &'static str, is_hit: bool) {

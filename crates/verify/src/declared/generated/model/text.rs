@@ -1,12 +1,13 @@
 //! Replies as text, in which the model states what it expects. The trace shows the same text.
 
+use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
+use quorate_machine::task::TaskReply;
 use quorate_machine::{DefineOutcome, Reply};
 
 pub(super) const DEFINED: &str = "defined";
 pub(super) const DELETED: &str = "deleted";
 pub(super) const IGNORED: &str = "ignored";
-pub(super) const NO_MATCH: &str = "nothing";
-pub(super) const UNDECIDED: &str = "undecided";
+pub(super) const UPDATED: &str = "updated";
 
 pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
     match reply {
@@ -19,9 +20,12 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
         Reply::Committed(it) => proposed(it.created, &moved(&it.to, it.revision)),
         Reply::Ignored(it) => proposed(it.created, IGNORED),
         Reply::Rejected(rejected) => rejected.reason.code().as_str().to_owned(),
-        Reply::Taken(it) => taken(it.instances.iter().map(|instance| instance.id.as_str())),
-        Reply::Undecided { .. } => UNDECIDED.to_owned(),
-        Reply::NoMatch { .. } => NO_MATCH.to_owned(),
+        Reply::Task(TaskReply::Polled { results, leases, .. }) => {
+            polled(results.iter().map(|it| it.result), leases)
+        }
+        Reply::Task(TaskReply::Renewed(results)) => renewed(results.iter().map(|it| it.status)),
+        Reply::Task(TaskReply::Resolved(step)) => resolved(step.resolved, step.skipped.len()),
+        Reply::Task(TaskReply::Done) => UPDATED.to_owned(),
         Reply::Deleted(_) => DELETED.to_owned(),
         Reply::Transacted(it) => {
             transacted(it.failed, &it.replies.iter().map(of_reply).collect::<Vec<_>>())
@@ -53,8 +57,18 @@ pub(super) fn proposed(is_created: bool, result: &str) -> String {
     if is_created { format!("created and {result}") } else { result.to_owned() }
 }
 
-pub(super) fn taken<'a>(ids: impl Iterator<Item = &'a str>) -> String {
-    format!("took {}", ids.collect::<Vec<_>>().join(" "))
+pub(super) fn polled(results: impl IntoIterator<Item = ReportStatus>, leases: &[Lease]) -> String {
+    let results: Vec<_> = results.into_iter().map(ReportStatus::as_str).collect();
+    let leases: Vec<_> = leases.iter().map(Lease::to_string).collect();
+    format!("reported [{}], leased [{}]", results.join(" "), leases.join(" "))
+}
+
+pub(super) fn renewed(results: impl Iterator<Item = LeaseStatus>) -> String {
+    format!("renewed [{}]", results.map(LeaseStatus::as_str).collect::<Vec<_>>().join(" "))
+}
+
+pub(super) fn resolved(resolved: u64, skipped: usize) -> String {
+    format!("{resolved} resolved, {skipped} skipped")
 }
 
 /// `steps` are the results of all steps, or only that of the `failed` one.

@@ -1,8 +1,9 @@
 //! When timers fire, and what they do.
 
-use std::sync::Arc;
-
-use super::coverage::{ALREADY_PAST, SEVERAL_TIMERS, TIMEOUT_FELL_BACK, TIMER_SPENT, TIMERS_LEFT};
+use super::coverage::{
+    ALREADY_PAST, SEVERAL_TIMERS, TIMEOUT_FELL_BACK, TIMER_CAUGHT_UP, TIMER_REPEATED, TIMER_SPENT,
+    TIMERS_LEFT,
+};
 use super::macrostep::Macrostep;
 use super::{Instance, Model};
 use crate::declared::generated::Key;
@@ -36,7 +37,30 @@ impl Instance {
 
     /// When the next timer is due. A time in the past counts as the time at which its timer started.
     pub(super) fn due_ms(&self) -> Option<u64> {
-        self.scheduled().first().and_then(|timer| Some(timer.deadline_ms?.max(timer.start_ms)))
+        let timer_ms =
+            self.scheduled().first().and_then(|it| Some(it.deadline_ms?.max(it.start_ms)));
+        timer_ms.into_iter().chain(self.stopping.due_ms).min()
+    }
+
+    fn declaration(&self, running: &RunningTimer) -> &Timer {
+        let timers = &self.chart.states[&running.state].timers;
+        timers.iter().find(|it| it.name == running.name).expect("it is declared")
+    }
+
+    /// Restarts the repeating timers whose period has changed.
+    pub(super) fn follow_schedules(&mut self, now_ms: u64) {
+        let follow = |running: &RunningTimer| {
+            let timer = self.declaration(running);
+            let start_at = |start_ms| RunningTimer::start(self, &running.state, timer, start_ms);
+            if timer.schedule.repeats()
+                && start_at(running.start_ms).deadline_ms != running.deadline_ms
+            {
+                start_at(now_ms)
+            } else {
+                running.clone()
+            }
+        };
+        self.timers = self.timers.iter().map(follow).collect();
     }
 }
 
@@ -61,22 +85,36 @@ impl Model {
     /// Fires the overdue timers of an instance, as every command does before it looks at one.
     pub(super) fn fire_timers(&mut self, key: Key) {
         let mut fired = 0;
-        while let Some(instance) = self.instances.get_mut(&key)
-            && let Some(timer) = instance.scheduled().first().copied().cloned()
-            && timer.deadline_ms <= Some(self.now_ms)
-        {
+        while let Some(instance) = self.instances.get_mut(&key) {
+            let timer = instance.scheduled().first().copied().cloned();
+            let timer = timer.filter(|timer| timer.deadline_ms <= Some(self.now_ms));
+            let deadline_ms = timer.as_ref().and_then(|it| it.deadline_ms).unwrap_or(self.now_ms);
+            if instance.stopping.due_ms.is_some_and(|due_ms| due_ms <= deadline_ms) {
+                self.deliver_stopped(key);
+                continue;
+            }
+            let Some(timer) = timer else { return };
             instance.timers.retain(|other| other.state != timer.state || other.name != timer.name);
             if timer.name == RETAIN {
                 return self.remove(key);
             }
+            let mut periods = 0;
+            if instance.declaration(&timer).schedule.repeats() {
+                let period_ms = deadline_ms - timer.start_ms;
+                periods = (self.now_ms - timer.start_ms) / period_ms;
+                let start_ms = timer.start_ms + periods * period_ms;
+                let deadline_ms = Some(start_ms + period_ms);
+                instance.timers.push(RunningTimer { start_ms, deadline_ms, ..timer.clone() });
+            }
             let instance = instance.clone();
+            self.count(TIMER_REPEATED, periods > 0);
+            self.count(TIMER_CAUGHT_UP, periods > 1);
             let step = self.expire(&instance, &timer);
             fired += 1;
             self.count(SEVERAL_TIMERS, fired == 2);
             self.count(ALREADY_PAST, timer.deadline_ms < Some(timer.start_ms));
             self.count(TIMER_SPENT, step.is_none());
-            if let Some(mut step) = step {
-                step.instance.lease.take_if(|_| timer.name == TIMEOUT);
+            if let Some(step) = step {
                 self.commit(step);
             }
         }
@@ -84,9 +122,7 @@ impl Model {
 
     /// Takes the first transition of a timer that works. A timeout always takes one.
     fn expire(&mut self, instance: &Instance, running: &RunningTimer) -> Option<Macrostep> {
-        let chart = Arc::clone(&instance.chart);
-        let timers = &chart.states[&running.state].timers;
-        let timer = timers.iter().find(|it| it.name == running.name).expect("it is declared");
+        let timer = instance.declaration(running);
         let is_timeout = timer.name == TIMEOUT;
         let now_ms = self.now_ms;
         let take = |step: Macrostep, transition: &Transition| {

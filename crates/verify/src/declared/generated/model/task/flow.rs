@@ -1,0 +1,301 @@
+//! Judges which tasks start: no limit is exceeded, the order is kept, and nothing is starved.
+
+use quorate_api::task::Lease;
+use quorate_machine::Limits;
+use quorate_machine::task::{FlowLimits, LeaseRequest};
+
+use super::{Grant, NOTHING_STARVES, Phase, QueueName, Task};
+use crate::declared::generated::chart::{Chart, TaskSettings};
+use crate::declared::generated::model::Model;
+use crate::declared::generated::model::coverage::{
+    HELD_BY_CONCURRENCY, HELD_BY_ORDER, HELD_BY_PAUSE, HELD_BY_RATE, KEYS_TOOK_TURNS,
+    PRIORITY_DECIDED,
+};
+use crate::declared::generated::observe::Step;
+
+#[derive(Clone, Debug)]
+pub(super) struct Queue {
+    pub(super) settings: TaskSettings,
+    overrides: FlowLimits,
+    is_paused: bool,
+    /// All starts that have happened under a rate.
+    starts: Vec<Start>,
+    /// The sequence number of the last start by a poll for all keys.
+    last_served: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Start {
+    time_ms: u64,
+    key: String,
+    /// Whether it has been outside the window of an earlier rate. The registry may or may not have
+    /// forgotten it by the time that a longer window would count it again.
+    has_lapsed: bool,
+}
+
+/// Why a task must not start.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+enum Obstacle {
+    NotReady,
+    Paused,
+    Order,
+    Concurrency,
+    Rate,
+}
+
+impl Obstacle {
+    /// The rule that a start would break.
+    fn rule(self) -> &'static str {
+        match self {
+            Obstacle::NotReady => "a task has at most one lease",
+            Obstacle::Paused => "a paused queue starts no task",
+            Obstacle::Order => "ordered tasks run one after another",
+            Obstacle::Concurrency => "tasks keep their concurrency limits",
+            Obstacle::Rate => "tasks keep their rate limits",
+        }
+    }
+}
+
+impl Queue {
+    fn limits(&self) -> FlowLimits {
+        let declared = self.settings.limits;
+        let overrides = self.overrides;
+        FlowLimits {
+            max_running: overrides.max_running.or(declared.max_running),
+            max_running_per_key: overrides.max_running_per_key.or(declared.max_running_per_key),
+            rate: overrides.rate.or(declared.rate),
+        }
+    }
+
+    /// Whether the starts for which `counts` holds leave no room for another one of `key`.
+    fn is_throttled(&self, key: &str, now_ms: u64, counts: impl Fn(&&Start) -> bool) -> bool {
+        let Some(rate) = self.limits().rate else { return false };
+        let recent = self.starts.iter().rev().take_while(|it| now_ms < it.time_ms + rate.per_ms);
+        let keys = recent.filter(counts).map(|start| start.key.as_str());
+        is_full(&keys.collect::<Vec<_>>(), key, rate.max, rate.per_key)
+    }
+}
+
+/// Whether the uses with these `keys` reach the limit for all keys, or that for `key`.
+fn is_full(keys: &[&str], key: &str, max: Option<u32>, per_key: Option<u32>) -> bool {
+    let own = keys.iter().filter(|other| **other == key).count();
+    max.is_some_and(|max| keys.len() >= max as usize)
+        || per_key.is_some_and(|max| own >= max as usize)
+}
+
+/// # Settings
+impl Model {
+    pub(in crate::declared::generated::model) fn define_queues(&mut self, chart: &Chart) {
+        for (&task, &settings) in chart.invoked_tasks() {
+            let name = QueueName { machine: chart.machine, task };
+            self.tasks.queues.entry(name).or_insert(Queue {
+                settings,
+                overrides: FlowLimits::default(),
+                is_paused: false,
+                starts: Vec::new(),
+                last_served: 0,
+            });
+            self.reconfigure(name).settings = settings;
+        }
+    }
+
+    pub(super) fn update_queue(
+        &mut self,
+        name: QueueName,
+        paused: Option<bool>,
+        overrides: Option<FlowLimits>,
+    ) {
+        let queue = self.reconfigure(name);
+        queue.is_paused = paused.unwrap_or(queue.is_paused);
+        queue.overrides = overrides.unwrap_or(queue.overrides);
+    }
+
+    /// Returns a queue whose settings are about to change, and forgets what held only under them.
+    fn reconfigure(&mut self, name: QueueName) -> &mut Queue {
+        for task in self.tasks.open.values_mut().filter(|task| task.queue == name) {
+            task.passed_by.clear();
+        }
+        let queue = self.tasks.queues.get_mut(&name).expect("the queue is defined");
+        let window_ms = queue.limits().rate.map_or(0, |rate| rate.per_ms);
+        for start in &mut queue.starts {
+            start.has_lapsed |= start.time_ms + window_ms <= self.now_ms;
+        }
+        queue
+    }
+
+    /// Whether the limits of this run can keep an entry from doing all that is due.
+    pub(super) fn has_small_steps(&self) -> bool {
+        let ordinary = Limits::default();
+        self.limits.task_budget < ordinary.task_budget
+            || self.limits.max_tasks_per_step < ordinary.max_tasks_per_step
+    }
+}
+
+/// # Starts
+impl Model {
+    fn obstacle(&self, task: &Task) -> Option<Obstacle> {
+        let queue = &self.tasks.queues[&task.queue];
+        let FlowLimits { max_running, max_running_per_key, .. } = queue.limits();
+        let others = || self.tasks.of_queue(task.queue);
+        let is_ahead = |other: &Task| {
+            other.key == task.key && (other.id.number < task.id.number || other.grant().is_some())
+        };
+        let leased = others().filter(|other| other.grant().is_some());
+        let leased: Vec<&str> = leased.map(|other| other.key.as_str()).collect();
+        if !matches!(task.phase, Phase::Ready { .. }) {
+            Some(Obstacle::NotReady)
+        } else if queue.is_paused {
+            Some(Obstacle::Paused)
+        } else if queue.settings.ordered && others().any(is_ahead) {
+            Some(Obstacle::Order)
+        } else if is_full(&leased, &task.key, max_running, max_running_per_key) {
+            Some(Obstacle::Concurrency)
+        } else if queue.is_throttled(&task.key, self.now_ms, |start| !start.has_lapsed) {
+            Some(Obstacle::Rate)
+        } else {
+            None
+        }
+    }
+
+    /// Whether nothing can excuse a registry without background work from offering the task.
+    fn is_available(&self, task: &Task) -> bool {
+        self.obstacle(task).is_none()
+            && !self.tasks.queues[&task.queue].is_throttled(&task.key, self.now_ms, |_| true)
+    }
+
+    /// The tasks that a poll must consider. With small steps, the registry may not yet know of them.
+    fn rivals(&self, request: &LeaseRequest, queues: &[QueueName]) -> Vec<Task> {
+        if self.has_small_steps() && self.has_backlog {
+            return Vec::new();
+        }
+        let all = queues.iter().flat_map(|name| self.tasks.of_queue(*name));
+        let requested = all.filter(|task| request.key.as_ref().is_none_or(|key| *key == task.key));
+        requested.filter(|task| self.is_available(task)).cloned().collect()
+    }
+
+    /// Follows the steps of a poll after its reports, and returns the leases that it has granted.
+    pub(super) fn follow_poll(
+        &mut self,
+        request: &LeaseRequest,
+        queues: &[QueueName],
+    ) -> Vec<Lease> {
+        let mut leases = Vec::new();
+        // A timer can add tasks to a queue that the poll has already found empty.
+        let mut has_fired = false;
+        while let Some(step) = self.steps.pop_front() {
+            let Step::Start(lease) = step else {
+                let changes = self.changes;
+                self.follow_background_step(step);
+                has_fired |= matches!(step, Step::FireTimers(_)) && self.changes > changes;
+                continue;
+            };
+            let task = self.tasks.open.get(&lease.number).filter(|task| {
+                queues.contains(&task.queue)
+                    && request.key.as_ref().is_none_or(|key| *key == task.key)
+                    && leases.len() < request.max as usize
+            });
+            let Some(task) = task.cloned() else {
+                self.require(false, "tasks start only on request", lease);
+                continue;
+            };
+            let own = [task.queue];
+            for rival in self.rivals(request, if has_fired { &own } else { queues }) {
+                self.check_precedence(&task, rival, request);
+            }
+            self.start(task, lease, request);
+            leases.push(lease);
+        }
+        let owed = if self.has_small_steps() { 1 } else { request.max as usize };
+        if leases.len() < owed && !has_fired {
+            let left = self.rivals(request, queues);
+            self.require(left.is_empty(), NOTHING_STARVES, left);
+        }
+        self.count_obstacles(queues);
+        leases
+    }
+
+    /// Checks that `task` may start before `rival`, which could start too.
+    fn check_precedence(&mut self, task: &Task, mut rival: Task, request: &LeaseRequest) {
+        if rival.queue != task.queue {
+            let last_served = |task: &Task| self.tasks.queues[&task.queue].last_served;
+            let is_fair = request.key.is_some() || last_served(task) <= last_served(&rival);
+            self.require(is_fair, "the tasks of a poll take turns", [task, &rival]);
+        } else if rival.priority != task.priority {
+            self.count(PRIORITY_DECIDED, true);
+            let is_higher = task.priority > rival.priority;
+            self.require(is_higher, "higher priorities start first", [task, &rival]);
+        } else if rival.key != task.key {
+            self.count(KEYS_TOOK_TURNS, true);
+            let is_first_time = rival.passed_by.insert(task.key.clone());
+            self.require(is_first_time, "the keys of a queue take turns", [task, &rival]);
+            self.tasks.store(rival);
+        } else if let Phase::Ready { sequence } = task.phase
+            && let Phase::Ready { sequence: other } = rival.phase
+        {
+            self.require(sequence <= other, "a key is first in, first out", [task, &rival]);
+        }
+    }
+
+    fn start(&mut self, mut task: Task, lease: Lease, request: &LeaseRequest) {
+        if let Some(obstacle) = self.obstacle(&task) {
+            self.require(false, obstacle.rule(), &task);
+        }
+        let now_ms = self.now_ms;
+        let due_ms = self.instances.get(&task.instance).and_then(|instance| instance.due_ms());
+        self.require(due_ms.is_none_or(|it| it > now_ms), "timers precede a start", &task);
+        let is_new = self.granted.insert(lease.to_string());
+        self.require(is_new, "a lease never repeats", lease);
+
+        let sequence = self.tasks.next_sequence();
+        let queue = self.tasks.queues.get_mut(&task.queue).expect("the queue is defined");
+        if queue.limits().rate.is_some() {
+            queue.starts.push(Start { time_ms: now_ms, key: task.key.clone(), has_lapsed: false });
+        }
+        if request.key.is_none() {
+            queue.last_served = sequence;
+        }
+        let TaskSettings { lease_ms, timeout_ms, .. } = queue.settings;
+        task.attempt += 1;
+        task.phase = Phase::Leased(Grant {
+            lease,
+            lease_ms,
+            expires_ms: now_ms + lease_ms.min(timeout_ms),
+            timeout_at_ms: now_ms + timeout_ms,
+        });
+        self.tasks.store(task.clone());
+        for other in self.tasks.open.values_mut() {
+            if other.queue == task.queue && other.key == task.key {
+                other.passed_by.clear();
+            }
+        }
+    }
+
+    fn count_obstacles(&mut self, queues: &[QueueName]) {
+        let tasks = queues.iter().flat_map(|name| self.tasks.of_queue(*name));
+        let obstacles: Vec<Obstacle> = tasks.filter_map(|task| self.obstacle(task)).collect();
+        self.count(HELD_BY_PAUSE, obstacles.contains(&Obstacle::Paused));
+        self.count(HELD_BY_ORDER, obstacles.contains(&Obstacle::Order));
+        self.count(HELD_BY_CONCURRENCY, obstacles.contains(&Obstacle::Concurrency));
+        self.count(HELD_BY_RATE, obstacles.contains(&Obstacle::Rate));
+    }
+
+    /// Checks what the registry tells the polls that wait. They sleep until it has something
+    /// `startable`, so it must say so, or ask for another timer entry at once.
+    pub(in crate::declared::generated) fn check_startable(&mut self, startable: &[QueueName]) {
+        for name in self.queues().collect::<Vec<_>>() {
+            if startable.contains(&name) {
+                let has_task = self.tasks.of_queue(name).any(|task| self.obstacle(task).is_none());
+                self.require(has_task, "a poll is woken only for a task that can start", name);
+            } else if !self.has_backlog {
+                let missed = self.tasks.of_queue(name).find(|it| self.is_available(it)).cloned();
+                self.require(missed.is_none(), NOTHING_STARVES, missed);
+            }
+        }
+    }
+
+    /// Checks that a timer entry has ended all leases and delays that were due.
+    pub(in crate::declared::generated) fn check_expiries(&mut self) {
+        let overdue_ms = self.task_due_ms().filter(|due_ms| *due_ms <= self.now_ms);
+        self.require(overdue_ms.is_none() || self.has_small_steps(), NOTHING_STARVES, overdue_ms);
+    }
+}

@@ -55,7 +55,8 @@ fn run(definition: &Definition) {
             } else {
                 now_ms = now_ms.max(registry.wake_at_ms().unwrap_or(0));
                 registry.wake(&context(index, now_ms));
-                assert!(!registry.has_due_timeouts(now_ms), "a loop of timers spins");
+                let next_ms = registry.instance(machine, "1").ok().and_then(|it| it.deadline_ms);
+                assert!(next_ms.is_none_or(|at_ms| at_ms > now_ms), "a loop of timers spins");
             }
             let Ok(instance) = registry.instance(machine, "1") else { continue };
             assert!(definition.state(&instance.state).is_some_and(|it| definition.is_leaf(it)));

@@ -1,7 +1,7 @@
-//! How `quorate get` and `quorate history` show timers.
+//! How `quorate get` and `quorate history` show timers, and where the rules of time zones come from.
 
 use crate::support::dev::Dev;
-use crate::support::run::write;
+use crate::support::run::{quorate, write};
 
 const CHART: &str = r#"
 format = 1
@@ -31,4 +31,54 @@ fn get_lists_all_timers_and_history_names_the_one_that_fired() {
     let timers = dev.run(&["get", "chart/1", "-o", "json"]).json()["timers"].clone();
     assert_eq!((&timers[1]["name"], &timers[1]["state"]), (&"timeout".into(), &"P".into()));
     dev.run(&["history", "chart/1"]).check(0, &["out:after soon", "out:big order.placed"]);
+}
+
+const DAILY: &str = r#"
+format = 1
+machine = "daily"
+version = 1
+initial = "A"
+context.runs = { type = "int", default = 0 }
+states.A.after.report = { cron = "0 12 * * *", zone = "Japan", assign.runs = "ctx.runs + 1" }
+"#;
+
+#[test]
+fn time_zones_work_in_scenarios() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write(dir.path(), "daily.toml", DAILY);
+    let scenario = "[[scenario]]\nname = 'daily'
+        steps = [{ create = {} }, { skip = '10d', expect.context.runs = 10 }]";
+    quorate(&["test", &write(dir.path(), "daily.test.toml", scenario)]).check(0, &[]);
+}
+
+/// A TZif file (RFC 9636) of version 1, for a zone that is always two hours ahead of UTC.
+fn two_hours_ahead() -> Vec<u8> {
+    let counts = [0u32, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
+    [&b"TZif"[..], &[0; 16], &counts, &7_200i32.to_be_bytes(), b"\0\0EET\0"].concat()
+}
+
+#[test]
+fn a_cluster_uses_the_bundled_time_zones_until_an_operator_adopts_those_of_the_host() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::spawn(Dev::cluster(1, &dir.path().join("data")).env("TZDIR", dir.path()));
+    let hour_in_utc = |instance| {
+        dev.run(&["create", instance]).check(0, &[]);
+        let deadline_ms = dev.run(&["get", instance, "-o", "json"]).json()["deadline_ms"].as_u64();
+        deadline_ms.expect("the timer runs") / 3_600_000 % 24
+    };
+    let findings = || dev.run(&["doctor", "-o", "json"]).json()["findings"].to_string();
+    write(dir.path(), "tzdata.zi", "# version 2999a\nZ Tokyo 2 - EET\nL Tokyo Japan\n");
+    dev.run(&["time-zones", "show"]).check(0, &["none", "2999a"]);
+    assert!(!findings().contains("time_zones_outdated"), "no definition needs rules");
+
+    dev.run(&["apply", &write(dir.path(), "daily.toml", DAILY)]).check(0, &[]);
+    assert!(findings().contains("time_zones_outdated"));
+    write(dir.path(), "Tokyo", "damaged");
+    dev.run(&["time-zones", "update"]).check(1, &["err:invalid rules for the time zone"]);
+    assert_eq!(hour_in_utc("daily/1"), 3);
+
+    write(dir.path(), "Tokyo", two_hours_ahead());
+    assert_eq!(dev.run(&["time-zones", "update", "-o", "json"]).json()["version"], "2999a");
+    assert_eq!(hour_in_utc("daily/2"), 10);
+    assert!(!findings().contains("time_zones_outdated"));
 }

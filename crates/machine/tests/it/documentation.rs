@@ -37,7 +37,7 @@ fn documented_definitions_and_errors_are_accurate() {
             other => panic!("a block of {other:?} is not checked"),
         }
     }
-    assert_eq!((accepted, refused), (4, 1));
+    assert_eq!((accepted, refused), (5, 1));
 }
 
 /// The blocks of `docs/statecharts.md` are definitions without their first three keys.
@@ -46,7 +46,7 @@ fn documented_statecharts_are_valid() {
     let page = include_str!("../../../../docs/statecharts.md");
     let blocks: Vec<_> =
         page.split("```toml\n").skip(1).map(|it| it.split_once("```").unwrap().0).collect();
-    assert_eq!(blocks.len(), 4);
+    assert_eq!(blocks.len(), 7);
     for block in blocks {
         let checked =
             parse(&format!("format = 1\nmachine = 'm'\nversion = 1\n{block}"), Format::Toml);

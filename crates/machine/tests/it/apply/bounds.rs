@@ -1,11 +1,11 @@
 //! Tests of the limits on the memory and CPU time that commands can use.
 
-use quorate_machine::{Command, Limits, TakeCommand};
+use quorate_machine::{BulkCommand, Command, Limits, Reply};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, driver};
 use crate::store::snapshot::snapshot_bytes;
-use crate::support::{Driver, summary};
+use crate::support::Driver;
 
 /// A thousand instances with expensive guards must not block all other commands.
 #[test]
@@ -35,18 +35,9 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     }
     let response = driver.line("propose heavy/1 go");
     assert!(response.starts_with("cost_exceeded: expression exceeds the cost limit"), "{response}");
-    let take = TakeCommand {
-        machine: "heavy".into(),
-        state: "New".into(),
-        event: "go".into(),
-        condition: None,
-        data: None,
-        roles: None,
-        max: 1,
-        candidates: None,
-        nonce: 0,
-    };
-    assert_eq!(summary(&driver.apply(&Command::Take(take))), "undecided");
+    let bulk = BulkCommand { machine: "heavy".into(), ..super::bulk::propose("go") };
+    let Reply::Bulk(step) = driver.apply(&Command::Bulk(bulk)) else { panic!() };
+    assert!((1..20).contains(&step.counts.scanned), "{step:?}");
     driver.clock_offset_ms += 60 * MINUTE_MS;
     let entries = driver.fire_timeouts();
     assert!((9..40).contains(&entries), "100 timeouts took {entries} entries");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
+use quorate_machine::{BulkCommand, Command, Filter, Limits, Registry, Reply};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::store::snapshot::{contents, snapshot_bytes};
@@ -122,7 +122,7 @@ fn an_expired_order_cannot_be_paid_even_if_its_timer_has_not_fired() {
 }
 
 #[test]
-fn heartbeats_renew_the_lease_and_expiry_requeues() {
+fn reentering_restarts_the_timeout_and_its_expiry_returns_the_order() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
     driver.line(r#"propose order/1 pay data={"amount":5}"#);
@@ -158,21 +158,6 @@ fn a_transition_for_a_role_is_refused_to_callers_without_it() {
     assert_eq!(cancel(None), "New -cancel-> Cancelled r2");
 }
 
-fn take(driver: &mut Driver, state: &str, event: &str, condition: Option<&str>) -> String {
-    let reply = driver.apply(&Command::Take(TakeCommand {
-        machine: "order".to_owned(),
-        state: state.to_owned(),
-        event: event.to_owned(),
-        condition: condition.map(str::to_owned),
-        data: None,
-        roles: None,
-        max: 1,
-        candidates: None,
-        nonce: 0,
-    }));
-    driver.describe(&reply)
-}
-
 pub(crate) fn delete(driver: &mut Driver, id: &str, force: bool) -> String {
     summary(&driver.apply(&Command::Delete {
         machine: "order".to_owned(),
@@ -183,26 +168,8 @@ pub(crate) fn delete(driver: &mut Driver, id: &str, force: bool) -> String {
 }
 
 #[test]
-fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
+fn a_misspelled_bulk_operation_gets_a_hint() {
     let mut driver = driver();
-    assert_eq!(take(&mut driver, "Paid", "pack", None), "nothing");
-    for (id, amount) in [("c", 1), ("b", 2), ("a", 3)] {
-        create(&mut driver, id, &format!(r#"{{"customer":"c1","amount":{amount}}}"#));
-        driver.line(&format!(r#"propose order/{id} pay data={{"amount":{amount}}}"#));
-    }
-    let context = |amount: u8| format!(r#"{{"amount":{amount},"attempts":0,"customer":"c1"}}"#);
-    let took = |id, amount| format!("took {id}: Paid -pack-> Packing r3 {}", context(amount));
-    assert_eq!(
-        take(&mut driver, "Paid", "ship", None),
-        "no_transition: event \"ship\" is not allowed in state \"Paid\""
-    );
-    assert_eq!(
-        take(&mut driver, "Paid", "pack", Some("ctx.amount > 1 && id != 'x'")),
-        took("b", 2)
-    );
-    assert_eq!(take(&mut driver, "Paid", "pack", None), took("c", 1));
-    assert_eq!(take(&mut driver, "Paid", "pack", None), took("a", 3));
-    assert_eq!(take(&mut driver, "Paid", "pack", None), "nothing");
     for (state, event, condition, expected) in [
         ("Piad", "pack", None, "no_transition: unknown state \"Piad\"; did you mean \"Paid\"?"),
         ("Paid", "pakc", None, "unknown_event: unknown event \"pakc\"; did you mean \"pack\"?"),
@@ -219,13 +186,14 @@ fn a_worker_takes_the_oldest_instance_for_which_its_event_is_possible() {
             "payload_invalid: invalid `where` expression: expected a boolean, found an integer at position 1",
         ),
     ] {
-        assert_eq!(take(&mut driver, state, event, condition), expected);
+        let reply = driver.apply(&Command::Bulk(BulkCommand {
+            machine: "order".into(),
+            state: Some(state.into()),
+            condition: condition.map(str::to_owned),
+            ..super::bulk::propose(event)
+        }));
+        assert_eq!(driver.describe(&reply), expected);
     }
-    // Advance the clock until the orders in the state `Packing` time out. The next `Take` command
-    // must not get any of them.
-    driver.clock_offset_ms += 30 * MINUTE_MS;
-    assert_eq!(take(&mut driver, "Packing", "ship", None), "nothing");
-    assert_eq!(driver.registry.count("order").unwrap().states["Paid"], 3);
 }
 
 #[test]
@@ -488,18 +456,6 @@ proptest! {
                     driver.registry = Registry::new();
                     driver.registry.restore(&mut &bytes[..]).unwrap();
                     prop_assert_eq!(snapshot_bytes(&driver.registry), bytes);
-                }
-                3 => {
-                    let taken = take(&mut driver, "Paid", "pack", None);
-                    let now_ms = driver.now_ms();
-                    models.values_mut().for_each(|model| model.time_out(now_ms));
-                    let paid = models.iter_mut().filter(|(_, model)| model.state == "Paid");
-                    let expected = paid.min_by_key(|(id, model)| (model.changed_ms, (*id).clone())).map(|(id, model)| {
-                        assert!(model.fire("pack", 0, now_ms));
-                        id.clone()
-                    });
-                    let taken = taken.strip_prefix("took ").and_then(|taken| taken.split(':').next()).map(str::to_owned);
-                    prop_assert_eq!(taken, expected);
                 }
                 4 => {
                     let deleted = delete(&mut driver, &id, false).starts_with("deleted");

@@ -1,6 +1,6 @@
 //! Structured values, times and doubles: stored, assigned, indexed and migrated.
 
-use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
+use quorate_machine::{Command, Filter, Limits, Registry};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
@@ -34,15 +34,6 @@ fn find(driver: &Driver, condition: &str) -> String {
     let filter = Filter { condition: Some(condition.to_owned()), ..Filter::default() };
     let (rows, _) = driver.registry.list("m", &filter, 100, None).unwrap();
     rows.iter().map(|row| row.id.as_str()).collect::<Vec<_>>().join(" ")
-}
-
-/// Takes instances from A until none is given out.
-fn take_all(driver: &mut Driver) -> String {
-    let take = || match driver.apply(&Command::Take(TakeCommand::new("m", "A", "go"))) {
-        Reply::Taken(taken) => Some(taken.instances[0].id.clone()),
-        _ => None,
-    };
-    std::iter::from_fn(take).collect::<Vec<_>>().join(" ")
 }
 
 fn migrate(driver: &mut Driver) -> String {
@@ -110,7 +101,6 @@ fn computed_defaults_and_filters_read_the_creation_time() {
     assert!(refusal.contains("timestamp or duration out of range"), "{refusal}");
     assert_eq!(find(&driver, "created == timestamp(3)"), "2");
     assert!(driver.line("propose m/1 late").starts_with("guard_failed"));
-    assert!(driver.registry.depends_on_time(&TakeCommand::new("m", "A", "late")));
     driver.clock_offset_ms += 3_600_000;
     assert_eq!(driver.line("propose m/1 late"), "A -late-> B r2");
 }
@@ -147,7 +137,7 @@ fn assignments_cannot_store_what_could_not_be_read_back() {
 }
 
 #[test]
-fn order_indexes_limits_and_sequences_work_on_the_new_scalar_types() {
+fn indexes_and_limits_work_on_the_new_scalar_types() {
     // Five ascending values, the fourth in another spelling, and as a literal.
     for (kind, values, again, literal) in [
         ("'double'", json!([-1e300, -0.5, 0.0, 2.0, 1e300]), json!(2), "2"),
@@ -172,22 +162,19 @@ fn order_indexes_limits_and_sequences_work_on_the_new_scalar_types() {
             "timestamp('2030-01-01T00:00:00.000000001Z')",
         ),
     ] {
-        for (keys, expected) in [
-            ("states.A.order = ['ctx.v']", "0 1 2 3 again 4"),
-            ("states.A.order = ['-ctx.v']", "4 3 again 2 1 0"),
-            ("states.B.limit = { max = 1, per = 'ctx.v' }", "3 0 4 2 1"),
-            ("sequence = { per = 'ctx.v', states = ['A', 'B'] }", "3 0 4 2 1"),
-        ] {
-            let body = format!("context.v = {{ type = {kind} }}\nindexes = ['ctx.v']\n{keys}");
-            let mut driver = machine(&body);
-            for index in [3, 0, 4, 2, 1] {
-                create(&mut driver, &format!("m/{index}"), &json!({ "v": values[index] }));
-            }
-            create(&mut driver, "m/again", &json!({ "v": again }));
-            assert_eq!(find(&driver, &format!("ctx.v == {literal}")), "3 again", "{body}");
-            assert_eq!(find(&driver, &format!("ctx.v > {literal}")), "4", "{body}");
-            assert_eq!(take_all(&mut driver), expected, "{body}");
+        let limit = "states.B.limit = { max = 1, per = 'ctx.v' }";
+        let body = format!("context.v = {{ type = {kind} }}\nindexes = ['ctx.v']\n{limit}");
+        let mut driver = machine(&body);
+        for index in [3, 0, 4, 2, 1] {
+            create(&mut driver, &format!("m/{index}"), &json!({ "v": values[index] }));
         }
+        create(&mut driver, "m/again", &json!({ "v": again }));
+        assert_eq!(find(&driver, &format!("ctx.v == {literal}")), "3 again", "{body}");
+        assert_eq!(find(&driver, &format!("ctx.v > {literal}")), "4", "{body}");
+        for id in 0..5 {
+            assert_eq!(driver.line(&format!("propose m/{id} go")), "A -go-> B r2", "{body}");
+        }
+        assert!(driver.line("propose m/again go").starts_with("limit_reached"), "{body}");
     }
 }
 
@@ -294,27 +281,22 @@ fn a_migration_can_assign_structured_values() {
 }
 
 #[test]
-fn after_downtime_monthly_and_cron_timers_fire_once_and_keep_their_dates() {
+fn after_downtime_a_monthly_timer_fires_once_and_keeps_its_date() {
     const DAY_MS: u64 = 86_400_000;
+    let mut driver = machine(
+        "context.runs = { type = 'int', default = 0 }
+        [states.A.after.due]
+        at = 'nextMonthly(created)'
+        target = 'A'
+        reenter = true
+        assign.runs = 'ctx.runs + 1'",
+    );
     // The instance is created on 31 January 1970, and the cluster is down from then to 11 April.
-    for (at, first_ms, next_ms) in [
-        ("nextMonthly(created)", 58 * DAY_MS + 2_000, 119 * DAY_MS + 2_000),
-        ("cron('0 3 * * *')", 30 * DAY_MS + 3 * 3_600_000, 100 * DAY_MS + 3 * 3_600_000),
-    ] {
-        let mut driver = machine(&format!(
-            "context.runs = {{ type = 'int', default = 0 }}
-            [states.A.after.due]
-            at = \"{at}\"
-            target = 'A'
-            reenter = true
-            assign.runs = 'ctx.runs + 1'"
-        ));
-        driver.clock_offset_ms = 30 * DAY_MS;
-        create(&mut driver, "m/1", &json!({}));
-        assert_eq!(driver.registry.wake_at_ms(), Some(first_ms), "{at}");
-        driver.clock_offset_ms = 100 * DAY_MS;
-        driver.fire_timeouts();
-        assert_eq!(context(&driver, "m/1")["runs"], 1, "{at}");
-        assert_eq!(driver.registry.wake_at_ms(), Some(next_ms), "{at}");
-    }
+    driver.clock_offset_ms = 30 * DAY_MS;
+    create(&mut driver, "m/1", &json!({}));
+    assert_eq!(driver.registry.wake_at_ms(), Some(58 * DAY_MS + 2_000));
+    driver.clock_offset_ms = 100 * DAY_MS;
+    driver.fire_timeouts();
+    assert_eq!(context(&driver, "m/1")["runs"], 1);
+    assert_eq!(driver.registry.wake_at_ms(), Some(119 * DAY_MS + 2_000));
 }

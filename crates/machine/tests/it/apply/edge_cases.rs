@@ -1,9 +1,9 @@
-//! Edge cases of timeouts, takes, transactions and migrations, each of which the other tests once
+//! Edge cases of timeouts, transactions and migrations, each of which the other tests once
 //! missed.
 
-use quorate_machine::{Command, Format, Limits, ProposeCommand, TakeCommand, Trigger, parse};
+use quorate_machine::{Command, Format, Limits, ProposeCommand, Trigger, parse};
 
-use crate::apply::contexts::{MINUTE_MS, create, driver};
+use crate::apply::contexts::MINUTE_MS;
 use crate::support::{Driver, propose, summary};
 
 const PLAN: &str = r#"
@@ -19,7 +19,6 @@ timeout = "ctx.wait * 60000"
 onTimeout = { target = "B", assign.wait = "ctx.wait * 2" }
 on.look = { target = "A", guard = "GUARD" }
 on.postpone = { target = "B", assign.wait = "45" }
-on.mine = { target = "C", guard = "actor == 'ann'" }
 [states.B]
 timeout = "ctx.wait * 60000"
 onTimeout = "C"
@@ -36,21 +35,6 @@ fn plan(context: &str) -> Driver {
     let (machine, id, context) = ("plan".to_owned(), "1".to_owned(), Some(context.to_owned()));
     driver.apply(&Command::Create { machine, id, context });
     driver
-}
-
-fn take(machine: &str, state: &str, event: &str, roles: Option<Vec<String>>) -> TakeCommand {
-    let (machine, state, event) = (machine.to_owned(), state.to_owned(), event.to_owned());
-    TakeCommand {
-        machine,
-        state,
-        event,
-        condition: None,
-        data: None,
-        roles,
-        max: 1,
-        candidates: None,
-        nonce: 0,
-    }
 }
 
 #[test]
@@ -83,19 +67,6 @@ fn force_works_even_if_the_timeout_fails_to_evaluate() {
 }
 
 #[test]
-fn a_take_needs_the_role_of_its_event() {
-    let mut driver = driver();
-    create(&mut driver, "1", r#"{"customer":"c1"}"#);
-    let cancel = |roles: &[&str]| {
-        let roles = roles.iter().map(|role| (*role).to_owned()).collect();
-        Command::Take(take("order", "New", "cancel", Some(roles)))
-    };
-    let refused = summary(&driver.apply(&cancel(&["proposer"])));
-    assert_eq!(refused, "forbidden: event \"cancel\" requires the role support");
-    assert!(summary(&driver.apply(&cancel(&["support"]))).starts_with("took 1"));
-}
-
-#[test]
 fn the_steps_of_a_transaction_share_one_limit_of_cost() {
     let mut driver = plan(&serde_json::json!({ "l": vec![7; 4_000] }).to_string());
     assert_eq!(driver.line("propose plan/1 look"), "A -look-> A r2");
@@ -118,58 +89,6 @@ fn a_migration_into_a_final_state_starts_its_retention_and_keeps_the_age() {
     let now = driver.registry.instance("plan", "1").unwrap();
     let kept = now.deadline_ms == Some(now.changed_ms + 90 * 24 * 60 * MINUTE_MS);
     assert_eq!((kept, now.since_ms == before.since_ms), (true, true));
-}
-
-#[test]
-fn a_waiting_take_sees_what_its_actor_could_take() {
-    let mut driver = plan("{}");
-    driver.actor = Some("ann".to_owned());
-    let wanted = take("plan", "A", "mine", None);
-    assert!(driver.scan(&wanted, Some("bob"), 1_000).is_empty());
-    let seen = driver.scan(&wanted, Some("ann"), 1_000) == ["1"];
-    let took = summary(&driver.apply(&Command::Take(wanted)));
-    assert!(seen && took.starts_with("took 1"), "seen: {seen}, but: {took}");
-}
-
-#[test]
-fn take_rejects_an_invalid_payload() {
-    let mut driver = driver();
-    create(&mut driver, "1", r#"{"customer":"c1","amount":30}"#);
-    let mut pay = |data: Option<&str>| {
-        let data = data.map(str::to_owned);
-        summary(
-            &driver
-                .apply(&Command::Take(TakeCommand { data, ..take("order", "New", "pay", None) })),
-        )
-    };
-    assert!(pay(None).starts_with("payload_invalid"));
-    assert_eq!(pay(Some(r#"{"amount":5}"#)), "nothing");
-    assert!(pay(Some(r#"{"amount":30}"#)).starts_with("took 1"));
-}
-
-#[test]
-fn take_over_budget_is_undecided_rather_than_empty() {
-    let mut driver = plan("{}");
-    let list = serde_json::json!({ "l": vec![7; 4_000] }).to_string();
-    for id in 2..300 {
-        let (machine, id, context) = ("plan".to_owned(), id.to_string(), Some(list.clone()));
-        driver.apply(&Command::Create { machine, id, context });
-    }
-    let condition = Some("99 in ctx.l".to_owned());
-    let wanted = TakeCommand { condition, ..take("plan", "A", "look", None) };
-    assert!(driver.scan(&wanted, None, 1_000).is_empty());
-    assert_eq!(summary(&driver.apply(&Command::Take(wanted))), "undecided");
-}
-
-/// Regression test: replies to `Take` contained contexts of any size. A few hundred large replies
-/// filled the cache of replies for retries, and evicted the replies of all other clients.
-#[test]
-fn the_reply_to_a_take_has_no_large_context() {
-    let mut driver = plan(&serde_json::json!({ "l": vec![7; 3_000] }).to_string());
-    assert_eq!(
-        summary(&driver.apply(&Command::Take(take("plan", "A", "look", None)))),
-        "took 1: A -look-> A r2 large"
-    );
 }
 
 #[test]

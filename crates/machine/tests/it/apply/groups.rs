@@ -6,7 +6,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_machine::{BulkCommand, Command, Limits, Registry, Reply, TakeCommand};
+use quorate_machine::task::{Operation, TaskCommand};
+use quorate_machine::{BulkCommand, Command, Limits, Registry, Reply};
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::types::EntryId;
@@ -94,20 +95,6 @@ fn define_large(version: u64) -> Command {
     ))
 }
 
-fn take() -> Command {
-    Command::Take(TakeCommand {
-        machine: "m".into(),
-        state: "Idle".into(),
-        event: "touch".into(),
-        condition: None,
-        data: None,
-        roles: None,
-        max: 100,
-        candidates: None,
-        nonce: 0,
-    })
-}
-
 fn bulk(event: &str) -> Command {
     Command::Bulk(BulkCommand { machine: "m".into(), ..super::bulk::propose(event) })
 }
@@ -163,9 +150,13 @@ fn a_command_with_a_budget_of_its_own_ends_its_entry() {
     for command in [
         define("format = 1\nmachine = 'other'\nversion = 1\ninitial = 'A'\n[states.A]"),
         Command::Drop { machine: "other".into() },
-        take(),
         bulk("touch"),
         migrate(),
+        Command::Task(TaskCommand {
+            machine: "m".into(),
+            cluster: 0,
+            operation: Operation::Poll { reports: Vec::new(), request: None },
+        }),
     ] {
         assert_eq!(node.apply(&[command.clone(), command.clone()]).len(), 1, "{command:?}");
     }
@@ -183,7 +174,6 @@ fn every_kind_of_entry_writes_a_bounded_amount() {
     for (kind, commands) in [
         ("proposals", touches.clone()),
         ("transactions", vec![Command::Transact(touches[..8].to_vec()); 4]),
-        ("takes", vec![take(); 8]),
         ("definitions", vec![define_large(2); 2]),
         ("migration steps", vec![migrate(); 4]),
         ("bulk steps", vec![bulk("go"); 4]),

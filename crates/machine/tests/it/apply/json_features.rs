@@ -6,6 +6,7 @@
 use quorate_machine::{Command, SignedProposal};
 
 use super::contexts::{create, driver};
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::propose;
 
 /// With `raw_value`, a `Value` reads the first of these as the number 30. With
@@ -73,20 +74,10 @@ fn key_order_has_no_effect() {
     assert_eq!(reply, r#"payload_invalid: context field "yy" is not declared"#);
 
     create(&mut driver, "1", r#"{"customer":"c1","amount":3}"#);
-    let (machine, state, event) = ("order".into(), "New".into(), "cancel".into());
-    let take = quorate_machine::TakeCommand {
-        machine,
-        state,
-        event,
-        condition: None,
-        data: None,
-        roles: None,
-        max: 1,
-        candidates: None,
-        nonce: 0,
-    };
-    let reply = crate::support::summary(&driver.apply(&Command::Take(take)));
-    assert!(reply.ends_with(r#"{"amount":3,"attempts":0,"customer":"c1"}"#), "{reply}");
+    let other = &mut crate::apply::contexts::driver();
+    create(other, "1", r#"{"yy":1,"zz":1}"#);
+    create(other, "1", r#"{"amount":3,"customer":"c1"}"#);
+    assert_eq!(snapshot_bytes(&driver.registry), snapshot_bytes(&other.registry));
 }
 
 /// A round trip through `Value` would sort the keys and reformat the number, or not, depending on

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_machine::{Command, Filter, Limits, Migrated, Reply, TakeCommand};
+use quorate_machine::{BulkAction, BulkCommand, Command, Filter, Limits, Migrated, Reply, Trigger};
 use serde_json::json;
 
 use crate::apply::contexts::MINUTE_MS;
@@ -36,18 +36,13 @@ fn measure(driver: &mut Driver, command: &Command) -> (String, u64) {
     (reply, counted.bytes_total)
 }
 
-fn take(condition: Option<&str>, data: Option<String>) -> Command {
-    let (machine, state, event) = ("m".to_owned(), "A".to_owned(), "go".to_owned());
-    Command::Take(TakeCommand {
-        machine,
-        state,
-        event,
+/// Proposes `go` to the instances that satisfy `condition`.
+fn bulk(condition: Option<&str>, data: Option<String>) -> Command {
+    Command::Bulk(BulkCommand {
+        machine: "m".into(),
         condition: condition.map(str::to_owned),
-        data,
-        roles: None,
-        max: 1,
-        candidates: None,
-        nonce: 0,
+        action: BulkAction::Propose { trigger: Trigger::Event("go".into()), data, roles: None },
+        ..super::bulk::propose("go")
     })
 }
 
@@ -97,12 +92,12 @@ fn data_is_parsed_once_however_many_instances_are_tried() {
         "events.go.payload.l = { type = \"list\", items = \"int\" }\n\
          states.A.on.go = { target = \"A\", guard = \"size(event.l) == 0\" }",
     );
-    let command = take(None, Some(numbers()));
+    let command = bulk(None, Some(numbers()));
     create(&mut driver, 0..1);
     let (_, for_one) = measure(&mut driver, &command);
     create(&mut driver, 1..1_000);
     let (reply, for_many) = measure(&mut driver, &command);
-    assert_eq!(reply, "undecided");
+    assert!(reply.contains("rejected: 1000"), "{reply}");
     assert!(for_many < 2 * for_one, "{for_many} bytes for 1,000 instances, {for_one} for one");
 }
 
@@ -192,21 +187,20 @@ fn a_take_pays_for_parsing_its_condition_for_each_version() {
         create(&mut driver, version..version + 1);
         define(&mut driver, version, body);
     }
-    assert_eq!(measure(&mut driver, &take(Some("false"), None)).0, "nothing");
+    assert!(measure(&mut driver, &bulk(Some("false"), None)).0.contains("scanned: 29,"));
     let condition = format!("false && 0 in [{}]", ["1"; 2_000].join(","));
-    let (reply, _) = measure(&mut driver, &take(Some(&condition), None));
-    assert_eq!(reply, "undecided");
+    let Reply::Bulk(step) = driver.apply(&bulk(Some(&condition), None)) else { panic!() };
+    assert!(step.counts.scanned < 29, "{step:?}");
 }
 
-/// Workers wait behind a state that is at its limit. Old versions must not make that too expensive.
 #[test]
 fn checking_a_limit_costs_the_same_with_many_versions() {
     let body = "states.A.on.go = \"B\"\nstates.B.limit.max = 1";
     let mut driver = machine(body);
     (2..=200).for_each(|version| define(&mut driver, version, body));
-    create(&mut driver, 0..33);
-    assert!(measure(&mut driver, &take(None, None)).0.starts_with("took 0"));
-    assert_eq!(measure(&mut driver, &take(None, None)).0, "nothing");
+    create(&mut driver, 0..1_000);
+    let (reply, _) = measure(&mut driver, &bulk(None, None));
+    assert!(reply.contains("committed: 1,") && reply.contains("rejected: 999"), "{reply}");
 }
 
 /// The states `A`, `s1`, `s2` and so on.

@@ -1,11 +1,6 @@
-//! Nested states in filters, counts, limits, queues, leases and migrations.
+//! Nested states in filters, counts, limits and migrations.
 
-use std::collections::BTreeSet;
-
-use quorate_machine::{
-    BulkCommand, Command, EventFilter, Filter, Lease, Limits, LogPosition, Reply, Scan,
-    TakeCommand, Waiter,
-};
+use quorate_machine::{BulkCommand, Command, EventFilter, Filter, Limits, Reply};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
@@ -66,24 +61,6 @@ impl Jobs {
         match self.driver.reply(&format!("propose job/{id} {proposal}")) {
             Reply::Rejected(rejected) => rejected.reason.code().as_str(),
             _ => "ok",
-        }
-    }
-
-    /// The ids that a take gives out, or its reply.
-    fn take(&mut self, state: &str, event: &str, max: u32) -> String {
-        let take = TakeCommand { max, ..TakeCommand::new("job", state, event) };
-        match self.driver.apply(&Command::Take(take)) {
-            Reply::Taken(taken) => {
-                taken.instances.iter().map(|it| &*it.id).collect::<Vec<_>>().join(" ")
-            }
-            other => summary(&other),
-        }
-    }
-
-    fn lease(&mut self, state: &str, event: &str) -> Lease {
-        match self.driver.apply(&Command::Take(TakeCommand::new("job", state, event))) {
-            Reply::Taken(taken) => taken.instances[0].lease,
-            other => panic!("{other:?}"),
         }
     }
 
@@ -227,7 +204,6 @@ fn a_limit_on_a_parent_counts_each_descendant_once() {
         jobs.add("2", &json!({}), &[]);
         jobs.restore();
         assert!(jobs.driver.line("propose job/2 start").contains(r#""Running" has reached"#));
-        assert_eq!(jobs.take("Queued", "start", 1), "nothing");
         assert_eq!(jobs.send("old", "retry"), "ok");
         assert_eq!(jobs.send("2", "start"), "ok");
         assert!(jobs.driver.line("propose job/2 next").contains(r#""Running.Encode" has reached"#));
@@ -262,175 +238,32 @@ fn the_longest_path_can_have_a_limit_per_key() {
     assert_eq!(jobs.state("1").len(), 243);
 }
 
-fn queued(order: &str) -> Jobs {
-    let mut jobs = Jobs::new(&[JOB, order]);
-    for (id, n, is_deferred) in [("1", 1, true), ("2", 2, false), ("3", 3, true), ("4", 4, false)] {
-        jobs.add(id, &json!({ "n": n }), if is_deferred { &["defer"] } else { &[] });
-    }
-    jobs
-}
-
-#[test]
-fn a_take_from_a_parent_gives_the_best_instance_of_all_its_leaves() {
-    for (order, expected) in [
-        ("", "1 2 3 4"),
-        ("states.Queued.order = ['-ctx.n']", "4 3 2 1"),
-        // The leaves differ, so the older of their first instances wins.
-        ("states.Queued.states.New.order = ['-ctx.n']", "1 3 4 2"),
-        ("states.Queued.order = ['-ctx.n']\nstates.Queued.states.New.order = ['ctx.n']", "2 3 1 4"),
-    ] {
-        let mut jobs = queued(order);
-        let take = TakeCommand::new("job", "Queued", "start");
-        assert_eq!(jobs.driver.scan(&take, None, 1).join(" "), expected);
-        assert_eq!(jobs.take("Queued", "start", 9), expected);
-    }
-}
-
-#[test]
-fn a_take_from_a_parent_needs_only_one_leaf_that_handles_the_event() {
-    let mut jobs = queued("");
-    assert!(jobs.take("Queued", "next", 1).contains(r#"not allowed in state "Queued""#));
-    assert_eq!(jobs.take("Queued", "defer", 9), "2 4");
-    assert_eq!(jobs.take("Queued.Deferred", "start", 2), "1 3");
-    // Without a target, the instances keep their places.
-    assert_eq!(jobs.take("Running", "log.disk full", 9), "1 3");
-    assert_eq!(jobs.take("Running", "log", 1), "1");
-}
-
-#[test]
-fn a_parent_in_a_sequence_stands_for_its_descendants() {
-    let sequence = "sequence = { per = 'ctx.tenant', states = ['Queued', 'Running'] }";
-    let mut jobs = queued(sequence);
-    assert_eq!(jobs.take("Queued", "start", 9), "1");
-    assert_eq!(jobs.send("1", "next"), "ok");
-    assert_eq!(jobs.take("Queued", "start", 9), "nothing");
-    // The children of the old version stay in the sequence.
-    jobs.define(&[FLAT, sequence]);
-    jobs.add("5", &json!({}), &[]);
-    assert_eq!(jobs.send("1", "retry"), "ok");
-    assert_eq!(jobs.take("Queued", "start", 9), "1");
-}
-
-#[test]
-fn a_take_skips_the_instances_that_the_limit_of_a_parent_blocks_without_reading_them() {
-    let mut jobs = Jobs::new(&[
-        JOB,
-        "entry.tenant = 'ctx.tenant'",
-        "states.Running.limit = { max = 1, per = 'ctx.tenant' }",
-        "states.Running.entry.n = 'ctx.n + 1'",
-        "states.Running.states.Fetch.always = { target = 'Encode', guard = 'ctx.n > 0' }",
-    ]);
-    for id in 0..300 {
-        jobs.add(&id.to_string(), &json!({}), if id % 2 == 0 { &[] } else { &["defer"] });
-    }
-    jobs.add("other", &json!({ "tenant": "b" }), &[]);
-    assert_eq!(jobs.take("Queued", "start", 1), "0");
-    let (take, mut scan) = (TakeCommand::new("job", "Queued", "start"), Scan::default());
-    jobs.driver.registry.scan_queue(&take, None, 0, &mut scan, 500).unwrap();
-    assert!(scan.is_complete && scan.candidates == ["other"], "{scan:?}");
-}
-
-#[test]
-fn waiters_on_a_parent_see_arrivals_and_share_its_free_slots() {
-    let jobs = queued("states.Running.limit = { max = 2 }");
-    let (view, states) = (jobs.driver.registry.view(), BTreeSet::from(["Queued".to_owned()]));
-    let arrivals = view.changes("job", &states, LogPosition { index: 1, sub: 1 }).unwrap().arrivals;
-    assert_eq!(arrivals, ["1", "1", "2", "3", "3", "4"]);
-    let mut waiters = vec![Waiter::new(TakeCommand::new("job", "Queued", "start"), None); 3];
-    let mut waiters: Vec<_> = waiters.iter_mut().collect();
-    let offers = view.offer("job", (arrivals, false), &BTreeSet::new(), &mut waiters, 0).unwrap();
-    assert_eq!(offers.ids.iter().map(|ids| ids.join(" ")).collect::<Vec<_>>(), ["1", "2", ""]);
-}
-
-#[test]
-fn a_take_depends_on_time_if_anything_in_its_macrostep_does() {
-    let (stamp, limit) = ("states.Running.entry.n = 'now'", "states.Running.states.Fetch.limit");
-    let always = |guard| {
-        format!("states.Running.states.Fetch.always = {{ target = 'Encode', guard = '{guard}' }}")
-    };
-    for (parts, expected) in [
-        (&[stamp][..], false),
-        (&[&always("ctx.n > 5")], false),
-        (&[&always("now > 5")], true),
-        (&[&always("ctx.n > 5"), stamp], true),
-        (&[stamp, &format!("{limit} = {{ max = 1, per = 'ctx.n' }}")], true),
-        (&["states.Queued.on.'*' = { target = 'Running', guard = 'now > 5' }"], true),
-        // This timer hides the instance while it is overdue, and may be spent without an event.
-        (&["states.Queued.after.1h = { target = 'Running', guard = 'ctx.n > 0' }"], true),
-    ] {
-        let jobs = Jobs::new(&[&[JOB], parts].concat());
-        let take = TakeCommand::new("job", "Queued", "start");
-        assert_eq!(jobs.driver.registry.depends_on_time(&take), expected, "{parts:?}");
-    }
-}
-
-/// Otherwise a steady stream of such instances would keep a search from ever finding `none`.
+/// Otherwise it would jump ahead of timers that have waited longer.
 #[test]
 fn a_timer_in_the_past_is_not_due_before_it_has_started() {
     let mut jobs =
         Jobs::new(&[JOB, "states.Queued.after.t = { at = 'ctx.n', target = 'Running' }"]);
     jobs.add("1", &json!({}), &[]);
-    let (registry, now_ms) = (&jobs.driver.registry, jobs.driver.now_ms());
-    assert!(registry.has_due_timeouts(now_ms) && !registry.has_due_timeouts(now_ms - 1));
-    assert_eq!(jobs.take("Queued", "start", 1), "nothing");
+    assert_eq!(jobs.driver.registry.wake_at_ms(), Some(jobs.driver.now_ms()));
 }
 
 #[test]
-fn a_lease_lasts_within_the_outermost_state_that_the_take_has_entered() {
-    let remind = "states.Running.after.1m.assign.n = '7'";
-    let mut jobs = Jobs::new(&[JOB, TIMEOUT, remind, "states.Running.after.2m = '.Encode'"]);
-    jobs.add("1", &json!({}), &[]);
-    let lease = jobs.lease("Queued", "start");
-    for event in ["next", "log", "back"] {
-        assert_eq!(jobs.send("1", &format!("{event} lease={lease}")), "ok");
-    }
-    jobs.driver.clock_offset_ms += HOUR_MS / 2;
-    assert_eq!(jobs.send("1", &format!("back lease={lease}")), "ok");
-    assert_eq!(jobs.send("1", &format!("retry lease={lease}")), "ok");
-    assert_eq!(jobs.send("1", &format!("start lease={lease}")), "lease_lost");
-
-    assert_eq!(jobs.send("1", "start"), "ok");
-    let lease = jobs.lease("Running", "next");
-    assert_eq!(jobs.send("1", &format!("back lease={lease}")), "ok");
-    assert_eq!(jobs.send("1", &format!("log lease={lease}")), "lease_lost");
-
-    // A take that enters nothing holds the state that it names.
-    for (state, expected) in [("Running", "ok"), ("Running.Fetch", "lease_lost")] {
-        let lease = jobs.lease(state, "log");
-        assert_eq!(jobs.send("1", "next"), "ok");
-        assert_eq!(jobs.send("1", &format!("log lease={lease}")), expected);
-        assert_eq!(jobs.send("1", "back"), "ok");
-    }
-}
-
-#[test]
-fn the_timeout_of_a_child_ends_a_lease() {
-    let child = "states.Running.states.Fetch";
-    let mut jobs =
-        Jobs::new(&[JOB, &format!("{child}.timeout = '1h'\n{child}.onTimeout = 'Encode'")]);
-    jobs.add("1", &json!({}), &[]);
-    let lease = jobs.lease("Queued", "start");
-    jobs.driver.clock_offset_ms += HOUR_MS;
-    assert_eq!(jobs.send("1", &format!("back lease={lease}")), "lease_lost");
-}
-
-#[test]
-fn a_migration_from_flat_to_nested_and_back_keeps_the_timeout_and_the_lease() {
+fn a_migration_from_flat_to_nested_and_back_keeps_the_timeout() {
     let mut jobs = Jobs::new(&[FLAT, TIMEOUT]);
-    jobs.add("1", &json!({}), &[]);
-    let (lease, timers) = (jobs.lease("Queued", "start"), jobs.timers("1"));
+    jobs.add("1", &json!({}), &["start"]);
+    let timers = jobs.timers("1");
     let entry = "states.Running.states.Fetch.entry.n = '7'";
     assert_eq!(jobs.migrate(&[JOB, TIMEOUT, entry], ""), "1 in version 2, 0 not");
     assert_eq!((jobs.state("1"), jobs.timers("1")), ("Running.Fetch".into(), timers.clone()));
     assert_eq!(jobs.driver.registry.instance("job", "1").unwrap().context["n"], 0);
-    assert_eq!(jobs.send("1", &format!("next lease={lease}")), "ok");
+    assert_eq!(jobs.send("1", "next"), "ok");
     assert_eq!(jobs.migrate(&[FLAT, TIMEOUT], ""), "1 in version 3, 0 not");
     assert_eq!((jobs.state("1"), jobs.timers("1")), ("Running".into(), timers.clone()));
     // The parent with the old name has the timeout, although the state is mapped to a child.
     jobs.migrate(&[JOB, TIMEOUT], "Running = 'Running.Encode'");
     assert_eq!((jobs.state("1"), jobs.timers("1")), ("Running.Encode".into(), timers));
-    assert_eq!(jobs.send("1", &format!("back lease={lease}")), "ok");
-    assert_eq!(jobs.send("1", &format!("retry lease={lease}")), "ok");
+    assert_eq!(jobs.send("1", "back"), "ok");
+    assert_eq!(jobs.send("1", "retry"), "ok");
 }
 
 #[test]

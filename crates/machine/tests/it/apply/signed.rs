@@ -54,14 +54,14 @@ fn sign(text: &SignedText, seed: u8) -> SignedProposal {
 }
 
 #[test]
-fn a_signed_proposal_can_expect_a_lease() {
-    let lease = Some("l-0000000000000007-9.0".parse().unwrap());
+fn a_signed_proposal_can_expect_an_etag() {
+    let etag = Some("e-0000000000000007-9.0".parse().unwrap());
     let mut text = start();
-    text.proposal.expect = Some(Expect { lease, ..Expect::default() });
+    text.proposal.expect = Some(Expect { etag, ..Expect::default() });
     let mut signed = sign(&text, 1);
-    assert_eq!(signed.parse().unwrap().proposal.expect.lease, lease);
-    signed.text = signed.text.replace("l-0", "e-0");
-    assert!(signed.parse().unwrap_err().to_string().contains("invalid lease"));
+    assert_eq!(signed.parse().unwrap().proposal.expect.etag, etag);
+    signed.text = signed.text.replace("e-0", "l-0");
+    assert!(signed.parse().unwrap_err().to_string().contains("invalid etag"));
 }
 
 /// Applies a signed proposal. As on a real node, the request id is derived from the signer and the

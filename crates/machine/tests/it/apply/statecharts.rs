@@ -3,7 +3,7 @@
 
 use quorate_machine::{
     Command, Counted, Decision, EvalContext, Expect, HistoryKind, Limits, MAX_MICROSTEPS, Meter,
-    Payload, Reply, TakeCommand, Trigger, fire,
+    Payload, Reply, Trigger, fire,
 };
 use quorate_replica::state_machine::StateMachine;
 
@@ -263,8 +263,7 @@ fn a_wildcard_matches_its_prefix_and_what_follows_a_dot_but_a_plain_name_only_it
 fn the_history_names_a_matched_event_and_the_metrics_name_its_wildcard() {
     let mut chart = Chart::new("initial = 'A'\nstates.A.on.'job.*' = 'A'");
     (0..3).for_each(|number| drop(chart.send(&format!("job.n{number}"))));
-    let taken = chart.driver.apply(&Command::Take(TakeCommand::new("m", "A", "job.taken")));
-    assert!(summary(&taken).starts_with("took 1: A -job.taken-> A r5"), "{taken:?}");
+    assert_eq!(chart.send("job.last"), "A -job.last-> A r5");
     let (event, from, to) = ("job.n0".into(), "A".into(), "A".into());
     assert_eq!(chart.history()[1], HistoryKind::Committed { event, from, to });
     let counters = chart.driver.registry.counters().filter_map(|(series, count)| {

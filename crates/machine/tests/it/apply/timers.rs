@@ -1,6 +1,6 @@
 //! Several timers per instance: their order, their failures and their loops.
 
-use quorate_machine::{Command, Counted, HistoryKind, Reply, TakeCommand};
+use quorate_machine::{Command, Counted, HistoryKind};
 use quorate_replica::state_machine::StateMachine;
 
 use super::statecharts::Chart;
@@ -9,7 +9,7 @@ const MINUTE_MS: u64 = 60_000;
 
 impl Chart {
     /// The timers that have fired or failed, from the history.
-    fn fired(&self) -> Vec<String> {
+    pub(super) fn fired(&self) -> Vec<String> {
         let line = |kind| {
             if let HistoryKind::Rejected { event, code, .. } = &kind {
                 return Some(format!("{} {}", event.as_ref()?, code.as_str()));
@@ -20,7 +20,7 @@ impl Chart {
         self.history().into_iter().filter_map(line).collect()
     }
 
-    fn failures(&self) -> Vec<String> {
+    pub(super) fn failures(&self) -> Vec<String> {
         let counters = self.driver.registry.counters().filter_map(|(series, count)| {
             let Counted::TimerFailures { state, timer } = &series.counted else { return None };
             Some(format!("{state} {timer} {count}"))
@@ -245,26 +245,6 @@ fn beyond_the_quota_a_loop_of_timers_fires_once_a_minute() {
     chart.driver.wake();
     let deadline_ms = Some(chart.driver.now_ms() + MINUTE_MS);
     assert_eq!((chart.get().revision, chart.get().deadline_ms), (2, deadline_ms));
-}
-
-#[test]
-fn a_lease_outlasts_a_timer_that_stays_in_the_leaf_but_not_a_detour() {
-    let mut chart = Chart::new(
-        r#"
-        initial = "Queued"
-        states.Queued.on.start = "Running"
-        states.Running.after.1m.assign = LOG(slow)
-        states.Running.on = { beat = { target = "Running", reenter = true }, fail = "Choice" }
-        states.Choice.always = "Running"
-        "#,
-    );
-    let taken = chart.driver.apply(&Command::Take(TakeCommand::new("m", "Queued", "start")));
-    let Reply::Taken(taken) = taken else { panic!("{taken:?}") };
-    let lease = taken.instances[0].lease;
-    chart.wait_minutes(2);
-    assert_eq!(chart.send(&format!("beat lease={lease}")), "Running -beat-> Running r4");
-    assert_eq!(chart.send(&format!("fail lease={lease}")), "Running -fail-> Running r5");
-    assert!(chart.send(&format!("beat lease={lease}")).starts_with("lease_lost: "));
 }
 
 #[test]

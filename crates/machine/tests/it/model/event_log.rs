@@ -7,8 +7,8 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use quorate_machine::{
-    Command, EventFilter, FeedEvent, Filter, HistoryKind, Limits, LogPosition, MAX_FEATURE_LEVEL,
-    QueryError, Registry, StorageChange, TakeCommand,
+    BulkCommand, Command, EventFilter, FeedEvent, Filter, HistoryKind, Limits, LogPosition,
+    MAX_FEATURE_LEVEL, QueryError, Registry, StorageChange,
 };
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Context, OnDisk, StateMachine};
@@ -62,17 +62,7 @@ fn command(kind: u8, machine: &str, id: u8) -> Command {
         8 => Command::Transact(vec![event("touch"); 20]),
         9 => Command::Transact(vec![event("go"), event("touch"), event("touch"), event("go")]),
         10..12 => Command::Delete { machine, id, force: true, etag: None },
-        12 => Command::Take(TakeCommand {
-            machine,
-            state: "Idle".into(),
-            event: "go".into(),
-            condition: None,
-            data: None,
-            roles: None,
-            max: 1,
-            candidates: None,
-            nonce: 0,
-        }),
+        12 => Command::Bulk(BulkCommand { machine, ..crate::apply::bulk::propose("go") }),
         13 => Command::Drop { machine },
         14 => Command::Migrate { machine, after: None, version: None },
         16 | 18 => import("touch create={}"),

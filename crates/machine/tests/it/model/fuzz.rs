@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    BulkCommand, Command, Definition, Filter, Format, ProposeCommand, Registry, TakeCommand,
+    BulkAction, BulkCommand, Command, Definition, Filter, Format, ProposeCommand, Registry,
     Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
@@ -88,24 +88,10 @@ fn play(random: &mut Random) -> bool {
     let (machine, condition) = (definition.name().to_owned(), Some(expression(random, "bool", 4)));
     let filter = Filter { condition: condition.clone(), ..Filter::default() };
     let _ = registry.list(&machine, &filter, 10, None);
-    let bulk = BulkCommand { condition: condition.clone(), ..crate::apply::bulk::propose("go") };
-    apply(&mut registry, Command::Bulk(BulkCommand { machine: machine.clone(), ..bulk }));
-    let (state, event, data) =
-        ("A".to_owned(), "go".to_owned(), Some(json!({ "x": 1 }).to_string()));
-    apply(
-        &mut registry,
-        Command::Take(TakeCommand {
-            machine,
-            state,
-            event,
-            condition,
-            data,
-            roles: None,
-            max: 1,
-            candidates: None,
-            nonce: 0,
-        }),
-    );
+    let data = Some(json!({ "x": 1 }).to_string());
+    let action = BulkAction::Propose { trigger: Trigger::Event("go".into()), data, roles: None };
+    let bulk = BulkCommand { machine, condition, action, ..crate::apply::bulk::propose("go") };
+    apply(&mut registry, Command::Bulk(bulk));
     true
 }
 
@@ -299,10 +285,10 @@ fn play_chart(random: &mut fastrand::Rng, definition: &Definition) {
         match random.u8(..8) {
             0 => drop(registry.apply(&context, proposal(&format!(">{state}")))),
             1 => drop(registry.apply(&context, proposal(&format!("!{state}")))),
-            2 => drop(registry.apply(&context, Command::Take(TakeCommand::new("m", state, event)))),
             3 => {
                 registry.wake(&context);
-                assert!(!registry.has_due_timeouts(now_ms));
+                let instance = registry.instance("m", id).ok();
+                assert!(instance.and_then(|it| it.deadline_ms).is_none_or(|at_ms| at_ms > now_ms));
             }
             _ => drop(registry.apply(&context, proposal(event))),
         }

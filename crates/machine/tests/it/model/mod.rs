@@ -3,8 +3,7 @@
 mod event_log;
 mod fuzz;
 mod incidents;
-mod nested_queues;
+mod indexes;
 mod properties;
-mod queues;
 mod random;
 mod xstate;

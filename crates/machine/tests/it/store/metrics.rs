@@ -2,7 +2,7 @@
 
 use quorate_machine::{
     Command, Counted, Limits, MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL, Series,
-    StateUsage, TakeCommand,
+    StateUsage,
 };
 use quorate_replica::state_machine::StateMachine;
 
@@ -30,7 +30,6 @@ fn counters(driver: &Driver) -> Vec<String> {
         Counted::Transitions { from, event, to } => {
             format!("{machine} {from} {event} {to} {value}")
         }
-        Counted::Taken { state } => format!("{machine} taken {state} {value}"),
         Counted::TimerFailures { state, timer } => {
             format!("{machine} {state} {timer} failed {value}")
         }
@@ -45,10 +44,8 @@ fn each_edge_has_one_counter_for_all_versions() {
     driver.define(&job(2, "[states.Archived]\non.add = 'Queued'"));
     driver.line("create job/c");
     driver.line("propose job/c start");
-    driver.apply(&Command::Take(TakeCommand {
-        max: 5,
-        ..TakeCommand::new("job", "Queued", "start")
-    }));
+    driver.line("propose job/a start");
+    driver.line("propose job/b start");
     driver.line("propose job/a !Done");
     driver.clock_offset_ms += 60_000;
     driver.fire_timeouts();
@@ -56,7 +53,6 @@ fn each_edge_has_one_counter_for_all_versions() {
         counters(&driver),
         [
             "job Queued start Running 3",
-            "job taken Queued 2",
             "job Running (force) Done 1",
             "job Running (timeout) Queued 2",
         ]
@@ -83,7 +79,7 @@ fn names_that_callers_make_up_do_not_become_labels() {
         driver.line(&format!("propose job/a {name}"));
     }
     assert_eq!(counters(&driver), ["(other) machine_not_found 2", "job unknown_event 2"]);
-    driver.apply(&Command::Take(TakeCommand::new("job", "Nowhere", "start")));
+    driver.line("propose job/a >Nowhere");
     assert!(!counters(&driver).concat().contains("Nowhere"));
 }
 

@@ -16,7 +16,21 @@ function isProposed({ event }) {
   return false;
 }
 
+// Stands in for a promise, but ends as soon as a step tells it to.
+const task = {
+  getInitialSnapshot: (_, input) => ({ status: "active", input }),
+  transition: (snapshot, { type, output, error }) =>
+    type === "end" ? { status: error ? "error" : "done", output, error } : { status: "stopped" },
+};
+const actors = {};
+
+function runningTasks(actor) {
+  const children = Object.values(actor.getSnapshot().children);
+  return children.filter((it) => it?.getSnapshot().status === "active").sort((a, b) => (a.src < b.src ? -1 : 1));
+}
+
 function prepare(node) {
+  if (node.invoke) actors[node.invoke.src] = task;
   for (const key of ["entry", "exit"]) {
     if (node[key]) node[key] = [node[key], () => count(key)].flat();
   }
@@ -32,7 +46,10 @@ function prepare(node) {
 function countFeatures({ eventType, source, target, reenter, guard, delay, meta }) {
   const features = {
     always: eventType === "",
-    onDone: eventType.startsWith("xstate.done"),
+    onDone: eventType.startsWith("xstate.done.state"),
+    "task done": eventType.startsWith("xstate.done.actor"),
+    "task error": eventType.startsWith("xstate.error.actor"),
+    "task of a parent": eventType.includes(".actor.") && source.type === "compound",
     after: delay !== undefined,
     "after of a parent": delay !== undefined && source.type === "compound",
     "computed delay": delay === "slow",
@@ -62,7 +79,8 @@ function compare({ config, steps, seen }) {
   let [microsteps, isUnhandled, loops, retriedAlways] = [0, false, false, false];
   // Only steps that were compared count.
   const taken = [];
-  const inspect = ({ type, _transitions: [transition] = [] }) => {
+  const inspect = ({ type, actorRef, _transitions: [transition] = [] }) => {
+    if (actorRef.logic === task) return;
     if (type === "@xstate.event") [microsteps, isUnhandled] = [0, false];
     if (type !== "@xstate.microstep") return;
     // `{}` is Quorate's "ignore".
@@ -74,12 +92,14 @@ function compare({ config, steps, seen }) {
     loops ||= ++microsteps >= MAX_MICROSTEPS;
   };
   const clock = new SimulatedClock();
-  const machine = machineFrom({ ...config, options: { maxIterations: 2 * MAX_MICROSTEPS + 10 } });
+  const machine = machineFrom({ ...config, options: { maxIterations: 2 * MAX_MICROSTEPS + 10 } }, actors);
   const actor = createActor(machine, { clock, inspect });
   actor.subscribe({ error() {} });
   actor.start();
   for (const [index, step] of [{}, ...steps].entries()) {
     if (step.event && actor.getSnapshot().status === "active") actor.send({ type: step.event, ...step.data });
+    const tasks = runningTasks(actor);
+    tasks[step.task % tasks.length]?.send({ type: "end", ...step });
     // One jump would start the timers that follow from a timer too late.
     for (const end = clock.now() + (step.wait ?? 0); clock.now() < end; ) {
       clock.set(Math.min(end, ...[...clock.timeouts.values()].map((it) => it.start + it.timeout)));
@@ -87,13 +107,15 @@ function compare({ config, steps, seen }) {
     const { value, context, status, error } = actor.getSnapshot();
     if (loops) {
       // Quorate refuses a creation or an event that loops. It shows nothing of a timer that does.
-      const before = index === 0 ? null : seen[index - 1];
-      if (step.wait || isDeepStrictEqual(seen[index], before)) return count("difference: loop");
+      const before = index === 0 ? undefined : seen[index - 1].slice(0, 2);
+      if (step.wait || isDeepStrictEqual(seen[index]?.slice(0, 2), before)) return count("difference: loop");
       return retriedAlways ? count("difference: always without a transition") : `step ${index}: XState loops`;
     }
     if (status === "error") return `step ${index}: ${error}`;
-    const [theirs, ours] = [[path(value), withoutNulls(context)], seen[index]];
-    if (!ours || !isDeepStrictEqual(theirs, [ours[0], withoutNulls(ours[1])])) {
+    const inputs = runningTasks(actor).map((it) => [it.src, it.getSnapshot().input]);
+    const theirs = [path(value), withoutNulls(context), Object.fromEntries(inputs)];
+    const ours = seen[index];
+    if (!ours || !isDeepStrictEqual(theirs, [ours[0], withoutNulls(ours[1]), ours[2]])) {
       if (retriedAlways) return count("difference: always without a transition");
       return `step ${index}: XState has ${JSON.stringify(theirs)}, Quorate ${JSON.stringify(ours)}`;
     }

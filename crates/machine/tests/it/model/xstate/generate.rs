@@ -26,6 +26,8 @@ enum Trigger {
     Event { has_payload: bool },
     Always,
     Timeout,
+    Done,
+    Error,
     Other,
 }
 
@@ -34,22 +36,29 @@ struct Generator<'r> {
     nodes: Vec<Node>,
     is_xstate: bool,
     has_payload: bool,
+    tasks: Map<String, Value>,
 }
 
 /// Returns a chart. It may have a cycle of unguarded `always` transitions, which is invalid.
 pub(super) fn chart(random: &mut Random, is_xstate: bool) -> Value {
-    let mut generator = Generator { random, nodes: Vec::new(), is_xstate, has_payload: false };
+    let mut generator =
+        Generator { random, nodes: Vec::new(), is_xstate, has_payload: false, tasks: Map::new() };
     generator.add(Vec::new(), false);
     let mut chart = generator.state(ROOT);
     let payload = json!({ "a": { "payload": { "x": { "type": "int" } } } });
     let events = if generator.has_payload { payload } else { json!({}) };
+    let tasks = generator.tasks;
     let rest = if is_xstate {
-        let saved = json!({ "events": events, "delays": { "slow": { "delay": COMPUTED_DELAY } } });
+        let delays = json!({ "slow": { "delay": COMPUTED_DELAY } });
+        let saved = json!({ "events": events, "delays": delays, "tasks": tasks });
         json!({ "id": "m", "context": { "n": 1, "m": 2 }, "meta": { "quorate": saved } })
     } else {
         let field = |default| json!({ "type": "int", "default": default });
         let context = json!({ "n": field(1), "m": field(2) });
-        json!({ "format": 1, "machine": "m", "version": 1, "context": context, "events": events })
+        json!({
+            "format": 1, "machine": "m", "version": 1,
+            "context": context, "events": events, "tasks": tasks,
+        })
     };
     chart.as_object_mut().unwrap().extend(rest.as_object().unwrap().clone());
     chart
@@ -76,7 +85,7 @@ impl Generator<'_> {
         }
         for key in ["entry", "exit"] {
             if self.random.one_in(3) {
-                state[key] = self.assignments(false);
+                state[key] = self.assignments(None);
             }
         }
         if self.nodes[index].is_final {
@@ -92,6 +101,9 @@ impl Generator<'_> {
             }
         }
         self.timers(index, &mut state);
+        if index != ROOT && self.random.one_in(4) {
+            state["invoke"] = self.invoke(index);
+        }
         if self.random.one_in(6) {
             state["always"] = self.transitions(index, Trigger::Always);
         }
@@ -108,6 +120,22 @@ impl Generator<'_> {
             }
         }
         state
+    }
+
+    /// The input is constant, because XState computes it on entry and Quorate at rest.
+    fn invoke(&mut self, index: usize) -> Value {
+        let name = format!("t{index}");
+        self.tasks.insert(name.clone(), json!({ "output": { "x": { "type": "int" } } }));
+        let mut invoke = if self.is_xstate {
+            json!({ "src": name, "input": { "k": index } })
+        } else {
+            json!({ "task": name, "input": { "k": index.to_string() } })
+        };
+        if !self.random.one_in(6) {
+            invoke["onDone"] = self.transitions(index, Trigger::Done);
+        }
+        invoke["onError"] = self.transitions(index, Trigger::Error);
+        invoke
     }
 
     fn timers(&mut self, index: usize, state: &mut Value) {
@@ -136,8 +164,9 @@ impl Generator<'_> {
             let is_guarded = match trigger {
                 _ if position < count => true,
                 Trigger::Always => !self.random.one_in(8),
-                Trigger::Timeout => false,
-                Trigger::Event { .. } | Trigger::Other => self.random.one_in(3),
+                // An error that no transition takes would stop XState.
+                Trigger::Timeout | Trigger::Error => false,
+                Trigger::Event { .. } | Trigger::Done | Trigger::Other => self.random.one_in(3),
             };
             self.transition(source, trigger, is_guarded)
         };
@@ -146,20 +175,23 @@ impl Generator<'_> {
 
     fn transition(&mut self, source: usize, trigger: Trigger, is_guarded: bool) -> Value {
         let mut transition = Map::new();
-        let has_payload = trigger == Trigger::Event { has_payload: true };
+        let carried = match trigger {
+            Trigger::Event { has_payload } => has_payload.then_some("event.x"),
+            Trigger::Done => Some("event.output.x"),
+            Trigger::Error => Some("int(event.error.code)"),
+            Trigger::Always | Trigger::Timeout | Trigger::Other => None,
+        };
         if is_guarded {
-            let guard = match trigger {
-                Trigger::Always => self.random.pick(&RARE_GUARDS),
-                _ if has_payload && self.random.one_in(2) => "event.x > 4",
-                Trigger::Event { .. } | Trigger::Timeout | Trigger::Other => {
-                    self.random.pick(&GUARDS)
-                }
+            let guard = match carried {
+                Some(number) if self.random.one_in(2) => format!("{number} > 4"),
+                _ if trigger == Trigger::Always => self.random.pick(&RARE_GUARDS).to_owned(),
+                _ => self.random.pick(&GUARDS).to_owned(),
             };
             transition.insert("guard".into(), self.cel(guard.into()));
         }
         if self.random.one_in(2) {
             let key = if self.is_xstate { "actions" } else { "assign" };
-            transition.insert(key.into(), self.assignments(has_payload));
+            transition.insert(key.into(), self.assignments(carried));
         }
         if trigger != Trigger::Timeout && self.random.one_in(6) {
             return transition.into();
@@ -200,11 +232,11 @@ impl Generator<'_> {
     }
 
     /// Assignments whose result depends on their order, so the context records all that ran.
-    fn assignments(&mut self, has_payload: bool) -> Value {
+    /// `carried` reads the number that the event carries, if it has one.
+    fn assignments(&mut self, carried: Option<&str>) -> Value {
         let count = if self.random.one_in(4) { 2 } else { 1 };
         let table = |_| {
-            let term =
-                if has_payload { "event.x".into() } else { self.random.below(9).to_string() };
+            let term = carried.map_or_else(|| self.random.below(9).to_string(), str::to_owned);
             let table = if self.random.one_in(4) {
                 json!({ "n": format!("(ctx.m + {term}) % 101"), "m": "ctx.n" })
             } else {

@@ -1,5 +1,5 @@
-//! Charts behave as in XState: both have the same state and context after every event and every
-//! step of the clock. `bash .ci/install-tools` installs the packages.
+//! Charts behave as in XState: both have the same state, context and tasks after every event, every
+//! outcome of a task and every step of the clock. `bash .ci/install-tools` installs the packages.
 
 mod generate;
 
@@ -9,11 +9,12 @@ use std::path::Path;
 use std::process::{Child, Command as Process, Stdio};
 use std::sync::{Arc, mpsc};
 
-use quorate_api::proposal::Expect;
+use quorate_api::batch::Mutation;
+use quorate_api::outcome::Outcome;
+use quorate_api::task::{Task, TaskStatus};
 use quorate_definition::xstate;
-use quorate_machine::{Command, Definition, Format, ProposeCommand, Registry, Reply, Trigger};
-use quorate_raft::types::{EntryId, Index, Term};
-use quorate_replica::state_machine::{Context, StateMachine};
+use quorate_machine::simulation::{Caller, Failure, Simulation, TaskAction};
+use quorate_machine::{Definition, Format};
 use serde_json::{Value, json};
 
 use super::random::Random;
@@ -21,7 +22,10 @@ use super::random::Random;
 const CHARTS: u64 = 10_000;
 const STEPS: u64 = 16;
 /// How `compare.js` calls the features that it counts.
-const FEATURES: [&str; 20] = [
+const FEATURES: [&str; 23] = [
+    "task done",
+    "task error",
+    "task of a parent",
     "always",
     "onDone",
     "after",
@@ -92,6 +96,7 @@ fn random_run(seed: u64, is_xstate: bool) -> Option<(String, Vec<Value>, Vec<Val
     }
     let step = |_| match random.one_in(3) {
         true => json!({ "wait": 100 * (1 + random.below(3)) }),
+        false if !definition.tasks().is_empty() && random.one_in(3) => task_step(random),
         false => {
             json!({ "event": random.pick(&generate::EVENTS), "data": { "x": random.below(10) } })
         }
@@ -130,7 +135,7 @@ fn handwritten_charts_behave_as_in_xstate_after_conversion_in_both_directions() 
         }
     }
     let counts = oracle.finish();
-    assert_eq!((counts["runs"], counts["steps"]), (10 * 2 * RUNS, 10 * 2 * RUNS * 61));
+    assert_eq!((counts["runs"], counts["steps"]), (11 * 2 * RUNS, 11 * 2 * RUNS * 61));
     assert!(counts.keys().all(|name| !name.starts_with("difference")), "{counts:#?}");
 }
 
@@ -142,12 +147,26 @@ fn round_trip(source: &str, format: Format) -> (String, Arc<Definition>) {
     (config, back.definition.unwrap())
 }
 
-/// A random event of `definition`, or a random time.
+/// Ends one of the running tasks, which `task` picks by its position among their names.
+fn task_step(random: &mut Random) -> Value {
+    let mut step = json!({ "task": random.below(6) });
+    if random.one_in(3) {
+        step["error"] = json!({ "code": random.below(10).to_string() });
+    } else {
+        step["output"] = json!({ "x": random.below(10) });
+    }
+    step
+}
+
+/// A random event of `definition`, a random time, or the outcome of a task.
 fn step(definition: &Definition, random: &mut Random) -> Value {
     if random.one_in(4) {
         // From milliseconds to minutes, or to weeks for the one chart that is so slow.
         let longest: u64 = if definition.name() == "review" { 2_000_000_000 } else { 400_000 };
         return json!({ "wait": 1 + (longest >> random.below(12)) / (1 + random.below(4)) });
+    }
+    if !definition.tasks().is_empty() && random.one_in(2) {
+        return task_step(random);
     }
     let events: Vec<&str> = definition.events().collect();
     let event = random.pick(&events).replace('*', "other");
@@ -159,50 +178,48 @@ fn step(definition: &Definition, random: &mut Random) -> Value {
     json!({ "event": event, "data": data })
 }
 
-/// Runs the steps on one instance. Returns its state and its context at the start and after each
-/// step, or `null` if it could not be created.
+/// Runs the steps on one instance. Returns its state, its context and the inputs of its tasks at the
+/// start and after each step, or `null` if it could not be created.
 fn play(definition: &Definition, steps: &[Value]) -> Vec<Value> {
-    let (mut registry, mut index, mut now_ms) = (Registry::new(), 0, 0);
-    let mut next = |now_ms| {
-        index += 1;
-        Context::new(EntryId { term: Term(1), index: Index(index) }, now_ms).with_level(1)
-    };
-    let (machine, id) = (|| definition.name().to_owned(), || "1".to_owned());
-    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
-    registry.apply(&next(0), Command::Define { canonical_json, hash });
-    let reply =
-        registry.apply(&next(0), Command::Create { machine: machine(), id: id(), context: None });
-    if matches!(reply, Reply::Rejected(_)) {
+    let mut simulation = Simulation::new(definition, 0);
+    let create = Mutation { id: "1".to_owned(), ..Mutation::default() };
+    if let Outcome::Rejected(_) = simulation.mutate(create.clone(), Caller::default()) {
         return vec![Value::Null];
     }
-    let show = |registry: &Registry| {
-        let instance = registry.instance(definition.name(), "1").unwrap();
-        json!([instance.state, instance.context])
-    };
-    let mut seen = vec![show(&registry)];
+    let mut seen = vec![show(&simulation)];
     for step in steps {
-        now_ms += step["wait"].as_u64().unwrap_or(0);
-        while let Some(at_ms) = registry.wake_at_ms().filter(|at_ms| *at_ms <= now_ms) {
-            registry.wake(&next(at_ms));
-        }
+        let until_ms = simulation.now_ms + step["wait"].as_u64().unwrap_or(0);
+        while simulation.advance(until_ms) {}
         if let Some(event) = step["event"].as_str() {
             let payload = definition.event(event).and_then(|event| definition.payload(event));
             let fields = payload.unwrap_or_default().iter();
             let data = fields.map(|field| (field.name.clone(), step["data"][&field.name].clone()));
-            let proposal = ProposeCommand {
-                machine: machine(),
-                id: id(),
-                trigger: Trigger::Event(event.to_owned()),
-                data: Some(Value::Object(data.collect()).to_string()),
-                expect: Expect::default(),
-                roles: None,
-                create: None,
-            };
-            registry.apply(&next(now_ms), Command::Propose(proposal));
+            let mut proposal = create.clone();
+            proposal.event = Some(event.to_owned());
+            proposal.data = Some(data.collect());
+            simulation.mutate(proposal, Caller::default());
         }
-        seen.push(show(&registry));
+        let tasks = seen.last().unwrap()[2].as_object().unwrap();
+        if let Some(pick) = step["task"].as_u64().filter(|_| !tasks.is_empty()) {
+            let name = tasks.keys().cycle().nth(usize::try_from(pick).unwrap()).unwrap();
+            let action = match step["error"]["code"].as_str().map(str::to_owned) {
+                None => TaskAction::Complete(step["output"].as_object().cloned()),
+                code => TaskAction::Fail(Failure { code, message: None, permanent: true }),
+            };
+            simulation.work("1", name, action).unwrap();
+        }
+        seen.push(show(&simulation));
     }
     seen
+}
+
+fn show(simulation: &Simulation) -> Value {
+    let instance = simulation.instance("1").unwrap();
+    let input = |task: &Task| simulation.registry.task(&simulation.machine, task.id).unwrap().input;
+    // Where a task waits for an operator, XState has dropped its outcome.
+    let ready = instance.tasks.iter().filter(|task| task.status == TaskStatus::Ready);
+    let inputs: BTreeMap<_, _> = ready.map(|task| (&task.task, input(task))).collect();
+    json!([instance.state, instance.context, inputs])
 }
 
 /// Node.js, running the setup code of the documentation and `compare.js`.

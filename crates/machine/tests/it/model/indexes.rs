@@ -1,11 +1,11 @@
-//! Compares queues, lists and counts with a brute-force model, while random versions change the
-//! indexes, the order, the sequence and the limits.
+//! Compares limits, lists and counts with a brute-force model, while random versions change the
+//! indexes and the limits.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use fastrand::Rng;
-use quorate_machine::{Command, Filter, Limits, Registry, Reply, TakeCommand};
+use quorate_machine::{Command, Filter, Limits, Registry, Reply};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{OnDisk, StateMachine};
 use quorate_store::{MemoryStore, Reader};
@@ -20,9 +20,6 @@ const STEPS: usize = 500;
 #[derive(Clone, Default)]
 struct Config {
     indexes: Vec<&'static str>,
-    /// Fields, and whether each is descending.
-    order: &'static [(&'static str, bool)],
-    sequence: Option<(&'static str, &'static [&'static str])>,
     limit: Option<(usize, Option<&'static str>)>,
     has_fallback: bool,
     moves_tenant: bool,
@@ -30,21 +27,12 @@ struct Config {
 }
 
 impl Config {
-    fn random(rng: &mut Rng, previous: &Config) -> Config {
+    fn random(rng: &mut Rng) -> Config {
         let has_topic = rng.u8(..5) > 0;
         let fields = ["tenant", "customer", "topic"].into_iter().take(2 + usize::from(has_topic));
-        let orders: [&[_]; 3] = [&[], &[("rank", true)], &[("tenant", true), ("rank", false)]];
-        let sequences = [
-            None,
-            previous.sequence,
-            Some(("customer", &["Queued", "Running"][..])),
-            Some(("customer", &["Dead", "Queued", "Running"][..])),
-        ];
         let per = [None, Some("tenant"), Some("tenant"), Some("tenant"), Some("rank")];
         Config {
             indexes: fields.filter(|_| rng.bool()).collect(),
-            order: orders[rng.usize(..3)],
-            sequence: sequences[rng.usize(..4) * usize::from(rng.u8(..3) > 0)],
             limit: (rng.u8(..6) > 0).then(|| (rng.usize(1..4), per[rng.usize(..5)])),
             has_fallback: rng.u8(..8) == 0,
             moves_tenant: rng.u8(..8) == 0,
@@ -71,13 +59,7 @@ impl Config {
         );
         let mut add = |line: String| text.insert_str(0, &format!("{line}\n"));
         let indexes: Vec<_> = self.indexes.iter().map(|field| format!("ctx.{field}")).collect();
-        let key =
-            |(field, down): &(&str, bool)| format!("{}ctx.{field}", if *down { "-" } else { "" });
         add(format!("indexes = {indexes:?}"));
-        add(format!("states.Queued.order = {:?}", self.order.iter().map(key).collect::<Vec<_>>()));
-        if let Some((per, states)) = self.sequence {
-            add(format!("sequence = {{ per = 'ctx.{per}', states = {states:?} }}"));
-        }
         if let Some((max, per)) = self.limit {
             let per = per.map(|per| format!(", per = 'ctx.{per}'")).unwrap_or_default();
             add(format!("states.Running.limit = {{ max = {max}{per} }}"));
@@ -99,18 +81,11 @@ struct Job {
     version: usize,
     state: String,
     context: Map<String, Value>,
-    entered: u64,
-    joined: u64,
 }
 
 impl Job {
     fn get(&self, field: &str) -> &Value {
         self.context.get(field).unwrap_or(&Value::Null)
-    }
-
-    fn key(&self, config: &Config) -> Option<&Value> {
-        let (per, _) = config.sequence.filter(|(_, states)| states.contains(&&*self.state))?;
-        self.context.get(per)
     }
 }
 
@@ -120,10 +95,7 @@ struct World {
     driver: Driver,
     /// By version, starting with a version 0 that declares nothing.
     configs: Vec<Config>,
-    /// The version whose indexes are complete.
-    active: usize,
     jobs: BTreeMap<String, Job>,
-    clock: u64,
 }
 
 fn registry(store: &MemoryStore) -> Registry {
@@ -147,29 +119,19 @@ impl World {
     }
 
     fn define(&mut self) {
-        let config = Config::random(&mut self.rng, &self.configs[self.active]);
+        let config = Config::random(&mut self.rng);
         let version = self.configs.len();
         assert_eq!(self.driver.define(&config.text(version)), format!("m {version}: new"));
         self.configs.push(config);
     }
 
-    /// Copies an instance from the registry, and notes when it entered its state and its sequence.
-    fn observe(&mut self, id: &str, is_migration: bool) {
+    /// Copies an instance from the registry.
+    fn observe(&mut self, id: &str) {
         let Ok(found) = self.driver.registry.instance("m", id) else {
             return drop(self.jobs.remove(id));
         };
-        self.clock += 1;
-        let (version, now) = (usize::try_from(found.version).unwrap(), self.clock);
-        let (state, context) = (found.state, found.context);
-        let mut job = Job { version, state, context, entered: now, joined: now };
-        if let Some(old) = self.jobs.get(id) {
-            let config = Some(self.newest()).filter(|newest| newest.sequence.is_some());
-            let config = config.unwrap_or(&self.configs[self.active]);
-            if is_migration || job.key(config).is_none() || job.key(config) == old.key(config) {
-                job.joined = old.joined;
-            }
-            job.entered = if job.state == old.state { old.entered } else { now };
-        }
+        let version = usize::try_from(found.version).unwrap();
+        let job = Job { version, state: found.state, context: found.context };
         self.jobs.insert(id.to_owned(), job);
     }
 
@@ -231,55 +193,16 @@ impl World {
         self.jobs.values().filter(counts).count() < max
     }
 
-    fn eligible(&self, event: &str, condition: &Condition) -> Vec<String> {
-        let config = &self.configs[self.active];
-        let is_first = |job: &Job| {
-            let is_ahead =
-                |other: &Job| other.joined < job.joined && other.key(config) == job.key(config);
-            job.key(config).is_none() || !self.jobs.values().any(is_ahead)
-        };
-        let mut found: Vec<_> = (self.matching(condition))
-            .filter(|(_, job)| job.state == "Queued" && is_first(job))
-            .filter(|(_, job)| event == "cancel" || self.can_start(job))
-            .collect();
-        found.sort_by_key(|(_, job)| job.entered);
-        for (field, is_descending) in config.order.iter().rev() {
-            found.sort_by(|(_, a), (_, b)| {
-                let (a, b) = (a.get(field), b.get(field));
-                let order = (a.as_i64(), a.as_str()).cmp(&(b.as_i64(), b.as_str()));
-                a.is_null().cmp(&b.is_null()).then(if *is_descending {
-                    order.reverse()
-                } else {
-                    order
-                })
-            });
-        }
-        found.into_iter().map(|(id, _)| id.clone()).collect()
-    }
-
-    /// Returns whether the queue was held.
-    fn check_take(&mut self) -> bool {
-        let (event, condition) =
-            (["start", "start", "cancel"][self.rng.usize(..3)], self.random_condition());
-        let take =
-            TakeCommand { condition: text(&condition), ..TakeCommand::new("m", "Queued", event) };
-        if self.newest().sequence != self.configs[self.active].sequence {
-            let reply = self.driver.apply(&Command::Take(take));
-            assert!(matches!(reply, Reply::Undecided { .. }), "{reply:?}");
-            return true;
-        }
-        let expected = self.eligible(event, &condition);
-        let budget = [300, 100_000][self.rng.usize(..2)];
-        assert_eq!(self.driver.scan(&take, None, budget), expected, "{take:?}");
-        match self.driver.apply(&Command::Take(take.clone())) {
-            Reply::Taken(taken) => {
-                assert_eq!(Some(&taken.instances[0].id), expected.first(), "{take:?}");
-                self.observe(&expected[0], false);
-            }
-            Reply::NoMatch { .. } => assert_eq!(expected, [""; 0], "{take:?}"),
-            reply => assert!(matches!(reply, Reply::Undecided { .. }), "{reply:?}"),
-        }
-        false
+    /// Tries to start a job, and returns whether a limit has refused it.
+    fn check_limit(&mut self) -> bool {
+        let queued: Vec<_> = self.jobs.iter().filter(|(_, job)| job.state == "Queued").collect();
+        let Some((id, job)) = self.rng.choice(queued) else { return false };
+        let id = id.clone();
+        let can_start = self.can_start(job);
+        let reply = self.driver.apply(&propose(&format!("m/{id} start")));
+        assert_eq!(matches!(reply, Reply::Committed(_)), can_start, "{reply:?}");
+        self.observe(&id);
+        !can_start
     }
 
     fn check_list_and_count(&mut self) {
@@ -315,7 +238,7 @@ impl World {
         ids.dedup();
         let steps = ids.iter().map(|id| self.random_step(id)).collect();
         self.driver.apply(&Command::Transact(steps));
-        ids.iter().for_each(|id| self.observe(id, false));
+        ids.iter().for_each(|id| self.observe(id));
     }
 
     fn delete(&mut self, id: &str) {
@@ -325,7 +248,7 @@ impl World {
             force: true,
             etag: None,
         });
-        self.observe(id, false);
+        self.observe(id);
     }
 
     fn checkpoint(&mut self) {
@@ -334,19 +257,19 @@ impl World {
 }
 
 #[test]
-fn queues_lists_and_counts_match_a_brute_force_model() {
-    let seeds = std::env::var("QUEUE_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
-    let (mut held, mut while_building) = (0, 0);
+fn limits_lists_and_counts_match_a_brute_force_model() {
+    let seeds = std::env::var("INDEX_SEEDS").map_or(8, |seeds| seeds.parse().unwrap());
+    let mut refused = 0;
+    let mut while_building = 0;
     for seed in 0..seeds {
         println!("seed {seed}");
         let (store, mut driver) = (MemoryStore::new(), Driver::new(Limits::default()));
         driver.registry = registry(&store);
         let (rng, configs, jobs) = (Rng::with_seed(seed), vec![Config::default()], BTreeMap::new());
-        let mut world = World { rng, store, driver, configs, active: 0, jobs, clock: 0 };
+        let mut world = World { rng, store, driver, configs, jobs };
         world.define();
         for _ in 0..STEPS {
             let is_building = world.driver.registry.is_building_indexes("m");
-            world.active = if is_building { world.active } else { world.configs.len() - 1 };
             match world.rng.u8(..100) {
                 0..2 => world.define(),
                 2 => {
@@ -355,7 +278,7 @@ fn queues_lists_and_counts_match_a_brute_force_model() {
                         after: None,
                         version: None,
                     });
-                    (0..IDS).for_each(|id| world.observe(&id.to_string(), true));
+                    (0..IDS).for_each(|id| world.observe(&id.to_string()));
                 }
                 3 => {
                     world.checkpoint();
@@ -366,9 +289,11 @@ fn queues_lists_and_counts_match_a_brute_force_model() {
                     world.delete(&id);
                 }
                 8..28 => world.driver.wake(),
-                28..34 => world.check_list_and_count(),
-                34..60 if world.check_take() => held += 1,
-                34..60 => while_building += u32::from(is_building),
+                28..45 => {
+                    world.check_list_and_count();
+                    while_building += u32::from(is_building);
+                }
+                45..60 => refused += u32::from(world.check_limit()),
                 _ => world.change_some(),
             }
         }
@@ -384,5 +309,8 @@ fn queues_lists_and_counts_match_a_brute_force_model() {
         );
         assert!(world.driver.registry.wake_at_ms().is_none());
     }
-    assert!(held > 0 && while_building > 0, "{held} held, {while_building} during a build");
+    assert!(
+        refused > 0 && while_building > 0,
+        "{refused} refused, {while_building} during a build"
+    );
 }

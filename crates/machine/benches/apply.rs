@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
-use quorate_machine::{
-    Command, Expect, Format, ProposeCommand, Registry, Reply, TakeCommand, Trigger, parse,
+use quorate_machine::task::{
+    Action, LeaseRequest, Operation, Output, Report, TaskCommand, TaskReply,
 };
+use quorate_machine::{Command, Expect, Format, ProposeCommand, Registry, Reply, Trigger, parse};
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Codec, Context, StateMachine};
 
@@ -42,6 +43,15 @@ initial = "Open"
 [states.Active.states.Verified.states.Open]
 on.touch = { target = "Open", reenter = true }
 on.deposit = { target = "Open", guard = "event.amount < 1000", assign.balance = "ctx.balance + event.amount" }
+"#;
+
+const QUEUE: &str = r#"
+format = 1
+machine = "account"
+version = 1
+initial = "Opening"
+states.Opening.invoke = { task = "open", onDone = "Open" }
+states.Open.type = "final"
 "#;
 
 struct Bench {
@@ -95,21 +105,6 @@ fn propose(id: u64, event: &str, data: Option<&str>) -> Command {
     })
 }
 
-fn take() -> Command {
-    let (machine, state, event) = ("account".into(), "Open".into(), "touch".into());
-    Command::Take(TakeCommand {
-        machine,
-        state,
-        event,
-        condition: None,
-        data: None,
-        roles: None,
-        max: 1,
-        candidates: None,
-        nonce: 0,
-    })
-}
-
 fn apply(criterion: &mut Criterion) {
     let mut run = |name: &str, command: fn(u64) -> Command, expected: fn(&Reply) -> bool| {
         let commands: Vec<Bytes> = (0..INSTANCES).map(|id| encode(&command(id))).collect();
@@ -130,8 +125,27 @@ fn apply(criterion: &mut Criterion) {
     );
     run("apply/depth_three", |id| propose(id, "touch", None), committed);
     run("apply/depth_three_all_levels", |id| propose(id, "refresh", None), committed);
-    run("apply/take", |_| take(), |reply| matches!(reply, Reply::Taken(_)));
 }
 
-criterion_group!(benches, apply);
+/// A job from its creation to its end, for a worker that reports each job in its next poll.
+fn job(criterion: &mut Criterion) {
+    let mut bench = Bench::new(QUEUE);
+    let mut reports = Vec::new();
+    let mut run = || {
+        let id = format!("job-{}", bench.index);
+        bench.apply(&encode(&Command::Create { machine: "account".into(), id, context: None }));
+        let request =
+            LeaseRequest { worker: "w".into(), tasks: vec!["open".into()], max: 1, key: None };
+        let operation =
+            Operation::Poll { reports: std::mem::take(&mut reports), request: Some(request) };
+        let poll = Command::Task(TaskCommand { machine: "account".into(), cluster: 0, operation });
+        let Reply::Task(TaskReply::Polled { leases, .. }) = bench.apply(&encode(&poll)) else {
+            panic!("the poll was rejected");
+        };
+        reports.push(Report { lease: leases[0], action: Action::Complete(Output::None) });
+    };
+    criterion.bench_function("apply/job", |bencher| bencher.iter(&mut run));
+}
+
+criterion_group!(benches, apply, job);
 criterion_main!(benches);

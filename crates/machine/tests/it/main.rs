@@ -13,3 +13,4 @@ mod documentation;
 mod model;
 mod store;
 mod support;
+mod task;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
     Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry,
-    Rejected, Reply, Scan, StorageChange, TakeCommand, Transacted, Trigger, parse,
+    Rejected, Reply, StorageChange, Transacted, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
@@ -25,9 +25,10 @@ pub(crate) struct Driver {
     pub(crate) epoch: u64,
     pub(crate) actor: Option<String>,
     pub(crate) request_id: Option<RequestId>,
-    /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by one
-    /// second for each entry.
+    /// Extra time that a test adds to the clock, in milliseconds. The clock also advances by
+    /// `tick_ms` for each entry.
     pub(crate) clock_offset_ms: u64,
+    pub(crate) tick_ms: u64,
 }
 
 impl Driver {
@@ -41,6 +42,7 @@ impl Driver {
             actor: None,
             request_id: None,
             clock_offset_ms: 0,
+            tick_ms: 1_000,
         }
     }
 
@@ -54,9 +56,8 @@ impl Driver {
     /// number of calls; each call uses one log entry.
     pub(crate) fn fire_timeouts(&mut self) -> u64 {
         let begin = self.index;
-        // `now_ms() + 1_000` is the timestamp of the next log entry: the test clock advances by one
-        // second for each entry.
-        while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + 1_000) {
+        // `now_ms() + tick_ms` is the timestamp of the next log entry.
+        while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + self.tick_ms) {
             self.wake();
         }
         self.index - begin
@@ -68,22 +69,6 @@ impl Driver {
         self.registry.wake(&context);
     }
 
-    /// The instances that a complete scan nominates, in steps of `budget`.
-    pub(crate) fn scan(
-        &self,
-        take: &TakeCommand,
-        actor: Option<&str>,
-        budget: usize,
-    ) -> Vec<String> {
-        let (mut scan, mut all) = (Scan::default(), Vec::new());
-        while !scan.is_complete {
-            let now_ms = self.now_ms();
-            assert!(self.registry.scan_queue(take, actor, now_ms, &mut scan, budget).unwrap());
-            all.append(&mut scan.candidates);
-        }
-        all
-    }
-
     pub(crate) fn set_quota(&mut self, bytes: u64) {
         let change = StorageChange { quota_bytes: Some(bytes), ..StorageChange::default() };
         assert_eq!(summary(&self.apply(&Command::Configure(change))), "Done");
@@ -91,7 +76,7 @@ impl Driver {
 
     /// The time of the last entry.
     pub(crate) fn now_ms(&self) -> u64 {
-        1_000 * self.index + self.clock_offset_ms
+        self.tick_ms * self.index + self.clock_offset_ms
     }
 
     fn next_entry(&mut self) -> Context {
@@ -171,7 +156,6 @@ pub(crate) fn propose(line: &str) -> Command {
         match word.split_once('=').unwrap() {
             ("rev", revision) => expect.revision = Some(revision.parse().unwrap()),
             ("state", state) => expect.state = Some(state.to_owned()),
-            ("lease", lease) => expect.lease = Some(lease.parse().unwrap()),
             ("etag", etag) => expect.etag = Some(etag.parse().unwrap()),
             ("data", text) => data = Some(text.to_owned()),
             ("create", text) => create = Some(text.to_owned()),
@@ -226,17 +210,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
             format!("{} ignores {} r{}", ignored.state, ignored.event, ignored.revision)
         }
         Reply::Table(changed) => format!("{:?}", changed.outcome),
-        Reply::Taken(taken) => {
-            let line = |taken: &quorate_machine::TakenInstance| {
-                let quorate_api::outcome::Committed { from, event, to, revision, .. } =
-                    &taken.committed;
-                let context = taken.context.as_deref().unwrap_or("large");
-                format!("took {}: {from} -{event}-> {to} r{revision} {context}", taken.id)
-            };
-            taken.instances.iter().map(line).collect::<Vec<_>>().join("; ")
-        }
-        Reply::NoMatch { .. } => "nothing".to_owned(),
-        Reply::Undecided { .. } => "undecided".to_owned(),
+        Reply::Task(reply) => format!("{reply:?}"),
         Reply::Bulk(bulk) => format!("{:?}", bulk.counts),
         Reply::Dropped { .. } => "dropped".to_owned(),
         Reply::Migrated(migrated) => {

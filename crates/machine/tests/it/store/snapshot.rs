@@ -46,7 +46,9 @@ pub(crate) fn snapshot_bytes(registry: &Registry) -> Vec<u8> {
 
 /// A snapshot that does not depend on the index and the time of the last entry.
 pub(crate) fn contents(registry: &Registry) -> Vec<u8> {
-    let (mut copy, context) = (registry.clone(), Context::new(EntryId::new(1, u64::MAX), 0));
+    let mut copy = registry.clone();
+    // This is later than the entries of the tests, because the state remembers if time goes back.
+    let context = Context::new(EntryId::new(1, u64::MAX), 3_600_000);
     copy.apply(&context.with_epoch(EPOCH), Command::Configure(StorageChange::default()));
     snapshot_bytes(&copy)
 }
@@ -134,7 +136,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "14dab12e9c196b76ebe5fae86feccc942e291cba3a3ad69175e5c7618060ce46",
+        "a14ccc8b7e9e5a7ac10ba167ab2ad788047b361a183a60456eab5cf279ad4991",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

@@ -1,0 +1,328 @@
+//! The life of one task: its input, its leases, its retries and its outcomes.
+
+use quorate_api::task::{self as api, Lease, ReportStatus};
+use quorate_machine::task::{MAX_OUTPUT_BYTES, MAX_STACK_BYTES, TaskCommand, TaskReply};
+use quorate_machine::{Command, Limits};
+use quorate_replica::request::RequestId;
+use quorate_replica::state_machine::OnDisk;
+use serde_json::json;
+
+use super::{Jobs, failure, instances, permanent, queue, read, success};
+use crate::support::{propose, summary};
+
+const CHARGE: &str = r#"
+    tasks.work.output.id = { type = "string" }
+    tasks.work.retry = { attempts = 3, delay = "1s", maxDelay = "1500ms" }
+    states.Declined.type = "final"
+    states.A.on.bump.assign.n = "ctx.n + 1"
+    states.A.invoke.task = "work"
+    states.A.invoke.input.share = "100 / (ctx.n + 1)"
+    states.A.invoke.onDone = { target = "Done", guard = "ctx.n != 2", assign.note = "event.output.id" }
+    states.A.invoke.onError = { target = "Declined", guard = "event.error.code != 'odd'", assign.note = "event.error.code" }
+"#;
+
+#[test]
+fn the_input_is_fixed_on_entry_and_the_output_reaches_the_context() {
+    let mut jobs = Jobs::new(CHARGE);
+    jobs.add("a");
+    jobs.propose("a bump");
+    let task = jobs.poll(5).remove(0);
+    assert_eq!(json!(task.input), json!({ "share": 100 }));
+    assert_eq!(jobs.driver.registry.task("m", task.id).unwrap().input, Some(task.input));
+    jobs.driver.request_id = Some(RequestId::Key("k1".into()));
+    assert_eq!(jobs.report(task.lease, success(json!({ "id": "ch", "fee": 1 }))), "completed");
+    assert_eq!(jobs.get("a").context["note"], "ch");
+
+    let record = json!(jobs.history("a").pop());
+    assert_eq!(record["event"], "(done work)");
+    assert_eq!(record["data"], r#"{"output":{"id":"ch"}}"#);
+    assert_eq!(record["request_id"], "k1");
+    assert_eq!(record["tasks"][0]["id"], json!(task.id));
+    assert_eq!(jobs.complete(task.lease), "lease_lost");
+    assert_eq!(jobs.stored_keys(), 0);
+}
+
+#[test]
+fn expressions_see_when_the_instance_was_created() {
+    let mut jobs = Jobs::new(
+        r#"
+        context.born = { type = "timestamp", optional = true }
+        states.A.on.go = "B"
+        states.B.invoke = { task = "work", input.born = "created", onDone = { target = "Done", assign.born = "created" } }
+        "#,
+    );
+    jobs.add("a");
+    jobs.wait(5_000);
+    jobs.propose("a go");
+    let task = jobs.poll(1).remove(0);
+    jobs.complete(task.lease);
+    assert_eq!(task.input["born"], "1970-01-01T00:16:40Z");
+    assert_eq!(jobs.get("a").context["born"], task.input["born"]);
+}
+
+#[test]
+fn only_states_in_which_the_instance_rests_have_tasks() {
+    let mut jobs = Jobs::new(
+        r#"
+        states.A.initial = "Skipped"
+        states.A.invoke.task = "watch"
+        states.A.states.Skipped = { invoke.task = "work", always = { guard = "ctx.n == 0", target = "One" } }
+        states.A.states.One.invoke = { task = "work", onDone = "Two" }
+        states.A.states.Two.invoke = { task = "work", onDone = "Three" }
+        states.A.states.Three = {}
+        "#,
+    );
+    jobs.add("a");
+    assert_eq!(jobs.status("a"), "A.One ready ready");
+    let watch = jobs.poll_with(json!({ "tasks": ["watch"] })).remove(0);
+    let lease = jobs.start();
+    jobs.complete(lease);
+    assert_eq!(jobs.status("a"), "A.Two running ready");
+    // Without `onDone` the task just ends, and moving within its state does not start it again.
+    assert_eq!(jobs.complete(watch.lease), "completed");
+    assert_eq!(jobs.get("a").revision, 2);
+    jobs.drain(1);
+    assert_eq!(jobs.status("a"), "A.Three");
+}
+
+#[test]
+fn failures_back_off_until_on_error_is_taken() {
+    let mut jobs = Jobs::new(CHARGE);
+    jobs.add("a");
+    let id = jobs.get("a").tasks[0].id;
+    for longest_ms in [1_000, 1_500] {
+        let lease = jobs.start();
+        assert_eq!(jobs.report(lease, failure("flaky")), "retrying");
+        let delay_ms = jobs.get("a").tasks[0].ready_ms.unwrap() - jobs.driver.now_ms();
+        assert!((longest_ms / 2..=longest_ms).contains(&delay_ms), "{delay_ms}");
+        jobs.wait(delay_ms - 1);
+        assert_eq!(jobs.poll(1), []);
+        jobs.wait(1);
+        assert_eq!(jobs.status("a"), "A ready flaky");
+    }
+    let last = jobs.poll(1).remove(0);
+    assert_eq!(last.id, id);
+    assert_eq!(last.attempt, 3);
+    assert_eq!(jobs.report(last.lease, failure("flaky")), "handled");
+    assert_eq!(jobs.status("a"), "Declined");
+    let attempts = jobs.history("a").remove(1).tasks.remove(0).attempts;
+    let stacks: Vec<_> = attempts.into_iter().map(|it| it.error.unwrap().stack.is_some()).collect();
+    assert_eq!(stacks, [false, false, true]);
+}
+
+#[test]
+fn a_handler_can_release_name_a_delay_or_give_up() {
+    let mut jobs = Jobs::new(CHARGE);
+    jobs.add("a");
+    for _ in 0..8 {
+        let task = jobs.poll(1).remove(0);
+        assert_eq!(task.attempt, 1);
+        let release = json!({ "action": "release", "delay_ms": 10 });
+        assert_eq!(jobs.report(task.lease, release), "released");
+        assert_eq!(jobs.status("a"), "A scheduled");
+        // The poll does not need a timer entry to notice that the delay is over.
+        jobs.driver.clock_offset_ms += 10;
+    }
+    assert_eq!(jobs.get("a").tasks[0].attempts.len(), 5);
+    let lease = jobs.start();
+    let mut later = failure("busy");
+    later["delay_ms"] = 60_000.into();
+    jobs.report(lease, later);
+    assert_eq!(jobs.get("a").tasks[0].ready_ms, Some(jobs.driver.now_ms() + 60_000));
+    jobs.wait(60_000);
+    let lease = jobs.start();
+    assert_eq!(jobs.report(lease, permanent("odd")), "failed");
+    assert_eq!(jobs.status("a"), "A failed odd");
+}
+
+#[test]
+fn a_lease_ends_on_time_even_if_no_timer_entry_has_noticed() {
+    let mut jobs = Jobs::new(&queue("lease = '3s'\nretry.delay = '0ms'"));
+    jobs.add("a");
+    let old = jobs.start();
+    jobs.wait(2_999);
+    assert_eq!(jobs.renew(old, Some(json!({ "page": 7 }))), "held 3000");
+    jobs.driver.clock_offset_ms += 3_000;
+    assert_eq!(jobs.driver.registry.leased_tasks("m", &[old], 0, jobs.driver.now_ms()), Ok(vec![]));
+    assert_eq!(jobs.renew(old, None), "lost 0");
+    assert_eq!(jobs.complete(old), "lease_lost");
+
+    let new = jobs.poll(1).remove(0);
+    assert_eq!(new.progress, Some(json!({ "page": 7 })));
+    assert_eq!(jobs.status("a"), "A running lease_expired");
+    assert_eq!(jobs.complete(old), "lease_lost");
+    assert_eq!(jobs.complete(Lease { epoch: 8, ..new.lease }), "lease_lost");
+    let operation = api::CompleteTask { lease: new.lease, output: None }.into();
+    let elsewhere = TaskCommand { machine: "lifecycle".into(), cluster: 0, operation };
+    assert!(summary(&jobs.driver.apply(&Command::Task(elsewhere))).starts_with("lease_lost"));
+    assert_eq!(jobs.complete(new.lease), "completed");
+}
+
+#[test]
+fn a_hung_handler_loses_its_task_however_often_it_renews() {
+    let chart = queue("lease = '3s'\ntimeout = '5s'\nretry.delay = '0ms'");
+    let mut jobs = Jobs::new(&format!("states.A.after.6s = 'Cancelled'\n{chart}"));
+    jobs.add("a");
+    let lease = jobs.start();
+    for expected in ["held 3000", "held 3000", "held 2000", "held 1000", "lost 0"] {
+        jobs.wait(1_000);
+        assert_eq!(jobs.renew(lease, None), expected);
+    }
+    assert_eq!(jobs.status("a"), "A ready timeout");
+    jobs.start();
+    jobs.wait(1_000);
+    assert_eq!(jobs.get("a").state, "Cancelled");
+}
+
+#[test]
+fn attempts_and_renewals_leave_the_instance_alone_and_copy_no_payload() {
+    let mut jobs = Jobs::new(&queue("retry.delay = '0ms'"));
+    jobs.create("a", &json!({ "note": "x".repeat(50_000) }));
+    // The driver takes a checkpoint after every third entry.
+    jobs.update(json!({}));
+    let before = jobs.get("a");
+    let storage = jobs.driver.registry.storage();
+    for _ in 0..4 {
+        let lease = jobs.start();
+        for step in 0..50 {
+            jobs.wait(1_000);
+            jobs.renew(lease, Some(step.into()));
+            assert!(jobs.driver.registry.unsaved_bytes() < 10_000);
+        }
+        jobs.report(lease, failure("flaky"));
+    }
+    assert_eq!(jobs.get("a").etag, before.etag);
+    assert_eq!(jobs.get("a").since_ms, before.since_ms);
+    assert_eq!(jobs.driver.registry.storage().feed_bytes, storage.feed_bytes);
+    assert!(jobs.driver.registry.storage().used_bytes < storage.used_bytes + 1_000);
+    assert_eq!(jobs.queue().wait.total_ms, 0);
+    assert_eq!(jobs.queue().run.total_ms, 200_000);
+}
+
+#[test]
+fn undeclared_output_is_ignored_whatever_it_is() {
+    let mut jobs = Jobs::new(&queue(""));
+    jobs.add("a b c");
+    for output in [json!({ "messageId": 1 }), json!("m-1"), json!("x".repeat(MAX_OUTPUT_BYTES))] {
+        let lease = jobs.start();
+        assert_eq!(jobs.report(lease, success(output)), "completed");
+    }
+}
+
+#[test]
+fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
+    let mut jobs = Jobs::new(CHARGE);
+    jobs.add("a b c d e f++ g");
+    let id = |bytes| success(json!({ "id": "x".repeat(bytes) }));
+    for (report, start, end) in [
+        (success(json!({ "id": 7 })), "failed output_invalid", "string"),
+        (success(json!("ch")), "failed output_invalid", "output.id"),
+        (id(300_000), "failed output_invalid", "pass a reference"),
+        (id(MAX_OUTPUT_BYTES), "failed output_invalid", "pass a reference"),
+        (failure("output_invalid"), "failed", ""),
+        (id(2), "failed transition_failed", "ctx.n != 2"),
+        (id(200_000), "completed", ""),
+    ] {
+        let lease = jobs.start();
+        let result = jobs.report(lease, report);
+        assert!(result.starts_with(start) && result.contains(end), "{result}");
+    }
+    jobs.wait(86_400_000);
+    assert_eq!(jobs.poll(10), []);
+    assert_eq!(jobs.queue().counts.failed, 6);
+    assert_eq!(jobs.get("a").tasks[0].output, Some(json!({ "id": 7 })));
+
+    jobs.propose("f++ bump");
+    let step = jobs.resolve(json!({ "action": "complete", "task": "work" }));
+    assert_eq!(step.skipped.len(), 5);
+    assert_eq!(jobs.get("f++").context["note"], "xx");
+    let given = json!({ "action": "complete", "task": "work", "output": { "id": "manual" } });
+    assert_eq!(jobs.resolve(given).resolved, 5);
+    assert_eq!(jobs.get("a").context["note"], "manual");
+    assert_eq!(jobs.stored_keys(), 0);
+}
+
+#[test]
+fn a_task_that_cannot_be_created_is_failed_and_holds_up_only_its_key() {
+    let mut jobs =
+        Jobs::new(&format!("{CHARGE}\ntasks.work.key = 'ctx.key'\ntasks.work.ordered = true"));
+    jobs.add("a- a2 b");
+    assert_eq!(jobs.status("a-"), "A failed input_invalid");
+    assert_eq!(instances(&jobs.poll(9)), "b");
+    let retry = json!({ "action": "retry", "ids": [jobs.get("a-").tasks[0].id] });
+    let message = jobs.resolve(retry.clone()).skipped.remove(0).error.message;
+    assert!(message.contains("100 / (ctx.n + 1)"), "{message}");
+    jobs.propose("a- bump");
+    assert_eq!(jobs.resolve(retry.clone()).resolved, 1);
+    assert_eq!(instances(&jobs.poll(9)), "a-");
+    assert_eq!(jobs.resolve(retry).skipped[0].error.message, "the task is running, not failed");
+}
+
+#[test]
+fn a_long_stack_trace_keeps_both_ends() {
+    let mut jobs = Jobs::new(&queue(""));
+    jobs.add("a");
+    let lease = jobs.start();
+    let stack = format!("top{}cause", "€".repeat(100_000));
+    let error = json!({ "code": "", "message": "a\0b", "stack": stack });
+    assert_eq!(jobs.report(lease, json!({ "action": "fail", "error": error })), "retrying");
+    let error = jobs.get("a").tasks.remove(0).error.unwrap();
+    assert_eq!([error.code, error.message], ["error", "a\u{fffd}b"]);
+    let stack = error.stack.unwrap();
+    assert!(stack.starts_with("top") && stack.ends_with("cause") && stack.len() <= MAX_STACK_BYTES);
+}
+
+#[test]
+fn one_entry_reports_first_and_then_polls_unless_a_name_is_unknown() {
+    let mut jobs = Jobs::new(&queue("concurrency.max = 1"));
+    jobs.add("a b");
+    let reports = json!([{ "lease": jobs.start(), "action": "complete" }]);
+    let typo: api::Poll = read(json!({ "worker": "w", "tasks": ["wrok"], "reports": reports }));
+    let reply = jobs.driver.apply(&jobs.command(typo));
+    let expected = r#"task_not_found: unknown task "wrok"; did you mean "work"?"#;
+    assert_eq!(jobs.driver.describe(&reply), expected);
+    assert_eq!(jobs.status("a"), "A running");
+    assert_eq!(instances(&jobs.poll_with(json!({ "tasks": ["work"], "reports": reports }))), "b");
+}
+
+#[test]
+fn an_entry_stops_at_its_budget_but_always_makes_progress() {
+    let mut jobs = Jobs::with_limits(&queue(""), Limits { task_budget: 1, ..Limits::default() });
+    jobs.add("a b");
+    let leases = [jobs.poll(2)[0].lease, jobs.poll(2)[0].lease];
+    let reports = leases.map(|lease| api::Report::Complete { lease, output: None }).into();
+    let TaskReply::Polled { results, .. } = jobs.send(api::ReportTasks { reports }) else {
+        panic!()
+    };
+    assert_eq!(results, [ReportStatus::Completed.into(), ReportStatus::Unprocessed.into()]);
+    assert_eq!(jobs.complete(leases[1]), "completed");
+}
+
+#[test]
+fn a_poll_ends_once_its_inputs_have_four_mebibytes() {
+    let mut jobs = Jobs::new(&queue(""));
+    for id in 0..72 {
+        jobs.create(&id.to_string(), &json!({ "note": "x".repeat(60_000) }));
+    }
+    assert_eq!(jobs.poll(1_000).len(), 70);
+}
+
+#[test]
+fn a_transaction_completes_a_task_entirely_or_not_at_all() {
+    let mut jobs = Jobs::new(CHARGE);
+    jobs.add("a");
+    let lease = jobs.start();
+    let good = jobs.command(api::CompleteTask { lease, output: Some(json!({ "id": "ch" })) });
+    let bad = jobs.command(api::CompleteTask { lease, output: None });
+    let before = jobs.queue();
+    for steps in [[good.clone(), propose("m/b bump")], [propose("m/b bump create={}"), bad]] {
+        let reply = summary(&jobs.driver.apply(&Command::Transact(steps.into())));
+        assert!(reply.starts_with("step 1"), "{reply}");
+        assert_eq!(jobs.queue(), before);
+        assert_eq!(jobs.status("a"), "A running");
+    }
+    let reply = jobs.driver.apply(&Command::Transact(vec![good, propose("m/b bump create={}")]));
+    assert_eq!(summary(&reply), "A -(done work)-> Done r2; A -bump-> A r2");
+    assert_eq!(instances(&jobs.poll(9)), "b");
+    assert!(Command::Transact(vec![jobs.command(api::Renew::default())]).check().is_err());
+}

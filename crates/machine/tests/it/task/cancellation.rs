@@ -1,0 +1,194 @@
+//! Leaving a state that has a task, and `invoke.stopped`.
+
+use quorate_machine::{Command, Limits};
+use serde_json::{Value, json};
+
+use super::{Jobs, failure, instances, permanent, queue, success};
+use crate::support::summary;
+
+const SAGA: &str = r#"
+    tasks.work.output.id = { type = "string", optional = true }
+    states.A.invoke = { task = "work", onDone = "Done" }
+    states.A.on = { cancel = "Cancelling", hold = "Held", again = { target = "A", reenter = true } }
+    states.Held.on = { cancel = "Cancelling", "*" = "Done" }
+    states.Cancelling.on."invoke.stopped" = { target = "Refunding", guard = "ctx.n == 0" }
+    states.Refunding = { limit = { max = 1 }, invoke = { task = "refund", onDone = "Done" } }
+"#;
+
+/// The `event.tasks` of the last record, which must be about `invoke.stopped`.
+fn stopped(jobs: &Jobs, id: &str) -> Vec<Value> {
+    let record = jobs.history(id).pop().unwrap();
+    assert_eq!(json!(record)["event"], "invoke.stopped");
+    let data: Value = serde_json::from_str(&record.data.unwrap()).unwrap();
+    data["tasks"].as_array().unwrap().clone()
+}
+
+#[test]
+fn the_refund_waits_for_the_charge_that_is_in_flight() {
+    let mut jobs = Jobs::new(SAGA);
+    jobs.add("a");
+    let task = jobs.poll(1).remove(0);
+    let before = jobs.driver.registry.task_changes("m");
+    jobs.propose("a cancel");
+    assert_ne!(jobs.driver.registry.task_changes("m").cancellations, before.cancellations);
+    assert_eq!(jobs.driver.registry.cancelled_leases("m", "w"), Ok(vec![task.lease]));
+    assert_eq!(jobs.driver.registry.cancelled_leases("m", "other"), Ok(vec![]));
+    jobs.wait(20_000);
+    assert_eq!(jobs.renew(task.lease, None), "cancelled 30000");
+    jobs.wait(20_000);
+    assert!(jobs.propose("a invoke.stopped").contains("cannot be proposed"));
+    assert!(jobs.propose("a >Refunding").starts_with("no_transition"));
+    assert_eq!(jobs.status("a"), "Cancelling cancelling");
+
+    assert_eq!(jobs.report(task.lease, success(json!({ "id": "ch" }))), "cancelled");
+    assert_eq!(jobs.status("a"), "Refunding ready");
+    let expected =
+        json!({ "id": task.id, "task": "work", "outcome": "completed", "output": { "id": "ch" } });
+    assert_eq!(stopped(&jobs, "a"), [expected]);
+    let late = json!(jobs.history("a").iter().rev().nth(1));
+    assert_eq!(late["event"], "(done work)");
+    assert_eq!(late["code"], "conflict");
+    assert_eq!(late["tasks"][0]["attempts"][0]["outcome"], "completed");
+}
+
+#[test]
+fn the_event_says_what_is_known_about_all_attempts() {
+    for (steps, expected) in [
+        ("cancel", "not_started"),
+        ("start cancel release", "not_started"),
+        ("start fail cancel", "failed"),
+        ("start cancel fail", "failed"),
+        ("start cancel wait", "unknown"),
+        ("start wait wait start fail cancel", "unknown"),
+        ("start misfit cancel", "completed"),
+        // The wildcard of `Held` does not match, and the outcome is kept until a state asks.
+        ("start hold fail wait cancel", "failed"),
+    ] {
+        let mut jobs = Jobs::new(SAGA);
+        jobs.add("a");
+        let mut lease = None;
+        for step in steps.split(' ') {
+            match step {
+                "start" => lease = Some(jobs.start()),
+                "wait" => _ = jobs.wait(30_000),
+                "fail" => _ = jobs.report(lease.unwrap(), failure("flaky")),
+                "release" => _ = jobs.report(lease.unwrap(), json!({ "action": "release" })),
+                "misfit" => _ = jobs.report(lease.unwrap(), success(json!({ "id": 1 }))),
+                event => _ = jobs.propose(&format!("a {event}")),
+            }
+        }
+        assert_eq!(jobs.status("a"), "Refunding ready", "{steps}");
+        assert_eq!(stopped(&jobs, "a")[0]["outcome"], expected, "{steps}");
+    }
+}
+
+#[test]
+fn a_cancelled_task_keeps_its_place_until_its_worker_confirms() {
+    for settings in ["ordered = true", "concurrency.max = 1", "concurrency.perKey = 1"] {
+        let mut jobs = Jobs::new(&queue(settings));
+        jobs.add("a1 a2 a3");
+        let lease = jobs.start();
+        jobs.propose("a1 cancel");
+        assert_eq!(jobs.poll(9), [], "{settings}");
+        assert_eq!(jobs.complete(lease), "cancelled");
+        assert_eq!(jobs.status("a1"), "Cancelled");
+        assert_eq!(instances(&jobs.poll(9)), "a2");
+        jobs.delete("a2");
+        jobs.wait(29_999);
+        assert_eq!(jobs.poll(9), [], "{settings}");
+        jobs.wait(1);
+        assert_eq!(instances(&jobs.poll(9)), "a3");
+    }
+}
+
+#[test]
+fn an_overdue_timer_comes_before_an_outcome_and_before_a_start() {
+    let mut jobs = Jobs::new(&format!("states.A.after.5s = 'Cancelled'\n{}", queue("")));
+    jobs.add("a1 a2");
+    let lease = jobs.start();
+    jobs.driver.clock_offset_ms += 5_000;
+    jobs.add("a3");
+    assert_eq!(instances(&jobs.poll(9)), "a3");
+    assert_eq!(jobs.complete(lease), "cancelled");
+    assert_eq!([jobs.status("a1"), jobs.status("a2")], ["Cancelled"; 2]);
+}
+
+#[test]
+fn an_event_that_cannot_be_taken_is_recorded_and_tried_again() {
+    let mut jobs = Jobs::new(SAGA);
+    jobs.add("a b c+");
+    for id in ["a", "b", "c+"] {
+        jobs.propose(&format!("{id} cancel"));
+    }
+    assert_eq!(json!(jobs.history("b").pop())["code"], "limit_reached");
+    assert_eq!(json!(jobs.history("c+").pop())["code"], "guard_failed");
+    assert_eq!((0..100).map(|_| jobs.wait(1_000)).sum::<u64>(), 7);
+    jobs.delete("a");
+    jobs.wait(28_000);
+    assert_eq!(jobs.status("b"), "Refunding ready");
+    assert_eq!(stopped(&jobs, "b").len(), 1);
+    // A false guard is an answer, so that event is not repeated.
+    assert_eq!(jobs.history("c+").len(), 3);
+}
+
+#[test]
+fn a_loop_through_the_event_is_slowed_down() {
+    for back in ["on.'invoke.stopped' = { target = 'A', guard = 'ctx.n == 0' }", "after.0ms = 'A'"]
+    {
+        let mut jobs = Jobs::new(&format!(
+            "states.A.invoke.task = 'work'\nstates.A.on.'invoke.stopped' = 'B'\nstates.B.{back}"
+        ));
+        jobs.add("a");
+        assert_eq!(jobs.wait(999), 0);
+        assert!((100..=101).contains(&jobs.get("a").revision));
+        assert_eq!(jobs.wait(1), 1);
+        assert!((199..=201).contains(&jobs.get("a").revision));
+    }
+}
+
+#[test]
+fn of_too_many_outcomes_those_that_may_need_a_compensation_are_kept() {
+    let mut jobs = Jobs::with_limits(SAGA, Limits { max_stopped_tasks: 2, ..Limits::default() });
+    jobs.add("a");
+    let first = jobs.start();
+    jobs.propose("a again");
+    let second = jobs.start();
+    jobs.complete(first);
+    for event in ["again", "again", "again", "cancel"] {
+        jobs.propose(&format!("a {event}"));
+    }
+    jobs.report(second, permanent("no"));
+    let outcomes: Vec<Value> = stopped(&jobs, "a").iter().map(|it| it["outcome"].clone()).collect();
+    assert_eq!(outcomes, ["completed", "failed"]);
+}
+
+#[test]
+fn a_new_instance_has_nothing_to_do_with_the_tasks_of_a_deleted_one() {
+    let mut jobs = Jobs::new(SAGA);
+    jobs.add("a");
+    let old = jobs.poll(1).remove(0);
+    jobs.delete("a");
+    jobs.add("a");
+    assert_ne!(jobs.poll(1)[0].id, old.id);
+    jobs.propose("a cancel");
+    assert_eq!(jobs.complete(old.lease), "cancelled");
+    assert_eq!(jobs.status("a"), "Cancelling cancelling");
+    assert_eq!(jobs.history("a").len(), 2);
+}
+
+#[test]
+fn a_deleted_machine_leaves_nothing_behind() {
+    let chart = queue("rate = { max = 2, per = '1h' }");
+    let mut jobs = Jobs::with_limits(&chart, Limits { max_tasks_per_step: 1, ..Limits::default() });
+    jobs.add("a b");
+    let lease = jobs.poll(2)[0].lease;
+    jobs.delete("a");
+    jobs.delete("b");
+    assert_eq!(summary(&jobs.driver.apply(&Command::Drop { machine: "m".into() })), "dropped");
+    jobs.define(&chart);
+    assert_eq!(jobs.complete(lease), "lease_lost");
+    jobs.wait(0);
+    assert_eq!(jobs.stored_keys(), 0);
+    jobs.add("a b");
+    assert_eq!(jobs.drain(2), "a b");
+}

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use quorate_api::task::TaskStatus;
+use quorate_machine::simulation::{Failure, TaskAction};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use toml::{Spanned, Table};
@@ -53,6 +55,13 @@ pub(super) struct Step {
     pub(super) data: Option<Object>,
     pub(super) actor: Option<String>,
     pub(super) roles: Option<Vec<String>>,
+    start: Option<String>,
+    complete: Option<String>,
+    output: Option<Object>,
+    fail: Option<String>,
+    code: Option<String>,
+    message: Option<String>,
+    permanent: Option<bool>,
     pub(super) skip: Option<Delay>,
     pub(super) until: Option<Time>,
     #[serde(default)]
@@ -72,6 +81,26 @@ pub(super) struct Expect {
     #[serde(rename = "where")]
     pub(super) condition: Option<Spanned<String>>,
     pub(super) timers: Option<Spanned<BTreeMap<String, Spanned<Deadline>>>>,
+    pub(super) tasks: Option<Spanned<BTreeMap<String, Statuses>>>,
+    #[serde(default)]
+    pub(super) input: BTreeMap<String, Spanned<Json>>,
+}
+
+/// The status of each open task of one name. There can be a cancelled one beside its successor.
+#[derive(Deserialize, Debug)]
+#[serde(untagged, expecting = "expected scheduled, ready, running, failed or cancelling")]
+pub(super) enum Statuses {
+    One(TaskStatus),
+    Several(Vec<TaskStatus>),
+}
+
+impl Statuses {
+    pub(super) fn as_slice(&self) -> &[TaskStatus] {
+        match self {
+            Statuses::One(status) => std::slice::from_ref(status),
+            Statuses::Several(all) => all,
+        }
+    }
 }
 
 /// A time, in milliseconds since the Unix epoch.
@@ -126,24 +155,53 @@ impl File {
 }
 
 impl Step {
+    /// Returns the name of the task that the step acts on, and what it does.
+    pub(super) fn task_action(&self) -> Option<(&str, TaskAction)> {
+        if let Some(task) = &self.complete {
+            let output = self.output.as_ref().map(|output| output.0.clone());
+            Some((task, TaskAction::Complete(output)))
+        } else if let Some(task) = &self.fail {
+            let failure = Failure {
+                code: self.code.clone(),
+                message: self.message.clone(),
+                permanent: self.permanent.unwrap_or(false),
+            };
+            Some((task, TaskAction::Fail(failure)))
+        } else {
+            Some((self.start.as_ref()?, TaskAction::Start))
+        }
+    }
+
     fn check(&self) -> Result<(), &'static str> {
-        let (creates, proposes) =
-            (self.create.is_some(), self.event.is_some() || self.to.is_some());
+        let creates = self.create.is_some();
+        let proposes = self.event.is_some() || self.to.is_some();
+        let has_error = self.code.is_some() || self.message.is_some() || self.permanent.is_some();
         let actions = [
             creates,
             self.event.is_some(),
             self.to.is_some(),
+            self.start.is_some(),
+            self.complete.is_some(),
+            self.fail.is_some(),
             self.skip.is_some(),
             self.until.is_some(),
         ];
         if actions.into_iter().filter(|is_set| *is_set).count() > 1 {
-            Err("a step can have only one of `create`, `event`, `to`, `skip` and `until`")
+            Err(
+                "a step can have only one of `create`, `event`, `to`, `start`, `complete`, `fail`, `skip` and `until`",
+            )
         } else if self.start_in.is_some() && !creates {
             Err("`startIn` requires `create`")
         } else if (self.data.is_some() || self.roles.is_some()) && !proposes {
             Err("`data` and `roles` require `event` or `to`")
         } else if self.actor.is_some() && !proposes && !creates {
             Err("`actor` requires `create`, `event` or `to`")
+        } else if self.output.is_some() && self.complete.is_none() {
+            Err("`output` requires `complete`")
+        } else if has_error && self.fail.is_none() {
+            Err("`code`, `message` and `permanent` require `fail`")
+        } else if !self.expect.input.is_empty() && self.task_action().is_none() {
+            Err("`expect.input` requires `start`, `complete` or `fail`")
         } else {
             Ok(())
         }

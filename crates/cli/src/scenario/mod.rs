@@ -2,6 +2,7 @@
 
 mod file;
 mod run;
+pub(crate) mod tasks;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -10,6 +10,7 @@ use serde_json::Value;
 use toml::Spanned;
 
 use super::file::{Deadline, Delay, Expect, Fault, Scenario, Step, Time};
+use super::tasks::{check_input, check_tasks};
 use crate::output::timestamp;
 
 /// The instance of a step that names none.
@@ -46,7 +47,9 @@ fn play(
     id: &str,
     spanned: &Spanned<Step>,
 ) -> Result<(), Fault> {
-    let (step, first_index) = (spanned.get_ref(), simulation.index + 1);
+    let step = spanned.get_ref();
+    let first_index = simulation.index + 1;
+    let tasks_before = simulation.open_tasks(id);
     let mutation = Mutation {
         id: id.to_owned(),
         context: step.create.as_ref().map(|context| context.0.clone()),
@@ -58,19 +61,22 @@ fn play(
     };
     let caller = Caller { actor: step.actor.clone(), roles: step.roles.clone() };
     let writes = step.create.is_some() || step.event.is_some() || step.to.is_some();
-    let outcome = writes.then(|| simulation.mutate(mutation, caller));
+    let mut outcome = writes.then(|| simulation.mutate(mutation, caller));
+    let mut worked = None;
+    if let Some((task, action)) = step.task_action() {
+        advance(simulation, simulation.task_ready_ms(id, task, &action), spanned)?;
+        match simulation.work(id, task, action) {
+            Ok(result) => worked = Some(result),
+            Err(rejection) => outcome = Some(Outcome::Rejected(*rejection)),
+        }
+    }
 
     let until_ms = match (step.skip, step.until) {
         (Some(Delay(delay_ms)), _) => simulation.now_ms.saturating_add(delay_ms),
         (_, Some(Time(time_ms))) => time_ms,
         (None, None) => simulation.now_ms,
     };
-    if !(simulation.now_ms..=MAX_ORIGINAL_TIME_MS).contains(&until_ms) {
-        return Err(Fault::at(spanned, "the clock cannot go back, or beyond the year 9999"));
-    }
-    if (0..=MAX_TIMERS_PER_STEP).all(|_| simulation.advance(until_ms)) {
-        return Err(Fault::at(spanned, format!("more than {MAX_TIMERS_PER_STEP} timers fired")));
-    }
+    advance(simulation, until_ms, spanned)?;
 
     let rejection = match &outcome {
         Some(Outcome::Rejected(it)) => Some((it.code.as_str(), it.detail.clone())),
@@ -87,6 +93,8 @@ fn play(
             return Err(mismatch(expected, "rejection", expected.get_ref(), found));
         }
     }
+    check_input(&step.expect, worked.as_ref())?;
+    check_tasks(spanned, &tasks_before, &simulation.open_tasks(id))?;
     let instance = simulation.instance(id);
     equal(
         step.expect.ignored.as_ref(),
@@ -105,7 +113,18 @@ fn play(
     }
 }
 
-/// The first transition of a timer that has failed since the entry `first_index`.
+fn advance(simulation: &mut Simulation, until_ms: u64, step: &Spanned<Step>) -> Result<(), Fault> {
+    if !(simulation.now_ms..=MAX_ORIGINAL_TIME_MS).contains(&until_ms) {
+        return Err(Fault::at(step, "the clock cannot go back, or beyond the year 9999"));
+    }
+    if (0..=MAX_TIMERS_PER_STEP).all(|_| simulation.advance(until_ms)) {
+        return Err(Fault::at(step, format!("more than {MAX_TIMERS_PER_STEP} timers fired")));
+    }
+    Ok(())
+}
+
+/// The first transition of a timer or of `invoke.stopped` that has failed since the entry
+/// `first_index`.
 fn failed_timer(
     simulation: &Simulation,
     id: &str,
@@ -117,6 +136,10 @@ fn failed_timer(
         for record in page.records.into_iter().filter(|record| record.index >= first_index) {
             if let HistoryKind::Rejected { event, state, code, .. } = record.kind {
                 let (timer, time) = (event.unwrap_or_default(), timestamp(record.time_ms));
+                // The late outcome of a cancelled task is recorded like this too, but is no fault.
+                if timer.starts_with("(done ") || timer.starts_with("(error ") {
+                    continue;
+                }
                 return Some((code.as_str(), format!("{timer} failed in {state} at {time}")));
             }
         }
@@ -200,7 +223,7 @@ fn equal<T: PartialEq + ToString>(
     }
 }
 
-fn mismatch<T>(
+pub(super) fn mismatch<T>(
     item: &Spanned<T>,
     what: &str,
     expected: impl std::fmt::Display,

@@ -17,6 +17,14 @@ context.wait = { type = "duration", default = "15m" }
 on.on = { target = "On", roles = ["owner"] }
 on.off = "ignore"
 on.spin = "Spinning"
+on.fix = "Fixing"
+[tasks.fix]
+output.part = { type = "string" }
+priority = "ctx.n"
+concurrency.max = 1
+[states.Fixing]
+invoke = { task = "fix", onDone = "Off" }
+on.fix = { target = "Fixing", reenter = true }
 [states.On]
 initial = "Bright"
 after.1h = "Broken"
@@ -43,7 +51,7 @@ fn scenario(steps: &str) -> String {
 fn the_examples_pass_and_have_no_warnings() {
     quorate(&["test", EXAMPLES])
         .check(0, &["out:subscription.test", "out:approval.test", "err:, 0 failed"]);
-    for name in ["subscription", "approval"] {
+    for name in ["subscription", "approval", "checkout"] {
         quorate(&["check", "--strict", &format!("{EXAMPLES}/{name}.toml")]).check(0, &[]);
     }
     quorate(&["test", EXAMPLES, "--filter", "no such name"]).check(2, &["err:no scenario"]);
@@ -67,6 +75,39 @@ fn expectations_that_hold_pass() {
 }
 
 #[test]
+fn the_worker_of_a_scenario_obeys_priorities_and_limits() {
+    let steps = r#"
+        { event = "fix" },
+        { id = "b", create = { n = 2 }, startIn = "Fixing" },
+        { start = "fix", expect.rejected = "conflict" },
+        { start = "fix", expect.rejected = "limit_reached" },
+        { id = "b", event = "fix", expect.tasks.fix = ["cancelling", "ready"] },
+        { id = "b", fail = "fix", expect.tasks.fix = "ready" },
+        { id = "b", complete = "fix", output.part = "bulb", expect.state = "Off" },
+        { start = "fix", expect.tasks.fix = "running" },
+        { skip = "30s", expect.tasks.fix = "scheduled" },"#;
+    test(tempfile::tempdir().expect("a directory").path(), &scenario(steps))
+        .check(0, &["err:1 passed"]);
+}
+
+#[test]
+fn check_run_starts_completes_and_fails_tasks() {
+    let saga = format!("{EXAMPLES}/checkout.toml");
+    let context = r#"{"card":"c","cents":5,"skus":[]}"#;
+    let run = |steps: &str| {
+        let steps = format!("complete:reserve, {steps}");
+        quorate(&["check", &saga, "--context", context, "--run", &steps])
+    };
+    run(r#"fail:charge, complete:charge {"id":"ch_1"}"#)
+        .check(0, &["out:charge scheduled", "out:Shipping", "out:ch_1"]);
+    run(r#"fail:charge {"code":"declined","permanent":true}"#).check(0, &["out:release ready"]);
+    run("start:charge, cancel, +1m").check(0, &["out:charge cancelling", "out:refund ready"]);
+    run("complete:charge").check(4, &["out:charge failed", "err:output.id"]);
+    run("complete:refund").check(4, &["err:the instance has [charge ready]"]);
+    run(r#"fail:charge {"cod":1}"#).check(2, &["err:unknown field `cod`"]);
+}
+
+#[test]
 fn every_kind_of_expectation_can_fail() {
     let dir = tempfile::tempdir().expect("a directory");
     for (steps, message) in [
@@ -87,6 +128,11 @@ fn every_kind_of_expectation_can_fail() {
         ("{ expect.timers.dim = true }", "expected timer dim, found []"),
         (r#"{ event = "on", expect.timers.dim = "1m" }"#, "found 2026-01-01T00:15:00.000Z"),
         (r#"{ event = "on", expect.timers.dim = true }"#, "no other timer, found On.1h"),
+        (r#"{ complete = "fix" }"#, "unexpected rejection: task_not_found"),
+        (r#"{ event = "fix", expect.tasks.fix = "running" }"#, "fix running, found [fix ready]"),
+        (r#"{ event = "fix", expect.tasks = {} }"#, "no other task, found fix ready"),
+        (r#"{ event = "fix" }, { start = "fix", expect.input.n = 1 }"#, "input.n = 1, found 0"),
+        (r#"{ event = "fix" }, { complete = "fix" }"#, "fix has failed: output_invalid"),
         ("{ until = 2025-01-01 }", "cannot go back"),
         (
             r#"{ id = "b", create = { n = 2 }, startIn = "On" }, { id = "b", skip = "20m" }"#,
@@ -107,6 +153,9 @@ fn an_invalid_file_is_refused_with_the_position() {
         (r#"{ expect.stat = "On" }"#, "unknown field `stat`"),
         (r#"{ event = "on", skip = "1m" }"#, "only one of"),
         (r#"{ skip = "1month" }"#, "is not a duration"),
+        (r#"{ fail = "fix", output = {} }"#, "`output` requires `complete`"),
+        (r#"{ complete = "fix", code = "x" }"#, "require `fail`"),
+        (r#"{ expect.tasks.fix = "done" }"#, "expected scheduled, ready"),
         ("{ data = {} }", "require `event` or `to`"),
     ] {
         test(dir.path(), &scenario(steps)).check(2, &[&format!("err:{message}"), "err:toml:5:"]);

@@ -23,7 +23,7 @@ pub(crate) struct CheckArgs {
     #[arg(long)]
     strict: bool,
     /// Simulate a new instance, e.g. 'pay {"amount":30}, +30m, ann: ship' (+30m advances the clock;
-    /// ann is the actor)
+    /// ann is the actor). Tasks: 'start:NAME', 'complete:NAME {"id":7}', 'fail:NAME {"code":"x"}'
     #[arg(long, value_name = "STEPS")]
     run: Option<String>,
     /// Initial context for --run, as a JSON object

@@ -77,9 +77,11 @@ const withoutNulls = (object) => Object.fromEntries(Object.entries(object).filte
 function compare({ config, steps, seen }) {
   prepare(config);
   let [microsteps, isUnhandled, loops, retriedAlways] = [0, false, false, false];
+  let previous;
+  let onlyRestartsTask = false;
   // Only steps that were compared count.
   const taken = [];
-  const inspect = ({ type, actorRef, _transitions: [transition] = [] }) => {
+  const inspect = ({ type, actorRef, snapshot, _transitions: [transition] = [] }) => {
     if (actorRef.logic === task) return;
     if (type === "@xstate.event") [microsteps, isUnhandled] = [0, false];
     if (type !== "@xstate.microstep") return;
@@ -89,6 +91,12 @@ function compare({ config, steps, seen }) {
     isUnhandled = !transition || (microsteps === 0 && transition.eventType !== "" && isIgnored(transition));
     if (!transition) return;
     taken.push(transition);
+    onlyRestartsTask =
+      transition.eventType === "" &&
+      snapshot.context === previous?.context &&
+      path(snapshot.value) === path(previous.value) &&
+      snapshot.children !== previous.children;
+    previous = snapshot;
     loops ||= ++microsteps >= MAX_MICROSTEPS;
   };
   const clock = new SimulatedClock();
@@ -106,6 +114,7 @@ function compare({ config, steps, seen }) {
     }
     const { value, context, status, error } = actor.getSnapshot();
     if (loops) {
+      if (onlyRestartsTask) return count("difference: always restarts a task");
       // Quorate refuses a creation or an event that loops. It shows nothing of a timer that does.
       const before = index === 0 ? undefined : seen[index - 1].slice(0, 2);
       if (step.wait || isDeepStrictEqual(seen[index]?.slice(0, 2), before)) return count("difference: loop");

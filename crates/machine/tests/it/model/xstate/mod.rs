@@ -71,8 +71,9 @@ fn random_charts_behave_as_in_xstate() {
     for feature in FEATURES {
         assert!(counts[feature] >= 300, "{feature}: {counts:#?}");
     }
-    // These two end the comparison of a chart early, so they must be rare.
+    // These end the comparison of a chart early, so they must be rare.
     assert!(counts["difference: loop"] < CHARTS / 10);
+    assert!(counts["difference: always restarts a task"] < CHARTS / 100);
     assert!(
         counts.get("difference: always without a transition").is_none_or(|n| *n < CHARTS / 200)
     );

@@ -17,7 +17,7 @@ use crate::output::pages::PAGE_LEN;
 use crate::status::report_stalls;
 
 /// The default of `--timeout`.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Context {

@@ -45,6 +45,14 @@ impl CliError {
         }
     }
 
+    /// Marks an error that stopped a command of several writes after `done`. The exit code becomes
+    /// the general one, because most others say that nothing was changed.
+    #[must_use]
+    pub(crate) fn after_partly_applied(self, done: &str) -> CliError {
+        CliError::new(Exit::Error, format!("stopped after {done}: {}", self.message))
+            .hint("run the command again for the rest")
+    }
+
     /// Converts the error of a read that concerns `machine`.
     pub(crate) fn from_read(error: ClientError, machine: &str) -> CliError {
         CliError { hint: hints::for_error(&error, Some(machine)), ..CliError::from(error) }

@@ -10,7 +10,7 @@ use quorate_api::text::escape_lines;
 use quorate_client::request::List;
 use quorate_client::{Client, ClientError};
 use quorate_machine::{Kind, MAX_DATA_BYTES};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::context::{Context, all_definitions};
 use crate::error::CliError;
@@ -37,6 +37,7 @@ const HISTORY_COLUMNS: &[&str] = &[
     "original_time",
     "version",
     "data",
+    "tasks",
 ];
 
 #[derive(clap::Args, Debug)]
@@ -277,6 +278,7 @@ impl Exporter<'_> {
             record.original_time_ms.map(time).into(),
             record.version.into(),
             record.data.into(),
+            (!record.tasks.is_empty()).then(|| json!(record.tasks)).into(),
         ];
         self.row(*latest_ms, &cells, record.version, record.context)
     }

@@ -14,6 +14,8 @@ pub(crate) mod node;
 #[cfg(test)]
 mod reference;
 mod storage;
+mod task;
+mod time_zones;
 mod top;
 mod watch;
 mod webhook;
@@ -35,7 +37,7 @@ Examples:
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
-8 applied, but the response was lost, 9 nothing to take, 10 timed out waiting";
+8 applied, but the response was lost, 10 timed out waiting";
 
 /// Replicated state machines on Raft
 #[derive(Parser, Debug)]
@@ -121,8 +123,6 @@ pub(crate) enum Command {
     Create(instance::create::CreateArgs),
     /// Propose an event or a target state to an instance
     Propose(instance::propose::ProposeArgs),
-    /// Propose an event to the first instances in a state, e.g. to claim jobs
-    Take(instance::take::TakeArgs),
     /// Apply several creations and proposals atomically
     Transact(instance::transact::TransactArgs),
     /// Delete a finished instance, or a machine that has no instances
@@ -144,6 +144,9 @@ pub(crate) enum Command {
     History(instance::history::HistoryArgs),
     /// Stream changes as they happen
     Watch(watch::WatchArgs),
+    /// Run, inspect, retry and pause the tasks that states invoke
+    #[command(subcommand, arg_required_else_help = true)]
+    Task(task::TaskCommand),
     /// Manage webhooks
     #[command(subcommand, arg_required_else_help = true)]
     Webhook(webhook::WebhookCommand),
@@ -161,6 +164,9 @@ pub(crate) enum Command {
     /// Show and change the storage quota and the retention of the feed
     #[command(subcommand, arg_required_else_help = true)]
     Storage(storage::StorageCommand),
+    /// Show and update the rules of time zones that cron timers follow
+    #[command(subcommand, arg_required_else_help = true)]
+    TimeZones(time_zones::TimeZonesCommand),
     /// Create, verify and restore backups
     #[command(subcommand, arg_required_else_help = true)]
     Backup(backup::BackupCommand),
@@ -204,7 +210,6 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Migrate(args) => machine::migrate::run(&mut context()?, args).await,
         Command::Create(args) => instance::create::run(&mut context()?, args).await,
         Command::Propose(args) => instance::propose::run(&mut context()?, args).await,
-        Command::Take(args) => instance::take::run(&mut context()?, args).await,
         Command::Transact(args) => instance::transact::run(&mut context()?, args).await,
         Command::Delete(args) => instance::delete::run(&mut context()?, args).await,
         Command::Bulk(command) => instance::bulk::run(&mut context()?, command).await,
@@ -215,12 +220,14 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Count(args) => instance::count::run(&mut context()?, args).await,
         Command::History(args) => instance::history::run(&mut context()?, args).await,
         Command::Watch(args) => watch::run(&mut context()?, args).await,
+        Command::Task(command) => task::run(global, command).await,
         Command::Webhook(command) => webhook::run(&mut context()?, command).await,
         Command::Import(args) => import::run(&mut context()?, global, args).await,
         Command::Export(args) => export::run(&mut context()?, args).await,
         Command::Top(args) => top::run(output, global, &args).await,
         Command::Doctor => doctor::run(output, global).await,
         Command::Cluster(command) => cluster::run(&mut context()?, command).await,
+        Command::TimeZones(command) => time_zones::run(&mut context()?, command).await,
         Command::Storage(command) => storage::run(&mut context()?, command).await,
         Command::Backup(command) => backup::run(output, global, command).await,
         Command::Log(command) => node::log::run(output, command),

@@ -6,6 +6,7 @@ use quorate_client::request::ResponseFuture;
 use quorate_client::{ClientError, Watch};
 
 use crate::commands::instance::history::change;
+use crate::commands::task::show::describe_ended;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::{note, warn};
@@ -64,6 +65,9 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
                     .line(&format!("{:24}  {:30}  {:9}  CHANGE", "TIME", "INSTANCE", "REVISION"))?;
             }
             context.output.line(&line(&event))?;
+            for detail in describe_ended(&event.record.tasks) {
+                context.output.line(&format!("{:24}    {detail}", ""))?;
+            }
         }
     };
     let position = match (watch, from) {

@@ -544,7 +544,7 @@ fn next_steps(args: &DevArgs, console: &str, endpoints: &str, count: usize) -> S
              {binary_name} token create ann --role proposer                 # a token for the console"
         );
     }
-    let demo = ["machine show shop_order", "list shop_order --state Fulfillment.Backordered"];
+    let demo = ["machine show shop_order", "task list shop_order --status failed"];
     for command in demo.into_iter().filter(|_| args.demo).chain([
         "create lifecycle/job-1",
         "propose lifecycle/job-1 start --explain",

@@ -18,6 +18,7 @@ mod runner;
 mod scan;
 mod session;
 mod source;
+mod tasks;
 mod window;
 
 use std::path::PathBuf;
@@ -53,6 +54,9 @@ pub(crate) struct ImportArgs {
     /// Try the rows on an empty copy of the machine in memory, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// What happens to the tasks that the import starts; required if the machine has any
+    #[arg(long, value_name = "CHOICE")]
+    tasks: Option<tasks::TaskChoice>,
     /// Maximum number of instances with a proposal in flight
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=4096), value_name = "N")]
     inflight: u64,
@@ -136,6 +140,7 @@ pub(crate) async fn run(
         return Err(CliError::usage(what)
             .hint("check --machine, or translate the file's values with --map VALUE=NAME"));
     }
+    tasks::prepare(&session, args.tasks).await?;
     let mut report = Report {
         file,
         machine: machine.clone(),

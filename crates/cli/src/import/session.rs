@@ -191,6 +191,17 @@ impl Session {
         })
     }
 
+    /// The names of the machine's tasks. They include those of older versions, which a log can
+    /// start in existing instances.
+    pub(crate) async fn task_names(&self) -> Result<Vec<String>, CliError> {
+        let read = |client: Client| async move { client.task_queues(Some(&self.machine)).await };
+        let list = self.send_with_retry(read).await?;
+        let list = list.ok_or_else(|| {
+            CliError::new(Exit::Error, "unexpected response when reading the task queues")
+        })?;
+        Ok(list.queues.into_iter().map(|queue| queue.task).collect())
+    }
+
     /// Returns the highest commit index of all nodes, or 0 if no node responds. The import uses it
     /// to recognise replies to an earlier import.
     pub(crate) async fn committed(&self) -> u64 {

@@ -146,3 +146,21 @@ pub(crate) fn number(value: u64) -> String {
     }
     text
 }
+
+/// Formats a duration in its largest unit, with one decimal.
+pub(crate) fn elapsed(ms: u64) -> String {
+    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
+    match units.into_iter().find(|(_, unit_ms)| ms >= *unit_ms) {
+        Some((unit, unit_ms)) => format!("{:.1}{unit}", ms as f64 / unit_ms as f64),
+        None => format!("{ms}ms"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn durations_are_shown_in_their_largest_unit() {
+        let shown = [0, 999, 1_000, 2_578_000, 636_207_000].map(super::elapsed);
+        assert_eq!(shown, ["0ms", "999ms", "1.0s", "43.0m", "7.4d"]);
+    }
+}

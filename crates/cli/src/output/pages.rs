@@ -22,6 +22,19 @@ pub(crate) async fn show<P: Page<Item: Serialize> + Serialize>(
     row: impl Fn(&P::Item) -> Vec<String>,
     request: impl AsyncFn(&Context, u32, Option<P::Next>) -> Result<P, CliError>,
 ) -> Result<Option<P::Next>, CliError> {
+    show_with_details(context, limit, first, head, row, |_| None, request).await
+}
+
+/// Like [`show`]. Below each page of a table, it prints the `details` that do not fit into a row.
+pub(crate) async fn show_with_details<P: Page<Item: Serialize> + Serialize>(
+    context: &mut Context,
+    limit: Option<u64>,
+    first: Option<P::Next>,
+    head: &[&str],
+    row: impl Fn(&P::Item) -> Vec<String>,
+    details: impl Fn(&P::Item) -> Option<String>,
+    request: impl AsyncFn(&Context, u32, Option<P::Next>) -> Result<P, CliError>,
+) -> Result<Option<P::Next>, CliError> {
     let mut left = limit.unwrap_or(u64::MAX);
     let mut next = first;
     let mut columns = Columns::default();
@@ -38,6 +51,9 @@ pub(crate) async fn show<P: Page<Item: Serialize> + Serialize>(
             OutputFormat::Jsonl => rows.iter().try_for_each(|row| context.output.value(row))?,
             OutputFormat::Table => {
                 context.output.page(&mut columns, head, rows.iter().map(&row).collect())?;
+                for text in rows.iter().filter_map(&details) {
+                    context.output.line(&format!("\n{text}"))?;
+                }
             }
             OutputFormat::Json => match &mut whole {
                 None => whole = Some(page),

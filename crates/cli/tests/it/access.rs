@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use crate::deploy::status;
+use crate::documentation::shell;
 use crate::support::dev::Dev;
 use crate::support::run::{Run, binary, quorate};
 use crate::support::server::Server;
@@ -66,6 +67,27 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
             .check(1, &["err:the token is invalid"]);
     }
     token(&["revoke", "dev"]).check(3, &["err:with no operator"]);
+}
+
+#[test]
+fn the_role_worker_is_enough_to_run_tasks_and_grants_nothing_else() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start_with(1, &dir.path().join("data"), &["--tls"]);
+    let setup = r#"set -e; export QUORATE_CERTS=data/certs/client-dev
+        quorate token create dev --role operator --certificate >&2
+        quorate init queue mail >&2
+        quorate apply mail.toml >&2
+        quorate create mail/1 --context '{"payload":"hello"}' >&2
+        quorate token create mailer --role worker:mail"#;
+    let made = shell(setup, dir.path(), &dev.endpoints);
+    let token = made.check(0, &[]).stdout.trim();
+    let ca = ca_alone(&dir.path().join("data/certs"));
+    let run =
+        |line: &str| with_token(token, &dev.endpoints, &ca, &line.split(' ').collect::<Vec<_>>());
+    run("task run mail/process --max-tasks 1 -- /bin/cat").check(0, &["err:succeeded"]);
+    for line in ["task run other/process -- /bin/cat", "get mail/1", "task pause mail/process"] {
+        run(line).check(1, &["err:role"]);
+    }
 }
 
 /// Regression test: a node that could not read the roles of a certificate served requests for data

@@ -37,12 +37,7 @@ fn a_filter_must_compare_state_with_a_leaf_of_a_version_in_use() {
     let run = |line: &str| run(&dev, line);
     run("create job/old").check(0, &[]);
     let misspelled = r#"err:`state` is never "Opne": there is no such state; did you mean "Open"?"#;
-    for (command, code) in [
-        ("list job", 2),
-        ("count job", 2),
-        ("take job --state Open touch", 3),
-        ("bulk propose job touch", 3),
-    ] {
+    for (command, code) in [("list job", 2), ("count job", 2), ("bulk propose job touch", 3)] {
         run(&format!("{command} --where state!='Opne'")).check(code, &[misspelled]);
     }
 

@@ -134,6 +134,22 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     let open = get(&dev, "/v1/machines/support_ticket/instances?state=Open");
     assert!(open["instances"].as_array().expect("a list").iter().any(|it| it["version"] == 1));
 
+    let stuck = || get(&dev, "/v1/machines/shop_order/instances/ord-stuck");
+    wait_until("a task has failed", &|| stuck()["tasks"][0]["status"] == "failed");
+    // The console marks an order after 30 s if no timer will move it on, and if it has waited five
+    // times as long as most others do.
+    assert_eq!(stuck()["timers"][0], Value::Null);
+    let statistics = get(&dev, "/v1/machines/shop_order/statistics");
+    let edges = statistics["edges"].as_array().expect("a list");
+    let exits = edges.iter().filter(|edge| edge["from"] == "Fulfillment.Charging");
+    let usual = exits.max_by_key(|edge| edge["count"].as_u64()).expect("orders were charged");
+    assert!(5 * usual["p90_ms"].as_u64().expect("a duration") < 30_000, "{usual}");
+    dev.run(&["task", "retry", "shop_order/charge", "--all"]).check(0, &[]);
+    wait_until("the retry succeeds", &|| stuck()["context"]["charge_id"].is_string());
+    wait_until("a mail is sent", &|| {
+        get(&dev, "/v1/machines/email_job/count")["states"]["Sent"].as_u64() > Some(0)
+    });
+
     let page = dev.console.strip_prefix("http://").expect("an address");
     let kill = format!("/dev/nodes/{}/kill", get(&dev, "/v1/cluster")["leader"]);
     assert_eq!(request(page, "POST", &kill, &format!("Host: {page}\r\n{JSON}")).0, 200);

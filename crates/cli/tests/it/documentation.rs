@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use quorate_api::token::{Etag, Lease};
+use quorate_api::token::{Etag, TaskId};
 
 use crate::support::dev::{COMMAND_TIMEOUT, Dev};
 use crate::support::run::{Run, quorate, write};
@@ -78,7 +78,7 @@ fn masked(text: &str) -> String {
                 bare.split_once(':').is_some_and(|(term, index)| digits(term) && digits(index));
             let is_time = bare.len() == 24 && bare.ends_with('Z');
             let is_hash = bare.len() >= 12 && bare.bytes().all(|byte| byte.is_ascii_hexdigit());
-            let is_token = bare.parse::<Etag>().is_ok() || bare.parse::<Lease>().is_ok();
+            let is_token = bare.parse::<Etag>().is_ok() || bare.parse::<TaskId>().is_ok();
             if is_entry || is_time || is_hash || is_token {
                 "#".to_owned()
             } else {
@@ -144,23 +144,15 @@ pub(crate) fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
 /// shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on
 /// the page instead.
 pub(crate) fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
-    // The leases on the page, and the real ones that they stand for.
-    let mut leases: Vec<(String, String)> = Vec::new();
     for Example { command, expected } in examples {
-        let command = leases.iter().fold(command, |text, (shown, real)| text.replace(shown, real));
         let bare = command.strip_suffix("; echo $?");
         let run = shell(bare.unwrap_or(&command), dir, endpoints);
         let code = if bare.is_some() { format!("{}\n", run.code) } else { String::new() };
         let now = format!("{}{}{code}", run.stdout, run.stderr);
         assert_eq!(masked(&now), masked(&expected), "$ {command}\nsays now:\n{now}");
-        leases.extend(leases_in(&expected).zip(leases_in(&now)));
         let fails = expected.lines().any(|line| line.starts_with("error: "));
         assert!(bare.is_some() || (run.code != 0) == fails, "$ {command} ends with {}", run.code);
     }
-}
-
-fn leases_in(text: &str) -> impl Iterator<Item = String> {
-    text.split_whitespace().filter(|word| word.parse::<Lease>().is_ok()).map(str::to_owned)
 }
 
 #[test]
@@ -219,9 +211,10 @@ fn the_codegen_guide_works() {
 #[test]
 fn recipes_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
     let examples = examples("recipes.md", dir.path());
-    assert_eq!(examples.len(), 4, "the page lost its examples");
-    run(examples, dir.path(), "");
+    assert_eq!(examples.len(), 8, "the page lost its examples");
+    run(examples, dir.path(), &dev.endpoints);
 }
 
 #[test]
@@ -229,7 +222,7 @@ fn the_templates_have_no_warnings_and_their_commands_work() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
-    for (template, expected) in [("queue", r#"out:"result":"ok""#), ("order", "out:Shipped")] {
+    for (template, expected) in [("queue", "out:(done process)"), ("order", "out:Shipped")] {
         let init = format!("quorate init {template} my-{template}");
         let printed = sh(&init).check(0, &["out:Wrote my-"]).stdout.clone();
         sh(&format!("quorate check --strict my-{template}.toml")).check(0, &[]);
@@ -243,11 +236,13 @@ fn the_templates_have_no_warnings_and_their_commands_work() {
     for name in ["../escape", "lifecycle"] {
         sh(&format!("quorate init queue {name}")).check(2, &[]);
     }
-    // The optional line must be valid too.
-    sh("quorate init queue q && sed 's/^# sequence/sequence/' q.toml > strict.toml").check(0, &[]);
-    let run =
-        r#"--context '{"tenant":"a","max_attempts":2}' --run 'start, +6m, start, fail, redrive'"#;
-    sh(&format!("quorate check strict.toml {run}")).check(0, &["out:Backoff", "out:Dead"]);
+    // The optional lines must be valid too.
+    sh("quorate init queue q").check(0, &[]);
+    let template =
+        sh(r"sed -E 's/^# ([a-z]+ = )/\1/' q.toml").check(0, &["out:\nordered"]).stdout.clone();
+    let fields = "[context]\ntenant.type = 'string'\npriority.type = 'int'\n";
+    write(dir.path(), "all.toml", template.replace("[context]\n", fields));
+    sh("quorate check all.toml").check(0, &[]);
 }
 
 /// Every command in docs/lost-quorum.md must work, because an operator first uses that document in
@@ -286,40 +281,33 @@ fn the_lost_quorum_guide_works() {
     assert_eq!(members[0]["last"], last + 2, "LAST is what the survey said, and two more");
 }
 
-/// The guide works as written, and the worker that it describes is fenced. Regression test: the
-/// documented heartbeat had no precondition, so a worker could renew the lease of its successor.
+/// The transaction in `docs/machines.md` uses the queue of the guide, so it is tested here too.
 #[test]
 fn the_queue_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let examples = examples("queues.md", dir.path());
     assert!(examples.len() > 12, "the page lost its examples");
-    for Example { command, .. } in &examples {
-        let is_by_worker = [" heartbeat", " finish", " fail"].iter().any(|it| command.contains(it));
-        assert!(!is_by_worker || command.contains("--lease"), "{command}");
-    }
     run(examples, dir.path(), &dev.endpoints);
+    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
+
+    let guide = page("queues.md");
+    let blocks = guide.split("```").filter_map(|block| block.strip_prefix("toml\n"));
+    let settings: Vec<&str> = blocks.filter(|block| block.starts_with("[tasks.")).collect();
+    assert_eq!(settings.len(), 4, "the page lost its settings");
+    for text in settings {
+        write(dir.path(), "settings.toml", text);
+        sh("cat mail.toml settings.toml > all.toml && quorate check --strict all.toml")
+            .check(0, &[]);
+    }
 
     let page = page("machines.md");
     let (_, section) = page.split_once("\n## Transactions\n").expect("the page has the section");
     let transaction = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh"));
     let transaction = transaction.expect("the section has a script");
-    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
-    let take = || {
-        let run = sh(r#"quorate take mail --state Queued start --where 'id == "7"'"#);
-        leases_in(&run.check(0, &[]).stdout).next().expect("a lease")
-    };
-    sh(r#"quorate create mail/7 --context '{"tenant":"other"}'"#).check(0, &[]);
-    let stale = take();
-    // An operator frees the job as the timeout would, so that the test does not depend on time.
-    sh("quorate propose mail/7 --to Queued --force --reason expired").check(0, &[]);
-    let lease = take();
-    sh(&format!("LEASE={stale}{transaction}")).check(4, &["err:lease_lost"]);
-    sh(&format!("LEASE={lease}{transaction}")).check(0, &["out:Done"]);
-
-    sh("quorate take mial --state Queued start").check(5, &["err:machine_not_found"]);
-    sh("quorate take mail --state Queued start --max 101").check(2, &["err:--max"]);
-    sh("quorate propose mail/7 finish --lease 3").check(2, &["err:invalid lease"]);
-    sh(&format!("quorate propose mail/7 finish --expect-etag {lease}"))
-        .check(2, &["err:invalid etag"]);
+    write(dir.path(), "next.sh", format!("exec >&2; LEASE=$QUORATE_TASK_LEASE{transaction}"));
+    sh(r#"quorate create mail/7 --context '{"to":"bob@example.com"}'"#).check(0, &[]);
+    sh("quorate task run mail/send --max-tasks 1 -- sh next.sh").check(0, &[]);
+    sh("quorate get mail/7 && quorate get mail/8").check(0, &["out:Sent", "out:Sending"]);
+    sh("quorate transact next.json").check(4, &["err:lease_lost"]);
 }

@@ -20,6 +20,7 @@ mod overwrite;
 mod recover;
 mod scenarios;
 mod support;
+mod tasks;
 mod timers;
 mod tls;
 mod tokens;

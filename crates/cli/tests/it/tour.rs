@@ -103,7 +103,7 @@ fn the_tour() {
 }
 
 #[test]
-fn queue_and_webhook_commands() {
+fn instance_and_webhook_commands() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let steps =
@@ -111,8 +111,7 @@ fn queue_and_webhook_commands() {
     let steps = write(dir.path(), "steps.json", steps);
     let commands = [
         "transact STEPS",
-        "take lifecycle --state Init start",
-        "take lifecycle --state Stopped reset",
+        "propose lifecycle/a start",
         "delete lifecycle/b --force --reason test",
         "migrate lifecycle --dry-run",
         "diagram lifecycle",
@@ -142,8 +141,6 @@ fn queue_and_webhook_commands() {
     });
     let filters = vec![
         (r"whsec_\S{44}", "[secret]"),
-        (r"LEASE +", "LEASE    "),
-        (r"l-[0-9a-f]{16}-\d+\.\d+", "[lease]"),
         (r"(?m)\d+:\d+$", "[entry]"),
         (r"(?m)^waiting: .*\n", ""),
     ];

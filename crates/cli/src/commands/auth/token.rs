@@ -17,8 +17,9 @@ pub(crate) enum TokenCommand {
     Create {
         /// The principal's name, as recorded in histories
         name: String,
-        /// reader, proposer, definer or operator (each includes the previous ones), optionally
-        /// limited to one machine (`reader:order`) or to a prefix of names (`reader:shop_*`)
+        /// reader, proposer, definer or operator (each includes the previous ones), or worker (only
+        /// runs tasks); optionally limited to one machine (`reader:order`) or to a prefix of names
+        /// (`reader:shop_*`)
         #[arg(long = "role", required = true, value_name = "ROLE[:MACHINE]")]
         roles: Vec<String>,
         /// Grant the roles to the client certificate with this name instead of creating a token

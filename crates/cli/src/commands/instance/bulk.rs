@@ -1,12 +1,13 @@
 //! `quorate bulk`: proposes an event to, or deletes, all instances that match a filter.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::bulk::{Bulk, BulkCounts, BulkRejection, MAX_BULK_STEP};
 use quorate_api::status_codes::Exit;
 use serde::Serialize;
 
-use crate::context::Context;
+use crate::context::{Context, all_definitions};
 use crate::error::CliError;
 use crate::options::{duration, json_object};
 use crate::output::stderr::note;
@@ -30,7 +31,7 @@ pub(crate) enum BulkCommand {
         /// Event data as a JSON object; recorded in each history
         #[arg(long, value_name = "JSON")]
         data: Option<String>,
-        /// Move to the --to state even if no transition leads there (operators only)
+        /// Move to the --to state even if no transition leads there, and start its tasks (operators only)
         #[arg(long, requires = "to", requires = "reason", conflicts_with_all = ["event", "data"])]
         force: bool,
         /// Why --force is needed; recorded in each history
@@ -112,6 +113,11 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
     let limit = Some(args.step_size);
     let bulk = Bulk { state, condition, older_than, all, dry_run, limit, ..action };
 
+    if bulk.force.is_some()
+        && let Some(state) = &bulk.to
+    {
+        note_forced_tasks(context, &machine, state).await?;
+    }
     let mut summary = Summary { dry_run, cursor, ..Summary::default() };
     let mut signals = Signals::new()?;
     // A step that is abandoned may still be applied, but resuming will not repeat its changes.
@@ -137,6 +143,21 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
         }
         (Err(failure), _) => Err(failure),
     }
+}
+
+/// Says which tasks are invoked in `state`, in any version, before instances are forced into it.
+async fn note_forced_tasks(context: &Context, machine: &str, state: &str) -> Result<(), CliError> {
+    let mut tasks = BTreeSet::new();
+    for definition in all_definitions(&context.client, machine).await?.values() {
+        if let Some(state) = definition.state(state) {
+            let invocations = definition.invocations(definition.initial_leaf(state));
+            tasks.extend(invocations.map(|(_, invoke)| invoke.task.name.clone()));
+        }
+    }
+    for task in tasks {
+        note(&format!("entering {state} starts the task {task} for each instance"));
+    }
+    Ok(())
 }
 
 /// The error of an operation that has left out some matches.

@@ -78,7 +78,6 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 | Exit::Unavailable
                 | Exit::Unknown
                 | Exit::Applied
-                | Exit::Empty
                 | Exit::TimedOut => None,
             };
             report_rejection(rejection, hint);

@@ -1,7 +1,7 @@
 //! `quorate delete`: deletes an instance or a machine.
 
+use quorate_api::deletion::{DeletedMachine, Deletion};
 use quorate_api::status_codes::Exit;
-use quorate_api::take::{DeletedMachine, Deletion};
 use quorate_client::request::Delete;
 
 use crate::commands::instance::write::{

@@ -3,6 +3,7 @@
 use quorate_api::instance::Timer;
 use quorate_api::status_codes::Exit;
 
+use crate::commands::task::show::print_task;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::timestamp;
@@ -57,5 +58,9 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
     }
     let rows = rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect();
     context.output.table(&["FIELD", "VALUE"], rows)?;
+    for task in &instance.tasks {
+        context.output.line("")?;
+        print_task(&mut context.output, task)?;
+    }
     Ok(Exit::Ok)
 }

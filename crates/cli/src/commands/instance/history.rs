@@ -6,6 +6,7 @@ use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::status_codes::Exit;
 
 use crate::commands::auth::key;
+use crate::commands::task::show::describe_ended;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -56,7 +57,13 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
         });
         row
     };
-    if let Some(next) = pages::show(context, limit, from, &head, row, request).await? {
+    let details = |record: &HistoryRecord| {
+        let lines = describe_ended(&record.tasks).join("\n");
+        (!lines.is_empty()).then(|| format!("revision {}: {lines}", record.revision))
+    };
+    if let Some(next) =
+        pages::show_with_details(context, limit, from, &head, row, details, request).await?
+    {
         note(&format!("more records are available; continue with --from {next}"));
     }
     match invalid.get() {

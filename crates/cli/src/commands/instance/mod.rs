@@ -8,7 +8,6 @@ pub(crate) mod get;
 pub(crate) mod history;
 pub(crate) mod list;
 pub(crate) mod propose;
-pub(crate) mod take;
 pub(crate) mod transact;
 pub(crate) mod wait;
 mod write;

@@ -8,7 +8,7 @@ use quorate_api::outcome::{
     ExplainStep, Outcome, ProposalResponse, Rejection, RejectionCode, StepKind,
 };
 use quorate_api::status_codes::Exit;
-use quorate_api::token::{Etag, Lease};
+use quorate_api::token::Etag;
 use quorate_client::request::Propose;
 use quorate_client::{Client, ClientError, random_id};
 
@@ -39,7 +39,7 @@ pub(crate) struct ProposeArgs {
     /// Propose a target state instead of an event
     #[arg(long, value_name = "STATE")]
     to: Option<String>,
-    /// Move to the --to state even if no transition leads there (operators only)
+    /// Move to the --to state even if no transition leads there, and start its tasks (operators only)
     #[arg(long, requires = "to", requires = "reason", conflicts_with_all = ["data", "sign"])]
     force: bool,
     /// Why --force is needed; recorded in the history
@@ -63,9 +63,6 @@ pub(crate) struct ProposeArgs {
     /// Reject the proposal if the instance has changed since it had this etag
     #[arg(long, value_name = "ETAG", alias = "etag")]
     expect_etag: Option<Etag>,
-    /// Reject the proposal if this lease from `quorate take` has ended
-    #[arg(long, value_name = "LEASE", alias = "expect-lease")]
-    lease: Option<Lease>,
     #[command(flatten)]
     write: WriteArgs,
     /// Sign the proposal with a key from `quorate key create`
@@ -117,6 +114,11 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
         context.output.value(&response)
     };
     shown.map_err(CliError::after_applied)?;
+    if let Outcome::Committed(committed) = &response.outcome {
+        for task in &committed.started_tasks {
+            note(&format!("started the task {task}"));
+        }
+    }
     if let Outcome::Rejected(rejection) = &response.outcome {
         let hint = if args.sign.is_some() && rejection.code == RejectionCode::IdempotencyConflict {
             Some(
@@ -170,9 +172,6 @@ fn request(
     }
     if let Some(etag) = args.expect_etag {
         request = request.etag(etag);
-    }
-    if let Some(lease) = args.lease {
-        request = request.lease(lease);
     }
     if args.explain {
         request = request.explain();

@@ -59,13 +59,21 @@ pub(crate) async fn run(context: &mut Context, args: TransactArgs) -> Result<Exi
         TransactionOutcome::Rejected { step, rejection } => {
             let place = step.and_then(|step| usize::try_from(step).ok());
             let failed = place.and_then(|place| Some((place + 1, transaction.steps.get(place)?)));
-            let hint = failed.map(|(number, Mutation { machine, id, .. })| {
-                format!("step {number} ({machine}/{id}) was rejected, so no step was applied")
+            let hint = failed.map(|(number, step)| {
+                format!("step {number} ({}) was rejected, so no step was applied", subject(step))
             });
             report_rejection(rejection, hint);
         }
     }
     Ok(outcome.status_codes().exit)
+}
+
+/// What a step changes. One that completes a task names a lease instead of an instance.
+fn subject(step: &Mutation) -> String {
+    match &step.complete {
+        Some(complete) => format!("{} {}", step.machine, complete.lease),
+        None => format!("{}/{}", step.machine, step.id),
+    }
 }
 
 fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
@@ -78,8 +86,8 @@ fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
             (outcome_name("ignored", ignored.created), &ignored.state, ignored.revision)
         }
         Outcome::Rejected(_) => {
-            return vec![format!("{}/{}", step.machine, step.id), "rejected".to_owned()];
+            return vec![subject(step), "rejected".to_owned()];
         }
     };
-    vec![format!("{}/{}", step.machine, step.id), what, state.clone(), revision.to_string()]
+    vec![subject(step), what, state.clone(), revision.to_string()]
 }

@@ -14,14 +14,10 @@ use crate::output::Output;
 const PLACEHOLDER: &str = "NAME";
 
 const QUEUE_COMMANDS: &str = r#"quorate apply NAME.toml
-quorate create NAME/1 --context '{"tenant":"acme","priority":5,"payload":"hello"}'
-quorate propose NAME/2 delay --data '{"ms":3600000}' --create --expect-revision 0 --context '{"tenant":"zeta"}'
-lease=$(quorate take NAME --state Queued start | awk 'NR == 2 { print $3 }')
-quorate propose NAME/1 heartbeat --lease "$lease"
-quorate propose NAME/1 finish --data '{"result":"ok"}' --lease "$lease"
-quorate wait NAME/1 --state Done,Dead
-quorate bulk propose NAME redrive --state Dead
-quorate count NAME"#;
+quorate create NAME/1 --context '{"payload":"hello"}'
+quorate task queues NAME
+quorate task run NAME/process --max-tasks 1 -- sh -c 'echo "working on $(cat)" >&2'
+quorate history NAME/1"#;
 
 const ORDER_COMMANDS: &str = r#"quorate apply NAME.toml
 quorate create NAME/1 --context '{"customer":"c7","cents":1999}'
@@ -40,7 +36,7 @@ pub(crate) struct InitArgs {
 
 #[derive(Copy, Clone, Debug, clap::ValueEnum)]
 enum Template {
-    /// A job queue with tenants, priorities, leases, delays, backoff and dead letters
+    /// A job queue whose workers run one task, with retries
     Queue,
     /// An order that is paid and shipped, or expires
     Order,

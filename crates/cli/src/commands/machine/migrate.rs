@@ -116,5 +116,15 @@ fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), CliError> {
     let rows = plan.rows.iter().map(row).collect();
     context
         .output
-        .table(&["VERSION", "STATE", "INSTANCES", &format!("IN VERSION {}", plan.version)], rows)
+        .table(&["VERSION", "STATE", "INSTANCES", &format!("IN VERSION {}", plan.version)], rows)?;
+    let cancelled = plan.rows.iter().map(|row| row.tasks_cancelled).sum();
+    let started = plan.rows.iter().map(|row| row.tasks_started).sum();
+    if cancelled > 0 || started > 0 {
+        let cancelled = pluralize(cancelled, "task", "tasks");
+        let started = number(started);
+        context
+            .output
+            .line(&format!("\nThe migration would cancel {cancelled} and start {started}."))?;
+    }
+    Ok(())
 }

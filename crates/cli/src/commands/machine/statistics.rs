@@ -4,11 +4,12 @@ use std::cmp::Reverse;
 
 use quorate_api::statistics::EdgeStatistics;
 use quorate_api::status_codes::Exit;
+use quorate_api::task::TaskQueue;
 
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::number;
 use crate::output::stderr::warn;
+use crate::output::{elapsed, number};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct StatisticsArgs {
@@ -26,12 +27,27 @@ pub(crate) async fn run(context: &mut Context, args: StatisticsArgs) -> Result<E
     }
     statistics.edges.sort_by_key(|edge| Reverse(edge.count));
     let row = |edge: EdgeStatistics| {
-        let [median, p90] = [edge.median_ms, edge.p90_ms].map(|ms| ms.map(duration));
+        let [median, p90] = [edge.median_ms, edge.p90_ms].map(|ms| ms.map(elapsed));
         let from = edge.from.unwrap_or_else(|| "(create)".to_owned());
         vec![from, edge.to, number(edge.count), median.unwrap_or_default(), p90.unwrap_or_default()]
     };
     let rows = statistics.edges.into_iter().map(row).collect();
     context.output.table(&["FROM", "TO", "COUNT", "MEDIAN", "P90"], rows)?;
+    let queues = context.client.task_queues(Some(machine)).await?.queues;
+    if !queues.is_empty() {
+        let head = [
+            "TASK",
+            "ATTEMPTS",
+            "COMPLETED",
+            "FAILED",
+            "WAIT MEDIAN",
+            "WAIT P90",
+            "RUN MEDIAN",
+            "RUN P90",
+        ];
+        context.output.line("")?;
+        context.output.table(&head, queues.into_iter().map(task_row).collect())?;
+    }
     if statistics.dropped > 0 {
         let dropped = number(statistics.dropped);
         warn(&format!("the limit on edges is reached; transitions not counted: {dropped}"));
@@ -39,20 +55,11 @@ pub(crate) async fn run(context: &mut Context, args: StatisticsArgs) -> Result<E
     Ok(Exit::Ok)
 }
 
-/// Formats a duration in its largest unit, with one decimal.
-fn duration(ms: u64) -> String {
-    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
-    match units.into_iter().find(|(_, unit_ms)| ms >= *unit_ms) {
-        Some((unit, unit_ms)) => format!("{:.1}{unit}", ms as f64 / unit_ms as f64),
-        None => format!("{ms}ms"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn durations_are_shown_in_their_largest_unit() {
-        let shown = [0, 999, 1_000, 2_578_000, 636_207_000].map(super::duration);
-        assert_eq!(shown, ["0ms", "999ms", "1.0s", "43.0m", "7.4d"]);
-    }
+fn task_row(queue: TaskQueue) -> Vec<String> {
+    let mut row = vec![queue.task];
+    row.extend([queue.started, queue.completed, queue.failed_attempts].map(number));
+    let durations =
+        [queue.wait.median_ms, queue.wait.p90_ms, queue.run.median_ms, queue.run.p90_ms];
+    row.extend(durations.map(|ms| ms.map(elapsed).unwrap_or_default()));
+    row
 }

@@ -134,7 +134,8 @@ pub(crate) fn show_cluster(
         "Start it, then add more members, each with an empty data directory:\n  \
          quorate server --config {}\n  quorate server --join HOST:PORT --data-dir EMPTY-DIR\n\
          If the cluster uses TLS, add --certs DIR to each command.\n\
-         Keep a copy of the settings file elsewhere; the node needs it if it loses its disk.\n{remark}",
+         Keep a copy of the settings file elsewhere; the node needs it if it loses its disk.\n\
+         Tasks are paused, because they may have run already: see `quorate task queues`, then `quorate task resume`.\n{remark}",
         settings.display()
     ));
     Ok(Exit::Ok)

@@ -1,18 +1,21 @@
 //! `quorate dev --demo`: example machines with simulated traffic, through the public API.
 //!
-//! `model` says how the simulated users behave, `traffic` acts for them, and `webhook` receives
-//! some of the events.
+//! `model` says how the simulated users behave, `traffic` acts for them, `workers` run the
+//! tasks, and `webhook` receives some of the events.
 
 mod model;
 mod traffic;
 mod webhook;
+mod workers;
 
 use std::time::Duration;
 
-use quorate_client::{Client, ClientConfig, ClientError};
+use quorate_client::{Client, ClientConfig, ClientError, Write};
+use serde_json::json;
+use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-use self::model::{MODELS, ORDERS};
+use self::model::{MODELS, ORDERS, STUCK_ORDER};
 use self::traffic::{TICK_MS, Traffic};
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -25,10 +28,28 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) async fn run(config: ClientConfig) -> Result<(), CliError> {
     let client = Client::new(config)?;
     let url = webhook::start_receiver().await.map_err(|error| super::socket_error(&error))?;
+    // The workers run beside the traffic, so that they keep their tasks when it is interrupted.
+    // They wait for the past to be complete, or they would take the tasks that it passes through.
+    let prepared = Notify::new();
+    let work = async {
+        prepared.notified().await;
+        if let Err(error) = workers::run(&client).await {
+            note(&format!("the demo's workers have stopped: {error}"));
+        }
+    };
+    tokio::join!(work, keep_simulating(&client, &url, &prepared));
+    Ok(())
+}
+
+/// Prepares the cluster and sends traffic, and starts again after each error.
+async fn keep_simulating(client: &Client, receiver_url: &str, prepared: &Notify) {
     let mut has_reported = false;
     loop {
-        let result = match prepare(&client, &url).await {
-            Ok(()) => simulate(&client, &mut has_reported).await,
+        let result = match prepare(client, receiver_url).await {
+            Ok(()) => {
+                prepared.notify_one();
+                simulate(client, &mut has_reported).await
+            }
             Err(error) => Err(error),
         };
         if let Err(error) = result
@@ -59,7 +80,22 @@ async fn prepare(client: &Client, receiver_url: &str) -> Result<(), ClientError>
             }
         }
     }
-    Ok(())
+    place_stuck_order(client).await
+}
+
+/// Takes [`STUCK_ORDER`] as far as its charge, unless it exists.
+async fn place_stuck_order(client: &Client) -> Result<(), ClientError> {
+    let order =
+        json!({"customer": "Hana Novak", "store": "Harbor", "items": 7, "total_cents": 3140});
+    let steps = [
+        Write::from(client.create(ORDERS, order).id(STUCK_ORDER)),
+        Write::from(client.propose(ORDERS, STUCK_ORDER, ("pay", json!({"method": "card"})))),
+        Write::from(client.propose(ORDERS, STUCK_ORDER, "picked")),
+    ];
+    match client.transact(steps).await {
+        Ok(_) | Err(ClientError::Rejected { .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns only with an error. Clears `has_reported` once the traffic flows.

@@ -3,8 +3,8 @@
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-/// A machine with its traffic. Every state that is not final must have a [`Wait`] or a timer, and
-/// every final state a `retain`, so that the number of instances stays bounded.
+/// A machine with its traffic. Every state that is not final must have a [`Wait`], a task or a
+/// timer, and every final state a `retain`, so that the number of instances stays bounded.
 pub(super) struct Model {
     pub(super) machine: &'static str,
     /// The definitions of version 1, 2 and so on. The past is simulated in version 1.
@@ -16,6 +16,8 @@ pub(super) struct Model {
     pub(super) past_instances: u32,
     pub(super) context: fn(&mut Rng) -> Value,
     pub(super) waits: &'static [Wait],
+    /// Events that stand in for the workers in the simulated past, where no task can run.
+    pub(super) past_waits: &'static [Wait],
 }
 
 /// How instances leave a state: its path, the mean time in it in seconds, and the events with their
@@ -24,6 +26,10 @@ pub(super) struct Model {
 pub(super) struct Wait(pub(super) &'static str, pub(super) u32, &'static [(&'static str, u32)]);
 
 pub(super) const ORDERS: &str = "shop_order";
+pub(super) const EMAILS: &str = "email_job";
+/// The order whose charge fails. Other orders are charged within seconds, so the console marks the
+/// state as stuck after its minimum of 30 seconds.
+pub(super) const STUCK_ORDER: &str = "ord-stuck";
 
 pub(super) const MODELS: &[Model] = &[
     Model {
@@ -50,23 +56,21 @@ pub(super) const MODELS: &[Model] = &[
             Wait("Fulfillment.Packing", 40, &[("dispatch", 100)]),
             Wait("OutForDelivery", 150, &[("deliver", 95), ("nobody_home", 5)]),
         ],
+        past_waits: &[Wait("Fulfillment.Charging", 1, &[("charged", 100)])],
     },
     Model {
-        machine: "email_job",
+        machine: EMAILS,
         versions: &[include_str!("machines/email_job.toml")],
         id_prefix: "mail",
         arrival_ms: 3_000,
-        past_instances: 80,
+        past_instances: 30,
         context: |rng| {
             let (template, priority) =
                 pick(rng, &[("receipt", 5), ("tracking", 5), ("newsletter", 0)]);
             json!({"recipient": email(rng), "template": template, "priority": priority})
         },
-        waits: &[
-            Wait("Queued", 12, &[("start", 100)]),
-            Wait("Running", 4, &[("finish", 85), ("fail", 15)]),
-            Wait("Dead", 900, &[("redrive", 50), ("discard", 50)]),
-        ],
+        waits: &[],
+        past_waits: &[],
     },
     Model {
         machine: "shop_subscription",
@@ -80,6 +84,7 @@ pub(super) const MODELS: &[Model] = &[
             Wait("Billing.Charging", 10, &[("invoice.paid", 80), ("invoice.failed", 20)]),
             Wait("Active", 1_800, &[("cancel", 70), ("terminate", 30)]),
         ],
+        past_waits: &[],
     },
     Model {
         machine: "support_ticket",
@@ -100,12 +105,14 @@ pub(super) const MODELS: &[Model] = &[
             Wait("WaitingForCustomer", 600, &[("reply", 100)]),
             Wait("Escalated", 900, &[("solve", 100)]),
         ],
+        past_waits: &[],
     },
 ];
 
 impl Model {
-    pub(super) fn wait_in(&self, state: &str) -> Option<&'static Wait> {
-        self.waits.iter().find(|wait| wait.0 == state)
+    pub(super) fn wait_in(&self, state: &str, is_past: bool) -> Option<&'static Wait> {
+        let past_waits = if is_past { self.past_waits } else { &[] };
+        self.waits.iter().chain(past_waits).find(|wait| wait.0 == state)
     }
 }
 
@@ -135,7 +142,6 @@ fn data(state: &str, event: &str, rng: &mut Rng) -> Value {
         }
         (_, "dispatch") => json!({"courier": pick(rng, FIRST_NAMES)}),
         (_, "assign") => json!({"agent": pick(rng, FIRST_NAMES)}),
-        (_, "fail") => json!({"error": pick(rng, &["421 try again later", "452 mailbox full"])}),
         _ => Value::Null,
     }
 }

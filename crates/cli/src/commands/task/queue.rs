@@ -1,0 +1,195 @@
+//! The commands for whole task queues: `queues`, `workers`, `pause`, `resume` and `limit`.
+
+use std::time::Duration;
+
+use clap::ArgGroup;
+use quorate_api::status_codes::Exit;
+use quorate_api::task::{
+    ConcurrencyLimit, PauseReason, RateLimit, TaskLimits, TaskQueue, TaskQueueList,
+    UpdateTaskQueue, WorkerInfo,
+};
+
+use super::TaskTarget;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::options::duration;
+use crate::output::{Output, OutputFormat, number, timestamp};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct PauseArgs {
+    /// The task, or all tasks of a machine
+    #[arg(value_name = "MACHINE[/TASK]")]
+    target: TaskTarget,
+}
+
+#[derive(clap::Args, Debug)]
+#[command(group = ArgGroup::new("limits").multiple(true), group = ArgGroup::new("rates").multiple(true))]
+pub(crate) struct LimitArgs {
+    /// The task
+    #[arg(value_name = "MACHINE/TASK")]
+    target: TaskTarget,
+    /// How many tasks may run at once, over all workers
+    #[arg(long, value_name = "N", group = "limits")]
+    concurrency: Option<u32>,
+    /// How many tasks of one key may run at once
+    #[arg(long, value_name = "N", group = "limits")]
+    concurrency_per_key: Option<u32>,
+    /// How many attempts may start in any interval of --per
+    #[arg(long, value_name = "N", groups = ["limits", "rates"])]
+    rate: Option<u32>,
+    /// How many attempts of one key may start in any interval of --per
+    #[arg(long, value_name = "N", groups = ["limits", "rates"])]
+    rate_per_key: Option<u32>,
+    /// The interval of the rates
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
+    #[arg(requires = "rates")]
+    per: Duration,
+    /// Return to the limits of the definition
+    #[arg(long, conflicts_with = "limits")]
+    reset: bool,
+}
+
+pub(super) async fn list(context: &mut Context, machine: Option<&str>) -> Result<Exit, CliError> {
+    let list = context.client.task_queues(machine).await?;
+    print_queues(&mut context.output, &list)?;
+    Ok(Exit::Ok)
+}
+
+pub(super) async fn workers(
+    context: &mut Context,
+    machine: Option<&str>,
+) -> Result<Exit, CliError> {
+    let list = context.client.workers(machine).await?;
+    let row = |worker: WorkerInfo| {
+        vec![
+            worker.worker,
+            worker.machine,
+            worker.tasks.join(", "),
+            format!("n{}", worker.node),
+            timestamp(worker.last_seen_ms),
+            worker.principal.unwrap_or_default(),
+        ]
+    };
+    let output = &mut context.output;
+    match output.format {
+        OutputFormat::Json => output.value(&list)?,
+        OutputFormat::Jsonl => list.workers.iter().try_for_each(|worker| output.value(worker))?,
+        OutputFormat::Table => {
+            let head = ["WORKER", "MACHINE", "TASKS", "NODE", "LAST SEEN", "PRINCIPAL"];
+            output.table(&head, list.workers.into_iter().map(row).collect())?;
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+pub(super) async fn set_paused(
+    context: &mut Context,
+    args: PauseArgs,
+    paused: bool,
+) -> Result<Exit, CliError> {
+    update(context, &args.target, UpdateTaskQueue { paused: Some(paused), overrides: None }).await
+}
+
+pub(super) async fn limit(context: &mut Context, args: LimitArgs) -> Result<Exit, CliError> {
+    args.target.require_task()?;
+    let concurrency = ConcurrencyLimit { max: args.concurrency, per_key: args.concurrency_per_key };
+    let per_ms = u64::try_from(args.per.as_millis()).unwrap_or(u64::MAX);
+    let rate = RateLimit { max: args.rate, per_key: args.rate_per_key, per_ms };
+    let overrides = TaskLimits {
+        concurrency: (concurrency.max.is_some() || concurrency.per_key.is_some())
+            .then_some(concurrency),
+        rate: (rate.max.is_some() || rate.per_key.is_some()).then_some(rate),
+    };
+    if overrides == TaskLimits::default() && !args.reset {
+        return Err(CliError::usage("no limit was given")
+            .hint("add --concurrency or --rate, or --reset to remove the overrides"));
+    }
+    update(context, &args.target, UpdateTaskQueue { paused: None, overrides: Some(overrides) })
+        .await
+}
+
+/// Changes the queues of `target` one after another, and prints them as they then are.
+async fn update(
+    context: &mut Context,
+    target: &TaskTarget,
+    change: UpdateTaskQueue,
+) -> Result<Exit, CliError> {
+    let machine = target.machine.as_str();
+    let names = match &target.task {
+        Some(task) => vec![task.clone()],
+        None => {
+            let list = context.client.task_queues(Some(machine)).await?;
+            list.queues.into_iter().map(|queue| queue.task).collect()
+        }
+    };
+    if names.is_empty() {
+        return Err(CliError::new(Exit::NotFound, format!("{machine} has no tasks")));
+    }
+    for (changed, name) in names.iter().enumerate() {
+        match context.client.update_task_queue(machine, name, &change).await {
+            Ok(()) => {}
+            Err(error) if changed == 0 => return Err(CliError::from_write(error)),
+            Err(error) => {
+                let done = names[..changed].join(", ");
+                return Err(CliError::from(error).after_partly_applied(&format!("changing {done}")));
+            }
+        }
+    }
+    let list = context.client.task_queues(Some(machine)).await;
+    let mut list = list.map_err(|error| CliError::from(error).after_applied())?;
+    list.queues.retain(|queue| names.contains(&queue.task));
+    print_queues(&mut context.output, &list).map_err(CliError::after_applied)?;
+    Ok(Exit::Ok)
+}
+
+fn print_queues(output: &mut Output, list: &TaskQueueList) -> Result<(), CliError> {
+    let row = |queue: &TaskQueue| {
+        let status = match queue.paused {
+            None => "active",
+            Some(PauseReason::Operator) => "paused",
+            Some(PauseReason::Restore) => "paused by a restore",
+        };
+        vec![
+            format!("{}/{}", queue.machine, queue.task),
+            status.to_owned(),
+            number(queue.counts.scheduled),
+            number(queue.counts.ready),
+            // A task that is being cancelled still occupies its worker and its place in the limits.
+            number(queue.counts.running + queue.counts.cancelling),
+            number(queue.counts.failed),
+            number(queue.workers),
+            describe_limits(queue),
+        ]
+    };
+    match output.format {
+        OutputFormat::Json => output.value(list),
+        OutputFormat::Jsonl => list.queues.iter().try_for_each(|queue| output.value(queue)),
+        OutputFormat::Table => {
+            let head =
+                ["TASK", "STATUS", "SCHEDULED", "READY", "RUNNING", "FAILED", "WORKERS", "LIMITS"];
+            output.table(&head, list.queues.iter().map(row).collect())
+        }
+    }
+}
+
+/// The limits in effect, as in `10 at once, 50 per 1s (overridden)`.
+fn describe_limits(queue: &TaskQueue) -> String {
+    let mut parts = Vec::new();
+    if queue.ordered {
+        parts.push("ordered".to_owned());
+    }
+    if let Some(concurrency) = queue.limits.concurrency {
+        parts.extend(concurrency.max.map(|max| format!("{max} at once")));
+        parts.extend(concurrency.per_key.map(|max| format!("{max} at once for each key")));
+    }
+    if let Some(rate) = queue.limits.rate {
+        let per = humantime::format_duration(Duration::from_millis(rate.per_ms));
+        parts.extend(rate.max.map(|max| format!("{max} per {per}")));
+        parts.extend(rate.per_key.map(|max| format!("{max} per {per} for each key")));
+    }
+    let mut text = parts.join(", ");
+    if queue.overrides != TaskLimits::default() {
+        text.push_str(" (overridden)");
+    }
+    text
+}

@@ -1,0 +1,393 @@
+//! `quorate task`, and tasks in the other commands. The workers are real processes.
+
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::documentation::shell;
+use crate::support::dev::{DEADLINE, Dev};
+use crate::support::run::{Run, write};
+
+const JOB: &str = r#"
+format = 1
+machine = "job"
+version = 1
+initial = "Pending"
+
+[context]
+text = { type = "string", default = "" }
+tenant = { type = "string", default = "acme" }
+result = { type = "string", default = "" }
+
+[states]
+Pending.invoke = { task = "work", onDone = { target = "Done", assign.result = "event.output.text" } }
+Pending.on.hold = "Held"
+Held.on.go = "Pending"
+Done.type = "final"
+
+[tasks.work]
+output.text = { type = "string", default = "none" }
+retry = { attempts = 2, delay = "1ms" }
+key = "ctx.tenant"
+"#;
+
+/// One node with the machine `job`, and the working directory of all commands.
+struct Fixture {
+    dev: Dev,
+    dir: TempDir,
+}
+
+/// A command in the background. Killed when dropped.
+struct Background(Child);
+
+impl Fixture {
+    fn start() -> Fixture {
+        let dir = tempfile::tempdir().expect("a directory");
+        let dev = Dev::start(1, &dir.path().join("data"));
+        let fixture = Fixture { dev, dir };
+        fixture.apply(JOB);
+        fixture
+    }
+
+    fn apply(&self, definition: &str) {
+        self.dev.run(&["apply", &write(self.dir.path(), "job.toml", definition)]).check(0, &[]);
+    }
+
+    fn sh(&self, script: &str) -> Run {
+        shell(script, self.dir.path(), &self.dev.endpoints)
+    }
+
+    fn create(&self, id: &str) {
+        self.sh(&format!("quorate create job/{id}")).check(0, &[]);
+    }
+
+    fn instance(&self, id: &str) -> Value {
+        self.sh(&format!("quorate get job/{id} -o json")).json()
+    }
+
+    /// The open task of an instance, or `null`.
+    fn task(&self, id: &str) -> Value {
+        self.instance(id)["tasks"][0].clone()
+    }
+
+    fn task_id(&self, id: &str) -> String {
+        self.task(id)["id"].as_str().expect("the instance has a task").to_owned()
+    }
+
+    /// Starts a worker that runs a shell script. Its stderr goes to the file `log`.
+    fn worker(&self, flags: &str, script: &str) -> Background {
+        let log = std::fs::File::create(self.dir.path().join("log")).expect("a file");
+        let mut command = self.dev.command(&["task", "run", "job/work"]);
+        command.args(flags.split_whitespace()).args(["--", "sh", "-c", script]);
+        command.env("PATH", "/usr/bin:/bin").current_dir(self.dir.path()).stderr(log);
+        Background(command.spawn().expect("the binary runs"))
+    }
+
+    /// Runs the script for exactly one attempt.
+    fn work(&self, script: &str) {
+        assert_eq!(self.worker("--max-tasks 1", script).wait(), Some(0), "{}", self.read("log"));
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.dir.path().join(name)).unwrap_or_default()
+    }
+
+    /// Waits until a script has written a line to a file, and returns it.
+    fn wait_for_file(&self, name: &str) -> String {
+        wait_until(&format!("{name} is written"), || self.read(name).ends_with('\n'));
+        self.read(name).trim().to_owned()
+    }
+}
+
+impl Background {
+    fn terminate(&self) {
+        let sent = Command::new("kill").arg(self.0.id().to_string()).status();
+        assert!(sent.expect("kill runs").success(), "the signal was not sent");
+    }
+
+    fn wait(mut self) -> Option<i32> {
+        wait_until("the command exits", || self.0.try_wait().expect("it is our child").is_some());
+        self.0.wait().expect("it has exited").code()
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let begin = Instant::now();
+    while !condition() {
+        assert!(begin.elapsed() < DEADLINE, "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(25));
+    }
+}
+
+fn wait_until_dead(pid: &str) {
+    wait_until("the process is dead", || {
+        let ps = Command::new("ps").args(["-o", "stat=", "-p", pid]).output().expect("ps runs");
+        // In a container, an orphan may stay a zombie.
+        matches!(ps.stdout.trim_ascii().first(), None | Some(b'Z'))
+    });
+}
+
+#[test]
+fn a_program_gets_its_task_and_its_success_is_never_repeated() {
+    let job = Fixture::start();
+    job.sh(r#"quorate create job/a --context '{"text":"grüß","tenant":"x\u0000y"}'"#).check(0, &[]);
+    let id = job.task_id("a");
+    job.work(r#"env > env; read -r line && printf %s "$line""#);
+    assert_eq!(job.instance("a")["context"]["result"], "grüß");
+    let id = format!("ID={id}");
+    for variable in [
+        &id,
+        "NAME=work",
+        "MACHINE=job",
+        "INSTANCE=a",
+        "KEY=x\u{fffd}y",
+        "ATTEMPT=1",
+        "MAX_ATTEMPTS=2",
+        "LEASE=l-",
+    ] {
+        assert!(job.read("env").contains(&format!("QUORATE_TASK_{variable}")), "{variable}");
+    }
+
+    let without_output =
+        ["true", "echo '[1]'", r"printf '\377{'", "yes | head -c 1100000", "echo sent"];
+    for (id, script) in without_output.iter().enumerate() {
+        job.create(&id.to_string());
+        job.work(script);
+        assert_eq!(job.instance(&id.to_string())["context"]["result"], "none", "{script}");
+    }
+    assert!(job.read("log").contains("sent\njob/4: attempt 1 succeeded without an output"));
+
+    let too_large = r#"printf '{"text":"'; head -c 1100000 /dev/zero | tr '\0' x; echo '"}'"#;
+    for (id, script) in [("large", too_large), ("wrong", r#"echo '{"text":5}'"#)] {
+        job.create(id);
+        job.work(script);
+        assert_eq!(job.task(id)["status"], "failed");
+        assert_eq!(job.task(id)["error"]["code"], "output_invalid");
+    }
+    assert!(job.read("log").contains("output_invalid"), "{}", job.read("log"));
+
+    // A process in the background keeps the pipes open, but does not hold up the task.
+    job.create("daemon");
+    job.work(r#"sleep 600 & echo $! > pid; echo '{"text":"ok"}'"#);
+    assert_eq!(job.instance("daemon")["context"]["result"], "ok");
+    wait_until_dead(&job.wait_for_file("pid"));
+}
+
+#[test]
+fn the_exit_code_chooses_between_a_retry_a_permanent_error_and_a_release() {
+    let job = Fixture::start();
+    job.create("a");
+    job.work("seq 30000 >&2; echo 'disk full' >&2; exit 3");
+    let error = &job.task("a")["error"];
+    assert_eq!(error["code"], "exit_3");
+    assert_eq!(error["message"], "disk full");
+    let stack = error["stack"].as_str().expect("the end of stderr");
+    assert!(stack.ends_with("30000\ndisk full") && stack.len() <= 4096, "{stack}");
+    assert!(job.read("log").contains("1\n2\n3\n"), "the worker's log has all of stderr");
+
+    job.work(r#"echo '{"delay_ms":0}'; exit 75"#);
+    job.work(r"printf 'at \033[2Jmain\nabort\n' >&2; kill -9 $$");
+    job.sh("quorate get job/a").check(
+        0,
+        &[
+            "out:2 of 2",
+            "out:signal_9: abort",
+            "out:released after",
+            "out:(exit_3: disk full)",
+            "out:\n  at \\u{1b}[2Jmain\n",
+        ],
+    );
+    assert_eq!(job.task("a")["status"], "failed");
+
+    job.create("permanent");
+    job.work(r#"echo '{"code":"declined","message":"no funds"}'; exit 65"#);
+    assert_eq!(job.task("permanent")["status"], "failed");
+    assert_eq!(job.task("permanent")["error"], json!({"code": "declined", "message": "no funds"}));
+
+    job.create("later");
+    job.work(r#"echo '{"delay_ms":3600000}'; exit 1"#);
+    let task = job.task("later");
+    let ended_ms = task["attempts"][0]["ended_ms"].as_u64().expect("a time");
+    assert_eq!(task["ready_ms"], ended_ms + 3_600_000);
+}
+
+#[test]
+fn a_worker_that_cannot_work_exits_and_uses_no_attempts() {
+    let job = Fixture::start();
+    job.sh("quorate task run job/work -- missing").check(1, &["err:cannot start `missing`"]);
+    job.sh("quorate task run job/wrok -- true").check(5, &["err:wrok"]);
+    job.sh("quorate task run jbo/work -- true").check(5, &["err:jbo"]);
+    job.sh("quorate task run job -- true").check(2, &["err:MACHINE/TASK"]);
+    for id in ["a", "b", "c"] {
+        job.create(id);
+    }
+    write(job.dir.path(), "script", "#!/no/such/interpreter\n");
+    job.sh("chmod +x script; quorate task run job/work --concurrency 2 -- ./script")
+        .check(1, &["err:cannot start `./script`"]);
+    for id in ["a", "b", "c"] {
+        assert_eq!(job.task(id)["status"], "ready");
+        assert_eq!(job.task(id)["attempt"], 0);
+    }
+}
+
+#[test]
+fn a_cancellation_and_a_timeout_end_the_whole_process_group() {
+    let job = Fixture::start();
+    // The outer shell dies of SIGTERM at once; its child still gets the time to clean up.
+    job.create("polite");
+    let script = r#"sh -c 'trap "sleep 0.2; echo > cleaned; exit" TERM; echo > started; while :; do sleep 0.1; done'; true"#;
+    let worker = job.worker("--max-tasks 1 --kill-after 10m", script);
+    job.wait_for_file("started");
+    job.sh("quorate propose job/polite hold").check(0, &[]);
+    assert_eq!(worker.wait(), Some(0));
+    assert_eq!(job.read("cleaned"), "\n");
+    assert_eq!(job.task("polite"), Value::Null, "the worker has confirmed the cancellation");
+
+    job.create("deaf");
+    let worker = job
+        .worker("--max-tasks 1 --kill-after 50ms", "trap '' TERM; sleep 600 & echo $! > pid; wait");
+    let pid = job.wait_for_file("pid");
+    job.sh("quorate propose job/deaf hold").check(0, &[]);
+    assert_eq!(worker.wait(), Some(0));
+    wait_until_dead(&pid);
+
+    let impatient =
+        JOB.replace("version = 1", "version = 2").replace("attempts = 2", "attempts = 99");
+    job.apply(&format!("{impatient}timeout = \"1s\""));
+    job.create("slow");
+    job.work("sleep 600");
+    assert!(job.read("log").contains("was stopped (signal: 15"), "{}", job.read("log"));
+    wait_until("the attempt has failed", || !job.task("slow")["error"].is_null());
+    assert_eq!(job.task("slow")["error"]["code"], "timeout");
+}
+
+#[test]
+fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
+    let job = Fixture::start();
+    let stop = |worker: &Background| {
+        worker.terminate();
+        wait_until("the worker stops", || job.read("log").contains("stopping"));
+    };
+    for id in ["a", "b", "c"] {
+        job.create(id);
+    }
+    let script =
+        "echo > $QUORATE_TASK_INSTANCE; while [ -e log ] && [ ! -e go ]; do sleep 0.05; done";
+    let worker = job.worker("--concurrency 2 --name mailer --stop-timeout 10m", script);
+    job.wait_for_file("a");
+    job.wait_for_file("b");
+    job.sh("quorate task workers").check(0, &["out:mailer:"]);
+    job.sh("quorate get job/a").check(0, &["out:running", "out:mailer:", "out:lease ends"]);
+    stop(&worker);
+    write(job.dir.path(), "go", "");
+    assert_eq!(worker.wait(), Some(0));
+    assert_eq!(
+        ["a", "b", "c"].map(|id| job.instance(id)["state"].clone()),
+        ["Done", "Done", "Pending"]
+    );
+
+    let worker = job.worker("--stop-timeout 50ms", "sleep 600 & echo $! > first; wait");
+    let pid = job.wait_for_file("first");
+    stop(&worker);
+    assert_eq!(worker.wait(), Some(0));
+    wait_until_dead(&pid);
+    assert_eq!(job.task("c")["attempts"][0]["outcome"], "released");
+
+    let worker = job.worker("--stop-timeout 10m", "sleep 600 & echo $! > second; wait");
+    let pid = job.wait_for_file("second");
+    stop(&worker);
+    worker.terminate();
+    assert_eq!(worker.wait(), Some(1));
+    wait_until_dead(&pid);
+}
+
+#[test]
+fn an_operator_retries_and_completes_failed_tasks_and_learns_what_was_skipped() {
+    let job = Fixture::start();
+    for id in ["a", "b", "c", "d"] {
+        job.create(id);
+        job.work(&format!(r#"echo '{{"code":"bad_{id}"}}'; exit 65"#));
+    }
+    let [a, b] = ["a", "b"].map(|id| job.task_id(id));
+    job.sh("quorate doctor").check(1, &["out:failed", "out:quorate task"]);
+    job.sh("quorate task list job/work --status failed --limit 2")
+        .check(0, &["out:bad_b", "err:more tasks"]);
+    job.sh(&format!("quorate task get job {a}")).check(0, &[r#"out:"tenant":"acme""#, "out:bad_a"]);
+    for arguments in ["job", "job/work", "job --all", &format!("job/other {a}"), "job 7"] {
+        job.sh(&format!("quorate task retry {arguments}")).check(2, &[]);
+    }
+
+    job.sh("quorate task retry job/work --all --code bad_a").check(0, &[]);
+    let partly = job.sh(&format!("quorate task retry job {a} {b} -o json"));
+    assert_eq!(
+        partly.check(4, &[&format!("err:{a}"), "err:1 task was skipped"]).json()["resolved"],
+        1
+    );
+    assert_eq!(job.sh("quorate task list job --status ready -o jsonl").stdout.lines().count(), 2);
+
+    job.sh(r#"quorate task complete job/work --all --data '{"text":1}'"#)
+        .check(4, &["err:output_invalid", "err:2 tasks were skipped"]);
+    job.sh(r#"quorate task complete job/work --all --data '{"text":"by hand"}' --actor ann"#)
+        .check(0, &[]);
+    assert_eq!(job.instance("d")["context"]["result"], "by hand");
+
+    job.work("true");
+    job.sh(&format!("quorate task get job {a}")).check(5, &[]);
+    job.sh("quorate history job/a").check(
+        0,
+        &[&format!("out:revision 2: task work {a} completed"), "out:attempt 1 completed after"],
+    );
+    job.sh("quorate export job --history").check(0, &["out:(done work)", "out:bad_c", "out:,ann,"]);
+    job.sh("quorate statistics job | tr -s ' '")
+        .check(0, &["out:WAIT MEDIAN", "out:\nwork 5 3 4 "]);
+    let feed = std::fs::File::create(job.dir.path().join("feed")).expect("a file");
+    let watch = job.dev.command(&["watch", "job/c", "--from", "oldest"]).stdout(feed).spawn();
+    let _watch = Background(watch.expect("the binary runs"));
+    wait_until("the feed shows the attempt", || job.read("feed").contains("(bad_c: "));
+}
+
+#[test]
+fn queues_can_be_limited_and_no_command_starts_tasks_by_surprise() {
+    let job = Fixture::start();
+    let queue = || job.sh("quorate task queues job -o jsonl").json();
+    job.sh("quorate task limit job/work --concurrency 4 --concurrency-per-key 3 --rate 2 --rate-per-key 1 --per 1m")
+        .check(0, &["out:4 at once, 3 at once for each key, 2 per 1m, 1 per 1m for each key (overridden)"]);
+    for flags in ["", "--per 1m", "--rate 0", "--reset --rate 1"] {
+        job.sh(&format!("quorate task limit job/work {flags}")).check(2, &[]);
+    }
+    job.sh("quorate task limit job/work --reset").check(0, &[]);
+    assert_eq!(queue()["limits"], json!({}));
+    for command in ["pause job/wrok", "pause lifecycle", "queues jbo", "list job/wrok"] {
+        job.sh(&format!("quorate task {command}")).check(5, &[]);
+    }
+
+    write(job.dir.path(), "old.csv", "id,state\na,Pending\nb,Held\nc,Held\n");
+    job.sh("quorate import old.csv --machine job --dry-run").check(0, &[]);
+    job.sh("quorate import old.csv --machine job").check(2, &["err:(work)", "err:--tasks pause"]);
+    job.sh("quorate get job/a").check(5, &[]);
+    job.sh("quorate import old.csv --machine job --tasks pause").check(0, &["err:paused job/work"]);
+    assert_eq!(queue()["paused"], "operator");
+    job.sh("quorate task resume job").check(0, &["out:active"]);
+    write(job.dir.path(), "new.csv", "id,state,tenant\nd,Pending,zeta\n");
+    job.sh("quorate import new.csv --machine job --tasks start").check(0, &[]);
+    assert_eq!(job.worker("--max-tasks 1 --key zeta", "true").wait(), Some(0));
+    assert_eq!(job.instance("d")["state"], "Done");
+
+    job.sh("quorate propose job/b --to Pending --force --reason test")
+        .check(0, &["err:started the task work"]);
+    job.sh("quorate bulk propose job --state Held --to Pending --force --reason test --dry-run")
+        .check(0, &["err:starts the task work"]);
+
+    let renamed = JOB.replace("version = 1", "version = 2").replace("work", "toil");
+    job.apply(&format!("{renamed}[migrate]\nfrom = 1\nstates = {{ Held = \"Pending\" }}\n"));
+    job.sh("quorate migrate job --dry-run").check(0, &["out:would cancel 2 tasks and start 3"]);
+}

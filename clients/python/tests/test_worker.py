@@ -108,11 +108,16 @@ def test_no_return_value_makes_a_handler_run_again(client: Client, jobs: str) ->
         wait_until(lambda: len(started) >= len(outputs))
     assert sorted(started) == sorted(outputs)
     assert {row["id"] for row in client.list(jobs, state="Done")} == set(fitting)
-    failed = {it["instance"]: it["error"]["code"] for it in client.list_tasks(jobs, status="failed")}
+    failed = {
+        it["instance"]: it["error"] and it["error"]["code"]
+        for it in client.list_tasks(jobs, status="failed")
+    }
     assert failed == dict.fromkeys(unfit, "output_invalid")
 
 
-def test_a_progress_that_the_server_refuses_does_not_end_the_worker(client: Client, jobs: str) -> None:
+def test_a_progress_that_the_server_refuses_does_not_end_the_worker(
+    client: Client, jobs: str
+) -> None:
     client.create(jobs, "a")
     worker = client.worker(jobs, concurrency=1)
 
@@ -163,7 +168,9 @@ def test_a_blocked_event_loop_delays_neither_outcomes_nor_renewals(
     assert client.count(jobs)["states"]["Done"] == 2
 
 
-def test_a_coroutine_is_interrupted_by_its_timeout(server: Server, client: Client, jobs: str) -> None:
+def test_a_coroutine_is_interrupted_by_its_timeout(
+    server: Server, client: Client, jobs: str
+) -> None:
     redefine(client, jobs, 'timeout = "10m"', 'timeout = "1s"')
     client.create(jobs, "a")
     interrupted = threading.Event()

@@ -3,79 +3,35 @@
 import type { Machine } from "quorate";
 
 /** The states that an instance can be in. */
-export type JobsState =
-  | "Backoff"
-  | "Cancelled"
-  | "Dead"
-  | "Delayed"
-  | "Done"
-  | "Queued"
-  | "Running";
+export type JobsState = "Cancelled" | "Done" | "Pending";
 
 /** The parents. In a filter, each stands for its descendants. */
 export type JobsParent = never;
 
 /** The context of an instance. */
 export type JobsContext = {
-  attempts: number;
-  error?: string;
-  max_attempts: number;
   payload: string;
-  priority: number;
-  result?: string;
-  run_at?: number;
-  tenant: string;
 };
 
 /** The context of a new instance. Fields with a default may be left out. */
 export type JobsInput = {
-  /** Default: `0`. */
-  attempts?: number;
-  error?: string | null;
-  /** Default: `5`. */
-  max_attempts?: number;
-  /** Default: `""`. */
-  payload?: string;
-  /** Default: `0`. */
-  priority?: number;
-  result?: string | null;
-  run_at?: number | null;
-  tenant: string;
+  payload: string;
 };
 
-/** The data of `delay`. */
-export type JobsDelayData = {
-  ms: number;
-};
-
-/** The data of `fail`. */
-export type JobsFailData = {
-  /** Default: `""`. */
-  error?: string;
-};
-
-/** The data of `finish`. */
-export type JobsFinishData = {
-  /** Default: `""`. */
-  result?: string;
-};
-
-/** The data of `schedule`. */
-export type JobsScheduleData = {
-  at: number;
+/** The input of the task `process`. */
+export type JobsProcessInput = {
+  payload: string;
 };
 
 /** The events, each with the data that it takes. */
 export type JobsEvents = {
   cancel: Record<string, unknown>;
-  delay: JobsDelayData;
-  fail: JobsFailData;
-  finish: JobsFinishData;
-  heartbeat: Record<string, unknown>;
-  promote: Record<string, unknown>;
-  redrive: Record<string, unknown>;
-  schedule: JobsScheduleData;
-  start: Record<string, unknown>;
+};
+
+/** The tasks, each with what its handler reads and returns. */
+export type JobsTasks = {
+  /** The task `process`. */
+  process: { input: JobsProcessInput; output: Record<string, unknown> };
 };
 
 /** Pass this to a client in place of the machine's name. */
@@ -85,4 +41,5 @@ export const jobs: Machine<{
   events: JobsEvents;
   context: JobsContext;
   input: JobsInput;
+  tasks: JobsTasks;
 }> = { name: "jobs" };

@@ -15,7 +15,6 @@ pub struct Jobs;
 impl quorate_client::Machine for Jobs {
     type State = State;
     type Event = Event;
-    type EventName = EventName;
     type Input = Input;
     type Context = Context;
 
@@ -27,13 +26,9 @@ impl quorate_client::Machine for Jobs {
 /// The states. In a filter, a parent stands for its descendants.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum State {
-    Backoff,
     Cancelled,
-    Dead,
-    Delayed,
     Done,
-    Queued,
-    Running,
+    Pending,
     /// A state of another version.
     #[serde(untagged)]
     Other(String),
@@ -45,127 +40,35 @@ pub enum State {
 pub enum Event {
     #[serde(rename = "cancel")]
     Cancel,
-    #[serde(rename = "delay")]
-    Delay(DelayData),
-    #[serde(rename = "fail")]
-    Fail(FailData),
-    #[serde(rename = "finish")]
-    Finish(FinishData),
-    #[serde(rename = "heartbeat")]
-    Heartbeat,
-    #[serde(rename = "promote")]
-    Promote,
-    #[serde(rename = "redrive")]
-    Redrive,
-    #[serde(rename = "schedule")]
-    Schedule(ScheduleData),
-    #[serde(rename = "start")]
-    Start,
 }
 
-/// The events without their data, for workers.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub enum EventName {
-    #[serde(rename = "cancel")]
-    Cancel,
-    #[serde(rename = "delay")]
-    Delay,
-    #[serde(rename = "fail")]
-    Fail,
-    #[serde(rename = "finish")]
-    Finish,
-    #[serde(rename = "heartbeat")]
-    Heartbeat,
-    #[serde(rename = "promote")]
-    Promote,
-    #[serde(rename = "redrive")]
-    Redrive,
-    #[serde(rename = "schedule")]
-    Schedule,
-    #[serde(rename = "start")]
-    Start,
+/// The task `process`.
+#[derive(Clone, Copy, Debug)]
+pub struct ProcessTask;
+
+impl quorate_client::TaskType for ProcessTask {
+    type Input = ProcessInput;
+    type Output = ();
+
+    fn name(&self) -> &str {
+        "process"
+    }
 }
 
 /// The context of an instance.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Context {
-    pub attempts: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-    pub max_attempts: i64,
     pub payload: String,
-    pub priority: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub result: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub run_at: Option<i64>,
-    pub tenant: String,
 }
 
 /// The context of a new instance. Fields with a default may be left out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Input {
-    /// Default: `0`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub attempts: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-    /// Default: `5`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_attempts: Option<i64>,
-    /// Default: `""`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub payload: Option<String>,
-    /// Default: `0`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub priority: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub result: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub run_at: Option<i64>,
-    pub tenant: String,
+    pub payload: String,
 }
 
-impl Input {
-    /// Sets the required fields, and leaves out the others.
-    pub fn new(tenant: impl Into<String>) -> Self {
-        Self {
-            attempts: None,
-            error: None,
-            max_attempts: None,
-            payload: None,
-            priority: None,
-            result: None,
-            run_at: None,
-            tenant: tenant.into(),
-        }
-    }
-}
-
-/// The data of `delay`.
+/// The input of the task `process`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DelayData {
-    pub ms: i64,
-}
-
-/// The data of `fail`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct FailData {
-    /// Default: `""`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
-
-/// The data of `finish`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct FinishData {
-    /// Default: `""`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub result: Option<String>,
-}
-
-/// The data of `schedule`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ScheduleData {
-    pub at: i64,
+pub struct ProcessInput {
+    pub payload: String,
 }

@@ -82,6 +82,12 @@ class Arrival(TypedDict):
     """
 
 
+AttemptOutcome: TypeAlias = Literal["completed", "failed", "released"]
+"""
+How an attempt ended.
+"""
+
+
 class Bulk(TypedDict):
     """
     One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
@@ -188,6 +194,21 @@ class ClusterInitialized(TypedDict):
     cluster: str
     """
     The id of the new cluster: 32 hex digits.
+    """
+
+
+class ConcurrencyLimit(TypedDict):
+    """
+    How many tasks may run at once. A cancelled task counts until its worker has stopped.
+    """
+
+    max: NotRequired[int | None]
+    """
+    The limit for the whole queue.
+    """
+    per_key: NotRequired[int | None]
+    """
+    The limit for each key.
     """
 
 
@@ -383,6 +404,22 @@ class EventFilter(TypedDict):
     state: NotRequired[str | None]
     """
     Only events that lead into this state or one of its descendants.
+    """
+
+
+class Expect(TypedDict):
+    """
+    A precondition of a proposal. If it does not hold, the proposal is rejected as `conflict`.
+    """
+
+    etag: NotRequired[Etag | None]
+    revision: NotRequired[int | None]
+    """
+    The revision that the instance must have.
+    """
+    state: NotRequired[str | None]
+    """
+    The state that the instance must be in, which may be a parent of its leaf.
     """
 
 
@@ -682,6 +719,10 @@ class InstanceSummary(TypedDict, Generic[StateT, ContextT]):
 
 
 Lease: TypeAlias = str
+LeaseStatus: TypeAlias = Literal["held", "cancelled", "lost"]
+"""
+Whether a worker still has a task.
+"""
 LineResponseCommitted = TypedDict(
     "LineResponseCommitted",
     {
@@ -693,6 +734,7 @@ LineResponseCommitted = TypedDict(
         "line": int,
         "outcome": Literal["committed"],
         "revision": int,
+        "started_tasks": NotRequired[list[str]],
         "term": int,
         "to": str,
         "version": int,
@@ -790,6 +832,7 @@ LineResultCommitted = TypedDict(
         "index": int,
         "outcome": Literal["committed"],
         "revision": int,
+        "started_tasks": NotRequired[list[str]],
         "term": int,
         "to": str,
         "version": int,
@@ -1037,6 +1080,14 @@ class MigrationRow(TypedDict):
     """
     The state before the migration.
     """
+    tasks_cancelled: int
+    """
+    The number of their open tasks that the migration would cancel.
+    """
+    tasks_started: int
+    """
+    The number of tasks that the migration would start.
+    """
     to: NotRequired[str | None]
     """
     The state after the migration. Absent if no migration is defined for this version and state.
@@ -1076,6 +1127,7 @@ OutcomeCommitted = TypedDict(
         "index": int,
         "outcome": Literal["committed"],
         "revision": int,
+        "started_tasks": NotRequired[list[str]],
         "term": int,
         "to": str,
         "version": int,
@@ -1174,6 +1226,10 @@ class ParkedChanged(TypedDict):
     """
 
 
+PauseReason: TypeAlias = Literal["operator", "restore"]
+"""
+Why a task queue is paused.
+"""
 Position: TypeAlias = str
 
 
@@ -1223,6 +1279,7 @@ ProblemCode: TypeAlias = Literal[
     "method_not_allowed",
     "machine_not_found",
     "instance_not_found",
+    "task_not_found",
     "version_conflict",
     "idempotency_conflict",
     "limit_reached",
@@ -1272,6 +1329,65 @@ class Proof(TypedDict):
     """
 
 
+class Propose(TypedDict):
+    """
+    A proposal to an instance. It names either an event or a target state.
+    """
+
+    context: NotRequired[dict[str, Any]]
+    """
+    With `create`: the context values of the new instance. An existing one keeps its own.
+    """
+    create: NotRequired[bool]
+    """
+    Creates the instance first if it does not exist. If the proposal is then rejected, nothing
+    is created.
+    """
+    data: NotRequired[dict[str, Any]]
+    """
+    The event data. It is recorded in the history.
+    """
+    event: NotRequired[str | None]
+    """
+    The name of the proposed event.
+    """
+    expect: NotRequired[Expect | None]
+    force: NotRequired[str | None]
+    """
+    If present, the proposal forces the instance into the target state (field `to`), even if no
+    transition leads there. The value is the operator's reason, which the history keeps.
+    """
+    original_time_ms: NotRequired[int | None]
+    """
+    Operators only: when this happened in the system from which it is imported, in milliseconds
+    since the Unix epoch. The history records it beside the log time.
+    """
+    to: NotRequired[str | None]
+    """
+    The target state, as an alternative to `event`. If several events lead to this state, the
+    cluster chooses the first by name.
+    """
+
+
+class RateLimit(TypedDict):
+    """
+    How many attempts may start in any interval of `per_ms`.
+    """
+
+    max: NotRequired[int | None]
+    """
+    The limit for the whole queue.
+    """
+    per_key: NotRequired[int | None]
+    """
+    The limit for each key.
+    """
+    per_ms: int
+    """
+    The length of the sliding window, in milliseconds.
+    """
+
+
 class RecentMetrics(TypedDict):
     """
     The response to `GET /v1/cluster/metrics`: what one node has measured in the last hour.
@@ -1309,11 +1425,107 @@ RejectionCode: TypeAlias = Literal[
     "idempotency_conflict",
     "quota_exceeded",
     "lease_lost",
+    "task_not_found",
     "other",
 ]
 """
 The reason for a rejection, as a closed list. Codes added by a newer server deserialize as
 `Other`.
+"""
+
+
+class Renewal(TypedDict):
+    """
+    One lease to renew.
+    """
+
+    lease: Lease
+    """
+    The lease that the poll returned.
+    """
+    progress: NotRequired[Any]
+    """
+    Replaces the task's progress, which later attempts get too: any JSON of up to 4 KiB.
+    """
+
+
+class RenewalResult(TypedDict):
+    """
+    A lease after its renewal.
+    """
+
+    expires_in_ms: int
+    """
+    The milliseconds from the renewal until the lease ends; 0 if it is lost.
+    """
+    status: LeaseStatus
+    """
+    Whether the handler should go on.
+    """
+
+
+class Renewed(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/tasks/renew`.
+    """
+
+    leases: list[RenewalResult]
+    """
+    One result for each lease of the request, in the same order.
+    """
+
+
+ReportStatus: TypeAlias = Literal[
+    "completed",
+    "retrying",
+    "released",
+    "handled",
+    "failed",
+    "cancelled",
+    "lease_lost",
+    "unprocessed",
+]
+"""
+The effect of a report.
+"""
+
+
+class ReportComplete(TypedDict):
+    """
+    The handler succeeded.
+    """
+
+    action: Literal["complete"]
+    lease: Lease
+    """
+    The lease of the attempt.
+    """
+    output: NotRequired[Any]
+    """
+    What the handler returned. Undeclared fields are ignored, and anything but an object
+    counts as `{}`.
+    """
+
+
+class ReportRelease(TypedDict):
+    """
+    The worker gives the task back, without using up an attempt.
+    """
+
+    action: Literal["release"]
+    delay_ms: NotRequired[int | None]
+    """
+    The milliseconds until the task is ready again; 0 by default.
+    """
+    lease: Lease
+    """
+    The lease of the attempt.
+    """
+
+
+ResolveAction: TypeAlias = Literal["retry", "complete"]
+"""
+What an operator does with a failed task.
 """
 
 
@@ -1385,7 +1597,8 @@ class SettingValue(TypedDict):
 
 class SimulationStep(TypedDict):
     """
-    One step of a simulation. It needs either `event` or `advance_ms`.
+    One step of a simulation. It needs exactly one of `event`, `advance_ms`, `start`, `complete` and
+    `fail`.
     """
 
     actor: NotRequired[str | None]
@@ -1396,6 +1609,14 @@ class SimulationStep(TypedDict):
     """
     Advances the clock by this many milliseconds, and fires the timers that expire.
     """
+    code: NotRequired[str | None]
+    """
+    The code of the error in `fail`; `error` by default.
+    """
+    complete: NotRequired[str | None]
+    """
+    The name of a task to complete. Unless it is running, it is started first.
+    """
     data: NotRequired[dict[str, Any]]
     """
     The data of the event.
@@ -1403,6 +1624,27 @@ class SimulationStep(TypedDict):
     event: NotRequired[str | None]
     """
     The event to propose, as a caller with every role.
+    """
+    fail: NotRequired[str | None]
+    """
+    The name of a task of which one attempt fails. Unless it is running, it is started first.
+    """
+    message: NotRequired[str | None]
+    """
+    The message of the error in `fail`.
+    """
+    output: NotRequired[dict[str, Any]]
+    """
+    The output of the task in `complete`.
+    """
+    permanent: NotRequired[bool | None]
+    """
+    Whether the error in `fail` rules out further attempts.
+    """
+    start: NotRequired[str | None]
+    """
+    The name of a task that a worker starts. If the task waits for a retry, the clock first
+    advances to that time. The worker does not renew the lease.
     """
 
 
@@ -1627,49 +1869,216 @@ class StorageUsage(TypedDict):
     """
 
 
-class Take(TypedDict):
+class TaskCounts(TypedDict):
     """
-    A request to propose an event to the first instances in a state that can take it, like taking
-    jobs from a queue.
+    Numbers of open tasks, by status.
     """
 
-    data: NotRequired[dict[str, Any]]
+    cancelling: int
     """
-    The data of the event.
+    Cancelled, but still leased to a worker.
     """
-    event: str
+    failed: int
     """
-    The event to propose to the instance.
+    Waiting for an operator.
     """
-    max: NotRequired[int | None]
+    ready: int
     """
-    The most instances to take, from 1 (the default) to 100. The response may have fewer, even
-    if more are available.
+    Waiting for a worker, or for room within their limits.
     """
-    state: str
+    running: int
     """
-    The state to take an instance from. A parent includes its descendants.
+    Leased to a worker.
     """
-    where: NotRequired[str | None]
+    scheduled: int
     """
-    A condition on the instance, as in `ctx.region == 'eu'`.
+    Waiting for the time of their next attempt.
     """
 
 
-class TakeOutcomeNone(TypedDict):
+class TaskDurations(TypedDict):
     """
-    No instance can take the event, anywhere in the queue.
+    A summary of all durations so far. The percentiles are absent until there is one.
     """
 
-    after: int
+    count: int
     """
-    The number of attempts so far to take an instance. To continue waiting with the same
-    idempotency key, send this number as `?after=`.
+    The number of durations.
     """
-    outcome: Literal["none"]
+    median_ms: NotRequired[int | None]
+    """
+    The median in milliseconds, within 1.6 %.
+    """
+    p90_ms: NotRequired[int | None]
+    """
+    The 90th percentile, like `median_ms`.
+    """
+    total_ms: int
+    """
+    Their sum, in milliseconds.
+    """
 
 
-class TakeOutcomeRejected(TypedDict):
+class TaskError(TypedDict):
+    """
+    Why an attempt or a task has failed. Texts that are too long are truncated.
+    """
+
+    code: str
+    """
+    What guards read as `event.error.code`. Quorate's own codes are `lease_expired`, `timeout`,
+    `input_invalid`, `output_invalid` and `transition_failed`.
+    """
+    message: str
+    """
+    An explanation for people.
+    """
+    stack: NotRequired[str | None]
+    """
+    The stack trace of the handler.
+    """
+
+
+TaskId: TypeAlias = str
+
+
+class TaskLimits(TypedDict):
+    """
+    Limits on the tasks of a queue, over all workers.
+    """
+
+    concurrency: NotRequired[ConcurrencyLimit | None]
+    rate: NotRequired[RateLimit | None]
+
+
+TaskOutcome: TypeAlias = Literal["completed", "failed", "cancelled"]
+"""
+How a task ended.
+"""
+
+
+class TaskQueue(TypedDict):
+    """
+    All open tasks with one name in one machine.
+    """
+
+    completed: int
+    """
+    The number of tasks that have ever completed.
+    """
+    counts: TaskCounts
+    """
+    The open tasks by status.
+    """
+    failed_attempts: int
+    """
+    The number of attempts that have ever failed.
+    """
+    limits: TaskLimits
+    """
+    The limits in effect: those of the definition, with the overrides applied.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    oldest_ready_ms: NotRequired[int | None]
+    """
+    When the ready task that has waited the longest became ready, in milliseconds since the Unix
+    epoch.
+    """
+    ordered: bool
+    """
+    Whether the tasks of a key run strictly in the order of their creation.
+    """
+    overrides: TaskLimits
+    """
+    The limits that an operator has set.
+    """
+    paused: NotRequired[PauseReason | None]
+    run: TaskDurations
+    """
+    How long attempts ran.
+    """
+    started: int
+    """
+    The number of attempts that have ever started.
+    """
+    states: dict[str, TaskCounts]
+    """
+    `counts` by the path of the invoking state.
+    """
+    task: str
+    """
+    The name of the task.
+    """
+    wait: TaskDurations
+    """
+    How long tasks were ready before an attempt started.
+    """
+    workers: int
+    """
+    The number of workers for this task that any node has heard from recently.
+    """
+
+
+class TaskQueueList(TypedDict):
+    """
+    The response to `GET /v1/task-queues`.
+    """
+
+    queues: list[TaskQueue]
+    """
+    The queues that the caller may read, sorted by machine and task.
+    """
+    time_ms: int
+    """
+    The server's time, in milliseconds since the Unix epoch.
+    """
+
+
+class TaskQueueProblems(TypedDict):
+    """
+    A task queue that needs an operator.
+    """
+
+    failed: int
+    """
+    The number of failed tasks.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    restored: bool
+    """
+    Whether the queue is still paused because of a restore.
+    """
+    task: str
+    """
+    The name of the task.
+    """
+    unpolled: int
+    """
+    The number of ready tasks, if there is no worker and one has waited for 10 seconds; else 0.
+    """
+
+
+class TaskQueueUpdated(TypedDict):
+    """
+    The response to a change of a task queue.
+    """
+
+
+class TaskResponseCancellationsOk(TypedDict):
+    leases: list[Lease]
+    """
+    The leases of all cancelled tasks that the worker has not reported yet.
+    """
+    outcome: Literal["ok"]
+
+
+class TaskResponseCancellationsRejected(TypedDict):
     allowed: NotRequired[list[str] | None]
     """
     The events that lead out of the instance's current state.
@@ -1705,60 +2114,202 @@ class TakeOutcomeRejected(TypedDict):
     """
 
 
-class Taken(_From, Generic[StateT, ContextT]):
+class TaskResponsePolledRejected(TypedDict):
+    allowed: NotRequired[list[str] | None]
     """
-    An instance that a `Take` request has selected, and its transition.
+    The events that lead out of the instance's current state.
     """
-
-    context: ContextT
+    code: RejectionCode
     """
-    The context after the transition.
+    The machine-readable reason for the rejection.
     """
-    created: NotRequired[bool]
+    detail: str
     """
-    Whether the proposal had `create`, and has created the instance.
+    The human-readable reason for the rejection, with the relevant values.
     """
-    etag: Etag
+    index: NotRequired[int | None]
     """
-    Identifies the instance's last change, for `expect.etag`.
+    The log index of the command.
     """
-    event: str
+    outcome: Literal["rejected"]
+    revision: NotRequired[int | None]
     """
-    The event. If the proposal named a target state, the event that was chosen for it.
+    The instance's revision, unchanged.
     """
-    id: str
+    state: NotRequired[str | None]
     """
-    The instance id.
+    The instance's state, if the instance exists.
     """
-    index: int
+    term: NotRequired[int | None]
     """
-    The log index of the proposal.
+    The term of the entry at `index`.
     """
-    lease: Lease
-    """
-    The worker's claim on the instance. Send it as `expect.lease` with every later proposal.
-    """
-    lease_ms: NotRequired[int | None]
-    """
-    The milliseconds from the take until the earliest `timeout` of the instance ends the lease.
-    Absent if no `timeout` is running. A retry of the take gets the same number.
-    """
-    revision: int
-    """
-    The instance's revision after the transition: one more than before.
-    """
-    term: int
-    """
-    The term of the leader that appended the proposal.
-    """
-    to: StateT
-    """
-    The state after the transition.
-    """
-    version: int
+    version: NotRequired[int | None]
     """
     The definition version that was used.
     """
+
+
+class TaskResponseRenewedOk(TypedDict):
+    leases: list[RenewalResult]
+    """
+    One result for each lease of the request, in the same order.
+    """
+    outcome: Literal["ok"]
+
+
+class TaskResponseRenewedRejected(TypedDict):
+    allowed: NotRequired[list[str] | None]
+    """
+    The events that lead out of the instance's current state.
+    """
+    code: RejectionCode
+    """
+    The machine-readable reason for the rejection.
+    """
+    detail: str
+    """
+    The human-readable reason for the rejection, with the relevant values.
+    """
+    index: NotRequired[int | None]
+    """
+    The log index of the command.
+    """
+    outcome: Literal["rejected"]
+    revision: NotRequired[int | None]
+    """
+    The instance's revision, unchanged.
+    """
+    state: NotRequired[str | None]
+    """
+    The instance's state, if the instance exists.
+    """
+    term: NotRequired[int | None]
+    """
+    The term of the entry at `index`.
+    """
+    version: NotRequired[int | None]
+    """
+    The definition version that was used.
+    """
+
+
+class TaskResponseReportedRejected(TypedDict):
+    allowed: NotRequired[list[str] | None]
+    """
+    The events that lead out of the instance's current state.
+    """
+    code: RejectionCode
+    """
+    The machine-readable reason for the rejection.
+    """
+    detail: str
+    """
+    The human-readable reason for the rejection, with the relevant values.
+    """
+    index: NotRequired[int | None]
+    """
+    The log index of the command.
+    """
+    outcome: Literal["rejected"]
+    revision: NotRequired[int | None]
+    """
+    The instance's revision, unchanged.
+    """
+    state: NotRequired[str | None]
+    """
+    The instance's state, if the instance exists.
+    """
+    term: NotRequired[int | None]
+    """
+    The term of the entry at `index`.
+    """
+    version: NotRequired[int | None]
+    """
+    The definition version that was used.
+    """
+
+
+class TaskResponseResolvedRejected(TypedDict):
+    allowed: NotRequired[list[str] | None]
+    """
+    The events that lead out of the instance's current state.
+    """
+    code: RejectionCode
+    """
+    The machine-readable reason for the rejection.
+    """
+    detail: str
+    """
+    The human-readable reason for the rejection, with the relevant values.
+    """
+    index: NotRequired[int | None]
+    """
+    The log index of the command.
+    """
+    outcome: Literal["rejected"]
+    revision: NotRequired[int | None]
+    """
+    The instance's revision, unchanged.
+    """
+    state: NotRequired[str | None]
+    """
+    The instance's state, if the instance exists.
+    """
+    term: NotRequired[int | None]
+    """
+    The term of the entry at `index`.
+    """
+    version: NotRequired[int | None]
+    """
+    The definition version that was used.
+    """
+
+
+class TaskResponseTaskQueueUpdatedOk(TypedDict):
+    outcome: Literal["ok"]
+
+
+class TaskResponseTaskQueueUpdatedRejected(TypedDict):
+    allowed: NotRequired[list[str] | None]
+    """
+    The events that lead out of the instance's current state.
+    """
+    code: RejectionCode
+    """
+    The machine-readable reason for the rejection.
+    """
+    detail: str
+    """
+    The human-readable reason for the rejection, with the relevant values.
+    """
+    index: NotRequired[int | None]
+    """
+    The log index of the command.
+    """
+    outcome: Literal["rejected"]
+    revision: NotRequired[int | None]
+    """
+    The instance's revision, unchanged.
+    """
+    state: NotRequired[str | None]
+    """
+    The instance's state, if the instance exists.
+    """
+    term: NotRequired[int | None]
+    """
+    The term of the entry at `index`.
+    """
+    version: NotRequired[int | None]
+    """
+    The definition version that was used.
+    """
+
+
+TaskStatus: TypeAlias = Literal["scheduled", "ready", "running", "failed", "cancelling"]
+"""
+The status of an open task.
+"""
 
 
 class TimeConfirmed(TypedDict):
@@ -1769,6 +2320,22 @@ class TimeConfirmed(TypedDict):
     time_ms: int
     """
     The time that was confirmed, in milliseconds since the Unix epoch.
+    """
+
+
+class TimeZoneRules(TypedDict):
+    """
+    The response to `GET /v1/time-zones` and `POST /v1/time-zones/update`. It names releases of the
+    IANA time zone database, such as `2026f`.
+    """
+
+    available: str
+    """
+    The newest release that the responding node has, in its binary or on its host.
+    """
+    version: NotRequired[str | None]
+    """
+    The release that the cluster uses; absent until a definition needs one.
     """
 
 
@@ -1838,6 +2405,33 @@ class Transfer(TypedDict):
     """
 
     to: NotRequired[NodeId | None]
+
+
+class UpdateTaskQueue(TypedDict):
+    """
+    The body of `PATCH /v1/machines/{machine}/task-queues/{task}`. What is absent stays as it is.
+    """
+
+    overrides: NotRequired[TaskLimits | None]
+    paused: NotRequired[bool | None]
+    """
+    Pauses or resumes the queue. Running tasks can finish either way.
+    """
+
+
+class WaitForCancellations(TypedDict):
+    """
+    The body of `POST /v1/machines/{machine}/tasks/cancellations`.
+    """
+
+    known: NotRequired[list[Lease]]
+    """
+    The leases of the previous response. The request waits for one that is not among them.
+    """
+    worker: str
+    """
+    The worker id, as in its polls.
+    """
 
 
 class WaitOutcomeDeleted(TypedDict):
@@ -1987,6 +2581,48 @@ class WebhookStatus(TypedDict):
     """
 
 
+class WorkerInfo(TypedDict):
+    """
+    A worker, as the nodes remember it outside the log.
+    """
+
+    last_seen_ms: int
+    """
+    When that was, in milliseconds since the Unix epoch. A waiting poll counts as now.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    node: int
+    """
+    The node that has heard from it last.
+    """
+    principal: NotRequired[str | None]
+    """
+    The principal as which it authenticates; absent without TLS.
+    """
+    tasks: list[str]
+    """
+    The names of the tasks that it handles, sorted.
+    """
+    worker: str
+    """
+    The id that the worker sends with its polls.
+    """
+
+
+class WorkerList(TypedDict):
+    """
+    The response to `GET /v1/workers`.
+    """
+
+    workers: list[WorkerInfo]
+    """
+    The workers that the reachable nodes have heard from recently, sorted by machine and id.
+    """
+
+
 class AddMember(TypedDict):
     """
     The body of `POST /v1/cluster/members`.
@@ -2015,6 +2651,34 @@ class AddMember(TypedDict):
     """
 
 
+class Attempt(TypedDict):
+    """
+    An attempt that has ended.
+    """
+
+    attempt: int
+    """
+    Its number, from 1. A released attempt leaves its number to the next one.
+    """
+    ended_ms: int
+    """
+    When it ended, in milliseconds since the Unix epoch.
+    """
+    error: NotRequired[TaskError | None]
+    outcome: AttemptOutcome
+    """
+    How it ended.
+    """
+    started_ms: int
+    """
+    When it started, in milliseconds since the Unix epoch.
+    """
+    worker: str
+    """
+    The worker that held the lease.
+    """
+
+
 BatchResponseLineCommitted = TypedDict(
     "BatchResponseLineCommitted",
     {
@@ -2026,6 +2690,7 @@ BatchResponseLineCommitted = TypedDict(
         "line": int,
         "outcome": Literal["committed"],
         "revision": int,
+        "started_tasks": NotRequired[list[str]],
         "term": int,
         "to": str,
         "version": int,
@@ -2296,6 +2961,17 @@ class BulkStep(TypedDict):
     """
 
 
+class Cancellations(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/tasks/cancellations`.
+    """
+
+    leases: list[Lease]
+    """
+    The leases of all cancelled tasks that the worker has not reported yet.
+    """
+
+
 class ClusterFinding(TypedDict):
     """
     A problem that `quorate doctor` would report.
@@ -2329,11 +3005,27 @@ Committed = TypedDict(
         "from": str,
         "index": int,
         "revision": int,
+        "started_tasks": NotRequired[list[str]],
         "term": int,
         "to": str,
         "version": int,
     },
 )
+
+
+class CompleteTask(TypedDict):
+    """
+    The completion of a task, as a step of a transaction.
+    """
+
+    lease: Lease
+    """
+    The lease of the attempt. If it has ended, the transaction is rejected as `lease_lost`.
+    """
+    output: NotRequired[Any]
+    """
+    What the handler returned, as in a report.
+    """
 
 
 class Count(TypedDict):
@@ -2543,6 +3235,29 @@ class ElectionList(TypedDict):
     """
 
 
+class EndedTask(TypedDict):
+    """
+    A task that a record of the history has ended or cancelled.
+    """
+
+    attempts: list[Attempt]
+    """
+    Its most recent attempts, oldest first.
+    """
+    id: TaskId
+    """
+    The task id.
+    """
+    outcome: TaskOutcome
+    """
+    How it ended.
+    """
+    task: str
+    """
+    The name of the task.
+    """
+
+
 class EventCommitted(_From, Generic[StateT, ContextT]):
     actor: NotRequired[str | None]
     """
@@ -2560,7 +3275,7 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     event: str
     """
     The name of the event. If the proposal named a target state, the event that was chosen
-    for it.
+    for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
     """
     id: str
     """
@@ -2592,6 +3307,10 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -2654,6 +3373,10 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -2716,6 +3439,10 @@ class EventDefined(TypedDict):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -2774,6 +3501,10 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -2832,6 +3563,10 @@ class EventForced(_From, Generic[StateT, ContextT]):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -2894,6 +3629,10 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -2968,6 +3707,10 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     """
     The instance's state when the proposal was rejected.
     """
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -3030,6 +3773,10 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -3049,24 +3796,6 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     version: int
     """
     The definition version that was used.
-    """
-
-
-class Expect(TypedDict):
-    """
-    A precondition of a proposal. If the lease does not hold, the proposal is rejected as
-    `lease_lost`; if another part does not, as `conflict`.
-    """
-
-    etag: NotRequired[Etag | None]
-    lease: NotRequired[Lease | None]
-    revision: NotRequired[int | None]
-    """
-    The revision that the instance must have.
-    """
-    state: NotRequired[str | None]
-    """
-    The state that the instance must be in, which may be a parent of its leaf.
     """
 
 
@@ -3132,7 +3861,8 @@ class Health(TypedDict):
 
 class HistoryKindRejected(TypedDict):
     """
-    A rejected proposal, or a transition of a timer that failed.
+    A rejected proposal, a transition of a timer that failed, or the outcome of a task that had
+    been cancelled.
     """
 
     code: RejectionCode
@@ -3168,6 +3898,7 @@ HistoryRecordCommitted = TypedDict(
         "request_id": NotRequired[str | None],
         "revision": int,
         "signed": NotRequired[Proof | None],
+        "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
         "to": str,
@@ -3208,6 +3939,10 @@ class HistoryRecordCreated(TypedDict):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -3258,6 +3993,10 @@ class HistoryRecordDefined(TypedDict):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -3285,6 +4024,7 @@ HistoryRecordDeleted = TypedDict(
         "request_id": NotRequired[str | None],
         "revision": int,
         "signed": NotRequired[Proof | None],
+        "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
         "version": int,
@@ -3303,6 +4043,7 @@ HistoryRecordForced = TypedDict(
         "request_id": NotRequired[str | None],
         "revision": int,
         "signed": NotRequired[Proof | None],
+        "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
         "to": str,
@@ -3343,6 +4084,10 @@ class HistoryRecordMigrated(TypedDict):
     The instance's revision after the recorded change or rejection.
     """
     signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -3405,6 +4150,10 @@ class HistoryRecordRejected(TypedDict):
     """
     The instance's state when the proposal was rejected.
     """
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
     term: int
     """
     The term of the entry at `index`.
@@ -3436,6 +4185,7 @@ HistoryRecordTimedOut = TypedDict(
         "request_id": NotRequired[str | None],
         "revision": int,
         "signed": NotRequired[Proof | None],
+        "tasks": NotRequired[list[EndedTask]],
         "term": int,
         "time_ms": int,
         "timer": str,
@@ -3458,76 +4208,6 @@ class Index(TypedDict):
     """
 
 
-class Instance(TypedDict, Generic[StateT, ContextT]):
-    """
-    An instance of a machine, with its current state and context.
-    """
-
-    allowed: list[str]
-    """
-    The events and wildcards that have a transition from the current state or its parents,
-    sorted by name. Ignored events are not listed.
-    """
-    changed_ms: int
-    """
-    The time of the last transition, in milliseconds since the Unix epoch.
-    """
-    context: ContextT
-    """
-    The data of the instance, as its definition declares it.
-    """
-    created_ms: int
-    """
-    The creation time, in milliseconds since the Unix epoch. An import can set it.
-    """
-    deadline_ms: NotRequired[int | None]
-    """
-    The time at which the first of the `timers` expires, in milliseconds since the Unix epoch;
-    absent without a timer.
-    """
-    etag: Etag
-    """
-    Identifies the instance's last change, for `expect.etag`.
-    """
-    final: bool
-    """
-    Whether the instance has ended: its state is final and at the top level.
-    """
-    id: str
-    """
-    The instance id.
-    """
-    index: int
-    """
-    The log index of the last transition.
-    """
-    machine: str
-    """
-    The machine name.
-    """
-    revision: int
-    """
-    The instance's revision. It starts at 1, and each transition increases it by 1.
-    """
-    since_ms: NotRequired[int]
-    """
-    The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
-    if unknown.
-    """
-    state: StateT
-    """
-    The instance's current state: the dotted path of a state without children.
-    """
-    timers: NotRequired[list[Timer]]
-    """
-    The running timers, in the order in which they fire; absent if there are none.
-    """
-    version: int
-    """
-    The definition version that the instance uses.
-    """
-
-
 class LeadershipTransferred(TypedDict):
     """
     The response to `POST /v1/cluster/transfer`.
@@ -3536,6 +4216,61 @@ class LeadershipTransferred(TypedDict):
     leader: NodeId
     """
     The current leader.
+    """
+
+
+class LeasedTask(TypedDict):
+    """
+    An attempt at a task, which the worker must now run.
+    """
+
+    attempt: int
+    """
+    The number of this attempt, from 1.
+    """
+    expires_in_ms: int
+    """
+    The milliseconds from this response until the lease ends, unless it is renewed.
+    """
+    id: TaskId
+    """
+    The same in all attempts, so the handler can use it as an idempotency key.
+    """
+    input: dict[str, Any]
+    """
+    The input, as it was evaluated when the task was created.
+    """
+    instance: str
+    """
+    The id of the instance that invoked it.
+    """
+    key: NotRequired[str | None]
+    """
+    The value of the task's `key`, if it declares one.
+    """
+    lease: Lease
+    """
+    Names this attempt in renewals and in its report.
+    """
+    lease_ms: int
+    """
+    How long a renewal keeps the lease, in milliseconds.
+    """
+    max_attempts: int
+    """
+    The number of the last attempt that the retry policy allows.
+    """
+    progress: NotRequired[Any]
+    """
+    The last progress that an earlier attempt recorded.
+    """
+    task: str
+    """
+    The name of the task.
+    """
+    timeout_ms: int
+    """
+    The milliseconds from this response until the attempt times out. Renewals do not extend it.
     """
 
 
@@ -3845,10 +4580,11 @@ class MigrationPlan(TypedDict):
 
 class Mutation(TypedDict):
     """
-    A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal; with
-    neither it creates an instance.
+    A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, and with
+    `complete` it completes a task; otherwise it creates an instance.
     """
 
+    complete: NotRequired[CompleteTask | None]
     context: NotRequired[Mapping[str, Any]]
     """
     Only for creating an instance: initial values for the fields of the instance (its context).
@@ -3867,9 +4603,9 @@ class Mutation(TypedDict):
     The name of the proposed event.
     """
     expect: NotRequired[Expect | None]
-    id: str
+    id: NotRequired[str]
     """
-    The instance id.
+    The instance id. Required, except with `complete`.
     """
     key: NotRequired[str | None]
     """
@@ -4005,6 +4741,7 @@ ProposalResponseCommitted = TypedDict(
         "index": int,
         "outcome": Literal["committed"],
         "revision": int,
+        "started_tasks": NotRequired[list[str]],
         "term": int,
         "to": str,
         "version": int,
@@ -4135,46 +4872,6 @@ class ProposalResponseRejected(TypedDict):
     """
 
 
-class Propose(TypedDict):
-    """
-    A proposal to an instance. It names either an event or a target state.
-    """
-
-    context: NotRequired[dict[str, Any]]
-    """
-    With `create`: the context values of the new instance. An existing one keeps its own.
-    """
-    create: NotRequired[bool]
-    """
-    Creates the instance first if it does not exist. If the proposal is then rejected, nothing
-    is created.
-    """
-    data: NotRequired[dict[str, Any]]
-    """
-    The event data. It is recorded in the history.
-    """
-    event: NotRequired[str | None]
-    """
-    The name of the proposed event.
-    """
-    expect: NotRequired[Expect | None]
-    force: NotRequired[str | None]
-    """
-    If present, the proposal forces the instance into the target state (field `to`), even if no
-    transition leads there. The value is the operator's reason, which the history keeps.
-    """
-    original_time_ms: NotRequired[int | None]
-    """
-    Operators only: when this happened in the system from which it is imported, in milliseconds
-    since the Unix epoch. The history records it beside the log time.
-    """
-    to: NotRequired[str | None]
-    """
-    The target state, as an alternative to `event`. If several events lead to this state, the
-    cluster chooses the first by name.
-    """
-
-
 class Rejected(TypedDict):
     """
     The state machine has rejected the command. This is an outcome, not an error: a retry with the
@@ -4260,6 +4957,96 @@ class Rejection(TypedDict):
     """
 
 
+class Renew(TypedDict):
+    """
+    The body of `POST /v1/machines/{machine}/tasks/renew`.
+    """
+
+    leases: list[Renewal]
+    """
+    Up to 10,000 leases.
+    """
+
+
+class ReportResult(TypedDict):
+    """
+    What became of one report.
+    """
+
+    error: NotRequired[TaskError | None]
+    result: ReportStatus
+    """
+    The effect of the report.
+    """
+
+
+class ReportFail(TypedDict):
+    """
+    The handler failed.
+    """
+
+    action: Literal["fail"]
+    delay_ms: NotRequired[int | None]
+    """
+    The milliseconds until the next attempt, instead of the delay of the retry policy.
+    """
+    error: TaskError
+    """
+    What went wrong.
+    """
+    lease: Lease
+    """
+    The lease of the attempt.
+    """
+    permanent: NotRequired[bool]
+    """
+    Makes this the last attempt, whatever the retry policy says.
+    """
+
+
+class Reported(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/tasks/report`.
+    """
+
+    results: list[ReportResult]
+    """
+    One result for each report, in the same order.
+    """
+
+
+class Resolve(TypedDict):
+    """
+    The body of `POST /v1/machines/{machine}/tasks/resolve`: retries or completes failed tasks. It
+    has either `ids` or `task`.
+    """
+
+    action: ResolveAction
+    """
+    What to do with each task.
+    """
+    code: NotRequired[str | None]
+    """
+    With `task`: selects only those whose error has this code.
+    """
+    cursor: NotRequired[str | None]
+    """
+    The `cursor` of the previous response, to continue the same operation.
+    """
+    ids: NotRequired[list[TaskId]]
+    """
+    Selects these tasks, up to 1,000.
+    """
+    output: NotRequired[Any]
+    """
+    For `complete`: the output. By default, the one that the worker reported.
+    """
+    task: NotRequired[str | None]
+    """
+    Selects all failed tasks with this name.
+    """
+
+
 SetWebhook = TypedDict(
     "SetWebhook",
     {
@@ -4288,6 +5075,21 @@ class Simulate(TypedDict):
     """
 
 
+class SkippedTask(TypedDict):
+    """
+    A task that could not be retried or completed.
+    """
+
+    error: TaskError
+    """
+    The reason.
+    """
+    id: TaskId
+    """
+    The task id.
+    """
+
+
 StepKind: TypeAlias = (
     StepKindAccepted
     | StepKindForwarded
@@ -4301,17 +5103,159 @@ The stages that a proposal passes on its way through the cluster, as `explain` r
 """
 
 
-class TakeOutcomeTaken(TypedDict):
+class Task(TypedDict):
     """
-    At least one instance matched and made the transition.
+    An open task. Its times are in milliseconds since the Unix epoch.
     """
 
-    instances: list[Taken]
+    attempt: int
     """
-    The instances, in the order of the queue. A retry may leave out large instances that have
-    been deleted since.
+    The number of the running or the last attempt; 0 before the first.
     """
-    outcome: Literal["taken"]
+    attempts: list[Attempt]
+    """
+    The most recent attempts that have ended, oldest first.
+    """
+    created_ms: int
+    """
+    When the instance entered the invoking state.
+    """
+    error: NotRequired[TaskError | None]
+    id: TaskId
+    """
+    The id, which is the same in all attempts.
+    """
+    input: NotRequired[dict[str, Any]]
+    """
+    The input. Present only when the task is read by its id.
+    """
+    instance: str
+    """
+    The id of the instance that invoked it.
+    """
+    key: NotRequired[str | None]
+    """
+    The value of the task's `key`, if it declares one.
+    """
+    lease: NotRequired[Lease | None]
+    lease_expires_ms: NotRequired[int | None]
+    """
+    When the lease ends, unless it is renewed.
+    """
+    max_attempts: int
+    """
+    The number of the last attempt that the retry policy allows.
+    """
+    output: NotRequired[Any]
+    """
+    An output that was reported, but could not be applied.
+    """
+    priority: int
+    """
+    Tasks with a higher priority start first.
+    """
+    progress: NotRequired[Any]
+    """
+    The last progress that a handler recorded.
+    """
+    ready_ms: NotRequired[int | None]
+    """
+    When a ready task became ready, or when a scheduled one will.
+    """
+    started_ms: NotRequired[int | None]
+    """
+    When the running attempt started.
+    """
+    state: str
+    """
+    The path of the invoking state.
+    """
+    status: TaskStatus
+    """
+    What the task is waiting for.
+    """
+    task: str
+    """
+    The name of the task.
+    """
+    worker: NotRequired[str | None]
+    """
+    The worker that holds the lease.
+    """
+
+
+class TaskList(TypedDict):
+    """
+    The response to `GET /v1/machines/{machine}/tasks`.
+    """
+
+    cursor: NotRequired[str | None]
+    """
+    The value of `?cursor=` for the next page; absent on the last page.
+    """
+    tasks: list[Task]
+    """
+    The tasks, without their inputs. A page may be short or empty even though more follow.
+    """
+
+
+TaskResponseCancellations: TypeAlias = (
+    TaskResponseCancellationsOk | TaskResponseCancellationsRejected
+)
+"""
+The response to a `POST` or `PATCH` request about tasks.
+"""
+
+
+class TaskResponsePolledOk(TypedDict):
+    outcome: Literal["ok"]
+    results: list[ReportResult]
+    """
+    One result for each report, in the same order.
+    """
+    tasks: list[LeasedTask]
+    """
+    The tasks to run. It can be empty before `wait` has passed: poll again, with a new
+    idempotency key.
+    """
+
+
+TaskResponseRenewed: TypeAlias = TaskResponseRenewedOk | TaskResponseRenewedRejected
+"""
+The response to a `POST` or `PATCH` request about tasks.
+"""
+
+
+class TaskResponseReportedOk(TypedDict):
+    outcome: Literal["ok"]
+    results: list[ReportResult]
+    """
+    One result for each report, in the same order.
+    """
+
+
+class TaskResponseResolvedOk(TypedDict):
+    cursor: NotRequired[str | None]
+    """
+    If present, send the request again with this `cursor` and a new idempotency key.
+    """
+    outcome: Literal["ok"]
+    resolved: int
+    """
+    The number of tasks that this step has retried or completed.
+    """
+    skipped: list[SkippedTask]
+    """
+    The selected tasks that are unchanged.
+    """
+
+
+TaskResponseTaskQueueUpdated: TypeAlias = (
+    TaskResponseTaskQueueUpdatedOk | TaskResponseTaskQueueUpdatedRejected
+)
+"""
+The response to a `POST` or `PATCH` request about tasks.
+"""
 
 
 class Transaction(TypedDict):
@@ -4481,6 +5425,82 @@ HistoryRecord: TypeAlias = (
 """
 One record in the history of an instance, for example a transition or a rejected proposal.
 """
+
+
+class Instance(TypedDict, Generic[StateT, ContextT]):
+    """
+    An instance of a machine, with its current state and context.
+    """
+
+    allowed: list[str]
+    """
+    The events and wildcards that have a transition from the current state or its parents,
+    sorted by name. Ignored events are not listed.
+    """
+    changed_ms: int
+    """
+    The time of the last transition, in milliseconds since the Unix epoch.
+    """
+    context: ContextT
+    """
+    The data of the instance, as its definition declares it.
+    """
+    created_ms: int
+    """
+    The creation time, in milliseconds since the Unix epoch. An import can set it.
+    """
+    deadline_ms: NotRequired[int | None]
+    """
+    The time at which the first of the `timers` expires, in milliseconds since the Unix epoch;
+    absent without a timer.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    final: bool
+    """
+    Whether the instance has ended: its state is final and at the top level.
+    """
+    id: str
+    """
+    The instance id.
+    """
+    index: int
+    """
+    The log index of the last transition.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    revision: int
+    """
+    The instance's revision. It starts at 1, and each transition increases it by 1.
+    """
+    since_ms: NotRequired[int]
+    """
+    The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0
+    if unknown.
+    """
+    state: StateT
+    """
+    The instance's current state: the dotted path of a state without children.
+    """
+    tasks: NotRequired[list[Task]]
+    """
+    The open tasks, without their inputs; absent if there are none.
+    """
+    timers: NotRequired[list[Timer]]
+    """
+    The running timers, in the order in which they fire; absent if there are none.
+    """
+    version: int
+    """
+    The definition version that the instance uses.
+    """
+
+
 LineResponse: TypeAlias = (
     LineResponseCreated
     | LineResponseCommitted
@@ -4736,6 +5756,22 @@ class ParkedPage(TypedDict):
     """
 
 
+class Polled(TypedDict):
+    """
+    The response to a poll.
+    """
+
+    results: list[ReportResult]
+    """
+    One result for each report, in the same order.
+    """
+    tasks: list[LeasedTask]
+    """
+    The tasks to run. It can be empty before `wait` has passed: poll again, with a new
+    idempotency key.
+    """
+
+
 ProposalResponse: TypeAlias = (
     ProposalResponseCreated
     | ProposalResponseCommitted
@@ -4764,6 +5800,42 @@ class RecentEvents(TypedDict):
     """
 
 
+Report: TypeAlias = ReportComplete | ReportFail | ReportRelease
+"""
+How an attempt has ended. Any report about a cancelled task confirms that it has stopped.
+"""
+
+
+class ReportTasks(TypedDict):
+    """
+    The body of `POST /v1/machines/{machine}/tasks/report`.
+    """
+
+    reports: list[Report]
+    """
+    The outcomes of up to 1,000 tasks.
+    """
+
+
+class Resolved(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/tasks/resolve`: one step of the operation.
+    """
+
+    cursor: NotRequired[str | None]
+    """
+    If present, send the request again with this `cursor` and a new idempotency key.
+    """
+    resolved: int
+    """
+    The number of tasks that this step has retried or completed.
+    """
+    skipped: list[SkippedTask]
+    """
+    The selected tasks that are unchanged.
+    """
+
+
 class Simulated(TypedDict):
     """
     The response to a [`Simulate`] request.
@@ -4784,9 +5856,17 @@ class Simulated(TypedDict):
     """
 
 
-TakeOutcome: TypeAlias = TakeOutcomeTaken | TakeOutcomeNone | TakeOutcomeRejected
+TaskResponsePolled: TypeAlias = TaskResponsePolledOk | TaskResponsePolledRejected
 """
-The response to `POST /v1/machines/{machine}/take`.
+The response to a `POST` or `PATCH` request about tasks.
+"""
+TaskResponseReported: TypeAlias = TaskResponseReportedOk | TaskResponseReportedRejected
+"""
+The response to a `POST` or `PATCH` request about tasks.
+"""
+TaskResponseResolved: TypeAlias = TaskResponseResolvedOk | TaskResponseResolvedRejected
+"""
+The response to a `POST` or `PATCH` request about tasks.
 """
 
 
@@ -4852,6 +5932,11 @@ class ClusterStatus(TypedDict):
     """
     node: NotRequired[NodeId | None]
     storage: NotRequired[StorageUsage | None]
+    task_problems: NotRequired[list[TaskQueueProblems]]
+    """
+    The task queues that need an operator, sorted by machine and task; absent if none.
+    """
+    time_zones: NotRequired[TimeZoneRules | None]
     voters: NotRequired[int | None]
     """
     The number of voters, including voters that did not respond; absent if no member knows it.
@@ -4890,6 +5975,36 @@ class HistoryPage(TypedDict):
     rejections_dropped: int
     """
     How many old rejections were removed because the history reached a limit.
+    """
+
+
+class Poll(TypedDict):
+    """
+    The body of `POST /v1/machines/{machine}/tasks/poll`: reports outcomes, then leases tasks, in
+    one log entry.
+    """
+
+    key: NotRequired[str | None]
+    """
+    Leases only tasks with this key.
+    """
+    max: NotRequired[int | None]
+    """
+    The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
+    more are ready.
+    """
+    reports: NotRequired[list[Report]]
+    """
+    The outcomes of up to 1,000 earlier tasks. A poll with reports never waits.
+    """
+    tasks: list[str]
+    """
+    The names of the tasks that the worker handles, 1 to 256. They take turns.
+    """
+    worker: str
+    """
+    Identifies this run of the worker, as in `HOST:PID:RANDOM`: 1 to 128 bytes, without control
+    characters.
     """
 
 

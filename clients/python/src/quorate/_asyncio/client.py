@@ -15,10 +15,10 @@ from .._transport.request import path
 from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
 from .._transport.tls import Certificates
 from .._worker.settings import Settings
+from .._worker.worker import AsyncWorker
 from .operations import AsyncOperations
 from .transport import Transport
 from .watch import AsyncWatch
-from .._worker.worker import AsyncWorker
 
 
 class AsyncClient(AsyncOperations):

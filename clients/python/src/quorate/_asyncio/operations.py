@@ -430,7 +430,9 @@ class AsyncOperations:
         self, machine: AnyMachine, leases: Sequence[types.Renewal]
     ) -> builtins.list[types.RenewalResult]:
         """Renews leases, each `{"lease", "progress"?}`, and returns their statuses, in order."""
-        response = await self._write("POST", _machine(machine, "tasks", "renew"), {"leases": leases})
+        response = await self._write(
+            "POST", _machine(machine, "tasks", "renew"), {"leases": leases}
+        )
         return builtins.list(response["leases"])
 
     async def wait_for_cancellations(
@@ -445,7 +447,11 @@ class AsyncOperations:
         return builtins.list(response["leases"])
 
     def list_tasks(
-        self, machine: AnyMachine, *, task: str | None = None, status: types.TaskStatus | None = None
+        self,
+        machine: AnyMachine,
+        *,
+        task: str | None = None,
+        status: types.TaskStatus | None = None,
     ) -> AsyncIterator[types.Task]:
         """Yields the open tasks of a machine, or those with one name or status."""
         return self._pages(_machine(machine, "tasks"), "tasks", task=task, status=status)
@@ -488,11 +494,15 @@ class AsyncOperations:
         body = present(action="complete", ids=ids, task=task, code=code, output=output)
         return await self._resolve(machine, body)
 
-    async def _resolve(self, machine: AnyMachine, body: dict[str, Any]) -> types.TaskResponseResolvedOk:
+    async def _resolve(
+        self, machine: AnyMachine, body: dict[str, Any]
+    ) -> types.TaskResponseResolvedOk:
         route = _machine(machine, "tasks", "resolve")
         total: types.TaskResponseResolvedOk = await self._write("POST", route, body)
         while cursor := total.get("cursor"):
-            step: types.TaskResponseResolvedOk = await self._write("POST", route, {**body, "cursor": cursor})
+            step: types.TaskResponseResolvedOk = await self._write(
+                "POST", route, {**body, "cursor": cursor}
+            )
             step["resolved"] += total["resolved"]
             step["skipped"] = total["skipped"] + step["skipped"]
             total = step

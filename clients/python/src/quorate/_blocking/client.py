@@ -11,16 +11,15 @@ from typing import Any, Literal
 from typing_extensions import Self
 
 from .. import types
-from .._machine import ContextT, EventT, Machine, NoInfer, StateT, name_of
+from .._machine import AnyMachine, ContextT, Machine, NoInfer, StateT, name_of
 from .._transport.request import path
 from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
 from .._transport.tls import Certificates
-from .._worker.job import ErrorHook, Handler
 from .._worker.settings import Settings
+from .._worker.worker import Worker
 from .operations import Operations
 from .transport import Transport
 from .watch import Watch
-from .worker import Worker
 
 
 class Client(Operations):
@@ -120,59 +119,34 @@ class Client(Operations):
 
     def worker(
         self,
-        machine: str | Machine[StateT, EventT, Any, Any, ContextT],
+        machine: AnyMachine,
         *,
-        state: NoInfer[StateT],
-        start: NoInfer[EventT],
-        done: NoInfer[EventT],
-        error: NoInfer[EventT] | None = None,
-        handler: Handler[ContextT],
-        concurrency: int = 1,
-        where: str | None = None,
-        heartbeat: NoInfer[EventT] | Literal[False] | None = None,
-        release: NoInfer[EventT] | None = None,
-        grace: float = 30,
-        on_error: ErrorHook | None = None,
+        concurrency: int = 10,
+        name: str | None = None,
+        key: str | None = None,
+        stop_timeout: float = 30,
     ) -> Worker:
-        """Creates a worker for a job queue. Call its `run` to start it.
+        """Creates a worker. Register handlers with its `task`, and then call its `run`.
+
+        It has the settings of this client, but connections of its own.
 
         Args:
-            machine: The machine of the jobs.
-            state: The state in which jobs wait.
-            start: The event that takes a job.
-            done: The event for a handler that returns. The return value is its data.
-            error: The event for a handler that raises, with the data `{"error": message}`.
-                Without it, the job stays where it is until its lease ends.
-            handler: Works on one job. If the lease is lost or the grace period ends,
-                `job.cancelled` is set and the result is discarded. A plain function runs in a
-                thread. `AsyncClient` also accepts a coroutine function, and cancels its task.
-            concurrency: The most jobs in progress.
-            where: Only jobs for which this expression holds.
-            heartbeat: The event that renews the lease, sent three times per lease. Defaults to
-                "heartbeat" if the job's version has that event. False turns it off.
-            release: The event that returns a job which the worker gives up when it stops.
-            grace: The seconds for which handlers may go on after `stop`.
-            on_error: Gets each problem that does not end the worker, and the job if there is one,
-                instead of the logger "quorate.worker". It must not block.
+            machine: The machine whose tasks it runs.
+            concurrency: The most handlers that run at once.
+            name: What operators see as the start of its id. Defaults to the name of the host.
+            key: Only tasks whose `key` has this value.
+            stop_timeout: The seconds after `stop` at which the remaining handlers are cancelled.
         """
-        names: dict[str, Any] = {
-            "state": state,
-            "start": start,
-            "done": done,
-            "error": error,
-            "heartbeat": heartbeat,
-            "release": release,
-        }
         settings = Settings(
-            machine=name_of(machine),
-            handler=handler,
+            machine=machine,
             concurrency=concurrency,
-            where=where,
-            grace=grace,
-            on_error=on_error,
-            **names,
+            name=name,
+            key=key,
+            stop_timeout=stop_timeout,
+            call_timeout=self._timeout,
+            headers=self._headers,
         )
-        return Worker(self, settings)
+        return Worker(self._transport, settings)
 
     def close(self) -> None:
         """Closes all connections. Calls in progress and later ones raise `RuntimeError`."""

@@ -37,7 +37,6 @@ from .._transport.request import (
 from .._transport.retry import Call
 from .batch import send_lines
 from .pager import Pager
-from .poll import Poll
 from .runtime import run_blocking
 from .transport import Transport
 
@@ -98,7 +97,6 @@ class Operations:
         data: NoInfer[PayloadT] | None = None,
         *,
         to: NoInfer[StateT] | None = None,
-        lease: str | None = None,
         revision: int | None = None,
         state: NoInfer[StateT] | None = None,
         etag: str | None = None,
@@ -117,7 +115,6 @@ class Operations:
             event: The event.
             data: The payload of the event.
             to: A target state, instead of an event.
-            lease: The lease from `take`, which must not have ended.
             revision: The revision that the instance must have.
             state: The state that the instance must be in.
             etag: The etag that the instance must have.
@@ -129,7 +126,6 @@ class Operations:
             explain: Whether to trace the proposal through the cluster.
 
         Raises:
-            LeaseLostError: The lease has ended.
             ConflictError: The revision, the state or the etag differs.
             RejectedError: The machine does not allow the transition.
         """
@@ -137,7 +133,7 @@ class Operations:
             event=event,
             to=to,
             data=data,
-            expect=present(lease=lease, revision=revision, state=state, etag=etag) or None,
+            expect=present(revision=revision, state=state, etag=etag) or None,
             create=create or None,
             context=context,
             force=force,
@@ -203,7 +199,10 @@ class Operations:
     ) -> types.TransactionOutcomeCommitted:
         """Applies all steps or none. A step looks like a line of `propose_all`.
 
+        The step `{"machine", "complete": {"lease", "output"?}}` completes a task.
+
         Raises:
+            LeaseLostError: The lease of a task has ended.
             RejectedError: A step was rejected. `step` says which.
         """
         body = {"steps": [_named(step) for step in steps]}
@@ -351,45 +350,6 @@ class Operations:
                 return cast("types.WaitOutcome[StateT, ContextT]", result)
             position = result["position"]
 
-    # Queues
-
-    def take(
-        self,
-        machine: str | Machine[StateT, EventT, PayloadT, Any, ContextT],
-        state: NoInfer[StateT],
-        event: NoInfer[EventT],
-        *,
-        max: int = 1,
-        wait: float = 0,
-        where: str | None = None,
-        data: NoInfer[PayloadT] | None = None,
-        key: str | None = None,
-    ) -> builtins.list[types.Taken[StateT, ContextT]]:
-        """Proposes an event to the first instances in a state, and returns them with their leases.
-
-        Most programs use `worker` instead. A job that a cancelled call has taken returns to the
-        queue when its lease ends.
-
-        Args:
-            machine: The machine.
-            state: The state in which the jobs wait.
-            event: The event that takes a job.
-            max: The most jobs to take, from 1 to 100.
-            wait: The most seconds to wait for a job. If none comes, the list is empty.
-            where: Only jobs for which this expression holds.
-            data: The payload of the event.
-            key: An idempotency key, if your application may repeat this call.
-        """
-        body = present(state=state, event=event, max=max, where=where, data=data)
-        poll = Poll(self._transport, name_of(machine), body, self._headers, key)
-        until, longest = monotonic() + wait, _FIRST_POLL
-        while True:
-            left = min(until - monotonic(), longest)
-            jobs = poll.next(left if left >= 0.001 else 0, self._timeout)
-            if jobs or until - monotonic() < 0.001:
-                return jobs
-            longest = min(2 * longest, _MAX_POLL)
-
     def bulk(self, machine: AnyMachine, operation: types.Bulk) -> types.BulkOutcomeProcessed:
         """Proposes an event to, or deletes, all matching instances. Returns the sum of all steps.
 
@@ -418,6 +378,153 @@ class Operations:
         """Carries out one step of `bulk`. Repeat it with the returned cursor while there is one."""
         result = self._write("POST", _machine(machine, "bulk"), operation, key)
         return cast(types.BulkOutcomeProcessed, result)
+
+    # Tasks. A `worker` makes the first four calls for you.
+
+    def poll_tasks(
+        self,
+        machine: AnyMachine,
+        worker: str,
+        tasks: Sequence[str],
+        *,
+        max: int = 1,
+        wait: float = 0,
+        task_key: str | None = None,
+        reports: Sequence[types.Report] = (),
+        key: str | None = None,
+    ) -> types.TaskResponsePolledOk:
+        """Reports outcomes, and then leases tasks. It may return early, and without a task.
+
+        Args:
+            machine: The machine.
+            worker: An id that no other running worker has.
+            tasks: The names of the tasks.
+            max: The most tasks to lease, from 1 to 1,000.
+            wait: The most seconds to wait for a task. A poll with reports never waits.
+            task_key: Only tasks whose `key` has this value.
+            reports: As for `report_tasks`.
+            key: An idempotency key, if your application may repeat this call.
+
+        Raises:
+            NotFoundError: The machine has no task with one of the names.
+        """
+        body = present(worker=worker, tasks=tasks, max=max, key=task_key, reports=reports or None)
+        headers = {**self._headers, **_JSON, "Idempotency-Key": key_or_random(key)}
+        route = _machine(machine, "tasks", "poll")
+        request = Request("POST", route, {"wait": duration(wait)}, encode(body), headers, wait=wait)
+        return cast(types.TaskResponsePolledOk, self._json(request))
+
+    def report_tasks(
+        self, machine: AnyMachine, reports: Sequence[types.Report], *, key: str | None = None
+    ) -> builtins.list[types.ReportResult]:
+        """Completes, fails or releases up to 1,000 tasks, and returns a result for each, in order.
+
+        A lease that has ended gives the result "lease_lost". Send an "unprocessed" report again.
+        """
+        route = _machine(machine, "tasks", "report")
+        response = self._write("POST", route, {"reports": reports}, key)
+        return builtins.list(response["results"])
+
+    def renew_leases(
+        self, machine: AnyMachine, leases: Sequence[types.Renewal]
+    ) -> builtins.list[types.RenewalResult]:
+        """Renews leases, each `{"lease", "progress"?}`, and returns their statuses, in order."""
+        response = self._write("POST", _machine(machine, "tasks", "renew"), {"leases": leases})
+        return builtins.list(response["leases"])
+
+    def wait_for_cancellations(
+        self, machine: AnyMachine, worker: str, *, known: Sequence[str] = (), wait: float = 0
+    ) -> builtins.list[str]:
+        """Returns a worker's cancelled leases once one is not `known`, or after `wait` seconds."""
+        route = _machine(machine, "tasks", "cancellations")
+        body = encode({"worker": worker, "known": known})
+        query = {"wait": duration(wait)}
+        request = Request("POST", route, query, body, _JSON, wait=wait, is_read=True)
+        response = self._json(request)
+        return builtins.list(response["leases"])
+
+    def list_tasks(
+        self,
+        machine: AnyMachine,
+        *,
+        task: str | None = None,
+        status: types.TaskStatus | None = None,
+    ) -> Iterator[types.Task]:
+        """Yields the open tasks of a machine, or those with one name or status."""
+        return self._pages(_machine(machine, "tasks"), "tasks", task=task, status=status)
+
+    def get_task(self, machine: AnyMachine, id: str) -> types.Task:
+        """Reads an open task, with its input. Raises `NotFoundError` if it has ended."""
+        return cast(types.Task, self._read(_machine(machine, "tasks", id)))
+
+    def retry_tasks(
+        self,
+        machine: AnyMachine,
+        ids: Sequence[str] | None = None,
+        *,
+        task: str | None = None,
+        code: str | None = None,
+    ) -> types.TaskResponseResolvedOk:
+        """Gives failed tasks a fresh set of attempts. Those that it leaves out are in `skipped`.
+
+        Args:
+            machine: The machine.
+            ids: The ids of the tasks.
+            task: Instead of `ids`, all failed tasks with this name.
+            code: With `task`, only those whose error has this code.
+        """
+        return self._resolve(machine, present(action="retry", ids=ids, task=task, code=code))
+
+    def complete_tasks(
+        self,
+        machine: AnyMachine,
+        ids: Sequence[str] | None = None,
+        *,
+        task: str | None = None,
+        code: str | None = None,
+        output: Mapping[str, Any] | None = None,
+    ) -> types.TaskResponseResolvedOk:
+        """Completes failed tasks without running them. It selects them like `retry_tasks`.
+
+        Without `output`, each task keeps the output that its handler has reported.
+        """
+        body = present(action="complete", ids=ids, task=task, code=code, output=output)
+        return self._resolve(machine, body)
+
+    def _resolve(self, machine: AnyMachine, body: dict[str, Any]) -> types.TaskResponseResolvedOk:
+        route = _machine(machine, "tasks", "resolve")
+        total: types.TaskResponseResolvedOk = self._write("POST", route, body)
+        while cursor := total.get("cursor"):
+            step: types.TaskResponseResolvedOk = self._write(
+                "POST", route, {**body, "cursor": cursor}
+            )
+            step["resolved"] += total["resolved"]
+            step["skipped"] = total["skipped"] + step["skipped"]
+            total = step
+        return total
+
+    def task_queues(self, machine: AnyMachine | None = None) -> types.TaskQueueList:
+        """Returns the counts, limits and durations for each task of one machine, or of all."""
+        name = None if machine is None else name_of(machine)
+        return cast(types.TaskQueueList, self._read(path("task-queues"), machine=name))
+
+    def update_task_queue(
+        self,
+        machine: AnyMachine,
+        task: str,
+        *,
+        paused: bool | None = None,
+        overrides: types.TaskLimits | None = None,
+    ) -> None:
+        """Pauses or resumes a task, or replaces the overrides of its limits. `{}` clears them."""
+        body = present(paused=paused, overrides=overrides)
+        self._write("PATCH", _machine(machine, "task-queues", task), body)
+
+    def workers(self, machine: AnyMachine | None = None) -> types.WorkerList:
+        """Returns the workers that have recently polled one machine, or any."""
+        query = {"machine": None if machine is None else name_of(machine)}
+        request = Request("GET", path("workers"), query, wait=1)
+        return cast(types.WorkerList, self._json(request))
 
     # Machines
 
@@ -646,6 +753,14 @@ class Operations:
     def set_storage(self, change: types.StorageChange) -> types.StorageUsage:
         """Changes the storage settings that `change` names."""
         return cast(types.StorageUsage, self._write("PUT", path("storage"), change))
+
+    def time_zones(self) -> types.TimeZoneRules:
+        """Returns the version of the cluster's time zone rules, and the newest that a node has."""
+        return cast(types.TimeZoneRules, self._read(path("time-zones")))
+
+    def update_time_zones(self) -> types.TimeZoneRules:
+        """Makes the cluster use the newest time zone rules that the responding node has."""
+        return cast(types.TimeZoneRules, self._admin("POST", path("time-zones", "update")))
 
     def backup(self, file: str | os.PathLike[str]) -> int:
         """Saves a backup with every acknowledged write, and returns its size in bytes.

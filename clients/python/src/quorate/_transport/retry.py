@@ -129,7 +129,9 @@ class BaseTransport:
     Threads share it without a lock. Its state is only a preference, so a lost update is harmless.
     """
 
-    def __init__(self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None) -> None:
+    def __init__(
+        self, endpoints: Sequence[httpx.URL], certificates: Certificates | None, token: str | None
+    ) -> None:
         self.endpoints = endpoints
         self.certificates = certificates
         self.token = token

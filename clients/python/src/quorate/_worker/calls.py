@@ -123,7 +123,9 @@ class Calls:
                 return Response(call.parse(request, attempt.body), min(monotonic(), latest))
             except QuorateError as error:
                 is_expired = error.code == "request_id_expired"
-                if not (isinstance(error, UnavailableError) or error.code in _PASSING or is_expired):
+                if not (
+                    isinstance(error, UnavailableError) or error.code in _PASSING or is_expired
+                ):
                     raise
                 # An unanswered poll may have leased tasks, which only a retry with its key gets.
                 # So the key changes only if it would bring the same error again.

@@ -26,7 +26,7 @@ _CLEANUP = 5.0
 
 
 class Stop:
-    """The request to stop. It has no lock, because a signal handler that took one could deadlock."""
+    """The request to stop. It has no lock, which could deadlock a signal handler."""
 
     def __init__(self) -> None:
         #: When it was first requested.
@@ -170,8 +170,8 @@ class Dispatcher:
                 if result["result"] != "unprocessed":
                     del self._reports[execution]
                 if result["result"] == "failed":
-                    reason = result.get("error", {}).get("message", "it has failed")
-                    self._warn(execution, f"the task waits for an operator: {reason}")
+                    reason = f": {result['error']['message']}" if "error" in result else ""
+                    self._warn(execution, f"the task waits for an operator{reason}")
                 elif result["result"] == "lease_lost" and execution.is_held():
                     self._warn(execution, "the outcome is not applied, because the lease has ended")
             self._start_tasks(response)
@@ -263,7 +263,9 @@ class Dispatcher:
             return
         held = [execution for execution in (*self._running, *self._reports) if execution.is_held()]
         may_send_progress = now >= self._last_renewal + _PROGRESS_INTERVAL
-        if not any(now >= it.renewal_due or (may_send_progress and it.new_progress()) for it in held):
+        if not any(
+            now >= it.renewal_due or (may_send_progress and it.new_progress()) for it in held
+        ):
             return
         held.sort(key=lambda execution: execution.renewal_due)
         progress = {execution: execution.new_progress() for execution in held}

@@ -24,7 +24,7 @@ class Runner:
     def start(
         self, execution: Execution, call: Callable[[], Any], on_end: Callable[[object], None]
     ) -> None:
-        """Runs `call`, which calls the handler, and passes what it returns or raises to `on_end`."""
+        """Runs `call`, which calls the handler, and passes its result or exception to `on_end`."""
         context = self._context.copy()
 
         def on_loop(begin: Callable[[], Awaitable[object]]) -> None:

@@ -22,7 +22,9 @@ class Threads:
         self._queue: queue.Queue[_Work | None] = queue.Queue()
         self._idle = threading.Semaphore(0)
 
-    def submit(self, function: Callable[[], _T], on_end: Callable[[_T | BaseException], object]) -> None:
+    def submit(
+        self, function: Callable[[], _T], on_end: Callable[[_T | BaseException], object]
+    ) -> None:
         """Calls `function` in a thread, and then `on_end` with what it has returned or raised."""
         if not self._idle.acquire(blocking=False):
             # A handler that ignores its cancellation must not keep the process from exiting.

@@ -4,7 +4,7 @@
 from collections.abc import Mapping
 from typing import Any, Final, Literal, TypeAlias
 
-from quorate import Machine
+import quorate
 from typing_extensions import Never, TypedDict
 
 Machine1State: TypeAlias = Literal[
@@ -28,12 +28,12 @@ Machine1Data: TypeAlias = Mapping[str, Any]
 """The data of any of the events."""
 
 MACHINE1: Final[
-    Machine[
+    quorate.Machine[
         Machine1State,
         Machine1Event,
         Machine1Data,
         Machine1Input,
         Machine1Context,
     ]
-] = Machine("1")
+] = quorate.Machine("1")
 """Pass this to a client in place of the machine's name."""

@@ -15,7 +15,6 @@ pub struct Machine1;
 impl quorate_client::Machine for Machine1 {
     type State = State;
     type Event = Event;
-    type EventName = EventName;
     type Input = Input;
     type Context = Context;
 
@@ -37,11 +36,6 @@ pub enum State {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "event", content = "data")]
 pub enum Event {
-}
-
-/// The events without their data, for workers.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub enum EventName {
 }
 
 /// The context of an instance.

@@ -18,6 +18,9 @@ export type Machine1Input = Record<string, never>;
 export type Machine1Events = {
 };
 
+/** The tasks, each with what its handler reads and returns. */
+export type Machine1Tasks = Record<never, never>;
+
 /** Pass this to a client in place of the machine's name. */
 export const machine1: Machine<{
   state: Machine1State;
@@ -25,4 +28,5 @@ export const machine1: Machine<{
   events: Machine1Events;
   context: Machine1Context;
   input: Machine1Input;
+  tasks: Machine1Tasks;
 }> = { name: "1" };

@@ -3,7 +3,7 @@
 
 from typing import Any, Final, Literal, NewType, TypeAlias
 
-from quorate import Machine
+import quorate
 from typing_extensions import NotRequired, TypedDict
 
 DefaultState: TypeAlias = Literal[
@@ -12,6 +12,9 @@ DefaultState: TypeAlias = Literal[
     "Other.1",
     "Past due",
     "Self",
+    "Sending",
+    "Stopping",
+    "Working",
     "past-due",
 ]
 """The paths of all states."""
@@ -30,6 +33,7 @@ DefaultEvent: TypeAlias = Literal[
     "lambda",
     "new",
     "self",
+    "work",
 ] | DefaultWildcardEvent
 """The names of the events."""
 
@@ -250,6 +254,129 @@ DefaultLambdaData = TypedDict(
 )
 """The data of `lambda`."""
 
+
+class DefaultTask2ndTryInput(quorate.TaskInput):
+    """The input of the task `2nd-try`."""
+
+    flag: bool | None = None
+    """Ends with a \""""
+    items: list[int]
+
+
+DefaultTask2ndTryOutputSize: TypeAlias = Literal[
+    "m",
+    "s",
+]
+"""The values of `2nd-try.output.size`."""
+
+
+class DefaultTask2ndTryOutput(TypedDict):
+    """The output of the task `2nd-try`."""
+
+    id: str
+    size: NotRequired[DefaultTask2ndTryOutputSize]
+    """Default: `"s"`."""
+
+
+DefaultContextInput2: TypeAlias = Literal[
+    "b",
+]
+"""The values of `context.input._`."""
+
+
+class DefaultContextInputEmpty(TypedDict):
+    """The value of `context.input.empty`."""
+
+
+DefaultContextInputOrdersValueLinesItemSize: TypeAlias = Literal[
+    "m",
+    "s",
+]
+"""The values of `context.input.orders[].lines[].size`."""
+
+
+class DefaultContextInputOrdersValueLinesItem(TypedDict):
+    """The value of `context.input.orders[].lines[]`."""
+
+    qty: int
+    size: NotRequired[DefaultContextInputOrdersValueLinesItemSize]
+    sku: str
+
+
+class DefaultContextInputOrdersValue(TypedDict):
+    """The value of `context.input.orders[]`."""
+
+    lines: list[DefaultContextInputOrdersValueLinesItem]
+
+
+DefaultContextInputOrdersValue2: TypeAlias = Literal[
+    "c",
+]
+"""The values of `context.input.orders_value`."""
+
+
+class DefaultContextInputPoint(TypedDict):
+    """The value of `context.input.point`."""
+
+    x: float
+    y: float
+    """Ends with a \""""
+
+
+DefaultContextInputTier: TypeAlias = Literal[
+    "",
+    "\U0000000a\U00000000",
+    "\"\\",
+    "${x}`",
+    "1st",
+    "Other",
+    "a b",
+    "a-b",
+    "self",
+    "\U0000202e\U000e0041",
+    "日本",
+]
+"""The values of `context.input.tier`."""
+
+DefaultContextInputType: TypeAlias = Literal[
+    "a",
+]
+"""The values of `context.input.type`."""
+
+
+class DefaultContextInput(quorate.TaskInput):
+    """The input of the task `context`."""
+
+    # input["None"]: int
+    # input["Self"]: int
+    # input["_"]: DefaultContextInput2
+    # input["_1"]: int
+    # input["__private"]: int
+    # input["bool"]: bool
+    dates: dict[str, str]
+    """RFC 3339, as in `2030-01-31T09:00:00Z`."""
+    delay: str
+    """A duration in seconds, as in `5400s`."""
+    double: float
+    empty: DefaultContextInputEmpty
+    # input["from"]: int
+    # input["int"]: int
+    json: Any
+    matrix: list[list[float]]
+    maybeJson: Any | None = None
+    maybe_json: Any
+    orders: dict[str, DefaultContextInputOrdersValue]
+    orders_value: DefaultContextInputOrdersValue2 | None = None
+    point: DefaultContextInputPoint | None = None
+    self: int
+    string: str
+    """@ts-expect-error"""
+    tier: DefaultContextInputTier
+    time: str
+    """RFC 3339, as in `2030-01-31T09:00:00Z`."""
+    type: DefaultContextInputType
+
+
 DefaultData: TypeAlias = (
     DefaultEvent2faData
     | DefaultContextData
@@ -260,15 +387,31 @@ DefaultData: TypeAlias = (
 )
 """The data of any of the events."""
 
+TASK2ND_TRY_TASK: Final = quorate.TaskType[DefaultTask2ndTryInput, DefaultTask2ndTryOutput](
+    "2nd-try", DefaultTask2ndTryInput
+)
+"""*/ \"\"\""""
+
+CONTEXT_TASK: Final = quorate.TaskType[DefaultContextInput, object](
+    "context", DefaultContextInput
+)
+"""The task `context`."""
+
 DEFAULT: Final[
-    Machine[
+    quorate.Machine[
         DefaultState,
         DefaultEvent,
         DefaultData,
         DefaultInput,
         DefaultContext,
     ]
-] = Machine("default")
+] = quorate.Machine(
+    "default",
+    tasks=(
+        TASK2ND_TRY_TASK,
+        CONTEXT_TASK,
+    ),
+)
 """Ends a comment */ or a docstring \"\"\" early, in C:\\new\\x\\N, \\u{202e} and so on \\ Pass
 this to a client in place of the machine's name.
 """

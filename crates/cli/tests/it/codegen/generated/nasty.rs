@@ -16,7 +16,6 @@ pub struct Default;
 impl quorate_client::Machine for Default {
     type State = State;
     type Event = Event;
-    type EventName = EventName;
     type Input = Input;
     type Context = Context;
 
@@ -38,6 +37,9 @@ pub enum State {
     PastDue,
     #[serde(rename = "Self")]
     Self2,
+    Sending,
+    Stopping,
+    Working,
     #[serde(rename = "past-due")]
     PastDue2,
     /// A state of another version.
@@ -69,6 +71,8 @@ pub enum Event {
     New,
     #[serde(rename = "self")]
     Self2,
+    #[serde(rename = "work")]
+    Work,
     /// An event that matches `invoice.*`.
     #[serde(untagged)]
     InvoiceAny2 { event: String, data: InvoiceAnyData },
@@ -77,35 +81,30 @@ pub enum Event {
     LogAny { event: String, data: serde_json::Value },
 }
 
-/// The events without their data, for workers.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub enum EventName {
-    #[serde(rename = "-")]
-    Event,
-    #[serde(rename = "2fa")]
-    Event2fa,
-    #[serde(rename = "__proto__")]
-    Proto,
-    #[serde(rename = "context")]
-    Context,
-    #[serde(rename = "invoice any")]
-    InvoiceAny,
-    #[serde(rename = "invoice paid")]
-    InvoicePaid,
-    #[serde(rename = "invoice.paid")]
-    InvoicePaid2,
-    #[serde(rename = "lambda")]
-    Lambda,
-    #[serde(rename = "new")]
-    New,
-    #[serde(rename = "self")]
-    Self2,
-    /// An event that matches `invoice.*`.
-    #[serde(untagged)]
-    InvoiceAny2(String),
-    /// An event that matches `log.*`.
-    #[serde(untagged)]
-    LogAny(String),
+/// */ """
+#[derive(Clone, Copy, Debug)]
+pub struct Task2ndTryTask;
+
+impl quorate_client::TaskType for Task2ndTryTask {
+    type Input = Task2ndTryInput;
+    type Output = Task2ndTryOutput;
+
+    fn name(&self) -> &str {
+        "2nd-try"
+    }
+}
+
+/// The task `context`.
+#[derive(Clone, Copy, Debug)]
+pub struct ContextTask;
+
+impl quorate_client::TaskType for ContextTask {
+    type Input = ContextInput;
+    type Output = ();
+
+    fn name(&self) -> &str {
+        "context"
+    }
 }
 
 /// The values of `context._`.
@@ -466,4 +465,245 @@ impl InvoicePaidData2 {
 pub struct LambdaData {
     pub lambda: String,
     pub more: i64,
+}
+
+/// The input of the task `2nd-try`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Task2ndTryInput {
+    /// Ends with a "
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flag: Option<bool>,
+    pub items: Vec<i64>,
+}
+
+impl Task2ndTryInput {
+    /// Sets the required fields, and leaves out the others.
+    pub fn new(items: Vec<i64>) -> Self {
+        Self {
+            flag: None,
+            items,
+        }
+    }
+}
+
+/// The values of `2nd-try.output.size`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Task2ndTryOutputSize {
+    #[serde(rename = "m")]
+    M,
+    #[serde(rename = "s")]
+    S,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The output of the task `2nd-try`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Task2ndTryOutput {
+    pub id: String,
+    /// Default: `"s"`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<Task2ndTryOutputSize>,
+}
+
+impl Task2ndTryOutput {
+    /// Sets the required fields, and leaves out the others.
+    pub fn new(id: impl Into<String>) -> Self {
+        Self {
+            id: id.into(),
+            size: None,
+        }
+    }
+}
+
+/// The values of `context.input._`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ContextInput2 {
+    #[serde(rename = "b")]
+    B,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The value of `context.input.empty`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ContextInputEmpty {
+}
+
+/// The values of `context.input.orders[].lines[].size`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ContextInputOrdersValueLinesItemSize {
+    #[serde(rename = "m")]
+    M,
+    #[serde(rename = "s")]
+    S,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The value of `context.input.orders[].lines[]`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ContextInputOrdersValueLinesItem {
+    pub qty: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<ContextInputOrdersValueLinesItemSize>,
+    pub sku: String,
+}
+
+impl ContextInputOrdersValueLinesItem {
+    /// Sets the required fields, and leaves out the others.
+    pub fn new(qty: i64, sku: impl Into<String>) -> Self {
+        Self {
+            qty,
+            size: None,
+            sku: sku.into(),
+        }
+    }
+}
+
+/// The value of `context.input.orders[]`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ContextInputOrdersValue {
+    pub lines: Vec<ContextInputOrdersValueLinesItem>,
+}
+
+/// The values of `context.input.orders_value`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ContextInputOrdersValue2 {
+    #[serde(rename = "c")]
+    C,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The value of `context.input.point`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ContextInputPoint {
+    pub x: f64,
+    /// Ends with a "
+    pub y: f64,
+}
+
+/// The values of `context.input.tier`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ContextInputTier {
+    #[serde(rename = "")]
+    Value,
+    #[serde(rename = "\n\u{0}")]
+    Value2,
+    #[serde(rename = "\"\\")]
+    Value3,
+    #[serde(rename = "${x}`")]
+    X,
+    #[serde(rename = "1st")]
+    Value1st,
+    Other,
+    #[serde(rename = "a b")]
+    AB,
+    #[serde(rename = "a-b")]
+    AB2,
+    #[serde(rename = "self")]
+    Self2,
+    #[serde(rename = "\u{202e}\u{e0041}")]
+    Value4,
+    #[serde(rename = "日本")]
+    Value5,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other2(String),
+}
+
+/// The values of `context.input.type`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ContextInputType {
+    #[serde(rename = "a")]
+    A,
+    /// A value of another version.
+    #[serde(untagged)]
+    Other(String),
+}
+
+/// The input of the task `context`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ContextInput {
+    #[serde(rename = "None")]
+    pub none: i64,
+    #[serde(rename = "Self")]
+    pub self_: i64,
+    #[serde(rename = "_")]
+    pub field_: ContextInput2,
+    #[serde(rename = "_1")]
+    pub field_1: i64,
+    #[serde(rename = "__private")]
+    pub private: i64,
+    /// Ends with a "
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bool: Option<bool>,
+    /// RFC 3339, as in `2030-01-31T09:00:00Z`.
+    pub dates: BTreeMap<String, String>,
+    /// A duration in seconds, as in `5400s`.
+    pub delay: String,
+    pub double: f64,
+    pub empty: ContextInputEmpty,
+    /// \`\`\` panic!() \`\`\` panic!()
+    pub from: i64,
+    /// type: ignore
+    pub int: i64,
+    pub json: serde_json::Value,
+    pub matrix: Vec<Vec<f64>>,
+    #[serde(rename = "maybeJson")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maybe_json: Option<serde_json::Value>,
+    #[serde(rename = "maybe_json")]
+    pub maybe_json2: serde_json::Value,
+    pub orders: BTreeMap<String, ContextInputOrdersValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub orders_value: Option<ContextInputOrdersValue2>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub point: Option<ContextInputPoint>,
+    #[serde(rename = "self")]
+    pub self_2: i64,
+    /// @ts-expect-error
+    pub string: String,
+    pub tier: ContextInputTier,
+    /// RFC 3339, as in `2030-01-31T09:00:00Z`.
+    pub time: String,
+    #[serde(rename = "type")]
+    pub type_: ContextInputType,
+}
+
+impl ContextInput {
+    /// Sets the required fields, and leaves out the others.
+    pub fn new(none: i64, self_: i64, field_: ContextInput2, field_1: i64, private: i64, dates: BTreeMap<String, String>, delay: impl Into<String>, double: f64, empty: ContextInputEmpty, from: i64, int: i64, json: serde_json::Value, matrix: Vec<Vec<f64>>, maybe_json2: serde_json::Value, orders: BTreeMap<String, ContextInputOrdersValue>, self_2: i64, string: impl Into<String>, tier: ContextInputTier, time: impl Into<String>, type_: ContextInputType) -> Self {
+        Self {
+            none,
+            self_,
+            field_,
+            field_1,
+            private,
+            bool: None,
+            dates,
+            delay: delay.into(),
+            double,
+            empty,
+            from,
+            int,
+            json,
+            matrix,
+            maybe_json: None,
+            maybe_json2,
+            orders,
+            orders_value: None,
+            point: None,
+            self_2,
+            string: string.into(),
+            tier,
+            time: time.into(),
+            type_,
+        }
+    }
 }

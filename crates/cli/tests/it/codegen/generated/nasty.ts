@@ -3,7 +3,15 @@
 import type { Machine } from "quorate";
 
 /** The states that an instance can be in. */
-export type DefaultState = "-" | "Other.1" | "Past due" | "Self" | "past-due";
+export type DefaultState =
+  | "-"
+  | "Other.1"
+  | "Past due"
+  | "Self"
+  | "Sending"
+  | "Stopping"
+  | "Working"
+  | "past-due";
 
 /** The parents. In a filter, each stands for its descendants. */
 export type DefaultParent = "Other";
@@ -184,6 +192,106 @@ export type DefaultLambdaData = {
   more: number;
 };
 
+/** The input of the task `2nd-try`. */
+export type DefaultTask2ndTryInput = {
+  /** Ends with a " */
+  flag?: boolean;
+  items: number[];
+};
+
+/** The values of `2nd-try.output.size`. */
+export type DefaultTask2ndTryOutputSize = "m" | "s";
+
+/** The output of the task `2nd-try`. */
+export type DefaultTask2ndTryOutput = {
+  id: string;
+  /** Default: `"s"`. */
+  size?: DefaultTask2ndTryOutputSize;
+};
+
+/** The values of `context.input._`. */
+export type DefaultContextInput2 = "b";
+
+/** The value of `context.input.empty`. */
+export type DefaultContextInputEmpty = Record<string, never>;
+
+/** The values of `context.input.orders[].lines[].size`. */
+export type DefaultContextInputOrdersValueLinesItemSize = "m" | "s";
+
+/** The value of `context.input.orders[].lines[]`. */
+export type DefaultContextInputOrdersValueLinesItem = {
+  qty: number;
+  size?: DefaultContextInputOrdersValueLinesItemSize;
+  sku: string;
+};
+
+/** The value of `context.input.orders[]`. */
+export type DefaultContextInputOrdersValue = {
+  lines: DefaultContextInputOrdersValueLinesItem[];
+};
+
+/** The values of `context.input.orders_value`. */
+export type DefaultContextInputOrdersValue2 = "c";
+
+/** The value of `context.input.point`. */
+export type DefaultContextInputPoint = {
+  x: number;
+  /** Ends with a " */
+  y: number;
+};
+
+/** The values of `context.input.tier`. */
+export type DefaultContextInputTier =
+  | ""
+  | "\n\u{0}"
+  | "\"\\"
+  | "${x}`"
+  | "1st"
+  | "Other"
+  | "a b"
+  | "a-b"
+  | "self"
+  | "\u{202e}\u{e0041}"
+  | "日本";
+
+/** The values of `context.input.type`. */
+export type DefaultContextInputType = "a";
+
+/** The input of the task `context`. */
+export type DefaultContextInput = {
+  None: number;
+  Self: number;
+  _: DefaultContextInput2;
+  _1: number;
+  __private: number;
+  /** Ends with a " */
+  bool?: boolean;
+  /** RFC 3339, as in `2030-01-31T09:00:00Z`. */
+  dates: Record<string, string>;
+  /** A duration in seconds, as in `5400s`. */
+  delay: string;
+  double: number;
+  empty: DefaultContextInputEmpty;
+  /** ``` panic!() ``` panic!() */
+  from: number;
+  /** type: ignore */
+  int: number;
+  json: unknown;
+  matrix: number[][];
+  maybeJson?: unknown;
+  maybe_json: unknown;
+  orders: Record<string, DefaultContextInputOrdersValue>;
+  orders_value?: DefaultContextInputOrdersValue2;
+  point?: DefaultContextInputPoint;
+  self: number;
+  /** \@ts-expect-error */
+  string: string;
+  tier: DefaultContextInputTier;
+  /** RFC 3339, as in `2030-01-31T09:00:00Z`. */
+  time: string;
+  type: DefaultContextInputType;
+};
+
 /** The events, each with the data that it takes. */
 export type DefaultEvents = {
   "-": Record<string, unknown>;
@@ -198,10 +306,19 @@ export type DefaultEvents = {
   log: Record<string, unknown>;
   new: Record<string, unknown>;
   self: Record<string, unknown>;
+  work: Record<string, unknown>;
 } & {
   [event: `invoice.${string}`]: DefaultInvoiceAnyData;
 } & {
   [event: `log.${string}`]: Record<string, unknown>;
+};
+
+/** The tasks, each with what its handler reads and returns. */
+export type DefaultTasks = {
+  /** *\/ """ */
+  "2nd-try": { input: DefaultTask2ndTryInput; output: DefaultTask2ndTryOutput };
+  /** The task `context`. */
+  context: { input: DefaultContextInput; output: Record<string, unknown> };
 };
 
 /**
@@ -214,4 +331,5 @@ export const defaultMachine: Machine<{
   events: DefaultEvents;
   context: DefaultContext;
   input: DefaultInput;
+  tasks: DefaultTasks;
 }> = { name: "default" };

@@ -15,7 +15,6 @@ pub struct Ticket;
 impl quorate_client::Machine for Ticket {
     type State = State;
     type Event = Event;
-    type EventName = EventName;
     type Input = Input;
     type Context = Context;
 
@@ -45,13 +44,17 @@ pub enum Event {
     Close,
 }
 
-/// The events without their data, for workers.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub enum EventName {
-    #[serde(rename = "claim")]
-    Claim,
-    #[serde(rename = "close")]
-    Close,
+/// The task `notify`.
+#[derive(Clone, Copy, Debug)]
+pub struct NotifyTask;
+
+impl quorate_client::TaskType for NotifyTask {
+    type Input = NotifyInput;
+    type Output = NotifyOutput;
+
+    fn name(&self) -> &str {
+        "notify"
+    }
 }
 
 /// The values of `context.priority`.
@@ -101,4 +104,16 @@ impl Input {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClaimData {
     pub by: String,
+}
+
+/// The input of the task `notify`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NotifyInput {
+    pub title: String,
+}
+
+/// The output of the task `notify`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NotifyOutput {
+    pub message_id: String,
 }

@@ -3,7 +3,7 @@
 
 from typing import Final, Literal, NewType, TypeAlias
 
-from quorate import Machine
+import quorate
 from typing_extensions import TypedDict
 
 StateState: TypeAlias = Literal[
@@ -45,12 +45,12 @@ StateData: TypeAlias = (
 """The data of any of the events."""
 
 STATE: Final[
-    Machine[
+    quorate.Machine[
         StateState,
         StateEvent,
         StateData,
         StateInput,
         StateContext,
     ]
-] = Machine("state")
+] = quorate.Machine("state")
 """Pass this to a client in place of the machine's name."""

@@ -15,7 +15,6 @@ pub struct StateMachine;
 impl quorate_client::Machine for StateMachine {
     type State = State;
     type Event = Event;
-    type EventName = EventName;
     type Input = Input;
     type Context = Context;
 
@@ -43,17 +42,6 @@ pub enum Event {
     /// An event that matches `job.*`.
     #[serde(untagged)]
     JobAny { event: String, data: JobAnyData },
-}
-
-/// The events without their data, for workers.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub enum EventName {
-    /// An event that matches `*`.
-    #[serde(untagged)]
-    Any(String),
-    /// An event that matches `job.*`.
-    #[serde(untagged)]
-    JobAny(String),
 }
 
 /// The context of an instance.

@@ -33,6 +33,9 @@ export type StateEvents = {
   [event: `job.${string}`]: StateJobAnyData;
 };
 
+/** The tasks, each with what its handler reads and returns. */
+export type StateTasks = Record<never, never>;
+
 /** Pass this to a client in place of the machine's name. */
 export const state: Machine<{
   state: StateState;
@@ -40,4 +43,5 @@ export const state: Machine<{
   events: StateEvents;
   context: StateContext;
   input: StateInput;
+  tasks: StateTasks;
 }> = { name: "state" };

@@ -170,7 +170,9 @@ test("the simulator completes, fails and cancels tasks", async ({ page, cluster 
   await charge.getByLabel("id string").fill("ch-1");
   await click(charge, "Complete charge");
   await expect(state).toHaveText("Refunding");
-  await expect(page.getByRole("list", { name: "History" })).toContainText("ch-1");
+  await expect(page.getByRole("list", { name: "History" })).toContainText(
+    /late \(done charge\).*ch-1/,
+  );
 
   // The simulated worker is not a real one, so the real order still waits.
   await page.getByRole("link", { name: "Overview" }).click();

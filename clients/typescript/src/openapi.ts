@@ -703,7 +703,41 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/v1/machines/{machine}/take": {
+    "/v1/machines/{machine}/task-queues/{task}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        /** Pause or resume a task queue, or override its limits */
+        patch: operations["update_task_queue"];
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List open tasks */
+        get: operations["list_tasks"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/cancellations": {
         parameters: {
             query?: never;
             header?: never;
@@ -713,11 +747,102 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Take instances from the queue of a state
-         * @description Proposes an event to the first instances in a state that can take it, and returns a lease for
-         *     each. The outcome is `none` only if there is no such instance.
+         * Wait until a task of a worker is cancelled
+         * @description This is a read. It returns all cancelled leases of the worker, as soon as one is not in `known`.
          */
-        post: operations["take"];
+        post: operations["wait_for_cancellations"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/poll": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Lease tasks, and report the outcomes of earlier ones
+         * @description A poll with reports never waits. Any poll may return early without a task: poll again, with a new
+         *     idempotency key. A retry with the same key gets the same tasks, as long as their leases hold.
+         */
+        post: operations["poll_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/renew": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Renew leases, and record progress */
+        post: operations["renew_leases"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/report": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Report the outcomes of tasks */
+        post: operations["report_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/resolve": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Retry or complete failed tasks
+         * @description Each request is one step. Repeat it until there is no `cursor`.
+         */
+        post: operations["resolve_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get an open task */
+        get: operations["get_task"];
+        put?: never;
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -830,6 +955,61 @@ export interface paths {
         /** Change the storage quota or the retention of the feed */
         put: operations["set_storage"];
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/task-queues": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List task queues */
+        get: operations["list_task_queues"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/time-zones": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get the release of the time zone rules */
+        get: operations["get_time_zones"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/time-zones/update": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Update the time zone rules
+         * @description The cluster adopts the newest rules that the responding node has, unless its own are as new. It
+         *     is safe to repeat the request.
+         */
+        post: operations["update_time_zones"];
         delete?: never;
         options?: never;
         head?: never;
@@ -977,6 +1157,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/workers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List workers */
+        get: operations["list_workers"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
 }
 export type webhooks = Record<string, never>;
 export interface components {
@@ -1046,6 +1243,34 @@ export interface components {
             /** @description The name of the state. */
             state: string;
         };
+        /** @description An attempt that has ended. */
+        Attempt: {
+            /**
+             * Format: int32
+             * @description Its number, from 1. A released attempt leaves its number to the next one.
+             */
+            attempt: number;
+            /**
+             * Format: int64
+             * @description When it ended, in milliseconds since the Unix epoch.
+             */
+            ended_ms: number;
+            error?: components["schemas"]["TaskError"] | null;
+            /** @description How it ended. */
+            outcome: components["schemas"]["AttemptOutcome"];
+            /**
+             * Format: int64
+             * @description When it started, in milliseconds since the Unix epoch.
+             */
+            started_ms: number;
+            /** @description The worker that held the lease. */
+            worker: string;
+        };
+        /**
+         * @description How an attempt ended.
+         * @enum {string}
+         */
+        AttemptOutcome: "completed" | "failed" | "released";
         /**
          * @description The last line of a batch response. A response without it was cut, and the lines without a
          *     response may have been applied.
@@ -1088,6 +1313,8 @@ export interface components {
              * @description The instance's revision after the transition: one more than before.
              */
             revision: number;
+            /** @description For a forced transition: the names of the tasks that it has started. */
+            started_tasks?: string[];
             /**
              * Format: int64
              * @description The term of the leader that appended the proposal.
@@ -1483,6 +1710,11 @@ export interface components {
              */
             total: number;
         };
+        /** @description The response to `POST /v1/machines/{machine}/tasks/cancellations`. */
+        Cancellations: {
+            /** @description The leases of all cancelled tasks that the worker has not reported yet. */
+            leases: components["schemas"]["Lease"][];
+        };
         /** @description A problem that `quorate doctor` would report. */
         ClusterFinding: {
             /** @description The kind of the problem, such as `no_leader`. */
@@ -1529,6 +1761,9 @@ export interface components {
             members: components["schemas"]["Member"][];
             node?: components["schemas"]["NodeId"] | null;
             storage?: components["schemas"]["StorageUsage"] | null;
+            /** @description The task queues that need an operator, sorted by machine and task; absent if none. */
+            task_problems?: components["schemas"]["TaskQueueProblems"][];
+            time_zones?: components["schemas"]["TimeZoneRules"] | null;
             /**
              * Format: int64
              * @description The number of voters, including voters that did not respond; absent if no member knows it.
@@ -1555,6 +1790,8 @@ export interface components {
              * @description The instance's revision after the transition: one more than before.
              */
             revision: number;
+            /** @description For a forced transition: the names of the tasks that it has started. */
+            started_tasks?: string[];
             /**
              * Format: int64
              * @description The term of the leader that appended the proposal.
@@ -1567,6 +1804,26 @@ export interface components {
              * @description The definition version that was used.
              */
             version: number;
+        };
+        /** @description The completion of a task, as a step of a transaction. */
+        CompleteTask: {
+            /** @description The lease of the attempt. If it has ended, the transaction is rejected as `lease_lost`. */
+            lease: components["schemas"]["Lease"];
+            /** @description What the handler returned, as in a report. */
+            output?: unknown;
+        };
+        /** @description How many tasks may run at once. A cancelled task counts until its worker has stopped. */
+        ConcurrencyLimit: {
+            /**
+             * Format: int32
+             * @description The limit for the whole queue.
+             */
+            max?: number | null;
+            /**
+             * Format: int32
+             * @description The limit for each key.
+             */
+            per_key?: number | null;
         };
         /** @description The body of `POST /v1/cluster/confirm-time`. */
         ConfirmTime: {
@@ -1910,6 +2167,17 @@ export interface components {
              */
             elections: components["schemas"]["Election"][];
         };
+        /** @description A task that a record of the history has ended or cancelled. */
+        EndedTask: {
+            /** @description Its most recent attempts, oldest first. */
+            attempts: components["schemas"]["Attempt"][];
+            /** @description The task id. */
+            id: components["schemas"]["TaskId"];
+            /** @description How it ended. */
+            outcome: components["schemas"]["TaskOutcome"];
+            /** @description The name of the task. */
+            task: string;
+        };
         Etag: string;
         /** @description One event of the feed: a change of an instance or a machine. */
         Event: components["schemas"]["Event_created"] | components["schemas"]["Event_committed"] | components["schemas"]["Event_timed_out"] | components["schemas"]["Event_forced"] | components["schemas"]["Event_migrated"] | components["schemas"]["Event_deleted"] | components["schemas"]["Event_defined"] | components["schemas"]["Event_rejected"];
@@ -1938,7 +2206,7 @@ export interface components {
             } | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
-             *     for it.
+             *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
              */
             event: string;
             /** @description The state before the transition. */
@@ -1969,6 +2237,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2027,6 +2297,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2085,6 +2357,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2143,6 +2417,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2201,6 +2477,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2259,6 +2537,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2323,6 +2603,8 @@ export interface components {
             signed?: components["schemas"]["Proof"] | null;
             /** @description The instance's state when the proposal was rejected. */
             state: string;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2383,6 +2665,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2403,13 +2687,9 @@ export interface components {
              */
             version: number;
         };
-        /**
-         * @description A precondition of a proposal. If the lease does not hold, the proposal is rejected as
-         *     `lease_lost`; if another part does not, as `conflict`.
-         */
+        /** @description A precondition of a proposal. If it does not hold, the proposal is rejected as `conflict`. */
         Expect: {
             etag?: components["schemas"]["Etag"] | null;
-            lease?: components["schemas"]["Lease"] | null;
             /**
              * Format: int64
              * @description The revision that the instance must have.
@@ -2581,11 +2861,11 @@ export interface components {
         HintCode: "cluster_status" | "list_routes" | "list_machines" | "list_instances" | "list_states" | "omit_version" | "history_from" | "list_webhooks" | "webhook_from" | "storage_quota" | "other";
         /** @description The kind of a record in the history of an instance. */
         HistoryKind: components["schemas"]["HistoryKind_created"] | components["schemas"]["HistoryKind_committed"] | components["schemas"]["HistoryKind_timed_out"] | components["schemas"]["HistoryKind_forced"] | components["schemas"]["HistoryKind_migrated"] | components["schemas"]["HistoryKind_deleted"] | components["schemas"]["HistoryKind_defined"] | components["schemas"]["HistoryKind_rejected"];
-        /** @description A proposal was accepted, and the instance made a transition. */
+        /** @description A proposal was accepted or a task ended, and the instance made a transition. */
         HistoryKind_committed: {
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
-             *     for it.
+             *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
              */
             event: string;
             /** @description The state before the transition. */
@@ -2633,7 +2913,10 @@ export interface components {
             /** @description The instance's state in the new version. */
             to: string;
         };
-        /** @description A rejected proposal, or a transition of a timer that failed. */
+        /**
+         * @description A rejected proposal, a transition of a timer that failed, or the outcome of a task that had
+         *     been cancelled.
+         */
         HistoryKind_rejected: {
             /** @description The reason for the rejection. */
             code: components["schemas"]["RejectionCode"];
@@ -2715,7 +2998,7 @@ export interface components {
             } | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
-             *     for it.
+             *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
              */
             event: string;
             /** @description The state before the transition. */
@@ -2740,6 +3023,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2792,6 +3077,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2844,6 +3131,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2896,6 +3185,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -2948,6 +3239,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -3000,6 +3293,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -3058,6 +3353,8 @@ export interface components {
             signed?: components["schemas"]["Proof"] | null;
             /** @description The instance's state when the proposal was rejected. */
             state: string;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -3112,6 +3409,8 @@ export interface components {
              */
             revision: number;
             signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -3232,6 +3531,8 @@ export interface components {
             since_ms?: number;
             /** @description The instance's current state: the dotted path of a state without children. */
             state: string;
+            /** @description The open tasks, without their inputs; absent if there are none. */
+            tasks?: components["schemas"]["Task"][];
             /** @description The running timers, in the order in which they fire; absent if there are none. */
             timers?: components["schemas"]["Timer"][];
             /**
@@ -3285,6 +3586,55 @@ export interface components {
             leader: components["schemas"]["NodeId"];
         };
         Lease: string;
+        /**
+         * @description Whether a worker still has a task.
+         * @enum {string}
+         */
+        LeaseStatus: "held" | "cancelled" | "lost";
+        /** @description An attempt at a task, which the worker must now run. */
+        LeasedTask: {
+            /**
+             * Format: int32
+             * @description The number of this attempt, from 1.
+             */
+            attempt: number;
+            /**
+             * Format: int64
+             * @description The milliseconds from this response until the lease ends, unless it is renewed.
+             */
+            expires_in_ms: number;
+            /** @description The same in all attempts, so the handler can use it as an idempotency key. */
+            id: components["schemas"]["TaskId"];
+            /** @description The input, as it was evaluated when the task was created. */
+            input: {
+                [key: string]: unknown;
+            };
+            /** @description The id of the instance that invoked it. */
+            instance: string;
+            /** @description The value of the task's `key`, if it declares one. */
+            key?: string | null;
+            /** @description Names this attempt in renewals and in its report. */
+            lease: components["schemas"]["Lease"];
+            /**
+             * Format: int64
+             * @description How long a renewal keeps the lease, in milliseconds.
+             */
+            lease_ms: number;
+            /**
+             * Format: int32
+             * @description The number of the last attempt that the retry policy allows.
+             */
+            max_attempts: number;
+            /** @description The last progress that an earlier attempt recorded. */
+            progress?: unknown;
+            /** @description The name of the task. */
+            task: string;
+            /**
+             * Format: int64
+             * @description The milliseconds from this response until the attempt times out. Renewals do not extend it.
+             */
+            timeout_ms: number;
+        };
         /** @description One line of a batch response: the fields of `result`, and the request line to which they belong. */
         LineResponse: components["schemas"]["LineResponse_created"] | components["schemas"]["LineResponse_committed"] | components["schemas"]["LineResponse_ignored"] | components["schemas"]["LineResponse_rejected"] | components["schemas"]["LineResponse_error"];
         LineResponse_committed: {
@@ -3313,6 +3663,8 @@ export interface components {
              * @description The instance's revision after the transition: one more than before.
              */
             revision: number;
+            /** @description For a forced transition: the names of the tasks that it has started. */
+            started_tasks?: string[];
             /**
              * Format: int64
              * @description The term of the leader that appended the proposal.
@@ -3484,6 +3836,8 @@ export interface components {
              * @description The instance's revision after the transition: one more than before.
              */
             revision: number;
+            /** @description For a forced transition: the names of the tasks that it has started. */
+            started_tasks?: string[];
             /**
              * Format: int64
              * @description The term of the leader that appended the proposal.
@@ -4023,6 +4377,16 @@ export interface components {
             instances: number;
             /** @description The state before the migration. */
             state: string;
+            /**
+             * Format: int64
+             * @description The number of their open tasks that the migration would cancel.
+             */
+            tasks_cancelled: number;
+            /**
+             * Format: int64
+             * @description The number of tasks that the migration would start.
+             */
+            tasks_started: number;
             /** @description The state after the migration. Absent if no migration is defined for this version and state. */
             to?: string | null;
             /**
@@ -4032,10 +4396,11 @@ export interface components {
             version: number;
         };
         /**
-         * @description A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal; with
-         *     neither it creates an instance.
+         * @description A line of a batch, or a step of a transaction. With `event` or `to` it is a proposal, and with
+         *     `complete` it completes a task; otherwise it creates an instance.
          */
         Mutation: {
+            complete?: components["schemas"]["CompleteTask"] | null;
             /**
              * @description Only for creating an instance: initial values for the fields of the instance (its context).
              *     Omitted fields get their defaults.
@@ -4052,8 +4417,8 @@ export interface components {
             /** @description The name of the proposed event. */
             event?: string | null;
             expect?: components["schemas"]["Expect"] | null;
-            /** @description The instance id. */
-            id: string;
+            /** @description The instance id. Required, except with `complete`. */
+            id?: string;
             /** @description Batches only: the idempotency key of this line, as in the `Idempotency-Key` header. */
             key?: string | null;
             /** @description The machine name. */
@@ -4120,6 +4485,8 @@ export interface components {
              * @description The instance's revision after the transition: one more than before.
              */
             revision: number;
+            /** @description For a forced transition: the names of the tasks that it has started. */
+            started_tasks?: string[];
             /**
              * Format: int64
              * @description The term of the leader that appended the proposal.
@@ -4272,6 +4639,44 @@ export interface components {
             /** @description The parked events, oldest first. */
             parked: components["schemas"]["ParkedEvent"][];
         };
+        /**
+         * @description Why a task queue is paused.
+         * @enum {string}
+         */
+        PauseReason: "operator" | "restore";
+        /**
+         * @description The body of `POST /v1/machines/{machine}/tasks/poll`: reports outcomes, then leases tasks, in
+         *     one log entry.
+         */
+        Poll: {
+            /** @description Leases only tasks with this key. */
+            key?: string | null;
+            /**
+             * Format: int32
+             * @description The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
+             *     more are ready.
+             */
+            max?: number | null;
+            /** @description The outcomes of up to 1,000 earlier tasks. A poll with reports never waits. */
+            reports?: components["schemas"]["Report"][];
+            /** @description The names of the tasks that the worker handles, 1 to 256. They take turns. */
+            tasks: string[];
+            /**
+             * @description Identifies this run of the worker, as in `HOST:PID:RANDOM`: 1 to 128 bytes, without control
+             *     characters.
+             */
+            worker: string;
+        };
+        /** @description The response to a poll. */
+        Polled: {
+            /** @description One result for each report, in the same order. */
+            results: components["schemas"]["ReportResult"][];
+            /**
+             * @description The tasks to run. It can be empty before `wait` has passed: poll again, with a new
+             *     idempotency key.
+             */
+            tasks: components["schemas"]["LeasedTask"][];
+        };
         Position: string;
         /** @description The response to a change of a principal. It is sent once the change is in effect on every node. */
         PrincipalChanged: {
@@ -4320,7 +4725,7 @@ export interface components {
          * @description The error codes. Codes added by a newer server deserialize as `Other`.
          * @enum {string}
          */
-        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
+        ProblemCode: "invalid_argument" | "unauthenticated" | "forbidden" | "unknown_route" | "method_not_allowed" | "machine_not_found" | "instance_not_found" | "task_not_found" | "version_conflict" | "idempotency_conflict" | "limit_reached" | "quota_exceeded" | "refused" | "compacted" | "request_timeout" | "too_large" | "unknown_host" | "unsupported_media_type" | "invalid_definition" | "overloaded" | "disk_full" | "removed" | "not_supported" | "no_leader" | "stopping" | "not_ready" | "timed_out" | "request_id_expired" | "session_unknown" | "internal" | "other";
         /**
          * @description The proof of a signed proposal in a history: all data needed to verify the signature, even after
          *     the key was revoked.
@@ -4364,6 +4769,8 @@ export interface components {
              * @description The instance's revision after the transition: one more than before.
              */
             revision: number;
+            /** @description For a forced transition: the names of the tasks that it has started. */
+            started_tasks?: string[];
             /**
              * Format: int64
              * @description The term of the leader that appended the proposal.
@@ -4523,6 +4930,24 @@ export interface components {
              */
             to?: string | null;
         };
+        /** @description How many attempts may start in any interval of `per_ms`. */
+        RateLimit: {
+            /**
+             * Format: int32
+             * @description The limit for the whole queue.
+             */
+            max?: number | null;
+            /**
+             * Format: int32
+             * @description The limit for each key.
+             */
+            per_key?: number | null;
+            /**
+             * Format: int64
+             * @description The length of the sliding window, in milliseconds.
+             */
+            per_ms: number;
+        };
         /** @description The response to `GET /v1/events`: the newest events that match a filter. */
         RecentEvents: {
             /**
@@ -4625,7 +5050,132 @@ export interface components {
          *     `Other`.
          * @enum {string}
          */
-        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "other";
+        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "task_not_found" | "other";
+        /** @description The body of `POST /v1/machines/{machine}/tasks/renew`. */
+        Renew: {
+            /** @description Up to 10,000 leases. */
+            leases: components["schemas"]["Renewal"][];
+        };
+        /** @description One lease to renew. */
+        Renewal: {
+            /** @description The lease that the poll returned. */
+            lease: components["schemas"]["Lease"];
+            /** @description Replaces the task's progress, which later attempts get too: any JSON of up to 4 KiB. */
+            progress?: unknown;
+        };
+        /** @description A lease after its renewal. */
+        RenewalResult: {
+            /**
+             * Format: int64
+             * @description The milliseconds from the renewal until the lease ends; 0 if it is lost.
+             */
+            expires_in_ms: number;
+            /** @description Whether the handler should go on. */
+            status: components["schemas"]["LeaseStatus"];
+        };
+        /** @description The response to `POST /v1/machines/{machine}/tasks/renew`. */
+        Renewed: {
+            /** @description One result for each lease of the request, in the same order. */
+            leases: components["schemas"]["RenewalResult"][];
+        };
+        /** @description How an attempt has ended. Any report about a cancelled task confirms that it has stopped. */
+        Report: components["schemas"]["Report_complete"] | components["schemas"]["Report_fail"] | components["schemas"]["Report_release"];
+        /** @description What became of one report. */
+        ReportResult: {
+            error?: components["schemas"]["TaskError"] | null;
+            /** @description The effect of the report. */
+            result: components["schemas"]["ReportStatus"];
+        };
+        /**
+         * @description The effect of a report.
+         * @enum {string}
+         */
+        ReportStatus: "completed" | "retrying" | "released" | "handled" | "failed" | "cancelled" | "lease_lost" | "unprocessed";
+        /** @description The body of `POST /v1/machines/{machine}/tasks/report`. */
+        ReportTasks: {
+            /** @description The outcomes of up to 1,000 tasks. */
+            reports: components["schemas"]["Report"][];
+        };
+        /** @description The handler succeeded. */
+        Report_complete: {
+            /** @enum {string} */
+            action: "complete";
+            /** @description The lease of the attempt. */
+            lease: components["schemas"]["Lease"];
+            /**
+             * @description What the handler returned. Undeclared fields are ignored, and anything but an object
+             *     counts as `{}`.
+             */
+            output?: unknown;
+        };
+        /** @description The handler failed. */
+        Report_fail: {
+            /** @enum {string} */
+            action: "fail";
+            /**
+             * Format: int64
+             * @description The milliseconds until the next attempt, instead of the delay of the retry policy.
+             */
+            delay_ms?: number | null;
+            /** @description What went wrong. */
+            error: components["schemas"]["TaskError"];
+            /** @description The lease of the attempt. */
+            lease: components["schemas"]["Lease"];
+            /** @description Makes this the last attempt, whatever the retry policy says. */
+            permanent?: boolean;
+        };
+        /** @description The worker gives the task back, without using up an attempt. */
+        Report_release: {
+            /** @enum {string} */
+            action: "release";
+            /**
+             * Format: int64
+             * @description The milliseconds until the task is ready again; 0 by default.
+             */
+            delay_ms?: number | null;
+            /** @description The lease of the attempt. */
+            lease: components["schemas"]["Lease"];
+        };
+        /** @description The response to `POST /v1/machines/{machine}/tasks/report`. */
+        Reported: {
+            /** @description One result for each report, in the same order. */
+            results: components["schemas"]["ReportResult"][];
+        };
+        /**
+         * @description The body of `POST /v1/machines/{machine}/tasks/resolve`: retries or completes failed tasks. It
+         *     has either `ids` or `task`.
+         */
+        Resolve: {
+            /** @description What to do with each task. */
+            action: components["schemas"]["ResolveAction"];
+            /** @description With `task`: selects only those whose error has this code. */
+            code?: string | null;
+            /** @description The `cursor` of the previous response, to continue the same operation. */
+            cursor?: string | null;
+            /** @description Selects these tasks, up to 1,000. */
+            ids?: components["schemas"]["TaskId"][];
+            /** @description For `complete`: the output. By default, the one that the worker reported. */
+            output?: unknown;
+            /** @description Selects all failed tasks with this name. */
+            task?: string | null;
+        };
+        /**
+         * @description What an operator does with a failed task.
+         * @enum {string}
+         */
+        ResolveAction: "retry" | "complete";
+        /** @description The response to `POST /v1/machines/{machine}/tasks/resolve`: one step of the operation. */
+        Resolved: {
+            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
+            cursor?: string | null;
+            /**
+             * Format: int64
+             * @description The number of tasks that this step has retried or completed.
+             */
+            resolved: number;
+            /** @description The selected tasks that are unchanged. */
+            skipped: components["schemas"]["SkippedTask"][];
+        };
         /** @description The body of `POST /v1/webhooks/{name}/rotate`: replaces the signing secret. */
         RotateSecret: {
             /**
@@ -4706,7 +5256,10 @@ export interface components {
              */
             time_ms: number;
         };
-        /** @description One step of a simulation. It needs either `event` or `advance_ms`. */
+        /**
+         * @description One step of a simulation. It needs exactly one of `event`, `advance_ms`, `start`, `complete` and
+         *     `fail`.
+         */
         SimulationStep: {
             /** @description The value of `actor` in the expressions that the event runs. */
             actor?: string | null;
@@ -4715,12 +5268,38 @@ export interface components {
              * @description Advances the clock by this many milliseconds, and fires the timers that expire.
              */
             advance_ms?: number | null;
+            /** @description The code of the error in `fail`; `error` by default. */
+            code?: string | null;
+            /** @description The name of a task to complete. Unless it is running, it is started first. */
+            complete?: string | null;
             /** @description The data of the event. */
             data?: {
                 [key: string]: unknown;
             } | null;
             /** @description The event to propose, as a caller with every role. */
             event?: string | null;
+            /** @description The name of a task of which one attempt fails. Unless it is running, it is started first. */
+            fail?: string | null;
+            /** @description The message of the error in `fail`. */
+            message?: string | null;
+            /** @description The output of the task in `complete`. */
+            output?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description Whether the error in `fail` rules out further attempts. */
+            permanent?: boolean | null;
+            /**
+             * @description The name of a task that a worker starts. If the task waits for a retry, the clock first
+             *     advances to that time. The worker does not renew the lease.
+             */
+            start?: string | null;
+        };
+        /** @description A task that could not be retried or completed. */
+        SkippedTask: {
+            /** @description The reason. */
+            error: components["schemas"]["TaskError"];
+            /** @description The task id. */
+            id: components["schemas"]["TaskId"];
         };
         Start: string;
         /**
@@ -4907,42 +5486,241 @@ export interface components {
              */
             used_bytes: number;
         };
-        /**
-         * @description A request to propose an event to the first instances in a state that can take it, like taking
-         *     jobs from a queue.
-         */
-        Take: {
-            /** @description The data of the event. */
-            data?: {
-                [key: string]: unknown;
-            } | null;
-            /** @description The event to propose to the instance. */
-            event: string;
+        /** @description An open task. Its times are in milliseconds since the Unix epoch. */
+        Task: {
             /**
              * Format: int32
-             * @description The most instances to take, from 1 (the default) to 100. The response may have fewer, even
-             *     if more are available.
+             * @description The number of the running or the last attempt; 0 before the first.
              */
-            max?: number | null;
-            /** @description The state to take an instance from. A parent includes its descendants. */
-            state: string;
-            /** @description A condition on the instance, as in `ctx.region == 'eu'`. */
-            where?: string | null;
-        };
-        /** @description The response to `POST /v1/machines/{machine}/take`. */
-        TakeOutcome: components["schemas"]["TakeOutcome_taken"] | components["schemas"]["TakeOutcome_none"] | components["schemas"]["TakeOutcome_rejected"];
-        /** @description No instance can take the event, anywhere in the queue. */
-        TakeOutcome_none: {
+            attempt: number;
+            /** @description The most recent attempts that have ended, oldest first. */
+            attempts: components["schemas"]["Attempt"][];
             /**
              * Format: int64
-             * @description The number of attempts so far to take an instance. To continue waiting with the same
-             *     idempotency key, send this number as `?after=`.
+             * @description When the instance entered the invoking state.
              */
-            after: number;
-            /** @enum {string} */
-            outcome: "none";
+            created_ms: number;
+            error?: components["schemas"]["TaskError"] | null;
+            /** @description The id, which is the same in all attempts. */
+            id: components["schemas"]["TaskId"];
+            /** @description The input. Present only when the task is read by its id. */
+            input?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description The id of the instance that invoked it. */
+            instance: string;
+            /** @description The value of the task's `key`, if it declares one. */
+            key?: string | null;
+            lease?: components["schemas"]["Lease"] | null;
+            /**
+             * Format: int64
+             * @description When the lease ends, unless it is renewed.
+             */
+            lease_expires_ms?: number | null;
+            /**
+             * Format: int32
+             * @description The number of the last attempt that the retry policy allows.
+             */
+            max_attempts: number;
+            /** @description An output that was reported, but could not be applied. */
+            output?: unknown;
+            /**
+             * Format: int64
+             * @description Tasks with a higher priority start first.
+             */
+            priority: number;
+            /** @description The last progress that a handler recorded. */
+            progress?: unknown;
+            /**
+             * Format: int64
+             * @description When a ready task became ready, or when a scheduled one will.
+             */
+            ready_ms?: number | null;
+            /**
+             * Format: int64
+             * @description When the running attempt started.
+             */
+            started_ms?: number | null;
+            /** @description The path of the invoking state. */
+            state: string;
+            /** @description What the task is waiting for. */
+            status: components["schemas"]["TaskStatus"];
+            /** @description The name of the task. */
+            task: string;
+            /** @description The worker that holds the lease. */
+            worker?: string | null;
         };
-        TakeOutcome_rejected: {
+        /** @description Numbers of open tasks, by status. */
+        TaskCounts: {
+            /**
+             * Format: int64
+             * @description Cancelled, but still leased to a worker.
+             */
+            cancelling: number;
+            /**
+             * Format: int64
+             * @description Waiting for an operator.
+             */
+            failed: number;
+            /**
+             * Format: int64
+             * @description Waiting for a worker, or for room within their limits.
+             */
+            ready: number;
+            /**
+             * Format: int64
+             * @description Leased to a worker.
+             */
+            running: number;
+            /**
+             * Format: int64
+             * @description Waiting for the time of their next attempt.
+             */
+            scheduled: number;
+        };
+        /** @description A summary of all durations so far. The percentiles are absent until there is one. */
+        TaskDurations: {
+            /**
+             * Format: int64
+             * @description The number of durations.
+             */
+            count: number;
+            /**
+             * Format: int64
+             * @description The median in milliseconds, within 1.6 %.
+             */
+            median_ms?: number | null;
+            /**
+             * Format: int64
+             * @description The 90th percentile, like `median_ms`.
+             */
+            p90_ms?: number | null;
+            /**
+             * Format: int64
+             * @description Their sum, in milliseconds.
+             */
+            total_ms: number;
+        };
+        /** @description Why an attempt or a task has failed. Texts that are too long are truncated. */
+        TaskError: {
+            /**
+             * @description What guards read as `event.error.code`. Quorate's own codes are `lease_expired`, `timeout`,
+             *     `input_invalid`, `output_invalid` and `transition_failed`.
+             */
+            code: string;
+            /** @description An explanation for people. */
+            message: string;
+            /** @description The stack trace of the handler. */
+            stack?: string | null;
+        };
+        TaskId: string;
+        /** @description Limits on the tasks of a queue, over all workers. */
+        TaskLimits: {
+            concurrency?: components["schemas"]["ConcurrencyLimit"] | null;
+            rate?: components["schemas"]["RateLimit"] | null;
+        };
+        /** @description The response to `GET /v1/machines/{machine}/tasks`. */
+        TaskList: {
+            /** @description The value of `?cursor=` for the next page; absent on the last page. */
+            cursor?: string | null;
+            /** @description The tasks, without their inputs. A page may be short or empty even though more follow. */
+            tasks: components["schemas"]["Task"][];
+        };
+        /**
+         * @description How a task ended.
+         * @enum {string}
+         */
+        TaskOutcome: "completed" | "failed" | "cancelled";
+        /** @description All open tasks with one name in one machine. */
+        TaskQueue: {
+            /**
+             * Format: int64
+             * @description The number of tasks that have ever completed.
+             */
+            completed: number;
+            /** @description The open tasks by status. */
+            counts: components["schemas"]["TaskCounts"];
+            /**
+             * Format: int64
+             * @description The number of attempts that have ever failed.
+             */
+            failed_attempts: number;
+            /** @description The limits in effect: those of the definition, with the overrides applied. */
+            limits: components["schemas"]["TaskLimits"];
+            /** @description The machine name. */
+            machine: string;
+            /**
+             * Format: int64
+             * @description When the ready task that has waited the longest became ready, in milliseconds since the Unix
+             *     epoch.
+             */
+            oldest_ready_ms?: number | null;
+            /** @description Whether the tasks of a key run strictly in the order of their creation. */
+            ordered: boolean;
+            /** @description The limits that an operator has set. */
+            overrides: components["schemas"]["TaskLimits"];
+            paused?: components["schemas"]["PauseReason"] | null;
+            /** @description How long attempts ran. */
+            run: components["schemas"]["TaskDurations"];
+            /**
+             * Format: int64
+             * @description The number of attempts that have ever started.
+             */
+            started: number;
+            /** @description `counts` by the path of the invoking state. */
+            states: {
+                [key: string]: components["schemas"]["TaskCounts"];
+            };
+            /** @description The name of the task. */
+            task: string;
+            /** @description How long tasks were ready before an attempt started. */
+            wait: components["schemas"]["TaskDurations"];
+            /**
+             * Format: int64
+             * @description The number of workers for this task that any node has heard from recently.
+             */
+            workers: number;
+        };
+        /** @description The response to `GET /v1/task-queues`. */
+        TaskQueueList: {
+            /** @description The queues that the caller may read, sorted by machine and task. */
+            queues: components["schemas"]["TaskQueue"][];
+            /**
+             * Format: int64
+             * @description The server's time, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+        };
+        /** @description A task queue that needs an operator. */
+        TaskQueueProblems: {
+            /**
+             * Format: int64
+             * @description The number of failed tasks.
+             */
+            failed: number;
+            /** @description The machine name. */
+            machine: string;
+            /** @description Whether the queue is still paused because of a restore. */
+            restored: boolean;
+            /** @description The name of the task. */
+            task: string;
+            /**
+             * Format: int64
+             * @description The number of ready tasks, if there is no worker and one has waited for 10 seconds; else 0.
+             */
+            unpolled: number;
+        };
+        /** @description The response to a change of a task queue. */
+        TaskQueueUpdated: Record<string, never>;
+        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        TaskResponse_Cancellations: components["schemas"]["TaskResponse_Cancellations_ok"] | components["schemas"]["TaskResponse_Cancellations_rejected"];
+        TaskResponse_Cancellations_ok: {
+            /** @description The leases of all cancelled tasks that the worker has not reported yet. */
+            leases: components["schemas"]["Lease"][];
+            /** @enum {string} */
+            outcome: "ok";
+        };
+        TaskResponse_Cancellations_rejected: {
             /** @description The events that lead out of the instance's current state. */
             allowed?: string[] | null;
             /** @description The machine-readable reason for the rejection. */
@@ -4974,63 +5752,221 @@ export interface components {
              */
             version?: number | null;
         };
-        /** @description At least one instance matched and made the transition. */
-        TakeOutcome_taken: {
-            /**
-             * @description The instances, in the order of the queue. A retry may leave out large instances that have
-             *     been deleted since.
-             */
-            instances: components["schemas"]["Taken"][];
+        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        TaskResponse_Polled: components["schemas"]["TaskResponse_Polled_ok"] | components["schemas"]["TaskResponse_Polled_rejected"];
+        TaskResponse_Polled_ok: {
             /** @enum {string} */
-            outcome: "taken";
+            outcome: "ok";
+            /** @description One result for each report, in the same order. */
+            results: components["schemas"]["ReportResult"][];
+            /**
+             * @description The tasks to run. It can be empty before `wait` has passed: poll again, with a new
+             *     idempotency key.
+             */
+            tasks: components["schemas"]["LeasedTask"][];
         };
-        /** @description An instance that a `Take` request has selected, and its transition. */
-        Taken: {
-            /** @description The context after the transition. */
-            context: {
-                [key: string]: unknown;
-            };
-            /** @description Whether the proposal had `create`, and has created the instance. */
-            created?: boolean;
-            /** @description Identifies the instance's last change, for `expect.etag`. */
-            etag: components["schemas"]["Etag"];
-            /** @description The event. If the proposal named a target state, the event that was chosen for it. */
-            event: string;
-            /** @description The state before the transition. */
-            from: string;
-            /** @description The instance id. */
-            id: string;
+        TaskResponse_Polled_rejected: {
+            /** @description The events that lead out of the instance's current state. */
+            allowed?: string[] | null;
+            /** @description The machine-readable reason for the rejection. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason for the rejection, with the relevant values. */
+            detail: string;
             /**
              * Format: int64
-             * @description The log index of the proposal.
+             * @description The log index of the command.
              */
-            index: number;
-            /** @description The worker's claim on the instance. Send it as `expect.lease` with every later proposal. */
-            lease: components["schemas"]["Lease"];
+            index?: number | null;
+            /** @enum {string} */
+            outcome: "rejected";
             /**
              * Format: int64
-             * @description The milliseconds from the take until the earliest `timeout` of the instance ends the lease.
-             *     Absent if no `timeout` is running. A retry of the take gets the same number.
+             * @description The instance's revision, unchanged.
              */
-            lease_ms?: number | null;
+            revision?: number | null;
+            /** @description The instance's state, if the instance exists. */
+            state?: string | null;
             /**
              * Format: int64
-             * @description The instance's revision after the transition: one more than before.
+             * @description The term of the entry at `index`.
              */
-            revision: number;
-            /**
-             * Format: int64
-             * @description The term of the leader that appended the proposal.
-             */
-            term: number;
-            /** @description The state after the transition. */
-            to: string;
+            term?: number | null;
             /**
              * Format: int64
              * @description The definition version that was used.
              */
-            version: number;
+            version?: number | null;
         };
+        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        TaskResponse_Renewed: components["schemas"]["TaskResponse_Renewed_ok"] | components["schemas"]["TaskResponse_Renewed_rejected"];
+        TaskResponse_Renewed_ok: {
+            /** @description One result for each lease of the request, in the same order. */
+            leases: components["schemas"]["RenewalResult"][];
+            /** @enum {string} */
+            outcome: "ok";
+        };
+        TaskResponse_Renewed_rejected: {
+            /** @description The events that lead out of the instance's current state. */
+            allowed?: string[] | null;
+            /** @description The machine-readable reason for the rejection. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason for the rejection, with the relevant values. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The log index of the command.
+             */
+            index?: number | null;
+            /** @enum {string} */
+            outcome: "rejected";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision?: number | null;
+            /** @description The instance's state, if the instance exists. */
+            state?: string | null;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term?: number | null;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version?: number | null;
+        };
+        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        TaskResponse_Reported: components["schemas"]["TaskResponse_Reported_ok"] | components["schemas"]["TaskResponse_Reported_rejected"];
+        TaskResponse_Reported_ok: {
+            /** @enum {string} */
+            outcome: "ok";
+            /** @description One result for each report, in the same order. */
+            results: components["schemas"]["ReportResult"][];
+        };
+        TaskResponse_Reported_rejected: {
+            /** @description The events that lead out of the instance's current state. */
+            allowed?: string[] | null;
+            /** @description The machine-readable reason for the rejection. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason for the rejection, with the relevant values. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The log index of the command.
+             */
+            index?: number | null;
+            /** @enum {string} */
+            outcome: "rejected";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision?: number | null;
+            /** @description The instance's state, if the instance exists. */
+            state?: string | null;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term?: number | null;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version?: number | null;
+        };
+        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        TaskResponse_Resolved: components["schemas"]["TaskResponse_Resolved_ok"] | components["schemas"]["TaskResponse_Resolved_rejected"];
+        TaskResponse_Resolved_ok: {
+            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
+            cursor?: string | null;
+            /** @enum {string} */
+            outcome: "ok";
+            /**
+             * Format: int64
+             * @description The number of tasks that this step has retried or completed.
+             */
+            resolved: number;
+            /** @description The selected tasks that are unchanged. */
+            skipped: components["schemas"]["SkippedTask"][];
+        };
+        TaskResponse_Resolved_rejected: {
+            /** @description The events that lead out of the instance's current state. */
+            allowed?: string[] | null;
+            /** @description The machine-readable reason for the rejection. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason for the rejection, with the relevant values. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The log index of the command.
+             */
+            index?: number | null;
+            /** @enum {string} */
+            outcome: "rejected";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision?: number | null;
+            /** @description The instance's state, if the instance exists. */
+            state?: string | null;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term?: number | null;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version?: number | null;
+        };
+        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        TaskResponse_TaskQueueUpdated: components["schemas"]["TaskResponse_TaskQueueUpdated_ok"] | components["schemas"]["TaskResponse_TaskQueueUpdated_rejected"];
+        TaskResponse_TaskQueueUpdated_ok: {
+            /** @enum {string} */
+            outcome: "ok";
+        };
+        TaskResponse_TaskQueueUpdated_rejected: {
+            /** @description The events that lead out of the instance's current state. */
+            allowed?: string[] | null;
+            /** @description The machine-readable reason for the rejection. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason for the rejection, with the relevant values. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The log index of the command.
+             */
+            index?: number | null;
+            /** @enum {string} */
+            outcome: "rejected";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision?: number | null;
+            /** @description The instance's state, if the instance exists. */
+            state?: string | null;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term?: number | null;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version?: number | null;
+        };
+        /**
+         * @description The status of an open task.
+         * @enum {string}
+         */
+        TaskStatus: "scheduled" | "ready" | "running" | "failed" | "cancelling";
         /** @description The response to `POST /v1/cluster/confirm-time`. */
         TimeConfirmed: {
             /**
@@ -5038,6 +5974,16 @@ export interface components {
              * @description The time that was confirmed, in milliseconds since the Unix epoch.
              */
             time_ms: number;
+        };
+        /**
+         * @description The response to `GET /v1/time-zones` and `POST /v1/time-zones/update`. It names releases of the
+         *     IANA time zone database, such as `2026f`.
+         */
+        TimeZoneRules: {
+            /** @description The newest release that the responding node has, in its binary or on its host. */
+            available: string;
+            /** @description The release that the cluster uses; absent until a definition needs one. */
+            version?: string | null;
         };
         /** @description A running timer of an instance. */
         Timer: {
@@ -5110,6 +6056,19 @@ export interface components {
         /** @description The body of `POST /v1/cluster/transfer`. The body is optional. */
         Transfer: {
             to?: components["schemas"]["NodeId"] | null;
+        };
+        /** @description The body of `PATCH /v1/machines/{machine}/task-queues/{task}`. What is absent stays as it is. */
+        UpdateTaskQueue: {
+            overrides?: components["schemas"]["TaskLimits"] | null;
+            /** @description Pauses or resumes the queue. Running tasks can finish either way. */
+            paused?: boolean | null;
+        };
+        /** @description The body of `POST /v1/machines/{machine}/tasks/cancellations`. */
+        WaitForCancellations: {
+            /** @description The leases of the previous response. The request waits for one that is not among them. */
+            known?: components["schemas"]["Lease"][];
+            /** @description The worker id, as in its polls. */
+            worker: string;
         };
         /** @description How the wait for an instance has ended. */
         WaitOutcome: components["schemas"]["WaitOutcome_reached"] | components["schemas"]["WaitOutcome_ended"] | components["schemas"]["WaitOutcome_deleted"] | components["schemas"]["WaitOutcome_timed_out"];
@@ -5228,6 +6187,32 @@ export interface components {
             state: components["schemas"]["WebhookState"];
             /** @description The URL to which events are sent. */
             url: string;
+        };
+        /** @description A worker, as the nodes remember it outside the log. */
+        WorkerInfo: {
+            /**
+             * Format: int64
+             * @description When that was, in milliseconds since the Unix epoch. A waiting poll counts as now.
+             */
+            last_seen_ms: number;
+            /** @description The machine name. */
+            machine: string;
+            /**
+             * Format: int64
+             * @description The node that has heard from it last.
+             */
+            node: number;
+            /** @description The principal as which it authenticates; absent without TLS. */
+            principal?: string | null;
+            /** @description The names of the tasks that it handles, sorted. */
+            tasks: string[];
+            /** @description The id that the worker sends with its polls. */
+            worker: string;
+        };
+        /** @description The response to `GET /v1/workers`. */
+        WorkerList: {
+            /** @description The workers that the reachable nodes have heard from recently, sorted by machine and id. */
+            workers: components["schemas"]["WorkerInfo"][];
         };
     };
     responses: never;
@@ -6286,7 +7271,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine or the instance does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -6378,7 +7363,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine or the instance does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -6695,7 +7680,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine or the instance does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -6844,7 +7829,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine or the instance does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -6996,7 +7981,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine or the instance does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -7290,13 +8275,9 @@ export interface operations {
             };
         };
     };
-    take: {
+    update_task_queue: {
         parameters: {
             query?: {
-                /** @description How long to wait for an instance, such as `30s`. */
-                wait?: string;
-                /** @description To keep waiting with the same idempotency key: the `after` of the previous response. */
-                after?: number;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -7313,16 +8294,18 @@ export interface operations {
             path: {
                 /** @description The name of the machine. */
                 machine: string;
+                /** @description The name of the task. */
+                task: string;
             };
             cookie?: never;
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Take"];
+                "application/json": components["schemas"]["UpdateTaskQueue"];
             };
         };
         responses: {
-            /** @description The outcome is `taken` or `none`. */
+            /** @description The change is in effect. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */
@@ -7330,7 +8313,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["TakeOutcome"];
+                    "application/json": components["schemas"]["TaskResponse_TaskQueueUpdated"];
                 };
             };
             /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
@@ -7343,7 +8326,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine or the instance does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -7371,6 +8354,567 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_tasks: {
+        parameters: {
+            query?: {
+                /** @description Only tasks with this name. */
+                task?: string;
+                /** @description Only tasks with this status. */
+                status?: components["schemas"]["TaskStatus"];
+                /** @description The maximum number of items on the page. */
+                limit?: number;
+                /** @description The `cursor` of the previous page. */
+                cursor?: string;
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description One page of tasks. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    wait_for_cancellations: {
+        parameters: {
+            query?: {
+                /** @description How long to wait while there is nothing to return, such as `30s`. By default, not at all. */
+                wait?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["WaitForCancellations"];
+            };
+        };
+        responses: {
+            /** @description The cancelled leases. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskResponse_Cancellations"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    poll_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait while there is nothing to return, such as `30s`. By default, not at all. */
+                wait?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Poll"];
+            };
+        };
+        responses: {
+            /** @description The tasks, and the result of each report. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskResponse_Polled"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    renew_leases: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Renew"];
+            };
+        };
+        responses: {
+            /** @description The status of each lease. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskResponse_Renewed"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    report_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ReportTasks"];
+            };
+        };
+        responses: {
+            /** @description The result of each report. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskResponse_Reported"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    resolve_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Resolve"];
+            };
+        };
+        responses: {
+            /** @description The result of this step. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskResponse_Resolved"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_task: {
+        parameters: {
+            query?: {
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+                /** @description The id of the task. */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The task, with its input. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Task"];
                 };
             };
             /** @description An error. */
@@ -7810,6 +9354,134 @@ export interface operations {
             };
         };
     };
+    list_task_queues: {
+        parameters: {
+            query?: {
+                /** @description Only this machine. By default, all machines that the caller may read. */
+                machine?: string;
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The counts, limits and statistics of each queue. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskQueueList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_time_zones: {
+        parameters: {
+            query?: {
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The release in use, and the newest on this node. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TimeZoneRules"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    update_time_zones: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The release that is now in use. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TimeZoneRules"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     transact: {
         parameters: {
             query?: {
@@ -7856,7 +9528,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
-            /** @description The machine or the instance does not exist. A rejection is application/json; an error is application/problem+json. */
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
             404: {
                 headers: {
                     [name: string]: unknown;
@@ -8283,6 +9955,42 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["WebhookChanged"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_workers: {
+        parameters: {
+            query?: {
+                /** @description Only this machine. By default, all machines that the caller may read. */
+                machine?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The workers that any reachable node has heard from within a minute. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["WorkerList"];
                 };
             };
             /** @description An error. */

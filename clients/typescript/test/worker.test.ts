@@ -145,7 +145,7 @@ test("anything can be thrown, and an error is recorded with its stack and its ca
     undefined,
   ];
   const { start, drained } = await queue(t, thrown.length);
-  start((task) => Promise.reject(thrown[Number(task.instance)]));
+  start((task) => Promise.reject(thrown[Number(task.instance)]), { onError() {} });
   const errors = (await drained()).map(({ error }) => error);
   assert.equal(errors.map((error) => error?.code).join(), "error,declined,error,error,error");
   assert.match(errors[0]?.stack ?? "", /worker\.test\.js.*Caused by: RangeError: inner/s);

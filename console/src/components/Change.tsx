@@ -39,6 +39,14 @@ export function Change({ record }: { record: HistoryRecord }) {
         </>
       );
     case "rejected":
+      // Only the events of tasks have parentheses, and they conflict only after a cancellation.
+      if (record.code === "conflict" && /^\((done|error) /.test(record.event ?? "")) {
+        return (
+          <>
+            <Badge tone="warn">late</Badge> {record.event} after its cancellation, not applied
+          </>
+        );
+      }
       return (
         <>
           <Badge tone="danger">rejected</Badge> {record.event ?? record.to} in {record.state}:{" "}

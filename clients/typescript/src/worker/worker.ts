@@ -290,7 +290,7 @@ export class Worker<T extends MachineTypes = MachineTypes> {
         .send<Schemas["Polled"]>(request, stopping, this.#waitMs)
         .catch((error) => {
           if (error !== stopping.reason) throw error;
-          if (!request.unknown) return { tasks: [] };
+          if (!request.unknown) return { tasks: [], results: [] };
           // The interrupted poll may just have leased tasks. Its key gets them, to be released.
           return this.#requests.send<Schemas["Polled"]>(request, this.#ended.signal);
         });

@@ -166,8 +166,8 @@ function LimitsDialog({ queue, onClose }: { queue: TaskQueue; onClose: () => voi
         }
       >
         <p>
-          In effect: {describeLimits(queue) || "no limits"}. Leave the counts of a row empty to use
-          those of the definition.
+          In effect: {describeLimits(queue) || "no limits"}. An empty field keeps the limit of the
+          definition, but the two limits on starts are replaced together.
         </p>
         <div className="row fields">
           {count("Running at once", "concurrency", concurrency?.max)}

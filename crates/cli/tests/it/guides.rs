@@ -126,6 +126,8 @@ fn scripts_that_need_only_the_cli_work() {
             if kind == "toml" && text.contains("machine = \"order\"") {
                 write(dir.path(), "order.toml", text);
                 sh("quorate apply order.toml").check(0, &[]);
+            } else if kind == "toml" && text.contains("machine = \"thumbnail\"") {
+                write(dir.path(), "thumbnail.toml", text);
             } else if kind == "sh" && text.lines().all(|line| line.starts_with("quorate ")) {
                 sh(text).check(0, &[]);
                 scripts += 1;

@@ -91,6 +91,31 @@ fn the_worker_of_a_scenario_obeys_priorities_and_limits() {
 }
 
 #[test]
+fn a_long_output_can_be_stored_indexed_and_limited() {
+    let definition = r#"
+        format = 1
+        machine = "chat"
+        version = 1
+        initial = "Asking"
+        indexes = ["ctx.answer"]
+        context.answer = { type = "string", default = "" }
+        tasks.ask.output.text = { type = "string" }
+        states.Asking.invoke.task = "ask"
+        states.Asking.invoke.onDone = { target = "Done", assign.answer = "event.output.text" }
+        states.Done = { type = "final", limit = { max = 1, per = "ctx.answer" } }"#;
+    let complete = format!("complete = 'ask', output.text = '{}'", "x".repeat(250_000));
+    let steps = format!(
+        "{{ {complete}, expect.where = 'size(ctx.answer) == 250000' }},
+         {{ id = 'b', create = {{}} }},
+         {{ id = 'b', {complete}, expect.tasks.ask = 'failed' }},"
+    );
+    let dir = tempfile::tempdir().expect("a directory");
+    write(dir.path(), "chat.toml", definition);
+    quorate(&["test", &write(dir.path(), "chat.test.toml", &scenario(&steps))])
+        .check(0, &["err:1 passed"]);
+}
+
+#[test]
 fn check_run_starts_completes_and_fails_tasks() {
     let saga = format!("{EXAMPLES}/checkout.toml");
     let context = r#"{"card":"c","cents":5,"skus":[]}"#;
@@ -102,8 +127,8 @@ fn check_run_starts_completes_and_fails_tasks() {
         .check(0, &["out:charge scheduled", "out:Shipping", "out:ch_1"]);
     run(r#"fail:charge {"code":"declined","permanent":true}"#).check(0, &["out:release ready"]);
     run("start:charge, cancel, +1m").check(0, &["out:charge cancelling", "out:refund ready"]);
-    run("complete:charge").check(4, &["out:charge failed", "err:output.id"]);
-    run("complete:refund").check(4, &["err:the instance has [charge ready]"]);
+    run("complete:charge").check(3, &["out:charge failed", "err:output.id"]);
+    run("complete:refund").check(3, &["err:the instance has [charge ready]"]);
     run(r#"fail:charge {"cod":1}"#).check(2, &["err:unknown field `cod`"]);
 }
 

@@ -111,7 +111,7 @@ fn a_long_output_can_be_stored_indexed_and_limited() {
     );
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "chat.toml", definition);
-    quorate(&["test", &write(dir.path(), "chat.test.toml", &scenario(&steps))])
+    quorate(&["test", &write(dir.path(), "chat.test.toml", scenario(&steps))])
         .check(0, &["err:1 passed"]);
 }
 

@@ -33,7 +33,7 @@ impl Role {
         match self {
             // A worker sees only the inputs of its tasks, not the contexts that they come from.
             Role::Worker => other == Role::Worker,
-            _ => self >= other,
+            Role::Reader | Role::Proposer | Role::Definer | Role::Operator => self >= other,
         }
     }
 

@@ -60,7 +60,7 @@ pub(super) fn parse_expect(expect: Option<pb::Expect>) -> Result<Option<Expect>>
 
 /// Parses a lease or an etag.
 pub(super) fn parse_token<T: FromStr<Err = TokenError>>(text: Option<String>) -> Result<Option<T>> {
-    text.as_deref().map(parse_required_token).transpose()
+    text.map(|text| parse_required_token(&text)).transpose()
 }
 
 pub(super) fn parse_required_token<T: FromStr<Err = TokenError>>(text: &str) -> Result<T> {

@@ -53,7 +53,7 @@ pub(super) fn parse_complete(complete: pb::CompleteTask) -> Result<CompleteTask>
 }
 
 fn parse_value(field: &str, text: Option<String>) -> Result<Option<Value>> {
-    text.as_deref().map(parse_json_value).transpose().map_err(|message| {
+    text.map(|text| parse_json_value(&text)).transpose().map_err(|message| {
         ApiError::invalid_argument(format!("invalid {field}: {message}"), "send JSON as text")
     })
 }

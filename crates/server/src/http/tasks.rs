@@ -35,8 +35,8 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(list_workers))
 }
 
-fn respond(body: TaskResponse<impl Serialize>) -> Response {
-    response::outcome(body.status_codes(), &body)
+fn respond(body: &TaskResponse<impl Serialize>) -> Response {
+    response::outcome(body.status_codes(), body)
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -62,7 +62,10 @@ async fn poll_tasks(
     Query(query): Query<WaitParams>,
     WithReports(request): WithReports<Poll>,
 ) -> Result<Response> {
-    service.poll_tasks(&context, &path.machine, request, query.wait.as_deref()).await.map(respond)
+    service
+        .poll_tasks(&context, &path.machine, request, query.wait.as_deref())
+        .await
+        .map(|body| respond(&body))
 }
 
 /// Report the outcomes of tasks
@@ -77,7 +80,7 @@ async fn report_tasks(
     Path(path): Path<MachinePath>,
     WithReports(request): WithReports<ReportTasks>,
 ) -> Result<Response> {
-    service.report_tasks(&context, &path.machine, request).await.map(respond)
+    service.report_tasks(&context, &path.machine, request).await.map(|body| respond(&body))
 }
 
 /// Renew leases, and record progress
@@ -92,7 +95,7 @@ async fn renew_leases(
     Path(path): Path<MachinePath>,
     Json(request): Json<Renew>,
 ) -> Result<Response> {
-    service.renew_leases(&context, &path.machine, request).await.map(respond)
+    service.renew_leases(&context, &path.machine, request).await.map(|body| respond(&body))
 }
 
 /// Wait until a task of a worker is cancelled
@@ -113,7 +116,7 @@ async fn wait_for_cancellations(
     service
         .wait_for_cancellations(&context, &path.machine, request, query.wait.as_deref())
         .await
-        .map(respond)
+        .map(|body| respond(&body))
 }
 
 /// Retry or complete failed tasks
@@ -130,7 +133,7 @@ async fn resolve_tasks(
     Path(path): Path<MachinePath>,
     Json(request): Json<Resolve>,
 ) -> Result<Response> {
-    service.resolve_tasks(&context, &path.machine, request).await.map(respond)
+    service.resolve_tasks(&context, &path.machine, request).await.map(|body| respond(&body))
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -220,7 +223,10 @@ async fn update_task_queue(
     Path(path): Path<QueuePath>,
     Json(request): Json<UpdateTaskQueue>,
 ) -> Result<Response> {
-    service.update_task_queue(&context, &path.machine, path.task, request).await.map(respond)
+    service
+        .update_task_queue(&context, &path.machine, path.task, request)
+        .await
+        .map(|body| respond(&body))
 }
 
 /// List workers

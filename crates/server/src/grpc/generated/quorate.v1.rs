@@ -6,9 +6,6 @@ pub struct Expect {
     pub revision: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "2")]
     pub state: ::core::option::Option<::prost::alloc::string::String>,
-    /// The `lease` that `Take` returned.
-    #[prost(string, optional, tag = "3")]
-    pub lease: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "4")]
     pub etag: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -104,9 +101,12 @@ pub struct Line {
     pub state: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "12")]
     pub original_time_ms: ::core::option::Option<u64>,
+    /// Transactions only: completes a task. The step then has no other field but `machine`.
+    #[prost(message, optional, tag = "13")]
+    pub complete: ::core::option::Option<CompleteTask>,
 }
-/// The response to a write. `outcome` is `created`, `committed`, `ignored`, `rejected`, `taken`,
-/// `none` or `deleted`. In `ProposeAll`, a response without an outcome is an error with `code`,
+/// The response to a write. `outcome` is `created`, `committed`, `ignored`, `rejected` or
+/// `deleted`. In `ProposeAll`, a response without an outcome is an error with `code`,
 /// `detail`, `hint` and `applied`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Outcome {
@@ -142,10 +142,6 @@ pub struct Outcome {
     pub applied: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "16")]
     pub allowed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(string, optional, tag = "17")]
-    pub context: ::core::option::Option<::prost::alloc::string::String>,
-    #[prost(uint64, optional, tag = "18")]
-    pub after: ::core::option::Option<u64>,
     /// If a transaction is rejected, `step` is the number of the rejected step, counted from 0. If it
     /// is committed, `steps` has the outcome of each step.
     #[prost(uint64, optional, tag = "19")]
@@ -159,18 +155,12 @@ pub struct Outcome {
     pub line: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "23")]
     pub etag: ::core::option::Option<::prost::alloc::string::String>,
-    /// If the outcome is `taken`: each instance with its `id`, `lease`, `context` and transition.
-    #[prost(message, repeated, tag = "24")]
-    pub instances: ::prost::alloc::vec::Vec<Outcome>,
-    #[prost(string, optional, tag = "25")]
-    pub lease: ::core::option::Option<::prost::alloc::string::String>,
     /// Whether a proposal with `create` has created the instance.
     #[prost(bool, tag = "26")]
     pub created: bool,
-    /// With `lease`: the milliseconds from the take until the earliest `timeout` of the instance ends
-    /// the lease. Absent if no `timeout` is running.
-    #[prost(uint64, optional, tag = "27")]
-    pub lease_ms: ::core::option::Option<u64>,
+    /// For a forced transition: the names of the tasks that it has started.
+    #[prost(string, repeated, tag = "27")]
+    pub started_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A step of a proposal through the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -197,27 +187,311 @@ pub struct Transaction {
     #[prost(string, optional, tag = "2")]
     pub timeout: ::core::option::Option<::prost::alloc::string::String>,
 }
+/// The completion of a task, as a step of a transaction.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TakeRequest {
+pub struct CompleteTask {
+    #[prost(string, tag = "1")]
+    pub lease: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub output: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PollRequest {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    /// Identifies this run of the worker, as in `HOST:PID:RANDOM`.
+    #[prost(string, tag = "2")]
+    pub worker: ::prost::alloc::string::String,
+    /// The names of the tasks that the worker handles.
+    #[prost(string, repeated, tag = "3")]
+    pub tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The most tasks to lease, from 1 (the default) to 1,000.
+    #[prost(uint32, optional, tag = "4")]
+    pub max: ::core::option::Option<u32>,
+    /// Leases only tasks with this key.
+    #[prost(string, optional, tag = "5")]
+    pub key: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "6")]
+    pub reports: ::prost::alloc::vec::Vec<Report>,
+    /// How long to wait for a task. A poll with reports never waits.
+    #[prost(string, optional, tag = "7")]
+    pub wait: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "8")]
+    pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PollResponse {
+    /// `ok`, or `rejected` with `code` and `detail`.
+    #[prost(string, tag = "1")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub code: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
+    /// It can be empty before `wait` has passed: poll again, with a new idempotency key.
+    #[prost(message, repeated, tag = "4")]
+    pub tasks: ::prost::alloc::vec::Vec<LeasedTask>,
+    /// One for each report, in the same order.
+    #[prost(message, repeated, tag = "5")]
+    pub results: ::prost::alloc::vec::Vec<ReportResult>,
+}
+/// How an attempt has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Report {
+    #[prost(string, tag = "1")]
+    pub lease: ::prost::alloc::string::String,
+    #[prost(oneof = "report::Action", tags = "2, 3, 4")]
+    pub action: ::core::option::Option<report::Action>,
+}
+/// Nested message and enum types in `Report`.
+pub mod report {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Complete {
+        #[prost(string, optional, tag = "1")]
+        pub output: ::core::option::Option<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Fail {
+        #[prost(message, optional, tag = "1")]
+        pub error: ::core::option::Option<super::TaskError>,
+        /// Makes this the last attempt.
+        #[prost(bool, tag = "2")]
+        pub permanent: bool,
+        /// The time until the next attempt, instead of the delay of the retry policy.
+        #[prost(uint64, optional, tag = "3")]
+        pub delay_ms: ::core::option::Option<u64>,
+    }
+    /// Gives the task back, without using up an attempt.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Release {
+        #[prost(uint64, optional, tag = "1")]
+        pub delay_ms: ::core::option::Option<u64>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        #[prost(message, tag = "2")]
+        Complete(Complete),
+        #[prost(message, tag = "3")]
+        Fail(Fail),
+        #[prost(message, tag = "4")]
+        Release(Release),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportRequest {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub reports: ::prost::alloc::vec::Vec<Report>,
+    #[prost(string, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportResponse {
+    /// `ok`, or `rejected` with `code` and `detail`.
+    #[prost(string, tag = "1")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub code: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
+    /// One for each report, in the same order.
+    #[prost(message, repeated, tag = "4")]
+    pub results: ::prost::alloc::vec::Vec<ReportResult>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Renewal {
+    #[prost(string, tag = "1")]
+    pub lease: ::prost::alloc::string::String,
+    /// Replaces the task's progress; up to 4 KiB.
+    #[prost(string, optional, tag = "2")]
+    pub progress: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenewRequest {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub leases: ::prost::alloc::vec::Vec<Renewal>,
+    #[prost(string, optional, tag = "3")]
+    pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RenewResponse {
+    /// `ok`, or `rejected` with `code` and `detail`.
+    #[prost(string, tag = "1")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub code: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
+    /// One for each lease of the request, in the same order.
+    #[prost(message, repeated, tag = "4")]
+    pub leases: ::prost::alloc::vec::Vec<RenewalResult>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancellationsRequest {
     #[prost(string, tag = "1")]
     pub machine: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
-    pub state: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub event: ::prost::alloc::string::String,
+    pub worker: ::prost::alloc::string::String,
+    /// The leases of the previous response. The call waits for one that is not among them.
+    #[prost(string, repeated, tag = "3")]
+    pub known: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "4")]
-    pub r#where: ::core::option::Option<::prost::alloc::string::String>,
-    #[prost(string, optional, tag = "5")]
-    pub data: ::core::option::Option<::prost::alloc::string::String>,
-    #[prost(string, optional, tag = "6")]
     pub wait: ::core::option::Option<::prost::alloc::string::String>,
-    #[prost(uint64, optional, tag = "7")]
-    pub after: ::core::option::Option<u64>,
-    #[prost(string, optional, tag = "8")]
+    #[prost(string, optional, tag = "5")]
     pub timeout: ::core::option::Option<::prost::alloc::string::String>,
-    /// The most instances to take, from 1 (the default) to 100.
-    #[prost(uint32, optional, tag = "9")]
-    pub max: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CancellationsResponse {
+    /// `ok`, or `rejected` with `code` and `detail`.
+    #[prost(string, tag = "1")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub code: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub detail: ::core::option::Option<::prost::alloc::string::String>,
+    /// The leases of all cancelled tasks that the worker has not reported yet.
+    #[prost(string, repeated, tag = "4")]
+    pub leases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// An attempt at a task, which the worker must now run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeasedTask {
+    /// The same in all attempts, so the handler can use it as an idempotency key.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub instance: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "4")]
+    pub key: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub input: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "6")]
+    pub attempt: u32,
+    #[prost(uint32, tag = "7")]
+    pub max_attempts: u32,
+    #[prost(string, tag = "8")]
+    pub lease: ::prost::alloc::string::String,
+    /// How long a renewal keeps the lease.
+    #[prost(uint64, tag = "9")]
+    pub lease_ms: u64,
+    /// The time from this response until the lease ends, unless it is renewed.
+    #[prost(uint64, tag = "10")]
+    pub expires_in_ms: u64,
+    /// The time from this response until the attempt times out.
+    #[prost(uint64, tag = "11")]
+    pub timeout_ms: u64,
+    /// The last progress that an earlier attempt recorded.
+    #[prost(string, optional, tag = "12")]
+    pub progress: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// What became of one report.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportResult {
+    /// `completed`, `retrying`, `released`, `handled`, `failed`, `cancelled`, `lease_lost`, or
+    /// `unprocessed`, in which case the report must be sent again.
+    #[prost(string, tag = "1")]
+    pub result: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<TaskError>,
+}
+/// A lease after its renewal.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewalResult {
+    /// `held`, `cancelled` or `lost`.
+    #[prost(string, tag = "1")]
+    pub status: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub expires_in_ms: u64,
+}
+/// Why an attempt or a task has failed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskError {
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub stack: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// An open task of an instance.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Task {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub task: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub instance: ::prost::alloc::string::String,
+    /// The path of the invoking state.
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
+    /// `scheduled`, `ready`, `running`, `failed` or `cancelling`.
+    #[prost(string, tag = "5")]
+    pub status: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "6")]
+    pub key: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(int64, tag = "7")]
+    pub priority: i64,
+    #[prost(uint32, tag = "8")]
+    pub attempt: u32,
+    #[prost(uint32, tag = "9")]
+    pub max_attempts: u32,
+    #[prost(uint64, tag = "10")]
+    pub created_ms: u64,
+    #[prost(uint64, optional, tag = "11")]
+    pub ready_ms: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "12")]
+    pub worker: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "13")]
+    pub lease: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "14")]
+    pub started_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "15")]
+    pub lease_expires_ms: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "16")]
+    pub progress: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "17")]
+    pub error: ::core::option::Option<TaskError>,
+    /// An output that was reported, but could not be applied.
+    #[prost(string, optional, tag = "18")]
+    pub output: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "19")]
+    pub attempts: ::prost::alloc::vec::Vec<Attempt>,
+}
+/// An attempt that has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Attempt {
+    #[prost(uint32, tag = "1")]
+    pub attempt: u32,
+    #[prost(string, tag = "2")]
+    pub worker: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub started_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub ended_ms: u64,
+    /// `completed`, `failed` or `released`.
+    #[prost(string, tag = "5")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    pub error: ::core::option::Option<TaskError>,
+}
+/// A task that a change has ended or cancelled.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EndedTask {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub task: ::prost::alloc::string::String,
+    /// `completed`, `failed` or `cancelled`.
+    #[prost(string, tag = "3")]
+    pub outcome: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "4")]
+    pub attempts: ::prost::alloc::vec::Vec<Attempt>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRequest {
@@ -397,6 +671,9 @@ pub struct Instance {
     /// The running timers, in the order in which they fire.
     #[prost(message, repeated, tag = "15")]
     pub timers: ::prost::alloc::vec::Vec<Timer>,
+    /// The open tasks.
+    #[prost(message, repeated, tag = "16")]
+    pub tasks: ::prost::alloc::vec::Vec<Task>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Timer {
@@ -535,7 +812,7 @@ pub struct Proof {
 }
 /// One record in the history of an instance. The value of `outcome` determines which of the optional
 /// fields apply. The other optional fields are absent.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Record {
     #[prost(string, tag = "1")]
     pub outcome: ::prost::alloc::string::String,
@@ -576,6 +853,9 @@ pub struct Record {
     /// For `timed_out`: the key of the timer under `after`, or `timeout`.
     #[prost(string, optional, tag = "18")]
     pub timer: ::core::option::Option<::prost::alloc::string::String>,
+    /// The tasks that this change has ended or cancelled.
+    #[prost(message, repeated, tag = "19")]
+    pub tasks: ::prost::alloc::vec::Vec<EndedTask>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryPage {
@@ -635,7 +915,7 @@ pub struct WatchRequest {
     pub from: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// One message of the `Watch` stream.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
     /// Pass this as `from` to resume after this message, on any node.
     #[prost(string, tag = "1")]
@@ -646,7 +926,7 @@ pub struct WatchResponse {
 }
 /// One change of an instance or a machine, sent on the `Watch` stream. `outcome` and the fields
 /// after it have the same meaning as in the message `Record`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Event {
     #[prost(string, tag = "1")]
     pub position: ::prost::alloc::string::String,
@@ -686,6 +966,8 @@ pub struct Event {
     pub original_time_ms: ::core::option::Option<u64>,
     #[prost(string, optional, tag = "19")]
     pub timer: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "20")]
+    pub tasks: ::prost::alloc::vec::Vec<EndedTask>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventsRequest {
@@ -908,11 +1190,11 @@ pub mod quorate_client {
                 .insert(GrpcMethod::new("quorate.v1.Quorate", "Transact"));
             self.inner.unary(req, path, codec).await
         }
-        /// Proposes an event to the instance that has been in a state the longest.
-        pub async fn take(
+        /// Reports the outcomes of tasks and leases new ones, in one log entry.
+        pub async fn poll_tasks(
             &mut self,
-            request: impl tonic::IntoRequest<super::TakeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Outcome>, tonic::Status> {
+            request: impl tonic::IntoRequest<super::PollRequest>,
+        ) -> std::result::Result<tonic::Response<super::PollResponse>, tonic::Status> {
             self.inner
                 .ready()
                 .await
@@ -922,9 +1204,81 @@ pub mod quorate_client {
                     )
                 })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Quorate/Take");
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/PollTasks",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Quorate", "Take"));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Quorate", "PollTasks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports the outcomes of tasks.
+        pub async fn report_tasks(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/ReportTasks",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Quorate", "ReportTasks"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Extends the leases of a worker, and records the progress of its tasks.
+        pub async fn renew_leases(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewRequest>,
+        ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/RenewLeases",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Quorate", "RenewLeases"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Waits until a task of a worker is cancelled.
+        pub async fn wait_for_cancellations(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancellationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancellationsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/WaitForCancellations",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Quorate", "WaitForCancellations"));
             self.inner.unary(req, path, codec).await
         }
         /// Deletes an instance and its history.
@@ -1202,11 +1556,29 @@ pub mod quorate_server {
             &self,
             request: tonic::Request<super::Transaction>,
         ) -> std::result::Result<tonic::Response<super::Outcome>, tonic::Status>;
-        /// Proposes an event to the instance that has been in a state the longest.
-        async fn take(
+        /// Reports the outcomes of tasks and leases new ones, in one log entry.
+        async fn poll_tasks(
             &self,
-            request: tonic::Request<super::TakeRequest>,
-        ) -> std::result::Result<tonic::Response<super::Outcome>, tonic::Status>;
+            request: tonic::Request<super::PollRequest>,
+        ) -> std::result::Result<tonic::Response<super::PollResponse>, tonic::Status>;
+        /// Reports the outcomes of tasks.
+        async fn report_tasks(
+            &self,
+            request: tonic::Request<super::ReportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
+        /// Extends the leases of a worker, and records the progress of its tasks.
+        async fn renew_leases(
+            &self,
+            request: tonic::Request<super::RenewRequest>,
+        ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status>;
+        /// Waits until a task of a worker is cancelled.
+        async fn wait_for_cancellations(
+            &self,
+            request: tonic::Request<super::CancellationsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancellationsResponse>,
+            tonic::Status,
+        >;
         /// Deletes an instance and its history.
         async fn delete(
             &self,
@@ -1562,23 +1934,23 @@ pub mod quorate_server {
                     };
                     Box::pin(fut)
                 }
-                "/quorate.v1.Quorate/Take" => {
+                "/quorate.v1.Quorate/PollTasks" => {
                     #[allow(non_camel_case_types)]
-                    struct TakeSvc<T: Quorate>(pub Arc<T>);
-                    impl<T: Quorate> tonic::server::UnaryService<super::TakeRequest>
-                    for TakeSvc<T> {
-                        type Response = super::Outcome;
+                    struct PollTasksSvc<T: Quorate>(pub Arc<T>);
+                    impl<T: Quorate> tonic::server::UnaryService<super::PollRequest>
+                    for PollTasksSvc<T> {
+                        type Response = super::PollResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::TakeRequest>,
+                            request: tonic::Request<super::PollRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Quorate>::take(&inner, request).await
+                                <T as Quorate>::poll_tasks(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1589,7 +1961,139 @@ pub mod quorate_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = TakeSvc(inner);
+                        let method = PollTasksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Quorate/ReportTasks" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportTasksSvc<T: Quorate>(pub Arc<T>);
+                    impl<T: Quorate> tonic::server::UnaryService<super::ReportRequest>
+                    for ReportTasksSvc<T> {
+                        type Response = super::ReportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quorate>::report_tasks(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportTasksSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Quorate/RenewLeases" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewLeasesSvc<T: Quorate>(pub Arc<T>);
+                    impl<T: Quorate> tonic::server::UnaryService<super::RenewRequest>
+                    for RenewLeasesSvc<T> {
+                        type Response = super::RenewResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RenewRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quorate>::renew_leases(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewLeasesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Quorate/WaitForCancellations" => {
+                    #[allow(non_camel_case_types)]
+                    struct WaitForCancellationsSvc<T: Quorate>(pub Arc<T>);
+                    impl<
+                        T: Quorate,
+                    > tonic::server::UnaryService<super::CancellationsRequest>
+                    for WaitForCancellationsSvc<T> {
+                        type Response = super::CancellationsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancellationsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quorate>::wait_for_cancellations(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WaitForCancellationsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -5,6 +5,7 @@
 //! subscribes to its request id, and gets its tasks in the moment in which its entry is applied.
 
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate::{Context, RequestId};
@@ -66,9 +67,13 @@ impl StateObserver for TaskObserver {
         let subscribers = context.request_id.as_ref().and_then(|id| self.polls().remove(id));
         // Only one subscriber gets the tasks, so that retries cannot multiply the work on this
         // thread. The others see their channel close, as after an error, and read for themselves.
-        if let Some(Subscriber { machine, cluster, tasks }) = subscribers.unwrap_or_default().pop()
-            && let Ok(leased) = view.leased_tasks(&machine, leases, cluster, context.timestamp_ms)
-        {
+        let Some(Subscriber { machine, cluster, tasks }) = subscribers.unwrap_or_default().pop()
+        else {
+            return;
+        };
+        let read = || view.leased_tasks(&machine, leases, cluster, context.timestamp_ms);
+        // This is a query, not part of the command, so even a panic must fail only its request.
+        if let Ok(Ok(leased)) = catch_unwind(AssertUnwindSafe(read)) {
             let _ = tasks.send(leased);
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{Cluster, DEADLINE, get, json_of, post, put_toml, send};
+use crate::support::{Cluster, DEADLINE, get, json_of, put_toml, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 

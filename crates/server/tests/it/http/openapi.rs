@@ -361,6 +361,7 @@ async fn the_document_suits_code_generators() {
             operation.get("requestBody").is_some(),
             matches!(method, "post" | "put" | "patch")
                 && !path.ends_with("init")
+                && !path.ends_with("time-zones/update")
                 && !path.ends_with("promote")
                 && !path.ends_with("migration"),
             "{method} {path}"

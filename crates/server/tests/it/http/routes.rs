@@ -8,7 +8,7 @@ async fn the_index_lists_exactly_the_existing_routes() {
     let (status, index) = cluster.get("/").await;
     assert_eq!((status, index["name"].as_str()), (200, Some("quorate")));
     let routes = index["routes"].as_array().unwrap();
-    assert_eq!(routes.len(), 62);
+    assert_eq!(routes.len(), 73);
     for route in routes {
         let path = path_of(route);
         let method = route["method"].as_str().unwrap().to_owned().leak();
@@ -41,11 +41,11 @@ async fn write_routes_reject_cross_site_requests() {
             );
             assert_eq!(
                 refused == (415, true),
-                matches!(method, "POST" | "PUT"),
+                matches!(method, "POST" | "PUT" | "PATCH"),
                 "{method} {path} as {media_type:?}: {refused:?}"
             );
         }
-        changing += usize::from(matches!(method, "POST" | "PUT"));
+        changing += usize::from(matches!(method, "POST" | "PUT" | "PATCH"));
     }
     assert!(changing >= 8, "the table lost its changing routes");
     assert_eq!(cluster.get("/v1/machines").await, before);

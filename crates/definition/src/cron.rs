@@ -63,7 +63,7 @@ pub struct Cron {
 }
 
 /// One item of the day or the weekday field. Sunday is 0 or 7.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Day {
     OfMonth(Set),
     OfWeek(Set),
@@ -79,7 +79,7 @@ enum Day {
 }
 
 /// A set of numbers from 0 to 63.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Set(u64);
 
 impl Set {
@@ -139,6 +139,9 @@ impl FromStr for Cron {
         if weekday != "*" {
             days.extend(WEEKDAY.items(weekday, Day::of_week)?);
         }
+        // Repeating a rare day would multiply the cost of a long search.
+        days.sort_unstable();
+        days.dedup();
         let cron = Cron {
             minutes: MINUTE.set(minute)?,
             hours: HOUR.set(hour)?,

@@ -68,13 +68,13 @@ fn a_cluster_uses_the_bundled_time_zones_until_an_operator_adopts_those_of_the_h
     };
     let findings = || dev.run(&["doctor", "-o", "json"]).json()["findings"].to_string();
     write(dir.path(), "tzdata.zi", "# version 2999a\nZ Tokyo 2 - EET\nL Tokyo Japan\n");
-    dev.run(&["time-zones", "show"]).check(0, &["none", "2999a"]);
+    dev.run(&["time-zones", "show"]).check(0, &["out:none", "out:2999a"]);
     assert!(!findings().contains("time_zones_outdated"), "no definition needs rules");
 
     dev.run(&["apply", &write(dir.path(), "daily.toml", DAILY)]).check(0, &[]);
     assert!(findings().contains("time_zones_outdated"));
     write(dir.path(), "Tokyo", "damaged");
-    dev.run(&["time-zones", "update"]).check(1, &["err:invalid rules for the time zone"]);
+    dev.run(&["time-zones", "update"]).check(6, &["err:invalid rules for the time zone"]);
     assert_eq!(hour_in_utc("daily/1"), 3);
 
     write(dir.path(), "Tokyo", two_hours_ahead());

@@ -91,7 +91,9 @@ mod tests {
         let read = |time| time + i64::from(rules.to_offset(Timestamp::constant(time, 0)).seconds());
         let mut firings = Vec::new();
         let mut done = read(middle - 86_400);
-        for time in (middle - 86_400..middle + 86_400).step_by(900).skip(1) {
+        // The schedules name only quarters of an hour, but a change can come at any time.
+        let minutes = (middle - 86_400..middle + 86_400).step_by(60).skip(1);
+        for time in minutes.filter(|time| time % 900 == 0 || *time == middle) {
             if cron.is_hourly() {
                 done = done.min(read(time) - 1);
             }

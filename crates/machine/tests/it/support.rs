@@ -57,7 +57,8 @@ impl Driver {
     pub(crate) fn fire_timeouts(&mut self) -> u64 {
         let begin = self.index;
         // `now_ms() + tick_ms` is the timestamp of the next log entry.
-        while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + self.tick_ms) {
+        while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + self.tick_ms)
+        {
             self.wake();
         }
         self.index - begin

@@ -11,9 +11,10 @@ const browser = await chromium.launch({ executablePath: chromiumPath() });
 try {
   // The demo adds this machine last.
   await expect(() => cluster.client.machines.get("support_ticket")).toPass({ timeout: 120_000 });
-  const viewport = { width: 1200, height: 1000 };
+  const viewport = { width: 1320, height: 1100 };
   const page = await browser.newPage({ viewport, deviceScaleFactor: 1.5, locale: "en-US" });
   await page.goto(cluster.url(routes.machine("shop_order")));
+  await page.getByRole("button", { name: "Stuck in" }).waitFor({ timeout: 60_000 });
   await page.locator(".map-dot").first().waitFor({ state: "attached", timeout: 60_000 });
   await page.getByRole("button", { name: "Show everything" }).dispatchEvent("click");
   // Lets the dot leave its state.

@@ -125,7 +125,10 @@ test("no return value makes a handler run again, or affects another task", async
   ];
   const values = [...bad, ...good];
   const output = { text: { type: "string", optional: true } };
-  const { start, drained } = await queue(t, values.length, { output, retry: { attempts: 5 } });
+  const { start, drained, errors } = await queue(t, values.length, {
+    output,
+    retry: { attempts: 5 },
+  });
   const handler = t.mock.fn<Handler>((task) => values[Number(task.instance)]);
   start(handler, { concurrency: values.length });
   const failed = (await drained()).map(({ instance, error }) => `${instance} ${error?.code}`);
@@ -134,6 +137,7 @@ test("no return value makes a handler run again, or affects another task", async
     bad.map((_, index) => `${index} output_invalid`),
   );
   assert.equal(handler.mock.callCount(), values.length);
+  await until(() => errors.some((error) => /output_invalid.*BigInt/.test(error)));
 });
 
 test("anything can be thrown, and an error is recorded with its stack and its cause", async (t) => {

@@ -13,7 +13,7 @@ export const TASK_MARKS = [
   { status: "failed", label: "failed", Icon: CircleX },
 ] as const;
 
-const compact = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 0 });
+const compact = new Intl.NumberFormat("en", { notation: "compact" });
 
 /** The tasks of a state as text, such as `charge: 2 running, 1 failed`. */
 export function describeTasks(tasks: StateTasks[] = []): string {

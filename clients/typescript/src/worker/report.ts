@@ -17,12 +17,14 @@ const MAX_CAUSES = 5;
 export class Report {
   readonly execution: Execution;
   readonly action: Schemas["Report"]["action"];
+  readonly error: Schemas["TaskError"] | undefined;
   readonly json: string;
   readonly bytes: number;
 
   constructor(execution: Execution, report: Schemas["Report"]) {
     this.execution = execution;
     this.action = report.action;
+    this.error = report.action === "fail" ? report.error : undefined;
     this.json = toJson(report);
     this.bytes = byteLength(this.json);
   }

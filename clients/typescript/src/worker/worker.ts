@@ -359,7 +359,8 @@ export class Worker<T extends MachineTypes = MachineTypes> {
     }
     this.#leases.delete(execution);
     if (result.result === "failed") {
-      const reason = result.error ? ` (${result.error.code}: ${result.error.message})` : "";
+      const error = result.error ?? report.error;
+      const reason = error ? ` (${error.code}: ${error.message})` : "";
       this.#warn(new Error(`the task has failed, and waits for an operator${reason}`), execution);
     } else if (result.result === "lease_lost" && performance.now() >= execution.heldUntil) {
       // A lease that ends before its time was ended on purpose, as by the handler's transaction.

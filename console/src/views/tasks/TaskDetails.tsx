@@ -29,7 +29,7 @@ export function describeTask(task: Task, now: number): string {
     case "running":
       return `on ${task.worker} for ${formatDuration(now - (task.started_ms ?? now))}`;
     case "cancelling":
-      return `waiting for ${task.worker} to stop`;
+      return `waiting for the worker ${task.worker} to stop`;
     case "failed":
       return "waiting for an operator";
   }

@@ -4,7 +4,7 @@ import logging
 import random
 import time
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from time import monotonic
 from typing import Any
 
@@ -12,7 +12,7 @@ from .._blocking.transport import Transport
 from .._errors import QuorateError, UnavailableError
 from .._machine import name_of
 from .._transport.request import Request, duration, encode, path, present, random_id
-from .._transport.retry import FAILOVER_AFTER, Call
+from .._transport.retry import FAILOVER_AFTER, BaseTransport, Call
 from .report import Report, of_invalid_output
 from .settings import Settings
 
@@ -22,7 +22,7 @@ log = logging.getLogger("quorate.worker")
 MAX_BATCH = 1000
 _MAX_BATCH_BYTES = 256 << 10
 #: The seconds for which a node may hold a request. They are few, so that the worker soon notices a
-#: paused node, and so that a stopping worker can let its last poll end.
+#: paused node, and knows closely enough when a lease has begun.
 _WAIT = 1.0
 #: Besides unavailability, the errors that can pass without anybody changing the worker.
 _PASSING = ("cost_exceeded", "invalid_response", "quota_exceeded", "request_timeout")
@@ -54,8 +54,11 @@ def batch_size(items: Iterable[bytes]) -> int:
 class Calls:
     """Retries through any outage, until `close`. It raises only errors that will not pass."""
 
-    def __init__(self, transport: Transport, settings: Settings, names: Sequence[str]) -> None:
-        self._transport = transport
+    def __init__(self, client: BaseTransport, settings: Settings, names: Sequence[str]) -> None:
+        # A blocking request is interrupted by closing its connection. So the worker shares none
+        # with its client, and the long poll, which ends first, shares none with the other calls.
+        self._transport = Transport(client.endpoints, client.certificates, client.token)
+        self._long_polls = Transport(client.endpoints, client.certificates, client.token)
         self._settings = settings
         self._names = names
         self._machine = name_of(settings.machine)
@@ -88,9 +91,14 @@ class Calls:
     def cancellations(self, known: Sequence[str]) -> Response:
         return self._send("cancellations", encode({"worker": self._worker, "known": known}), _WAIT)
 
+    def end_long_poll(self) -> None:
+        """Makes `poll` return without waiting any longer."""
+        self._long_polls.pool.close()
+
     def close(self) -> None:
         """Makes the calls in progress raise `RuntimeError`."""
         self._transport.pool.close()
+        self._long_polls.pool.close()
 
     def _poll_fields(self, slots: int) -> dict[str, Any]:
         return present(worker=self._worker, tasks=self._names, max=slots, key=self._settings.key)
@@ -109,6 +117,7 @@ class Calls:
         route = path("machines", self._machine, "tasks", operation)
         headers = {**self._settings.headers, "Content-Type": "application/json"}
         request = Request("POST", route, {"wait": duration(wait)}, body, headers, wait=wait)
+        transport = self._long_polls if operation == "poll" and wait else self._transport
         begin = None
         while True:
             if begin is None:
@@ -116,11 +125,18 @@ class Calls:
                 request.headers["Idempotency-Key"] = random_id()
             call = Call(self._settings.call_timeout + wait, begin=begin)
             try:
-                attempt = self._transport.send(request, call)
+                attempt = transport.send(request, call)
                 # If this process was paused, the response has waited in the socket, and its leases
                 # are older than they seem. A healthy node has responded by the time `latest`.
                 latest = attempt.started + request.expected_silence() + FAILOVER_AFTER
                 return Response(call.parse(request, attempt.body), min(monotonic(), latest))
+            except RuntimeError:
+                if transport is self._transport:
+                    raise
+                # The long poll was ended. It may have leased tasks, which a retry returns.
+                transport = self._transport
+                request = replace(request, query={}, wait=0)
+                continue
             except QuorateError as error:
                 is_expired = error.code == "request_id_expired"
                 if not (

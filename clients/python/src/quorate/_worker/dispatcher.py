@@ -237,6 +237,8 @@ class Dispatcher:
     # Leases
 
     def _check_deadlines(self, now: float) -> None:
+        if self._stop.is_requested():
+            self._calls.end_long_poll()
         if now >= self._stop.deadline and not self._is_past_deadline:
             self._is_past_deadline = True
             for execution in self._running:

@@ -7,7 +7,6 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar, overload
 
-from .._blocking.transport import Transport
 from .._machine import Machine
 from .._task import Task, TaskInput, TaskType
 from .._transport.retry import BaseTransport
@@ -117,10 +116,7 @@ class _BaseWorker:
         if not self._handlers:
             raise ValueError("the worker has no handler; register one with `task`")
         self._has_run = True
-        # With connections of its own, the worker can end its requests by closing them.
-        other = self._client_transport
-        transport = Transport(other.endpoints, other.certificates, other.token)
-        calls = Calls(transport, self._settings, list(self._handlers))
+        calls = Calls(self._client_transport, self._settings, list(self._handlers))
         return Dispatcher(self._settings, self._handlers, calls, Runner(loop), self._stop)
 
 

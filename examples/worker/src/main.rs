@@ -53,8 +53,8 @@ mod tests {
         let client = cluster.client();
         let worker = worker(client).await?.concurrency(1);
 
-        let empty = client.create(Jobs, Input::new("")).await?;
-        let hello = client.create(Jobs, Input::new("hello")).await?;
+        let empty = client.create(Jobs, Input { payload: String::new() }).await?;
+        let hello = client.create(Jobs, Input { payload: "hello".into() }).await?;
         worker.run_until(client.wait(Jobs, &hello.id).max_wait(Duration::from_secs(180))).await?;
         assert_eq!(client.get(Jobs, &hello.id).await?.state, State::Done);
         assert_eq!(client.get(Jobs, &empty.id).await?.tasks[0].status, TaskStatus::Failed);

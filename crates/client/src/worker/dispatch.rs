@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use quorate_api::task::{MAX_POLL_TASKS, MAX_REPORTS, Report, ReportResult, ReportStatus};
+use quorate_api::task::{self, MAX_POLL_TASKS, MAX_REPORTS, Report, ReportResult, ReportStatus};
 use tokio::task::{JoinError, JoinSet};
 
 use super::attempt::{Outcome, attempt};
@@ -167,7 +167,15 @@ impl<'a> Dispatcher<'a> {
             // An error is how a handler usually obeys a cancellation.
             _ if result.result == ReportStatus::Cancelled => None,
             Report::Fail { error, .. } => Some(result.error.unwrap_or(error)),
-            Report::Complete { .. } | Report::Release { .. } => result.error,
+            // The result has no reason if the node could not even parse the output.
+            Report::Complete { .. } if result.result == ReportStatus::Failed => {
+                Some(result.error.unwrap_or_else(|| task::TaskError {
+                    code: task::error_code::OUTPUT_INVALID.to_owned(),
+                    message: "the cluster cannot read the output".to_owned(),
+                    stack: None,
+                }))
+            }
+            Report::Complete { .. } | Report::Release { .. } => None,
         };
         if let Some(error) = error {
             self.run.warn(WorkerError::Failed {

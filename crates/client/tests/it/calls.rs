@@ -463,7 +463,8 @@ async fn connections_are_reused_and_no_request_is_written_twice() {
 #[tokio::test]
 async fn a_migration_plan_is_fetched_page_by_page() {
     let page = |state: &str, cursor: &str| {
-        let row = format!(r#"{{"version":1,"state":"{state}","instances":1}}"#);
+        let counts = r#""instances":1,"tasks_cancelled":0,"tasks_started":0"#;
+        let row = format!(r#"{{"version":1,"state":"{state}",{counts}}}"#);
         reply(200, &format!(r#"{{"machine":"m","version":2,"rows":[{row}],"cursor":{cursor}}}"#))
     };
     let fake = FakeServer::start(vec![page("A", r#""c1""#), page("B", "null")]).await;

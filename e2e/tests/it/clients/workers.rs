@@ -48,8 +48,8 @@ fn attempts(task: &Value) -> Vec<&str> {
 fn errors_progress_and_releases_reach_the_server(clients: &[&'static str]) {
     with_queues(clients, LONG_LEASE, |queue, _| {
         let flaky = json!([
-            [{ "do": "progress", "value": { "page": 3 } }, { "do": "raise" }],
-            [{ "do": "fail", "code": "busy" }],
+            [{ "do": "progress", "value": { "page": 3 } }, { "do": "fail", "code": "busy" }],
+            [{ "do": "raise" }],
             [{ "do": "progress", "value": 4 }, { "do": "hold" }],
         ]);
         queue.create_scripted("flaky", &flaky);
@@ -67,12 +67,12 @@ fn errors_progress_and_releases_reach_the_server(clients: &[&'static str]) {
         wait_until("the progress is visible", || queue.task("flaky")["progress"] == 4).unwrap();
         let task = queue.task("flaky");
         assert!(task["worker"].as_str().unwrap().starts_with(queue.client.name), "{task}");
-        let error = &task["attempts"][0]["error"];
+        let error = &task["error"];
         assert!(error["message"].as_str().unwrap().contains("boom"), "{error}");
         assert!(error["stack"].as_str().unwrap().contains("driver"), "{error}");
         queue.resume("flaky");
         let end = queue.wait_end("flaky", "Done");
-        assert_eq!(attempts(&end["tasks"][0]), ["error", "busy", "completed"]);
+        assert_eq!(attempts(&end["tasks"][0]), ["busy", "error", "completed"]);
         let second_start = json!({
             "event": "started", "instance": "flaky", "id": task["id"], "name": "work",
             "key": "acme", "attempt": 2, "max_attempts": 100, "last_progress": { "page": 3 },

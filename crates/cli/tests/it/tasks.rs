@@ -211,7 +211,8 @@ fn the_exit_code_chooses_between_a_retry_a_permanent_error_and_a_release() {
     job.create("permanent");
     job.work(r#"echo '{"code":"declined","message":"no funds"}'; exit 65"#);
     assert_eq!(job.task("permanent")["status"], "failed");
-    assert_eq!(job.task("permanent")["error"], json!({"code": "declined", "message": "no funds"}));
+    let shown = job.sh("quorate get job/permanent");
+    assert!(!shown.check(0, &["out:declined: no funds"]).stdout.contains("stack trace"));
 
     job.create("later");
     job.work(r#"echo '{"delay_ms":3600000}'; exit 1"#);

@@ -205,6 +205,7 @@ mod tests {
             to: "Running".to_owned(),
         };
         let good = HistoryRecord {
+            tasks: Vec::new(),
             context: None,
             kind: committed("start"),
             revision: 2,

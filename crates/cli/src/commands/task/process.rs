@@ -28,7 +28,7 @@ pub(super) struct Process {
 /// What a program has left behind.
 pub(super) struct Finished {
     pub(super) status: ExitStatus,
-    /// The start of stdout. It is longer than [`MAX_STDOUT_BYTES`] only if the program exceeded that.
+    /// The start of stdout. It exceeds [`MAX_STDOUT_BYTES`] only if the program has done so.
     pub(super) stdout: Vec<u8>,
     /// The end of stderr.
     pub(super) stderr: Vec<u8>,
@@ -66,7 +66,7 @@ impl Process {
             let read = read_stdout(self.child.stdout.take().expect("stdout is piped"), &mut stdout);
             let forward =
                 forward_stderr(self.child.stderr.take().expect("stderr is piped"), &mut stderr);
-            // All pipes are served at once, because a program blocks as soon as one of them is full.
+            // All pipes are served at once, because a program blocks as soon as one is full.
             let mut pipes = pin!(async { tokio::join!(write, read, forward) });
             let mut exit = pin!(self.wait(cancelled, kill_after));
             tokio::select! {

@@ -106,7 +106,9 @@ pub(crate) fn print_task(output: &mut Output, task: &Task) -> Result<(), CliErro
         rows.push(vec![format!("attempt {}", attempt.attempt), describe_attempt(attempt)]);
     }
     output.table(&["TASK", &task.task], rows)?;
-    if let Some(stack) = task.error.as_ref().and_then(|error| error.stack.as_ref()) {
+    if let Some(stack) = task.error.as_ref().and_then(|error| error.stack.as_ref())
+        && !stack.is_empty()
+    {
         output.line("stack trace:")?;
         // The indentation keeps a worker's text from imitating other lines of the output.
         for line in stack.lines() {

@@ -192,7 +192,7 @@ impl Handler {
             let message = format!(
                 "the output has more than {MAX_STDOUT_BYTES} bytes; store it elsewhere, and print a reference"
             );
-            return Err(TaskError::permanent(error_code::OUTPUT_INVALID, message));
+            return Err(TaskError::permanent(error_code::OUTPUT_INVALID, message).stack(""));
         }
         Ok(printed)
     }
@@ -233,9 +233,10 @@ fn failure(finished: &Finished, printed: &Map<String, Value>) -> TaskError {
     let last_line = stderr.lines().next_back().map(str::to_owned);
     let message = text("message").or(last_line).unwrap_or_else(|| status.to_string());
     let error = match delay {
-        _ if status.code() == Some(EXIT_PERMANENT) => TaskError::permanent(code, &message),
-        Some(delay) => TaskError::new(code, &message).delay(delay),
-        None => TaskError::new(code, &message),
+        _ if status.code() == Some(EXIT_PERMANENT) => TaskError::permanent(code, message),
+        Some(delay) => TaskError::new(code, message).delay(delay),
+        None => TaskError::new(code, message),
     };
-    if stderr.is_empty() || stderr == message { error } else { error.stack(stderr) }
+    // Even an empty stderr replaces the default, which is the stack of this worker's own code.
+    error.stack(stderr)
 }

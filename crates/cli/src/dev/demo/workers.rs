@@ -29,10 +29,9 @@ async fn charge(task: Task) -> Result<Value, TaskError> {
             return Ok(charged);
         }
         // No `onError` handles this code, so the task waits for an operator.
-        return Err(TaskError::permanent(
-            "unauthorized",
-            "the provider refused the store's API key",
-        ));
+        let error =
+            TaskError::permanent("unauthorized", "the provider refused the store's API key");
+        return Err(error.stack("POST https://payments.example.com/charges\n401 Unauthorized"));
     }
     match fastrand::u32(..100) {
         0..3 => Err(TaskError::permanent("declined", "the card has insufficient funds")),

@@ -34,13 +34,13 @@ struct Start {
 }
 
 /// Why a task must not start.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Obstacle {
-    NotReady,
     Paused,
     Order,
     Concurrency,
     Rate,
+    NotReady,
 }
 
 impl Obstacle {
@@ -284,8 +284,11 @@ impl Model {
     pub(in crate::declared::generated) fn check_startable(&mut self, startable: &[QueueName]) {
         for name in self.queues().collect::<Vec<_>>() {
             if startable.contains(&name) {
-                let has_task = self.tasks.of_queue(name).any(|task| self.obstacle(task).is_none());
-                self.require(has_task, "a poll is woken only for a task that can start", name);
+                // The smallest value is `None` if any task is free to start.
+                let obstacle = self.tasks.of_queue(name).map(|task| self.obstacle(task)).min();
+                if let Some(obstacle) = obstacle.unwrap_or(Some(Obstacle::NotReady)) {
+                    self.require(false, obstacle.rule(), name);
+                }
             } else if !self.has_backlog {
                 let missed = self.tasks.of_queue(name).find(|it| self.is_available(it)).cloned();
                 self.require(missed.is_none(), NOTHING_STARVES, missed);

@@ -76,7 +76,10 @@ impl Exchange {
         let age = self.first_sent.elapsed();
         if self.slots == 0 {
             let results = client.report_tasks(machine, reports).key(&self.key).age(age).await?;
-            return Ok(Polled { tasks: Vec::new(), results });
+            // A response is non-exhaustive, so another crate cannot write it as a literal.
+            let mut polled = Polled::default();
+            polled.results.extend(results);
+            return Ok(polled);
         }
         let max = u32::try_from(self.slots).unwrap_or(MAX_POLL_TASKS);
         let mut poll = client.poll_tasks(machine, &run.id, handlers.keys()).max(max);

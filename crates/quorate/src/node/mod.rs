@@ -127,9 +127,9 @@ impl<S> Node<S> {
 
     /// Returns the status of this node.
     ///
-    /// The node publishes its status immediately after a change of role or membership, and
-    /// otherwise every 20 to 100 ms, so the indices may lag slightly behind a call that has just
-    /// returned.
+    /// The node publishes a change of its role, its leader, its membership or `disk_full` before it
+    /// responds to the calls that the change ends. Otherwise it publishes every 20 to 100 ms, so
+    /// the indices may lag slightly behind a call that has just returned.
     ///
     /// # Examples
     ///

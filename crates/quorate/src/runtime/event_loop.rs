@@ -117,9 +117,9 @@ impl EventLoop {
                 self.handle(event)?;
             }
             self.tick();
-            let mut state_changed = false;
-            for effect in self.replica.drain() {
-                state_changed |= matches!(effect, Effect::RaftEvent(_));
+            let mut effects = self.replica.drain();
+            let state_changed = self.announce_changes(&mut effects)?;
+            for effect in effects {
                 self.execute(effect)?;
             }
             self.inbox_budget.end_turn(command_bytes, self.replica.pending_bytes());
@@ -130,6 +130,23 @@ impl EventLoop {
             }
             timer.as_mut().reset(self.next_deadline().into());
         }
+    }
+
+    /// Removes and executes the Raft events among `effects`, and publishes the status if there are
+    /// any. Returns whether there were.
+    ///
+    /// This precedes the other effects, because they wake callers. One that hears of a new leader or
+    /// a full disk must not find a status from before that change.
+    fn announce_changes(&mut self, effects: &mut Vec<Effect>) -> Result<bool, NodeError> {
+        let mut state_changed = false;
+        for event in effects.extract_if(.., |effect| matches!(effect, Effect::RaftEvent(_))) {
+            self.execute(event)?;
+            state_changed = true;
+        }
+        if state_changed {
+            self.publish(Instant::now());
+        }
+        Ok(state_changed)
     }
 
     fn next_deadline(&self) -> Instant {

@@ -1,13 +1,16 @@
 //! Leadership transfer.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use quorate::{AdminRefusal, ClusterError, Role, WasApplied};
+use quorate::{AdminRefusal, ClusterError, Node, NodeId, Role, WasApplied};
+use tokio::sync::mpsc;
 
 use crate::support::{
-    bounded, leader, n, new_cluster, shutdown, start, start_all, stop, transfer_to,
+    Words, bounded, leader, n, new_cluster, shutdown, start, start_all, stop, transfer_to,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,6 +37,44 @@ async fn any_node_can_request_a_leadership_transfer() {
     }
     let stopped = bounded(nodes[0].transfer_leadership()).await;
     assert_eq!(stopped, Err(ClusterError::Stopped { sent: false }));
+}
+
+/// Reports the leader in a node's status whenever it is woken. A waker runs on the thread that sends
+/// the response, so it sees what the fastest possible caller would see.
+struct StatusAtWake {
+    node: Node<Words>,
+    leaders: mpsc::Sender<Option<NodeId>>,
+}
+
+impl Wake for StatusAtWake {
+    fn wake(self: Arc<Self>) {
+        let _ = self.leaders.try_send(self.node.status().leader);
+    }
+}
+
+/// Regression test: a node responded first, and published its status afterwards.
+#[tokio::test(flavor = "multi_thread")]
+async fn status_shows_a_change_before_a_caller_hears_of_it() {
+    let mut cluster = new_cluster(2);
+    start_all(&mut cluster).await;
+    // On a busy host a transfer can fail, or another election can come first.
+    for _ in 0..10 {
+        let node = cluster.node(bounded(cluster.leader()).await);
+        let (leaders, mut woken) = mpsc::channel(1);
+        let waker = Waker::from(Arc::new(StatusAtWake { node: node.clone(), leaders }));
+        let mut context = Context::from_waker(&waker);
+        let mut transfer = pin!(node.transfer_leadership());
+        if transfer.as_mut().poll(&mut context).is_ready() {
+            continue;
+        }
+        let seen = bounded(woken.recv()).await.expect("the waker exists");
+        if let Poll::Ready(Ok(leader)) = transfer.poll(&mut context)
+            && seen == Some(leader)
+        {
+            return;
+        }
+    }
+    panic!("the status never showed the leader that the response named");
 }
 
 #[tokio::test(flavor = "multi_thread")]

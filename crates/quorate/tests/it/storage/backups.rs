@@ -18,7 +18,8 @@ use quorate_wal::disk::Disk;
 use quorate_wal::{RealDisk, SnapshotOptions, SnapshotWriter};
 
 use crate::support::{
-    Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots,
+    Words, bounded, elect_quickly, n, new_cluster, propose, shutdown, start, start_all, stop,
+    use_small_snapshots,
 };
 
 fn save(backup: Backup, path: &Path) -> io::Result<()> {
@@ -40,10 +41,8 @@ async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempf
 }
 
 async fn start_restored<S: StateMachine>(new: Recovered, machine: S) -> Node<S> {
-    // A single node has no competitors, so a short election timeout does no harm.
     let mut config = Config::default();
-    config.election_timeout = Duration::from_millis(50);
-    config.heartbeat = Duration::from_millis(10);
+    elect_quickly(&mut config);
     let builder =
         Node::builder(&new.directory).id(new.node).cluster_token(new.token).config(config);
     builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("the node starts")

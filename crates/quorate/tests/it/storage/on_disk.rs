@@ -11,12 +11,12 @@ use std::time::Duration;
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
-    BackupError, Checkpoint, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal,
+    BackupError, Checkpoint, Config, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal,
     ReadError, RequestId, Snapshot, StateMachine, WasApplied, storage_failed,
 };
 
 use super::recovery::copy;
-use crate::support::{bounded, failure, n, shutdown};
+use crate::support::{applied_index, bounded, elect_quickly, failure, n, shutdown};
 
 /// What each command adds to the unsaved changes.
 const CHANGE_BYTES: u64 = 1_000;
@@ -152,6 +152,9 @@ fn new_cluster(size: u64) -> TestCluster<Count> {
     config.segment_bytes = 128 << 10;
     config.min_snapshot_log_bytes = 32 << 10;
     config.max_unsaved_bytes = MAX_UNSAVED_BYTES;
+    if size == 1 {
+        elect_quickly(config);
+    }
     cluster
 }
 
@@ -238,8 +241,8 @@ async fn commands_wait_while_too_many_changes_are_unsaved() {
     let (node, probe) = start_all(&cluster).await.remove(0);
     let gate = probe.checkpoint_gate.lock().await;
     let release = async {
-        let waiting = node.wait(|status| status.commit_index >= 200 && status.applied_index >= 40);
-        bounded(waiting).await.expect("the node runs");
+        bounded(node.wait(|status| status.commit_index >= 200)).await.expect("the node runs");
+        until(|| probe.applied.load(SeqCst) >= 40).await;
         let applied = bounded(node.read_stale(|machine| machine.count)).await;
         assert_eq!(applied.expect("stale reads do not wait").value, 40);
         drop(gate);
@@ -259,16 +262,15 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     let gate = probe.checkpoint_gate.lock().await;
     let submit = |_| node.submit(Proposal::new("x".to_owned())).expect("the node accepts it");
     propose(&node, 2 * MAX_UNSAVED_BYTES / CHANGE_BYTES).await;
-    let is_quiet = node
-        .wait(|status| status.applied_index >= 40 && status.applied_index == status.commit_index);
-    let commit_index = bounded(is_quiet).await.expect("it runs").commit_index;
+    let applied = applied_index(&node).await;
     let waiting: Vec<_> = (0..5).map(submit).collect();
-    bounded(node.wait(|status| status.commit_index >= commit_index + 5)).await.expect("it runs");
+    bounded(node.wait(|status| status.commit_index >= applied + 5)).await.expect("it runs");
     probe.fail_writes(Some(ErrorKind::StorageFull));
     drop(gate);
     for pending in waiting {
         let error = bounded(pending).await.expect_err("there is no room for its changes");
         assert_eq!(error.applied(), WasApplied::Unknown);
+        assert!(node.status().disk_full);
     }
     probe.fail_writes(None);
     bounded(node.wait(|status| !status.disk_full && status.is_leader())).await.expect("it runs");
@@ -480,6 +482,8 @@ async fn backup_and_lost_quorum_recovery_keep_the_state() {
         shutdown(node).await;
     }
 
+    let mut config = Config::default();
+    elect_quickly(&mut config);
     let options = RestoreOptions::default();
     let restored = restore(dir.path().join("backup"), dir.path().join("restored"), &options);
     let survey = Survey::open([cluster.data_dir(survivor.id())], 1);
@@ -489,6 +493,7 @@ async fn backup_and_lost_quorum_recovery_keep_the_state() {
         let (new, probe) = (new.expect("a new cluster"), Arc::default());
         for _ in 0..2 {
             let builder = Node::builder(&new.directory).id(new.node).cluster_token(&new.token);
+            let builder = builder.config(config.clone());
             let node = builder.start(Count::with(&probe)).await.expect("the node starts");
             assert_eq!(count(&node).await, expected);
             until(|| !has_file(&new.directory, "received")).await;

@@ -12,7 +12,9 @@ use quorate_raft::entry::HardState;
 use quorate_raft::types::WriteNumber;
 use quorate_wal::{DataDir, Log, LogOptions, RealDisk, WriteRequest};
 
-use crate::support::{Words, bounded, n, new_cluster, shutdown, start_all};
+use crate::support::{
+    Words, applied_index, bounded, elect_quickly, n, new_cluster, shutdown, start_all,
+};
 
 /// The state of the directories after each step of a recovery, in order.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -41,7 +43,7 @@ async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     for number in 0..10 {
         bounded(nodes[0].propose(format!("word {number}"))).await.expect("a quorum is running");
     }
-    let all = nodes[0].status().last_index;
+    let all = applied_index(&nodes[0]).await;
     for node in &nodes {
         bounded(node.wait(|status| status.persisted_index >= all)).await.expect("the node runs");
     }
@@ -101,7 +103,8 @@ fn recover(old: &[PathBuf], into: &Path, give_up: ClusterId) -> Result<Recovered
 
 /// Checks that the new cluster holds all acknowledged writes of the old cluster, and accepts new
 /// writes.
-async fn serves(recovered: &Recovered, config: Config) {
+async fn serves(recovered: &Recovered, mut config: Config) {
+    elect_quickly(&mut config);
     let builder = Node::builder(&recovered.directory)
         .id(recovered.node)
         .cluster_token(recovered.token.clone());

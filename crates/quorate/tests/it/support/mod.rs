@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate::testing::TestCluster;
 use quorate::{
-    AdminRefusal, ClusterError, Context, NewMember, Node, NodeBuilder, NodeError, NodeId,
+    AdminRefusal, ClusterError, Config, Context, NewMember, Node, NodeBuilder, NodeError, NodeId,
     NodeStatus, Snapshot, StateMachine,
 };
 
@@ -71,6 +71,19 @@ pub(crate) fn use_small_snapshots(cluster: &mut Cluster) {
     config.segment_bytes = 128 << 10;
     config.min_snapshot_log_bytes = 16 << 10;
     config.snapshot_chunk_bytes = 1000;
+}
+
+/// Shortens the election timeout, for which a node waits after a restart. Use it only for a sole
+/// voter, which cannot lose its leadership on a busy host.
+pub(crate) fn elect_quickly(config: &mut Config) {
+    config.election_timeout = Duration::from_millis(120);
+    config.heartbeat = Duration::from_millis(40);
+}
+
+/// Returns the index that `node` has applied. Unlike the status, it covers every call that has
+/// returned.
+pub(crate) async fn applied_index<S: StateMachine>(node: &Node<S>) -> u64 {
+    bounded(node.read_stale(|_| ())).await.expect("the node runs").applied.index.0
 }
 
 pub(crate) fn addresses(cluster: &Cluster) -> Vec<(u64, String)> {

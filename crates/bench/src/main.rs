@@ -54,7 +54,7 @@ const EXAMPLES: &str = "Examples:
   quorate-bench timers --nodes 1 --instances 20000000
   quorate-bench live --quorate path/to/older/quorate
   quorate-bench queue --batches 10
-  quorate-bench backlog --nodes 1 --jobs 1000000
+  quorate-bench workers --idle-workers 300
   quorate-bench day --window 1000 --bytes 100 --seconds 60
   quorate-bench overload --window 1000 --bytes 1000000 --seconds 10";
 
@@ -94,8 +94,8 @@ enum Benchmark {
     Compare(compare::CompareArgs),
     /// Jobs per second through a queue, compared with PostgreSQL (needs it)
     Queue(queue::throughput::QueueArgs),
-    /// How fast long queues drain, what idle workers cost, and how soon a handler is cancelled
-    Backlog(queue::backlog::BacklogArgs),
+    /// What idle workers cost, and how soon a handler is cancelled
+    Workers(queue::workers::WorkersArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),
     /// Reset random peer connections under load; fail if that causes an election
@@ -188,8 +188,8 @@ fn main() -> Result<()> {
         Benchmark::Queue(args) => {
             in_temp_dir(&args.cluster.dir, |dir| queue::throughput::measure(&args, dir))
         }
-        Benchmark::Backlog(args) => {
-            in_temp_dir(&args.cluster.dir, |dir| queue::backlog::measure(&args, dir))
+        Benchmark::Workers(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| queue::workers::measure(&args, dir))
         }
         Benchmark::Failover(args) => in_temp_dir(&args.dir, |dir| failover::measure(&args, dir)),
         Benchmark::Resets(args) => in_temp_dir(&args.load.dir, |dir| resets::measure(&args, dir)),

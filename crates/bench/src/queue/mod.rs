@@ -1,7 +1,7 @@
-//! Job queues: their throughput compared with PostgreSQL, and what waiting jobs and workers cost.
+//! Job queues: their throughput compared with PostgreSQL, and what waiting workers cost.
 
-pub(crate) mod backlog;
 pub(crate) mod throughput;
+pub(crate) mod workers;
 
 use std::io::Write;
 
@@ -46,19 +46,12 @@ impl Queue {
         Ok(Queue { connection: Connection::open(address).await?, held: Vec::new() })
     }
 
-    /// Creates the jobs with these numbers. With `tenants`, they are spread over that many values
-    /// of the field `tenant`.
-    async fn enqueue(
-        &mut self,
-        numbers: impl Iterator<Item = u64>,
-        tenants: Option<u64>,
-    ) -> Result<()> {
+    /// Creates the jobs with these numbers.
+    async fn enqueue(&mut self, numbers: impl Iterator<Item = u64>) -> Result<()> {
         let job = |number: u64| {
-            let tenant =
-                tenants.map_or(String::new(), |len| format!(r#""tenant":{},"#, number % len));
             let input: String =
                 std::iter::repeat_with(fastrand::alphanumeric).take(INPUT_BYTES).collect();
-            (id(number), format!(r#""context":{{{tenant}"input":"{input}"}}"#))
+            (id(number), format!(r#""context":{{"input":"{input}"}}"#))
         };
         match &numbers.map(job).collect::<Vec<_>>()[..] {
             [(id, context)] => {
@@ -129,15 +122,15 @@ impl Queue {
     }
 }
 
-/// Creates the jobs with the numbers below `len`. See [`Queue::enqueue`] for `tenants`.
-async fn fill(address: &str, len: u64, tenants: Option<u64>) -> Result<()> {
+/// Creates the jobs with the numbers below `len`.
+async fn fill(address: &str, len: u64) -> Result<()> {
     let mut callers = JoinSet::new();
     for caller in 0..FILL_CALLERS {
         let mut queue = Queue::open(address).await?;
         callers.spawn(async move {
             let mut first = caller * FILL_BATCH;
             while first < len {
-                queue.enqueue(first..len.min(first + FILL_BATCH), tenants).await?;
+                queue.enqueue(first..len.min(first + FILL_BATCH)).await?;
                 first += FILL_CALLERS * FILL_BATCH;
             }
             anyhow::Ok(())

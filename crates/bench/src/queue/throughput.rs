@@ -111,7 +111,7 @@ fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
         let mut cluster = Cluster::start(&args.cluster, dir).await?;
         cluster.define(MACHINE, DEFINITION).await?;
         let leader = cluster.leader().await?;
-        fill(&leader.address, args.backlog, None).await?;
+        fill(&leader.address, args.backlog).await?;
         let (mut workers, started) = (JoinSet::new(), Instant::now());
         let end = started + Duration::from_secs(args.seconds);
         for worker in 1..=args.workers {
@@ -120,7 +120,7 @@ fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
                 let mut next = worker << 40;
                 let mut finished = 0;
                 while Instant::now() < end {
-                    queue.enqueue(next..next + batch, None).await?;
+                    queue.enqueue(next..next + batch).await?;
                     next += batch;
                     // A real worker would complete these with its next poll. They get a call of
                     // their own, so that both systems commit equally often.

@@ -11,7 +11,7 @@ use crate::definition::Definition;
 use crate::diagnostic::{Report, Span};
 use crate::expr::Data;
 use crate::syntax::tree::{Item, KeyPath, Value};
-use crate::task::STOPPED_EVENT;
+use crate::task::{Invoke, STOPPED_EVENT};
 
 /// A handler: its state (`None` for the root), and its event or wildcard.
 type HandlerKey = (Option<StateId>, u16);
@@ -33,13 +33,16 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         if !node.on_done.is_empty() && !has_final {
             warn(format!("`onDone` is never taken, because {name:?} has no final child"), None);
         }
+        if is_stranded_by_success(definition, id) {
+            let message = format!("an instance never leaves {name:?} once its task has completed");
+            let hint = "add `onDone` to its `invoke`, with the next state as the target";
+            warn(message, Some(hint.to_owned()));
+            continue;
+        }
         if !definition.is_leaf(id) || definition.is_final(id) || !exits.is_empty() {
             continue;
         }
-        if node.invoke.is_some() {
-            let hint = "add `onDone` to its `invoke`, with the next state as the target";
-            warn(format!("an instance never leaves {name:?}"), Some(hint.to_owned()));
-        } else if node.is_final {
+        if node.is_final {
             let hint =
                 "add `onDone` to its parent, with a final state at the top level as the target";
             warn(
@@ -57,6 +60,8 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         dead_transitions(definition, state, &used, report);
         unknown_zones(state, report);
         starved_timers(state, report);
+        missing_reentries(definition, state, report);
+        unknown_task_events(definition, state, report);
     }
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
@@ -186,6 +191,53 @@ fn skipped_tasks(definition: &Definition, draft: &Draft, report: &mut Report) {
         let message = format!("the state is left before the task {:?} is done", invoke.task.name);
         let path = join(&state.key_path, "invoke");
         report.warning(invoke.key_span, &path, message, Some(hint.to_owned()));
+    }
+}
+
+/// Whether `state` is a leaf with a task, and nothing but a failure of that task leads out of it.
+fn is_stranded_by_success(definition: &Definition, state: StateId) -> bool {
+    let Some(invoke) = definition.invoke(state) else { return false };
+    let active = definition.active(state);
+    let outer_tasks = active.clone().skip(1).filter_map(|node| node.invoke.as_ref());
+    let handlers = active.clone().flat_map(|node| &node.handlers);
+    let timers = active.clone().flat_map(|node| &node.timers);
+    let mut transitions = active
+        .flat_map(|node| &node.always)
+        .chain(&invoke.on_done)
+        .chain(outer_tasks.flat_map(Invoke::transitions))
+        .chain(handlers.flat_map(|(_, handler)| handler.transitions()))
+        .chain(timers.flat_map(|timer| &definition.timer(*timer).transitions));
+    definition.is_leaf(state) && transitions.all(|transition| transition.target.is_none())
+}
+
+/// Warns of an outcome that targets its own leaf without `reenter`. That reads like "try again",
+/// but leaves the instance without a task, and so without anything that an operator would notice.
+fn missing_reentries(definition: &Definition, state: &DraftState, report: &mut Report) {
+    let Some(invoke) = &state.invoke else { return };
+    let Some(leaf) = state.id.filter(|id| definition.is_leaf(*id)) else { return };
+    for (key, drafts) in [("onDone", &invoke.on_done), ("onError", &invoke.on_error)] {
+        if drafts.iter().any(|it| it.transition.target == Some(leaf) && !it.transition.reenter) {
+            let message = format!("`{key}` targets its own state, but does not run the task again");
+            let reenter = assignment(report, "reenter", "true");
+            let hint = format!("add {reenter} to run it again, or remove the target to stay");
+            let path = join(&join(&state.key_path, "invoke"), key);
+            report.warning(invoke.key_span, &path, message, Some(hint));
+        }
+    }
+}
+
+/// Warns of a handler such as `invoke.done`, which waits for an event that only looks built in.
+fn unknown_task_events(definition: &Definition, state: &DraftState, report: &mut Report) {
+    if definition.tasks().is_empty() {
+        return;
+    }
+    for (event, _) in &state.on {
+        if event.starts_with("invoke.") && event != STOPPED_EVENT {
+            let message = format!("no task causes an event that matches {event:?}");
+            let hint = "use `invoke.stopped`, or the `onDone` or `onError` of `invoke`";
+            let path = join(&join(&state.key_path, "on"), event);
+            report.warning(state.key_span, &path, message, Some(hint.to_owned()));
+        }
     }
 }
 

@@ -20,6 +20,8 @@ use crate::task::{Concurrency, MAX_COUNT, MAX_TASKS, Rate, Retry, Task};
 const DEFAULT_RETRY: Retry = Retry { attempts: 5, delay_ms: 1_000, max_delay_ms: 5 * 60_000 };
 const DEFAULT_TIMEOUT_MS: u64 = 10 * 60_000;
 const DEFAULT_LEASE_MS: u64 = 30_000;
+/// A renewal is a write, and an election can hold that up for longer than a lease below this length.
+const SHORT_LEASE_MS: u64 = 1_000;
 
 impl StateReader<'_, '_> {
     /// Returns each task that one of the states in `sources` invokes, sorted by name. `top` is the
@@ -79,6 +81,7 @@ impl StateReader<'_, '_> {
             done_name: format!("(done {name})").into(),
             error_name: format!("(error {name})").into(),
         };
+        settings.check_lease(&task, report);
         settings.check_order(&task, report);
         task
     }
@@ -220,6 +223,17 @@ impl<'a> Settings<'a> {
         let per_key = limits.count("perKey", report);
         let per_ms = limits.duration("per", 1, report)?;
         Some(Rate { max, per_key, per_ms })
+    }
+
+    /// A short lease is only a warning, because tests have a use for it.
+    fn check_lease(&self, task: &Task, report: &mut Report) {
+        if let Some(found) = find(self.members, "lease")
+            && task.lease_ms < SHORT_LEASE_MS
+        {
+            let message = "so short a lease can expire before a healthy worker renews it";
+            let hint = "the task would then run twice; allow several seconds".to_owned();
+            report.warning(found.key_span, &join(&self.path, "lease"), message, Some(hint));
+        }
     }
 
     /// Warns of settings that `ordered` overrules.

@@ -449,6 +449,11 @@ impl<'a, 'n> Parser<'a, 'n> {
                 self.expect("(")?;
                 self.function(at, &name)
             }
+            _ if self.names.context.iter().any(|field| field.name == name) => {
+                let mut error = self.unknown(at, "name", name, std::iter::empty());
+                error.hint = Some(format!("to read the context field, write ctx.{name}"));
+                Err(error)
+            }
             _ => {
                 let locals = self.locals.iter().map(|local| local.0);
                 let mut error = self.unknown(at, "name", name, locals.chain(VARIABLES));

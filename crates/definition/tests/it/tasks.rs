@@ -136,6 +136,7 @@ fn each_mistake_has_one_error_with_a_position_and_a_hint() {
         tasks.t.priority = 'ctx.tier'
         tasks.t.key = '[ctx.n]'
         tasks.t.key = 'ctx.teir'
+        tasks.t.key = 'tier'
         tasks.t.concurrency = {}
         tasks.t.concurrency.max = 0
         tasks.t.concurrency.perKey = 1
@@ -184,9 +185,33 @@ fn what_defeats_a_task_gets_a_warning() {
         states.A.always = 'B'
         states.A.on.'invoke.stopped' = 'B'
         states.A.invoke.onDone = 'C'; states.C.invoke.task = 't'
+        states.A.invoke.onDone = 'C'; states.C.invoke = { task = 't', onError = 'End' }
+        states.A.invoke.onDone = 'C'; states.C.invoke = { task = 't', onDone.assign.n = '1' }
+        states.A.invoke.onDone = 'A'
+        states.A.invoke.onError = 'A'
+        states.B.on.'invoke.stoped' = 'End'
+        states.B.on.'invoke.*' = 'End'
+        tasks.t.lease = '30ms'
         tasks.t = { ordered = true, priority = 'ctx.n' }
         tasks.t = { ordered = true, key = 'id', concurrency.perKey = 2 }";
     insta::assert_snapshot!(diagnose(cases, |checked| checked.warnings));
+}
+
+#[test]
+fn a_task_needs_no_next_state_if_something_else_leads_on() {
+    for way_out in [
+        "states.P.on.next = 'End'",
+        "states.P.after.1h = 'End'",
+        "states.P.always = { guard = 'ctx.n > 0', target = 'End' }",
+        "states.P.invoke = { task = 't', onDone = 'End' }",
+        "states.P.states.C.invoke.onDone = { target = 'C', reenter = true }",
+    ] {
+        let lines = format!(
+            "states.A.invoke.onDone = 'P'; states.P.initial = 'C'; \
+             states.P.states.C.invoke.task = 'u'; {way_out}"
+        );
+        assert_eq!(checked(&lines).strict().errors, [], "{way_out}");
+    }
 }
 
 #[test]

@@ -55,8 +55,12 @@ test("failed tasks lead from the start page to their repair, singly and in bulk"
 }) => {
   await failedJobs(cluster, "mail", "bounced", "full", "spam", "busy");
   const dialog = page.getByRole("dialog");
+  // They are listed even if the search for stuck states fails.
+  await page.route("**/statistics*", (route) => route.fulfill({ status: 400 }));
   await page.goto(cluster.url(routes.overview));
+  await expect(page.getByText("Cannot search for stuck states")).toBeVisible();
   await page.getByRole("link", { name: "mail / send", exact: true }).click();
+  await page.unrouteAll();
   await expect(page.getByRole("heading", { name: "4 failed tasks" })).toBeVisible();
 
   await page.getByRole("link", { name: "bounced" }).click();

@@ -9,7 +9,7 @@ import { useClient } from "../api/session";
 import { isUnpolled, useTaskQueues } from "../api/tasks";
 import { Loaded, Notice, type Tone } from "../components/Notice";
 import { Badge, Card } from "../components/parts";
-import { formatDuration, plural } from "../format";
+import { describeError, formatDuration, plural } from "../format";
 import { type Chart, toChart, toFigures } from "../map";
 import { routes } from "../routes";
 import { MachineCard } from "./Machines";
@@ -72,11 +72,16 @@ function Attention({ machines }: { machines: string[] }) {
     refetchInterval: (REFRESH_MS * limit) / SEARCHED_MACHINES,
     placeholderData: keepPreviousData,
   });
-  const data = queues.data && stuck.data && [...queueProblems(queues.data), ...stuck.data];
-  const { error, dataUpdatedAt } = queues.error ? queues : stuck;
+  // Failed tasks do not wait for the search, which is slow and fails if any one machine does.
+  const known = queues.data && [...queueProblems(queues.data), ...(stuck.data ?? [])];
+  const data = stuck.data || known?.length ? known : undefined;
+  const error = queues.error ?? (data ? null : stuck.error);
   return (
     <Card title="Needs attention">
-      <Loaded query={{ data, error, dataUpdatedAt }}>
+      {data && stuck.error && (
+        <Notice tone="warn">Cannot search for stuck states: {describeError(stuck.error)}</Notice>
+      )}
+      <Loaded query={{ data, error, dataUpdatedAt: queues.dataUpdatedAt }}>
         {(problems) =>
           problems.length > 0 ? (
             <ul className="problems">

@@ -116,9 +116,11 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     };
     let orders = |dev: &Dev| get(dev, "/v1/machines/shop_order/count")["total"].as_u64();
     let wait_for_a_new_order = |dev: &Dev| {
-        wait_until("the cluster responds", &|| orders(dev).is_some());
-        let before = orders(dev).expect("a count");
-        wait_until("an order arrives", &|| orders(dev) > Some(before));
+        // Any count can fail during an election, so this compares with the first that succeeds.
+        let first = std::cell::OnceCell::new();
+        wait_until("an order arrives", &|| {
+            orders(dev).is_some_and(|count| count > *first.get_or_init(|| count))
+        });
     };
 
     let dev = Dev::start_with(3, dir.path(), &["--demo"]);

@@ -585,11 +585,13 @@ impl LossyProxy {
         std::thread::spawn(move || {
             let mut lost = false;
             for caller in listener.incoming() {
-                let (mut caller, mut called) =
-                    (caller.expect("a caller"), TcpStream::connect(&member).expect("it listens"));
-                let request = read_message(&mut caller);
+                let mut caller = caller.expect("a caller");
+                // A node may be killed before it has sent its request. The member would wait for
+                // the rest until its timeout, and so hold up all later callers of this proxy.
+                let Some(request) = read_message(&mut caller) else { continue };
+                let mut called = TcpStream::connect(&member).expect("it listens");
                 called.write_all(&request).expect("it reads");
-                let response = read_message(&mut called);
+                let Some(response) = read_message(&mut called) else { continue };
                 let adds = request.starts_with(b"POST /v1/cluster/members ");
                 if adds && !lost {
                     lost = true;
@@ -603,20 +605,20 @@ impl LossyProxy {
     }
 }
 
-/// One HTTP message with its body.
-fn read_message(stream: &mut TcpStream) -> Vec<u8> {
+/// One HTTP message with its body, or `None` if the connection ends first.
+fn read_message(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     loop {
         let text = String::from_utf8_lossy(&bytes).to_ascii_lowercase();
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
             let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             if body.len() >= len.map_or(0, |len| len.parse().expect("a number")) {
-                return bytes;
+                return Some(bytes);
             }
         }
         let mut chunk = [0; 4096];
         match stream.read(&mut chunk) {
-            Ok(0) | Err(_) => return bytes,
+            Ok(0) | Err(_) => return None,
             Ok(len) => bytes.extend_from_slice(&chunk[..len]),
         }
     }

@@ -124,17 +124,19 @@ fn an_import_retries_until_its_timeout() {
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
     let address = socket.local_addr().expect("a bound socket has an address").to_string();
     let dir = tempfile::tempdir().expect("a directory");
-    let file = write(dir.path(), "rows.csv", "id,event\na,start\n");
-    let arguments =
-        ["--endpoint", &address, "import", &file, "--machine", "lifecycle", "--timeout"];
+    let arguments = ["--endpoint", &address, "import", "--machine", "lifecycle", "--timeout"];
     // Regression test: an import waited for a minute without any message.
     let waiting = "err:waiting: no node responded: cannot connect to";
-    for (timeout, words) in
-        [("10ms", "err:no response for"), ("4", waiting), ("4s", "err:see --timeout")]
-    {
-        quorate(&[&arguments[..], &[timeout]].concat())
-            .check(6, &[words, "err:connection refused"]);
-    }
+    let cases = [("10ms", "err:no response for"), ("4", waiting), ("4s", "err:see --timeout")];
+    std::thread::scope(|scope| {
+        for (timeout, words) in cases {
+            let file = write(dir.path(), &format!("{timeout}.csv"), "id,event\na,start\n");
+            scope.spawn(move || {
+                quorate(&[&arguments[..], &[timeout, &file]].concat())
+                    .check(6, &[words, "err:connection refused"]);
+            });
+        }
+    });
 }
 
 /// A node that hangs: it accepts connections and never responds. Returns its address and the first

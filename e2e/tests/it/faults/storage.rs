@@ -43,8 +43,12 @@ fn has_unfinished_file(directory: &Path) -> bool {
     })
 }
 
-/// Polls often, because the conditions here hold for milliseconds.
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    quorate_e2e::wait_until(what, condition).unwrap();
+}
+
+/// Polls often, for conditions that hold only for milliseconds.
+fn spin_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < TIMEOUT, "timed out until {what}");
@@ -98,12 +102,12 @@ fn kill_at(cluster: &mut Cluster, victim: usize, moment: Moment, delay: Duration
         let old_tables = files(&state.join("tables"));
         cluster.start_node(victim).unwrap();
         // An install clears the store, and then writes it in one commit.
-        wait_until("the store is replaced", || {
+        spin_until("the store is replaced", || {
             let tables = files(&state.join("tables"));
             !tables.is_empty() && !tables.iter().any(|table| old_tables.contains(table))
         });
     } else {
-        wait_until("the store is written", || moment.is_writing(&state));
+        spin_until("the store is written", || moment.is_writing(&state));
     }
     std::thread::sleep(delay);
     cluster.kill(victim).unwrap();
@@ -260,9 +264,11 @@ fn a_flipped_bit_in_an_old_event_on_each_node_stops_nobody() {
             cluster.metric(node, "quorate_store_damaged").unwrap() == 1
         });
     }
-    let doctor = cluster.cli(&["doctor"]).unwrap();
-    let findings = String::from_utf8_lossy(&doctor.stdout);
-    assert!(findings.contains("the store of node 2 is damaged"), "{findings}");
+    // The doctor leaves out a node that is slow to respond.
+    wait_until("the doctor finds the damage", || {
+        let doctor = cluster.cli(&["doctor"]).unwrap();
+        String::from_utf8_lossy(&doctor.stdout).contains("the store of node 2 is damaged")
+    });
     for id in ids {
         let output = cluster.cli(&["history", &format!("doc/{id}")]).unwrap();
         assert!(output.status.success(), "the client tries another node: {output:?}");
@@ -369,7 +375,7 @@ async fn a_node_pauses_while_a_checkpoint_has_no_space() {
 
     let failed = || cluster.metric(0, "quorate_checkpoints_failed_total").unwrap();
     // The store gives up its reserve, and compactions free space too.
-    wait_until("checkpoints keep failing", || {
+    spin_until("checkpoints keep failing", || {
         disk.fill().unwrap();
         failed() >= 3 && cluster.metric(0, "quorate_disk_full").unwrap() == 1
     });

@@ -3,7 +3,6 @@
 
 use std::time::Instant;
 
-use quorate_api::batch::Mutation;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_client::{Accepted, Client, ClientError};
 use quorate_e2e::fault::clock::Clocks;
@@ -20,6 +19,17 @@ async fn propose(client: &Client, id: &str, event: &str, key: &str) -> u64 {
     let outcome = client.propose("lifecycle", id, event).key(key).await.unwrap().outcome;
     let Accepted::Committed(committed) = outcome else { panic!("{event}: {outcome:?}") };
     committed.index
+}
+
+/// Creates the instance `wide/one`. It rejects the event `back`, and allows `events` others, whose
+/// names have 64 bytes.
+async fn create_wide(client: &Client, events: usize) {
+    let events: String = (0..events).map(|number| format!("on.{number:x>64} = \"B\"\n")).collect();
+    let definition = format!(
+        "format = 1\nmachine = \"wide\"\nversion = 1\ninitial = \"A\"\n[states.A]\n{events}[states.B]\non.back = \"A\"\n"
+    );
+    client.apply("wide", &definition).await.unwrap();
+    create(client, "wide", "one").await;
 }
 
 /// The clocks of all nodes jump by more than a day, and the client repeats its request. Known bug
@@ -63,18 +73,12 @@ async fn a_retry_is_deduplicated_after_all_clocks_jump() {
 async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
     let cluster = Cluster::start(1).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
-    let long = "x".repeat(58);
-    let events: String =
-        (0..1_000).map(|number| format!("on.{long}{number:06} = \"B\"\n")).collect();
-    let definition = format!(
-        "format = 1\nmachine = \"wide\"\nversion = 1\ninitial = \"A\"\n[states.A]\n{events}[states.B]\non.back = \"A\"\n"
-    );
-    client.apply("wide", &definition).await.unwrap();
-    create(&client, "wide", "one").await;
-    let senders = (0..32).map(|sender| {
+    create_wide(&client, 1_000).await;
+    // There are few senders, because an overloaded node leaves out the allowed events.
+    let senders = (0..4).map(|sender| {
         let client = connect_with_retries(&cluster.endpoints());
         tokio::spawn(async move {
-            for number in 0..75 {
+            for number in 0..600 {
                 let key = format!("flood-{sender}-{number}");
                 let error = client.propose("wide", "one", "back").key(key).await.unwrap_err();
                 let rejection = error.rejection().unwrap_or_else(|| panic!("{error}"));
@@ -90,31 +94,21 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
 
 /// A client retries a request whose response was evicted from the table of idempotency keys. The
 /// request must not be applied again. The error must report an unknown outcome, because `no` would
-/// make the client resend the request with a new key. The test is slow: filling the table takes
-/// 524,288 writes. Known bugs Q02, Q03.
+/// make the client resend the request with a new key. Known bugs Q02, Q03.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs minutes for half a million writes"]
+#[ignore = "needs up to a minute for 128 MiB of replies"]
 async fn a_request_whose_key_was_evicted_is_not_applied_again() {
     let cluster = Cluster::start(1).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
     create(&client, "lifecycle", "job").await;
     let (started, start) = (Instant::now(), "start-the-job");
     propose(&client, "job", "start", start).await;
-    // Each batch makes one change to each of `BATCH_LEN` instances. The first batch creates them.
-    let events =
-        std::iter::once(None).chain(["start", "stop", "reset"].map(Some).into_iter().cycle());
-    for (batch, event) in events.take(MAX_KEYS_LEN / BATCH_LEN).enumerate() {
-        let line = |id| Mutation {
-            machine: "lifecycle".to_owned(),
-            id: format!("other-{id}"),
-            event: event.map(str::to_owned),
-            key: Some(format!("{batch}-{id}")),
-            ..Mutation::default()
-        };
-        let lines: Vec<_> = (0..BATCH_LEN).map(line).collect();
-        for response in client.propose_all(lines).await.unwrap() {
-            assert!(!matches!(response, Accepted::Ignored(_)), "{response:?}");
-        }
+    // Large replies fill the table with the fewest writes.
+    create_wide(&client, MAX_ALLOWED_BYTES / 64).await;
+    for batch in 0..MAX_KEYS_BYTES / MAX_ALLOWED_BYTES / BATCH_LEN {
+        let line = |number| client.propose("wide", "one", "back").key(format!("{batch}-{number}"));
+        let error = client.propose_all((0..BATCH_LEN).map(line)).await.unwrap_err();
+        assert!(matches!(error, ClientError::Batch { .. }), "{error}");
     }
     let again = client.propose("lifecycle", "job", "start").key(start).age(started.elapsed()).await;
     let ClientError::Refused { problem, .. } = again.unwrap_err() else {
@@ -127,6 +121,8 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
     assert_eq!(client.get("lifecycle", "job").await.unwrap().revision, 2, "it started once");
 }
 
-/// The number of keys that the cluster keeps (docs/limits.md).
-const MAX_KEYS_LEN: usize = 524_288;
-const BATCH_LEN: usize = 512;
+/// The size of the keys and replies that the cluster keeps (docs/limits.md).
+const MAX_KEYS_BYTES: usize = 128 << 20;
+/// The most bytes of allowed events that the cluster keeps with a rejection.
+const MAX_ALLOWED_BYTES: usize = 4 << 10;
+const BATCH_LEN: usize = 128;

@@ -75,6 +75,7 @@ impl Dev {
                 return;
             }
             assert!(begin.elapsed() < DEADLINE, "the nodes do not come to rest: {status:#}");
+            std::thread::sleep(Duration::from_millis(20));
         }
     }
 

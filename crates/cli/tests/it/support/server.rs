@@ -17,6 +17,8 @@ pub(crate) struct Server {
     child: Child,
     pub(crate) api: String,
     peer: String,
+    /// What the node wrote to stderr until it listened. `lines` has the rest.
+    startup: Vec<String>,
     lines: mpsc::Receiver<String>,
 }
 
@@ -58,14 +60,18 @@ impl Server {
     pub(crate) fn spawn(command: &mut Command) -> Server {
         let mut child = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let lines = lines(child.stderr.take().expect("stderr is piped"));
-        let output = until(&lines, |line| line.contains("clients http"));
+        let mut startup = Vec::new();
+        let output = until(&lines, |line| {
+            startup.push(line.to_owned());
+            line.contains("clients http")
+        });
         let mut words = output.split_whitespace();
         let api = words
             .find_map(|word| word.strip_prefix("http://").or_else(|| word.strip_prefix("https://")))
             .expect("an address");
         let api = api.trim_end_matches(',').to_owned();
         let peer = words.last().expect("an address").to_owned();
-        Server { child, api, peer, lines }
+        Server { child, api, peer, startup, lines }
     }
 
     /// The address for clients.
@@ -105,6 +111,13 @@ impl Server {
     pub(crate) fn until(&self, predicate: impl Fn(&str) -> bool) -> String {
         until(&self.lines, predicate)
     }
+
+    /// Waits for a line with `text` that may come before or after the node begins to listen.
+    pub(crate) fn until_logged(&self, text: &str) {
+        if !self.startup.iter().any(|line| line.contains(text)) {
+            self.until(|line| line.contains(text));
+        }
+    }
 }
 
 impl Drop for Server {
@@ -125,7 +138,7 @@ fn lines(stderr: ChildStderr) -> mpsc::Receiver<String> {
 }
 
 /// The first line for which `predicate` is true.
-fn until(lines: &mpsc::Receiver<String>, predicate: impl Fn(&str) -> bool) -> String {
+fn until(lines: &mpsc::Receiver<String>, mut predicate: impl FnMut(&str) -> bool) -> String {
     let mut output = Vec::new();
     loop {
         match lines.recv_timeout(DEADLINE) {

@@ -7,7 +7,7 @@
 #   croniter: ['15 11:00', '15 12:00', '15 13:00']
 #   cronsim: ['16 03:00', '17 03:00', '18 03:00']
 #
-# So croniter is not the oracle for Quorate's `cron()`; cronsim is.
+# So croniter is not the oracle for Quorate's schedules; cronsim is.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

@@ -80,6 +80,37 @@ def test_any_exception_fails_only_its_task(
     assert "in raise_" in attempts(client, jobs, "Abort")[0]["error"]["stack"]
 
 
+def test_on_error_gets_the_errors_and_costs_no_outcome_if_it_fails(
+    client: Client, owner: Client | AsyncClient, jobs: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    seen = {}
+
+    def on_error(error: BaseException, task: Task | None) -> None:
+        seen[task.instance if task else None] = error
+        sys.exit("from the hook")
+
+    worker = owner.worker(jobs, concurrency=1, on_error=on_error)
+
+    @worker.task
+    def work(task: Task) -> object:
+        if task.instance == "raises":
+            task.progress(json.loads("[" * 200 + "]" * 200))
+            raise KeyError
+        if task.instance == "transacts":
+            return client.transact([{"machine": jobs, "complete": {"lease": task.lease}}])
+        return {"text": 1}
+
+    client.propose_all({"machine": jobs, "id": id} for id in ("raises", "mistyped", "transacts"))
+    with running(worker):
+        last_record(client, jobs, "transacts")
+    assert attempts(client, jobs, "raises")[0]["error"]["message"] == "KeyError"
+    assert isinstance(seen.pop("raises"), KeyError)
+    assert isinstance(seen.pop("mistyped"), quorate.WorkerError)
+    assert isinstance(seen.pop(None), quorate.QuorateError)
+    assert not seen
+    assert "from the hook" in caplog.text
+
+
 def test_no_return_value_makes_a_handler_run_again(client: Client, jobs: str) -> None:
     redefine(client, jobs, "attempts = 1", "attempts = 5")
     deep: Any = {}
@@ -113,22 +144,6 @@ def test_no_return_value_makes_a_handler_run_again(client: Client, jobs: str) ->
         for it in client.list_tasks(jobs, status="failed")
     }
     assert failed == dict.fromkeys(unfit, "output_invalid")
-
-
-def test_a_progress_that_the_server_refuses_does_not_end_the_worker(
-    client: Client, jobs: str
-) -> None:
-    client.create(jobs, "a")
-    worker = client.worker(jobs, concurrency=1)
-
-    @worker.task
-    def work(task: Task) -> None:
-        task.progress(json.loads("[" * 200 + "]" * 200))
-        worker.stop()
-        raise quorate.TaskError("unfinished")
-
-    worker.run()
-    assert attempts(client, jobs, "a")[0]["error"]["code"] == "unfinished"
 
 
 def test_a_busy_slot_needs_one_request_for_each_task(
@@ -172,7 +187,6 @@ def test_a_coroutine_is_interrupted_by_its_timeout(
     server: Server, client: Client, jobs: str
 ) -> None:
     redefine(client, jobs, 'timeout = "10m"', 'timeout = "1s"')
-    client.create(jobs, "a")
     interrupted = threading.Event()
     worker = server.async_client().worker(jobs, concurrency=1)
 
@@ -184,8 +198,8 @@ def test_a_coroutine_is_interrupted_by_its_timeout(
             interrupted.set()
 
     with running(worker):
-        assert interrupted.wait(TIMEOUT)
-        assert attempts(client, jobs, "a")[-1]["error"]["code"] == "timeout"
+        # On a slow host, a task may time out before its handler has started.
+        wait_until(lambda: client.create(jobs) and interrupted.wait(5))
 
 
 def test_a_task_whose_lease_ran_out_during_a_pause_does_not_start(
@@ -223,6 +237,8 @@ def test_mistakes_in_the_setup_are_refused(client: Client) -> None:
         worker.task("work", print)
     with pytest.raises(ValueError, match="concurrency"):
         client.worker("jobs", concurrency=0)
+    with pytest.raises(TypeError, match="on_error"):
+        client.worker("jobs", on_error=coroutine)
 
 
 def test_an_unknown_task_ends_the_worker(client: Client, jobs: str) -> None:

@@ -1764,6 +1764,8 @@ export interface components {
             /** @description The task queues that need an operator, sorted by machine and task; absent if none. */
             task_problems?: components["schemas"]["TaskQueueProblems"][];
             time_zones?: components["schemas"]["TimeZoneRules"] | null;
+            /** @description Whether the cluster has principals, but the reporting node runs without TLS; absent if not. */
+            tokens_ignored?: boolean;
             /**
              * Format: int64
              * @description The number of voters, including voters that did not respond; absent if no member knows it.
@@ -5065,6 +5067,7 @@ export interface components {
         };
         /** @description A lease after its renewal. */
         RenewalResult: {
+            error?: components["schemas"]["TaskError"] | null;
             /**
              * Format: int64
              * @description The milliseconds from the renewal until the lease ends; 0 if it is lost.

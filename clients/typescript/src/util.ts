@@ -1,7 +1,9 @@
 import type { JsonObject } from "./types.js";
 
-/** 128 random bits in hex. Browsers offer `randomUUID` only to pages that are served over TLS. */
+/** A random id of 32 hex digits. */
 export function randomId(): string {
+  // This is the faster way, but browsers offer it only to pages that are served over TLS.
+  if (crypto.randomUUID) return crypto.randomUUID().replaceAll("-", "");
   const words = crypto.getRandomValues(new Uint32Array(4));
   return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
 }
@@ -27,8 +29,8 @@ export function onAbort(signal: AbortSignal | undefined, callback: () => void): 
   if (signal?.aborted) callback();
   if (!signal || signal.aborted) return () => {};
   const callbacks = abortCallbacks.get(signal) ?? new Set();
+  if (callbacks.size === 0) signal.addEventListener("abort", runAbortCallbacks);
   abortCallbacks.set(signal, callbacks.add(callback));
-  signal.addEventListener("abort", runAbortCallbacks);
   return () => {
     callbacks.delete(callback);
     if (callbacks.size === 0) signal.removeEventListener("abort", runAbortCallbacks);
@@ -65,6 +67,11 @@ function defer(callback: () => void): void {
 /** Resolves in the next turn of the event loop. */
 export function nextTurn(): Promise<void> {
   return new Promise(defer);
+}
+
+/** Resolves when promises can make no more progress. In Node, that needs no turn of the loop. */
+export function afterMicrotasks(): Promise<void> {
+  return new Promise((resolve) => (globalThis.process?.nextTick ?? defer)(resolve));
 }
 
 /** Returns a function that schedules one run of `task` in the next turn of the event loop. */
@@ -112,6 +119,11 @@ const encoder = new TextEncoder();
 /** The length of `text` in UTF-8. */
 export function byteLength(text: string): number {
   return /[\u0080-\uffff]/.test(text) ? encoder.encode(text).length : text.length;
+}
+
+/** The longest start of `text` that has at most `maxBytes` in UTF-8. */
+export function truncate(text: string, maxBytes: number): string {
+  return text.slice(0, encoder.encodeInto(text, new Uint8Array(maxBytes)).read);
 }
 
 /** Throws if `rest` has a property. A misspelt option must not be ignored. */

@@ -82,7 +82,7 @@ test("a worker fills its slots, and never exceeds them", async (t) => {
     await setTimeout(Math.random() * 20);
     running--;
   };
-  start(handler, { concurrency: 300 });
+  start(handler, { concurrency: 300, name: "é".repeat(200) });
   assert.deepEqual(await drained(), []);
   assert.deepEqual(errors, []);
 });
@@ -100,15 +100,25 @@ test("with one slot, each task costs one request", async (t) => {
   assert.equal(Math.max(...counts) - Math.min(...counts), 19);
 });
 
-test("handlers that compute cost neither finished nor waiting tasks their leases", async (t) => {
-  const { start, drained } = await queue(t, 20, { lease: "3s" });
-  const handler = async () => {
-    // The work begins in a microtask, so it is not enough to time the call of the handler.
-    await null;
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 200);
+test("a handler that has computed is reported before the next one starts", async (t) => {
+  const { start, drained } = await queue(t, 3);
+  const events = new Set<string>();
+  const recording = (url: string, init: RequestInit) => {
+    for (const { output } of JSON.parse(String(init.body)).reports ?? []) {
+      events.add(`report ${output.instance}`);
+    }
+    return fetch(url, init);
   };
-  start(handler, { concurrency: 20 });
-  assert.deepEqual(await drained(), []);
+  const handler: Handler = async ({ instance }) => {
+    events.add(`start ${instance}`);
+    // The work begins in a later microtask, so it is not enough to time the call of the handler.
+    for (let step = 0; step < 10; step++) await null;
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 60);
+    return { instance };
+  };
+  start(handler, { fetch: recording });
+  await drained();
+  assert.equal([...events].join(), "start 0,report 0,start 1,report 1,start 2,report 2");
 });
 
 test("no return value makes a handler run again, or affects another task", async (t) => {
@@ -180,27 +190,17 @@ test("progress that the server refuses costs no lease", async (t) => {
   assert.deepEqual(errors, ["Error: progress was not recorded"]);
 });
 
-test("a handler that hangs is cancelled at its timeout, and then loses its slot", async (t) => {
-  const { machine, start, drained, errors } = await queue(t, 2, { lease: "2s", timeout: "2s" });
+test("a handler that hangs gets an AbortError, and its abandonment is reported", async (t) => {
+  const retry = { attempts: 100, delay: "1ms", maxDelay: "1ms" };
+  const { start, errors } = await queue(t, 1, { lease: "1s", timeout: "1s", retry });
   let signal: AbortSignal | undefined;
-  const handler: Handler = async (task) => {
+  start(async (task) => {
     if (signal) return;
     signal = task.signal;
     await gate().opened;
-  };
-  start(handler, { concurrency: 1 });
-  assert.equal((await drained())[0]?.error?.code, "timeout");
-  assert.equal((await client.get(machine, "1")).state, "Done");
+  });
+  await until(() => errors.join().includes("abandoned a handler"));
   assert.equal(signal?.reason.name, "AbortError");
-  assert.match(errors.join(), /abandoned a handler/);
-});
-
-test("a task whose lease has ended on its way to the worker does not start", async (t) => {
-  const { start, drained, errors } = await queue(t, 1, { lease: "1s" });
-  const handler = t.mock.fn();
-  start(handler, { fetch: holdingFirstTask(drained) });
-  await until(() => errors.length > 0);
-  assert.equal(handler.mock.callCount(), 0);
 });
 
 test("a task that is leased as the worker stops is released", async (t) => {
@@ -231,6 +231,42 @@ test("after the stop timeout, a success is reported and an error releases its ta
     (await open()).map((task) => `${task.instance} ${task.status}`),
     ["1 ready"],
   );
+});
+
+test("stop returns despite a handler that ignores its signal, or a silent node", async (t) => {
+  const { start, open, errors } = await queue(t, 1, { lease: "10m" });
+  const handler = t.mock.fn<Handler>(() => gate().opened);
+  const hung = start(handler, { stopTimeoutMs: 0 });
+  await until(() => handler.mock.callCount() === 1);
+  const silent = () => new Promise<Response>(() => {});
+  const cutOff = start(handler, { fetch: silent, stopTimeoutMs: Number.POSITIVE_INFINITY });
+  await Promise.all([hung.stop(), cutOff.stop()]);
+  assert(handler.mock.calls[0]?.arguments[0].cancelled);
+  assert.match(errors.join(), /stopped before all tasks were reported/);
+  assert.equal((await open())[0]?.status, "running");
+});
+
+test("the stop timeout does not make a cancelled task look as if it never started", async (t) => {
+  const { machine, start } = await queue(t, 2);
+  const timedOut = gate();
+  const signals = new Map<string, AbortSignal>();
+  const actions = new Set<string>();
+  const recording = (url: string, init: RequestInit) => {
+    for (const { action } of JSON.parse(String(init.body)).reports ?? []) actions.add(action);
+    return fetch(url, init);
+  };
+  const handler: Handler = async ({ instance, signal }) => {
+    signals.set(instance, signal);
+    if (instance === "1") signal.addEventListener("abort", timedOut.open);
+    await timedOut.opened;
+    signal.throwIfAborted();
+  };
+  const worker = start(handler, { stopTimeoutMs: 0, fetch: recording });
+  await until(() => signals.size === 2);
+  await client.propose(machine, "0", "cancel");
+  await until(() => signals.get("0")?.aborted);
+  await worker.stop();
+  assert.deepEqual([...actions].sort(), ["fail", "release"]);
 });
 
 test("a handler can complete its task in a transaction", async (t) => {

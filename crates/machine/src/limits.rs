@@ -44,6 +44,9 @@ pub struct Limits {
     /// The work that one log entry may spend on ending attempts of tasks, and again on starting
     /// them, in the units of a [`Meter`](crate::Meter). A small task costs about 150. At least 1.
     pub task_budget: usize,
+    /// The maximum number of ready tasks that the record of their key lists. More of them save seeks,
+    /// but are copied with every change to a task of the key. At least 1.
+    pub max_tasks_in_key_record: usize,
     /// The maximum number of outcomes that an instance keeps for `invoke.stopped`. At least 1.
     pub max_stopped_tasks: usize,
     /// The maximum number of segments that are evicted from the feed after one command, or in one
@@ -74,6 +77,7 @@ impl Default for Limits {
             max_instances_per_migration_step: 1_000,
             max_tasks_per_step: 1_000,
             task_budget: 200_000,
+            max_tasks_in_key_record: 16,
             max_stopped_tasks: 64,
             max_evictions: 64,
             sweep_budget: 20_000,

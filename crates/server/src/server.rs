@@ -293,9 +293,11 @@ fn spawn_background_tasks(service: &Service, config: &ServerConfig, tls: Option<
     if let Some(seed) = &config.cluster.join {
         service.spawn(discovery::run(service.node.clone(), seed.clone(), tls.cloned()));
     }
+    let handle = service.clone();
     if tls.is_some() {
-        let handle = service.clone();
         service.spawn(async move { handle.auth.warn_if_unrestricted().await });
+    } else {
+        service.spawn(async move { handle.auth.warn_if_tokens_are_ignored().await });
     }
     let handle = service.clone();
     service.spawn(async move {

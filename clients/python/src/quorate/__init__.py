@@ -27,6 +27,7 @@ from ._errors import (
     RejectedError,
     UnauthenticatedError,
     UnavailableError,
+    WorkerError,
 )
 from ._machine import Machine
 from ._task import PermanentError, Release, Task, TaskError, TaskInput, TaskType
@@ -58,5 +59,6 @@ __all__ = [
     "UnavailableError",
     "Watch",
     "Worker",
+    "WorkerError",
     "types",
 ]

@@ -29,6 +29,10 @@ class QuorateError(Exception):
         return f"{self.code}: {self.detail}" + (f" ({self.hint})" if self.hint else "")
 
 
+class WorkerError(Exception):
+    """A problem that a worker has noticed itself, such as a lost lease. `on_error` gets it."""
+
+
 class RejectedError(QuorateError):
     """The state machine rejected the command, which changed nothing."""
 

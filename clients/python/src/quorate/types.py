@@ -1449,32 +1449,6 @@ class Renewal(TypedDict):
     """
 
 
-class RenewalResult(TypedDict):
-    """
-    A lease after its renewal.
-    """
-
-    expires_in_ms: int
-    """
-    The milliseconds from the renewal until the lease ends; 0 if it is lost.
-    """
-    status: LeaseStatus
-    """
-    Whether the handler should go on.
-    """
-
-
-class Renewed(TypedDict):
-    """
-    The response to `POST /v1/machines/{machine}/tasks/renew`.
-    """
-
-    leases: list[RenewalResult]
-    """
-    One result for each lease of the request, in the same order.
-    """
-
-
 ReportStatus: TypeAlias = Literal[
     "completed",
     "retrying",
@@ -2148,14 +2122,6 @@ class TaskResponsePolledRejected(TypedDict):
     """
     The definition version that was used.
     """
-
-
-class TaskResponseRenewedOk(TypedDict):
-    leases: list[RenewalResult]
-    """
-    One result for each lease of the request, in the same order.
-    """
-    outcome: Literal["ok"]
 
 
 class TaskResponseRenewedRejected(TypedDict):
@@ -4968,6 +4934,33 @@ class Renew(TypedDict):
     """
 
 
+class RenewalResult(TypedDict):
+    """
+    A lease after its renewal.
+    """
+
+    error: NotRequired[TaskError | None]
+    expires_in_ms: int
+    """
+    The milliseconds from the renewal until the lease ends; 0 if it is lost.
+    """
+    status: LeaseStatus
+    """
+    Whether the handler should go on.
+    """
+
+
+class Renewed(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/tasks/renew`.
+    """
+
+    leases: list[RenewalResult]
+    """
+    One result for each lease of the request, in the same order.
+    """
+
+
 class ReportResult(TypedDict):
     """
     What became of one report.
@@ -5220,10 +5213,12 @@ class TaskResponsePolledOk(TypedDict):
     """
 
 
-TaskResponseRenewed: TypeAlias = TaskResponseRenewedOk | TaskResponseRenewedRejected
-"""
-The response to a `POST` or `PATCH` request about tasks.
-"""
+class TaskResponseRenewedOk(TypedDict):
+    leases: list[RenewalResult]
+    """
+    One result for each lease of the request, in the same order.
+    """
+    outcome: Literal["ok"]
 
 
 class TaskResponseReportedOk(TypedDict):
@@ -5860,6 +5855,10 @@ TaskResponsePolled: TypeAlias = TaskResponsePolledOk | TaskResponsePolledRejecte
 """
 The response to a `POST` or `PATCH` request about tasks.
 """
+TaskResponseRenewed: TypeAlias = TaskResponseRenewedOk | TaskResponseRenewedRejected
+"""
+The response to a `POST` or `PATCH` request about tasks.
+"""
 TaskResponseReported: TypeAlias = TaskResponseReportedOk | TaskResponseReportedRejected
 """
 The response to a `POST` or `PATCH` request about tasks.
@@ -5937,6 +5936,10 @@ class ClusterStatus(TypedDict):
     The task queues that need an operator, sorted by machine and task; absent if none.
     """
     time_zones: NotRequired[TimeZoneRules | None]
+    tokens_ignored: NotRequired[bool]
+    """
+    Whether the cluster has principals, but the reporting node runs without TLS; absent if not.
+    """
     voters: NotRequired[int | None]
     """
     The number of voters, including voters that did not respond; absent if no member knows it.

@@ -1,9 +1,10 @@
 // Requests through Node's own HTTP client. Its `fetch` takes no certificates, and more than doubles
 // the CPU time of a request, which is what limits a worker with few slots.
 
-import http, { type IncomingMessage } from "node:http";
+import http, { type IncomingMessage, type RequestOptions } from "node:http";
 import https from "node:https";
 import type { SecureContextOptions } from "node:tls";
+import { urlToHttpOptions } from "node:url";
 import type { Http, HttpResponse } from "../transport/http.js";
 
 /** An unused connection is closed before a node or a proxy does, which could break a request. */
@@ -13,10 +14,14 @@ const KEEP_ALIVE = { keepAlive: true, timeout: 4000 };
 export function nodeHttp(tls: SecureContextOptions = {}): Http {
   const plain = new http.Agent(KEEP_ALIVE);
   const secure = new https.Agent({ ...KEEP_ALIVE, ...tls });
-  return ({ method, url, headers, body }) => {
-    const request = url.startsWith("https:")
-      ? https.request(url, { method, headers, agent: secure })
-      : http.request(url, { method, headers, agent: plain });
+  const addresses = new Map<string, RequestOptions>();
+  return ({ method, origin, path, headers, body }) => {
+    if (!addresses.has(origin)) addresses.set(origin, urlToHttpOptions(new URL(origin)));
+    const { protocol, hostname, port } = addresses.get(origin) as RequestOptions;
+    const request =
+      protocol === "https:"
+        ? https.request({ method, hostname, port, path, headers, agent: secure })
+        : http.request({ method, hostname, port, path, headers, agent: plain });
     let message: IncomingMessage | undefined;
     const response = new Promise<HttpResponse>((resolve, reject) => {
       request.on("error", reject);
@@ -39,5 +44,12 @@ function toResponse(message: IncomingMessage): HttpResponse {
       parts ??= message[Symbol.asyncIterator]();
       return (await parts.next()).value;
     },
+    readText: (onPart) =>
+      new Promise((resolve, reject) => {
+        message.setEncoding("utf8").on("data", onPart).on("error", reject);
+        message.on("close", () =>
+          message.readableEnded ? resolve() : reject(new Error("aborted")),
+        );
+      }),
   };
 }

@@ -48,6 +48,8 @@ export class Attempt {
   error: unknown;
   /** When a part of a successful response last arrived. */
   lastProgress = Number.NEGATIVE_INFINITY;
+  /** When the attempt has been silent for too long. The one timer of its call watches this. */
+  idleDeadline: number;
   readonly #request: Request;
   #exchange: Exchange | undefined;
 
@@ -60,7 +62,8 @@ export class Attempt {
   ) {
     this.endpoint = endpoint;
     this.#request = request;
-    this.ended = this.#run(http, headers, expectedSilenceMs);
+    this.idleDeadline = performance.now() + IDLE_TIMEOUT_MS + expectedSilenceMs;
+    this.ended = this.#run(http, headers);
   }
 
   /** Returns the error of this attempt, if any, and whether another attempt may do better. */
@@ -101,30 +104,32 @@ export class Attempt {
     this.#exchange?.abort(reason);
   }
 
-  /** Cancels the attempt after `ms`, unless the timer is cleared. */
+  cancelIfIdle(now: number): void {
+    if (now < this.idleDeadline) return;
+    this.idleDeadline = Number.POSITIVE_INFINITY;
+    this.cancel(new Error(`no data for ${IDLE_TIMEOUT_MS} ms`));
+  }
+
+  /** Cancels a stream after `ms`, unless the timer is cleared. */
   expectDataWithin(ms: number): Timer {
     return after(ms, () => this.cancel(new Error(`no data for ${Math.round(ms)} ms`)));
   }
 
-  async #run(http: Http, headers: Record<string, string>, expectedSilenceMs: number) {
+  async #run(http: Http, headers: Record<string, string>) {
     const { method, path, body } = this.#request;
-    let timer = this.expectDataWithin(IDLE_TIMEOUT_MS + expectedSilenceMs);
     try {
-      this.#exchange = http({ method, url: this.endpoint.origin + path, headers, body });
+      this.#exchange = http({ method, origin: this.endpoint.origin, path, headers, body });
       const response = await this.#exchange.response;
       this.response = response;
       if (isOk(response) && this.#request.response === "stream") return this;
-      const decoder = new TextDecoder();
-      for (let part = await response.read(); part; part = await response.read()) {
-        this.text += decoder.decode(part, { stream: true });
-        if (isOk(response)) this.lastProgress = performance.now();
-        clearTimeout(timer);
-        timer = this.expectDataWithin(IDLE_TIMEOUT_MS);
-      }
+      await response.readText((part) => {
+        const now = performance.now();
+        this.text += part;
+        this.idleDeadline = now + IDLE_TIMEOUT_MS;
+        if (isOk(response)) this.lastProgress = now;
+      });
     } catch (error) {
       this.error = error;
-    } finally {
-      clearTimeout(timer);
     }
     return this;
   }

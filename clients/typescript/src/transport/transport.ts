@@ -144,8 +144,10 @@ export class Transport {
         }
         if (open.length === 0 && due >= call.deadline) break;
 
+        for (const attempt of open) attempt.cancelIfIdle(now);
+        const wakeAt = Math.min(due, call.deadline, ...open.map((a) => a.idleDeadline));
         const ends = open.map((attempt) => attempt.ended);
-        const attempt = await race(ends, Math.min(due, call.deadline) - now, call.signal);
+        const attempt = await race(ends, wakeAt - now, call.signal);
         if (!attempt) continue;
         const overtaken = open.slice(0, open.indexOf(attempt));
         open.splice(overtaken.length, 1);

@@ -23,6 +23,8 @@ export class Execution {
   unsentProgress: string | undefined;
   /** Why the handler should give up. */
   cancellation: Error | undefined;
+  /** Whether that reason is the worker's stop timeout. */
+  isInterrupted = false;
   #controller: AbortController | undefined;
 
   constructor(leased: Schemas["LeasedTask"], onProgress: (execution: Execution) => void) {

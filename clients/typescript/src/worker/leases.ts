@@ -8,11 +8,16 @@ import { isRefusedBody, type Requests, WorkerRequest } from "./requests.js";
 
 /** New progress waits this long, so that a handler can report it as often as it likes. */
 const PROGRESS_DELAY_MS = 500;
-const CANCELLATIONS_WAIT_MS = 10_000;
+/**
+ * If the leader is paused, a request for cancellations has moved on to another node by about the
+ * time that a new leader can cancel anything.
+ */
+const CANCELLATIONS_WAIT_MS = 500;
 const STATE_EXITED = "the task is cancelled, because its instance has left the state";
 
 /** What the leases need from their worker. */
 export interface LeaseHolder {
+  id: string;
   requests: Requests;
   /** Is aborted when the worker has stopped. */
   ended: AbortSignal;
@@ -39,6 +44,7 @@ export class Leases {
   readonly #executions = new Map<string, Execution>();
   /** The server's latest list of this worker's cancelled leases. */
   #cancelled = new Set<string>();
+  #isWatchingCancellations = false;
   #renewing: Promise<void> | undefined;
   #timer: Timer | undefined;
   #timerAt = Number.POSITIVE_INFINITY;
@@ -53,11 +59,12 @@ export class Leases {
     const execution = new Execution(leased, this.#onProgress);
     execution.heldUntil = sentAt + leased.expires_in_ms;
     execution.expiresAt = performance.now() + leased.expires_in_ms;
-    execution.renewAt = sentAt + leased.expires_in_ms / 3;
+    execution.renewAt = sentAt + Math.min(leased.lease_ms, leased.expires_in_ms) / 3;
     // A cancellation can overtake the response to the poll.
     if (this.#cancelled.has(leased.lease)) execution.cancel(STATE_EXITED);
     this.#executions.set(leased.lease, execution);
     this.#checkBy(execution.renewAt);
+    if (!this.#isWatchingCancellations) void this.#watchCancellations();
     return execution;
   }
 
@@ -96,12 +103,13 @@ export class Leases {
     if (execution.unsentProgress !== undefined) await this.#renewAll();
   }
 
-  /** Keeps one request for cancellations open until the worker has stopped. Never rejects. */
-  async watchCancellations(worker: string): Promise<void> {
-    const { requests, ended } = this.#holder;
+  /** Keeps one request for cancellations open while there are leases. Never rejects. */
+  async #watchCancellations(): Promise<void> {
+    const { id, requests, ended } = this.#holder;
+    this.#isWatchingCancellations = true;
     try {
-      for (;;) {
-        const body = JSON.stringify({ worker, known: [...this.#cancelled] });
+      while (this.#executions.size > 0) {
+        const body = JSON.stringify({ worker: id, known: [...this.#cancelled] });
         const request = new WorkerRequest("cancellations", body);
         const { leases } = await requests.send<Schemas["Cancellations"]>(
           request,
@@ -114,6 +122,7 @@ export class Leases {
     } catch (error) {
       this.#holder.fail(error);
     }
+    this.#isWatchingCancellations = false;
   }
 
   readonly #onProgress = (execution: Execution) => {
@@ -121,6 +130,10 @@ export class Leases {
     execution.renewAt = Math.min(execution.renewAt, due);
     this.#checkBy(due);
   };
+
+  #onProgressDropped(execution: Execution, cause: unknown): void {
+    this.#holder.warn(new Error("progress was not recorded", { cause }), execution);
+  }
 
   #checkBy(time: number): void {
     if (time >= this.#timerAt || this.#holder.ended.aborted) return;
@@ -176,6 +189,7 @@ export class Leases {
         execution.heldUntil = request.sentAt + lease.expires_in_ms;
         execution.expiresAt = now + lease.expires_in_ms;
         if (lease.status === "cancelled") execution.cancel(STATE_EXITED);
+        if (lease.error) this.#onProgressDropped(execution, lease.error);
       }
     } catch (error) {
       const withProgress = renewals.filter(({ progress }) => progress !== undefined);
@@ -183,7 +197,7 @@ export class Leases {
       // Progress that the server cannot read, such as half a surrogate pair, must cost no lease.
       for (const { execution } of withProgress) {
         execution.unsentProgress = undefined;
-        this.#holder.warn(new Error("progress was not recorded", { cause: error }), execution);
+        this.#onProgressDropped(execution, error);
       }
       await this.#renew(renewals.map(({ execution }) => renewalOf(execution, undefined)));
     }

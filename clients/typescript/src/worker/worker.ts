@@ -8,6 +8,7 @@ import { fitting } from "../operations/batch.js";
 import type { Transport } from "../transport/transport.js";
 import type { MachineTypes, Schemas, TaskName } from "../types.js";
 import {
+  afterMicrotasks,
   checkDuration,
   coalesced,
   nextTurn,
@@ -16,6 +17,7 @@ import {
   randomId,
   refuseUnknown,
   sleep,
+  truncate,
 } from "../util.js";
 import type { Execution } from "./execution.js";
 import { Leases } from "./leases.js";
@@ -27,18 +29,16 @@ import { type Handler, PermanentError, Release, type Task } from "./task.js";
 const MAX_BATCH_LEN = 250;
 /** Further reports wait for one of these requests, and so make the next one larger. */
 const MAX_REPORT_REQUESTS = 4;
-/**
- * The first and the longest wait of a poll. Each is twice as long as the one before: a busy worker
- * notices a paused node quickly, and an idle one costs the cluster next to nothing.
- */
-const FIRST_WAIT_MS = 800;
-const LONGEST_WAIT_MS = 20_000;
+/** The wait of a long poll. It is short, because a paused node looks like one that has no task. */
+const POLL_WAIT_MS = 1000;
 /** After handlers have computed for this long, reports and renewals get a turn. */
 const TIME_SLICE_MS = 50;
 /** That turn ends when they have their responses, or after this time. */
 const MAX_PAUSE_MS = 250;
-/** How long handlers and their reports get after the stop timeout. */
+/** How long a stopping worker waits for its last poll, and for handlers that it has cancelled. */
 const FINAL_WAIT_MS = 5000;
+/** With the process id and the random part, the id of a worker must fit into 128 bytes. */
+const MAX_NAME_BYTES = 100;
 
 /** The options of `client.worker`. */
 export interface WorkerOptions {
@@ -78,11 +78,9 @@ export class Worker<T extends MachineTypes = MachineTypes> {
   readonly #reportRequests = new Set<Promise<void>>();
   #isLongPolling = false;
   #isStartingHandlers = false;
-  #waitMs = FIRST_WAIT_MS;
 
   #run: Promise<void> | undefined;
   readonly #stopping = new AbortController();
-  #isPastStopTimeout = false;
   /** Ends all requests. */
   readonly #ended = new AbortController();
   /** The error that `run` throws. */
@@ -94,7 +92,8 @@ export class Worker<T extends MachineTypes = MachineTypes> {
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new TypeError(`concurrency must be a positive integer, not ${concurrency}`);
     }
-    this.id = `${name}:${globalThis.process?.pid ?? 0}:${randomId().slice(0, 8)}`;
+    const pid = globalThis.process?.pid ?? 0;
+    this.id = `${truncate(name, MAX_NAME_BYTES)}:${pid}:${randomId().slice(0, 8)}`;
     this.#machine = machine;
     this.#concurrency = concurrency;
     this.#key = key;
@@ -102,6 +101,7 @@ export class Worker<T extends MachineTypes = MachineTypes> {
     this.#onError = onError;
     this.#requests = new Requests(transport, machine, (error) => this.#warn(error));
     this.#leases = new Leases({
+      id: this.id,
       requests: this.#requests,
       ended: this.#ended.signal,
       onChange: this.#updateSoon,
@@ -158,14 +158,15 @@ export class Worker<T extends MachineTypes = MachineTypes> {
     const stopping = this.#stopping.signal;
     const ended = this.#ended.signal;
     if (stopping.aborted) return;
-    void this.#leases.watchCancellations(this.id);
     this.#update();
     while (!stopping.aborted) await sleep(Number.POSITIVE_INFINITY, stopping);
 
     this.#update();
     await sleep(this.#stopTimeoutMs, ended);
-    this.#isPastStopTimeout = true;
-    for (const execution of this.#running) execution.cancel("the worker is stopping");
+    for (const execution of this.#running) {
+      execution.isInterrupted = !execution.cancellation;
+      execution.cancel("the worker is stopping");
+    }
     await sleep(FINAL_WAIT_MS, ended);
     if (!ended.aborted) {
       this.#warn(new Error("stopped before all tasks were reported; their leases will expire"));
@@ -191,14 +192,13 @@ export class Worker<T extends MachineTypes = MachineTypes> {
 
   /** Starts whatever can start. It is called after every change. */
   #update(): void {
-    if (this.#ended.signal.aborted) return;
-    if (!this.#isStartingHandlers && this.#waiting.size > 0) void this.#startHandlers();
+    if (this.#ended.signal.aborted || this.#isStartingHandlers) return;
+    if (this.#waiting.size > 0) void this.#startHandlers();
     else this.#sendRequests();
   }
 
   #sendRequests(): void {
-    // While handlers are being started, more reports are about to follow.
-    if (!this.#isStartingHandlers || this.#outbox.length >= MAX_BATCH_LEN) this.#sendOutbox();
+    this.#sendOutbox();
     const max = this.#isLongPolling ? 0 : this.#reserve();
     if (max > 0) void this.#longPoll(max);
     const isIdle = this.#usedSlots === 0 && this.#reportRequests.size === 0;
@@ -206,19 +206,21 @@ export class Worker<T extends MachineTypes = MachineTypes> {
   }
 
   /**
-   * Starts the waiting handlers, one in each turn of the event loop. If they were called in one go,
-   * handlers that compute would hold up all reports and renewals until the last one had returned.
+   * Starts the waiting handlers, each when the one before has ended or waits for I/O, and then sends
+   * the requests that are due. If they were called in one go, handlers that compute would hold up
+   * all reports and renewals until the last one had returned.
    */
   async #startHandlers(): Promise<void> {
     this.#isStartingHandlers = true;
     let sliceStart = performance.now();
     for (let execution = this.#nextToStart(); execution; execution = this.#nextToStart()) {
       void this.#execute(execution);
-      await nextTurn();
+      await afterMicrotasks();
       if (this.#waiting.size > 0 && performance.now() - sliceStart >= TIME_SLICE_MS) {
         // A request needs several turns, and more if it opens a connection.
         this.#sendOutbox();
-        await race([Promise.all([...this.#reportRequests, this.#leases.check()])], MAX_PAUSE_MS);
+        const due = [nextTurn(), ...this.#reportRequests, this.#leases.check()];
+        await race([Promise.all(due)], MAX_PAUSE_MS);
         sliceStart = performance.now();
       }
     }
@@ -260,13 +262,13 @@ export class Worker<T extends MachineTypes = MachineTypes> {
     }
     this.#running.delete(execution);
     this.#outbox.push(report);
-    this.#updateSoon();
+    if (!this.#isStartingHandlers) this.#updateSoon();
   }
 
   #reportOfError(execution: Execution, error: unknown): Report {
     if (error instanceof Release) return release(execution, error.delayMs);
     // A deployment should not use up the attempts of the tasks that it interrupts.
-    if (this.#isPastStopTimeout && !(error instanceof PermanentError)) return release(execution);
+    if (execution.isInterrupted && !(error instanceof PermanentError)) return release(execution);
     // Throwing is the usual way to follow a cancellation.
     if (!execution.cancellation) this.#warn(error, execution);
     return failure(execution, error);
@@ -282,19 +284,10 @@ export class Worker<T extends MachineTypes = MachineTypes> {
 
   /** Waits for up to `max` tasks, whose slots are reserved. Never rejects. */
   async #longPoll(max: number): Promise<void> {
-    const stopping = this.#stopping.signal;
     const request = this.#pollRequest(max, []);
     this.#isLongPolling = true;
     try {
-      const { tasks } = await this.#requests
-        .send<Schemas["Polled"]>(request, stopping, this.#waitMs)
-        .catch((error) => {
-          if (error !== stopping.reason) throw error;
-          if (!request.unknown) return { tasks: [], results: [] };
-          // The interrupted poll may just have leased tasks. Its key gets them, to be released.
-          return this.#requests.send<Schemas["Polled"]>(request, this.#ended.signal);
-        });
-      this.#waitMs = tasks.length > 0 ? FIRST_WAIT_MS : Math.min(2 * this.#waitMs, LONGEST_WAIT_MS);
+      const tasks = await this.#waitForTasks(request);
       for (const task of tasks) this.#waiting.add(this.#leases.add(task, request.sentAt));
     } catch (error) {
       this.#fail(error);
@@ -302,6 +295,20 @@ export class Worker<T extends MachineTypes = MachineTypes> {
     this.#isLongPolling = false;
     this.#reserved -= max;
     this.#update();
+  }
+
+  async #waitForTasks(poll: WorkerRequest): Promise<Schemas["LeasedTask"][]> {
+    const stopping = this.#stopping.signal;
+    try {
+      return (await this.#requests.send<Schemas["Polled"]>(poll, stopping, POLL_WAIT_MS)).tasks;
+    } catch (error) {
+      if (!stopping.aborted) throw error;
+    }
+    if (!poll.unknown) return [];
+    // The interrupted poll may just have leased tasks. Its key gets them, to be released. If that
+    // fails too, their leases expire.
+    const repeated = this.#requests.send<Schemas["Polled"]>(poll, this.#ended.signal);
+    return (await race([repeated.catch(() => undefined)], FINAL_WAIT_MS))?.tasks ?? [];
   }
 
   #sendOutbox(): void {

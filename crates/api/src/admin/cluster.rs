@@ -83,6 +83,9 @@ pub struct ClusterStatus {
     /// respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_zones: Option<TimeZoneRules>,
+    /// Whether the cluster has principals, but the reporting node runs without TLS; absent if not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tokens_ignored: bool,
     /// How far log time is ahead of the wall clocks of a quorum, in milliseconds. Negative if the
     /// clocks have leapt ahead and log time has not followed. Absent if the two agree, or if the
     /// leader did not respond.

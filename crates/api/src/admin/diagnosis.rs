@@ -42,6 +42,8 @@ pub enum FindingCode {
     Unreachable,
     /// Two running nodes cannot reach each other, although other nodes reach them.
     PartialPartition,
+    /// The cluster has principals, but a node runs without TLS and so checks no tokens or roles.
+    TokensIgnored,
     /// The certificate of a node or its CA has expired or expires soon.
     CertificateExpiry,
     /// An endpoint does not respond to the client, although no member is missing.
@@ -97,6 +99,7 @@ impl FindingCode {
             FindingCode::Bootstrapping
             | FindingCode::StorageQuota
             | FindingCode::PartialPartition
+            | FindingCode::TokensIgnored
             | FindingCode::CertificateExpiry
             | FindingCode::EndpointFailed
             | FindingCode::Rejoining
@@ -161,6 +164,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(best.task_problems.iter().flat_map(task_problems));
     findings.extend(best.storage.as_ref().and_then(storage_quota));
     findings.extend(outdated_time_zones(&views));
+    findings.extend(tokens_ignored(best));
     findings.extend(two_voters(best));
     if too_few_with_data(best).is_some() {
         // Without a quorum nobody catches up, so the advice to wait would be wrong.
@@ -394,6 +398,19 @@ fn task_problems(problems: &TaskQueueProblems) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+/// One status speaks for all nodes, because those with and without TLS cannot connect to each other.
+fn tokens_ignored(status: &ClusterStatus) -> Option<Finding> {
+    status.tokens_ignored.then(|| {
+        finding(
+            FindingCode::TokensIgnored,
+            None,
+            "the cluster has tokens or roles, but checks none without TLS: every client has full access"
+                .to_owned(),
+            "restart all nodes with --certs DIR (tls.certs)",
+        )
+    })
 }
 
 fn two_voters(status: &ClusterStatus) -> Option<Finding> {

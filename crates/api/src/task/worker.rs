@@ -244,6 +244,9 @@ pub struct RenewalResult {
     pub status: LeaseStatus,
     /// The milliseconds from the renewal until the lease ends; 0 if it is lost.
     pub expires_in_ms: u64,
+    /// Why the progress was not recorded. This does not affect the lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
 }
 
 /// Whether a worker still has a task.

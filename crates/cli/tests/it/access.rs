@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::deploy::status;
 use crate::documentation::shell;
-use crate::support::dev::Dev;
+use crate::support::dev::{COMMAND_TIMEOUT, Dev};
 use crate::support::run::{Run, binary, quorate};
 use crate::support::server::Server;
 
@@ -88,6 +88,27 @@ fn the_role_worker_is_enough_to_run_tasks_and_grants_nothing_else() {
     for line in ["task run other/process -- /bin/cat", "get mail/1", "task pause mail/process"] {
         run(line).check(1, &["err:role"]);
     }
+}
+
+#[test]
+fn a_node_that_is_restored_without_its_certificates_warns_that_it_checks_no_tokens() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start_with(1, &dir.path().join("data"), &["--tls"]);
+    let setup = "set -e; export QUORATE_CERTS=data/certs/client-dev
+        quorate token create dev --role operator --certificate
+        quorate backup create --file backup
+        quorate backup restore backup --data-dir new
+        quorate doctor -o json || true";
+    let secure = shell(setup, dir.path(), &dev.endpoints);
+    assert!(!secure.check(0, &["out:findings"]).stdout.contains("tokens_ignored"));
+
+    let config = dir.path().join("new/recovered.toml");
+    let server = Server::start(&["--config", &config.to_string_lossy()]);
+    server.until_logged("checks none without TLS");
+    // This read waits for the election, which `doctor` would otherwise report too.
+    server.run(&["--timeout", COMMAND_TIMEOUT, "machine", "list"]).check(0, &[]);
+    let doctor = server.run(&["--timeout", COMMAND_TIMEOUT, "doctor", "-o", "json"]);
+    doctor.check(1, &["out:tokens_ignored", "out:--certs"]);
 }
 
 /// Regression test: a node that could not read the roles of a certificate served requests for data

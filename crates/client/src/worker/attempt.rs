@@ -44,7 +44,6 @@ pub(super) async fn attempt(
     held: Arc<HeldLease>,
 ) -> Option<Outcome> {
     let lease = held.lease;
-    let patience = Duration::from_millis(task.lease_ms);
     // Dropping a handler does not stop its blocking work, so that needs the signal too.
     let _cancel_on_exit = held.cancellation.clone().drop_guard();
     // The handler has a Tokio task of its own, so that it is watched even if it blocks its thread.
@@ -52,7 +51,7 @@ pub(super) async fn attempt(
     let abandon = async {
         held.lost().await;
         held.cancellation.cancel();
-        sleep(patience).await;
+        sleep(held.length).await;
     };
     let mut is_interrupted = false;
     let interrupt = async {

@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -19,10 +18,6 @@ use super::exchange::{Answered, Exchange};
 use super::{Run, TaskError, WorkerError};
 use crate::{ClientError, ErrorKind, MAX_BATCH_BYTES};
 
-/// The first and the longest wait of a long poll. Each is twice as long as the one before: a busy
-/// worker notices a paused node quickly, and an idle one costs the cluster next to nothing.
-const FIRST_WAIT: Duration = Duration::from_millis(800);
-const MAX_WAIT: Duration = Duration::from_secs(20);
 /// While this many requests with reports are open, further outcomes collect into a batch.
 const MAX_OPEN_REPORTS: usize = 4;
 
@@ -39,7 +34,6 @@ pub(super) struct Dispatcher<'a> {
     reports: Requests<'a>,
     /// Has at most one request.
     long_poll: Requests<'a>,
-    wait: Duration,
     /// The error that has stopped the worker.
     error: Option<ClientError>,
 }
@@ -54,7 +48,6 @@ impl<'a> Dispatcher<'a> {
             refused: VecDeque::new(),
             reports: Requests::new(),
             long_poll: Requests::new(),
-            wait: FIRST_WAIT,
             error: None,
         }
     }
@@ -95,9 +88,8 @@ impl<'a> Dispatcher<'a> {
         if self.long_poll.is_empty() && self.outcomes.is_empty() {
             let slots = self.reserve_slots();
             if slots > 0 {
-                let poll = Exchange::new(Vec::new(), slots).long_poll(self.run, self.wait);
+                let poll = Exchange::new(Vec::new(), slots).long_poll(self.run);
                 self.long_poll.push(Box::pin(poll));
-                self.wait = MAX_WAIT.min(self.wait * 2);
             }
         }
     }
@@ -139,8 +131,7 @@ impl<'a> Dispatcher<'a> {
         };
         for task in polled.tasks.into_iter().take(exchange.slots) {
             self.free_slots -= 1;
-            self.wait = FIRST_WAIT;
-            let held = self.run.leases.insert(&task);
+            let held = self.run.leases.insert(&task, exchange.first_sent);
             self.attempts.spawn(attempt(Arc::clone(self.run), task, held));
         }
         let mut results = polled.results.into_iter();
@@ -161,7 +152,12 @@ impl<'a> Dispatcher<'a> {
         self.run.leases.remove(held.lease);
         let instance = held.instance.clone();
         if result.result == ReportStatus::LeaseLost {
-            return self.run.warn(WorkerError::LeaseLost { lease: held.lease, instance });
+            // A lease that ends before its time was ended on purpose, as by the handler's
+            // transaction.
+            if !held.is_fresh() {
+                self.run.warn(WorkerError::LeaseLost { lease: held.lease, instance });
+            }
+            return;
         }
         let error = match report {
             // An error is how a handler usually obeys a cancellation.

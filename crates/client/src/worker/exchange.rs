@@ -11,13 +11,16 @@ use super::{LAST_CALL_TIMEOUT, Run, Worker, WorkerError, back_off};
 use crate::ClientError;
 use crate::operations::draft::random_key;
 
+/// The wait of a long poll. It is short, because a paused node looks like one that has no task.
+const POLL_WAIT: Duration = Duration::from_secs(1);
+
 pub(super) struct Exchange {
     pub(super) outcomes: Vec<Outcome>,
     /// The slots that are set aside for the tasks of the response.
     pub(super) slots: usize,
     /// All repetitions have the same idempotency key, so that they get the same tasks.
     key: String,
-    first_sent: Instant,
+    pub(super) first_sent: Instant,
 }
 
 pub(super) struct Answered {
@@ -36,9 +39,9 @@ impl Exchange {
         Answered { exchange: self, response }
     }
 
-    /// Waits for tasks, until `wait` has passed or the worker stops.
-    pub(super) async fn long_poll(mut self, run: &Run, wait: Duration) -> Answered {
-        let poll = self.send_until_answered(run, wait);
+    /// Waits for tasks, until [`POLL_WAIT`] has passed or the worker stops.
+    pub(super) async fn long_poll(mut self, run: &Run) -> Answered {
+        let poll = self.send_until_answered(run, POLL_WAIT);
         if let Some(response) = run.stopping.run_until_cancelled(poll).await {
             return Answered { exchange: self, response };
         }

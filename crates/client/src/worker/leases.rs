@@ -6,27 +6,26 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quorate_api::task::{Lease, LeaseStatus, LeasedTask, Renewal, TaskId};
+use quorate_api::task::{Lease, LeaseStatus, LeasedTask, Renewal, RenewalResult, TaskId};
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::{Run, Worker, WorkerError, back_off, json_bytes};
 use crate::http::lock;
-use crate::{ClientError, MAX_BATCH_BYTES};
+use crate::{ClientError, ErrorKind, MAX_BATCH_BYTES};
 
 /// How long progress waits for its renewal, so that frequent updates cost few log entries.
 const PROGRESS_DELAY: Duration = Duration::from_millis(500);
-/// Near the timeout of an attempt, each renewal grants less time than the one before. This keeps
-/// them from following each other ever faster.
-const MIN_RENEWAL_DELAY: Duration = Duration::from_millis(100);
-/// The wait of a request for cancellations, and thus how long it can be stuck at a paused node.
-const CANCELLATION_WAIT: Duration = Duration::from_secs(10);
+/// The wait of a request for cancellations. If the leader is paused, the request has moved on to
+/// another node by about the time that a new leader can cancel anything.
+const CANCELLATION_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Leases {
     table: Mutex<Table>,
+    inserted: Notify,
     next_renewal: Alarm,
     /// Locked during a renewal, so that older progress does not overtake newer progress.
     renewing: tokio::sync::Mutex<()>,
@@ -40,10 +39,17 @@ struct Table {
 }
 
 impl Leases {
-    pub(super) fn insert(&self, task: &LeasedTask) -> Arc<HeldLease> {
-        let validity = Validity::from_now(task.expires_in_ms);
+    /// Starts to keep the lease of a task, from a poll that was first sent at `sent`.
+    pub(super) fn insert(&self, task: &LeasedTask, sent: Instant) -> Arc<HeldLease> {
+        let length = Duration::from_millis(task.lease_ms);
+        let left = Duration::from_millis(task.expires_in_ms);
+        // The response may have been on its way for long, as when this process was paused. The
+        // renewal is then due at once, and the handler does not start before its result.
+        let validity =
+            Validity { renew_at: sent + length.min(left) / 3, expires_at: Instant::now() + left };
         let held = Arc::new(HeldLease {
             lease: task.lease,
+            length,
             id: task.id,
             instance: task.instance.clone(),
             cancellation: CancellationToken::new(),
@@ -57,6 +63,7 @@ impl Leases {
         }
         table.held.insert(task.lease, Arc::clone(&held));
         self.next_renewal.ring_by(validity.renew_at);
+        self.inserted.notify_one();
         held
     }
 
@@ -81,6 +88,8 @@ impl Leases {
 #[derive(Debug)]
 pub(super) struct HeldLease {
     pub(super) lease: Lease,
+    /// How long the lease lasts after a renewal, unless the attempt times out.
+    pub(super) length: Duration,
     pub(super) id: TaskId,
     pub(super) instance: String,
     pub(super) cancellation: CancellationToken,
@@ -97,10 +106,8 @@ struct Validity {
 }
 
 impl Validity {
-    fn from_now(expires_in_ms: u64) -> Validity {
-        let now = Instant::now();
-        let left = Duration::from_millis(expires_in_ms);
-        Validity { renew_at: now + MIN_RENEWAL_DELAY.max(left / 3), expires_at: now + left }
+    fn is_fresh(&self) -> bool {
+        Instant::now() < self.renew_at.min(self.expires_at)
     }
 }
 
@@ -114,11 +121,29 @@ impl HeldLease {
         lock(&self.unsent_progress).is_some()
     }
 
-    /// Waits until the lease is valid and not due for renewal.
+    fn on_renewal(&self, sent: &Renewal, result: &RenewalResult) {
+        lock(&self.unsent_progress).take_if(|newest| sent.progress.as_ref() == Some(newest));
+        if result.status != LeaseStatus::Held {
+            self.cancellation.cancel();
+        }
+        let now = Instant::now();
+        let renew_at = now + self.length / 3;
+        let expires_at = now + Duration::from_millis(result.expires_in_ms);
+        self.validity.send_replace(Validity { renew_at, expires_at });
+        if result.status != LeaseStatus::Lost {
+            self.next_renewal.ring_by(renew_at);
+        }
+    }
+
+    /// Whether the lease is valid and not due for renewal.
+    pub(super) fn is_fresh(&self) -> bool {
+        self.validity.borrow().is_fresh()
+    }
+
+    /// Waits until the lease [is fresh](Self::is_fresh).
     pub(super) async fn fresh(&self) {
-        let is_fresh = |it: &Validity| Instant::now() < it.renew_at.min(it.expires_at);
         // This cannot fail, because `self` has the sender.
-        let _ = self.validity.subscribe().wait_for(is_fresh).await;
+        let _ = self.validity.subscribe().wait_for(Validity::is_fresh).await;
     }
 
     /// Waits until the lease has ended.
@@ -200,29 +225,39 @@ impl Run {
             let renewals = first_renewals(rest);
             let (batch, later) = rest.split_at(renewals.len());
             rest = later;
-            let Worker { client, machine, .. } = &self.worker;
-            let results = client.renew_leases(machine, renewals.clone()).await?;
-            for ((held, sent), result) in batch.iter().zip(renewals).zip(results) {
-                lock(&held.unsent_progress)
-                    .take_if(|newest| sent.progress.as_ref() == Some(newest));
-                if result.status != LeaseStatus::Held {
-                    held.cancellation.cancel();
-                }
-                let validity = Validity::from_now(result.expires_in_ms);
-                held.validity.send_replace(validity);
-                if result.status != LeaseStatus::Lost {
-                    self.leases.next_renewal.ring_by(validity.renew_at);
+            let results = self.renew(&renewals).await?;
+            for ((held, sent), result) in batch.iter().zip(&renewals).zip(results) {
+                held.on_renewal(sent, &result);
+                if let Some(error) = result.error {
+                    self.warn(WorkerError::ProgressDropped { id: held.id, message: error.message });
                 }
             }
         }
         Ok(())
     }
 
+    /// Progress that the server cannot read is dropped, because it must cost no task its lease.
+    async fn renew(&self, renewals: &[Renewal]) -> Result<Vec<RenewalResult>, ClientError> {
+        let Worker { client, machine, .. } = &self.worker;
+        match client.renew_leases(machine, renewals.to_vec()).await {
+            Err(error) if error.kind() == ErrorKind::InvalidArgument => {
+                self.warn(WorkerError::Request(error));
+                let bare = renewals.iter().map(|it| Renewal { lease: it.lease, progress: None });
+                client.renew_leases(machine, bare.collect()).await
+            }
+            response => response,
+        }
+    }
+
+    /// Keeps one request for cancellations open while there are leases.
     pub(super) async fn watch_cancellations(&self) -> Infallible {
         let Worker { client, machine, .. } = &self.worker;
         let mut known = Vec::new();
         let mut failures = 0;
         loop {
+            while self.leases.count() == 0 {
+                self.leases.inserted.notified().await;
+            }
             match client.wait_for_cancellations(machine, &self.id, &known, CANCELLATION_WAIT).await
             {
                 Ok(leases) => {
@@ -231,10 +266,7 @@ impl Run {
                     failures = 0;
                 }
                 Err(error) => {
-                    // An idle worker misses nothing, and its poll runs into the same error.
-                    if self.leases.count() > 0 {
-                        self.warn(WorkerError::Request(error));
-                    }
+                    self.warn(WorkerError::Request(error));
                     back_off(&mut failures).await;
                 }
             }

@@ -104,6 +104,15 @@ pub enum WorkerError {
         /// The text of the error.
         message: String,
     },
+    /// The cluster has renewed a lease, but has not recorded the progress that came with it.
+    #[error("the progress of task {id} was not recorded: {message}")]
+    #[non_exhaustive]
+    ProgressDropped {
+        /// The task.
+        id: TaskId,
+        /// The reason.
+        message: String,
+    },
     /// An outcome has come after the end of its lease, and was not applied.
     #[error("the lease {lease} for instance {instance} had ended before its outcome was reported")]
     #[non_exhaustive]

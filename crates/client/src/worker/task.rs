@@ -54,11 +54,7 @@ impl<I> Task<I> {
     /// [`ClientError::InvalidArgument`] unless the value is JSON of at most 4 KiB.
     pub fn progress(&self, progress: impl Serialize) -> Result<(), ClientError> {
         let invalid = |error| ClientError::InvalidArgument(format!("invalid progress: {error}"));
-        // A value that is nested too deeply for the server's parser would fail the renewal of all
-        // leases. So it is parsed here, at the depth that it has in the request.
-        let json = serde_json::to_vec(&[[[progress]]]).map_err(invalid)?;
-        let [[[progress]]]: [[[Value; 1]; 1]; 1] =
-            serde_json::from_slice(&json).map_err(invalid)?;
+        let progress = serde_json::to_value(progress).map_err(invalid)?;
         if json_bytes(&progress) > MAX_PROGRESS_BYTES {
             let detail = format!("the progress exceeds {MAX_PROGRESS_BYTES} bytes of JSON");
             return Err(ClientError::InvalidArgument(detail));

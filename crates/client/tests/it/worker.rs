@@ -78,7 +78,10 @@ async fn handle(task: Task<BTreeMap<String, u8>>) -> Result<Value, TaskError> {
         "long" => return Err("€".repeat(1 << 20).into()),
         "guarded" => return Ok(json!({ "n": -1 })),
         "deep" => return Ok(json!({ "n": nested(200) })),
-        "deep-progress" => task.progress(nested(126))?,
+        "deep-progress" => {
+            task.progress(nested(200))?;
+            return Err("after the refused renewal".into());
+        }
         "large-progress" => task.progress("x".repeat(5_000))?,
         _ => {}
     }
@@ -93,7 +96,7 @@ async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
         ("long", "error: €€€"),
         ("guarded", "transition_failed"),
         ("deep", "output_invalid"),
-        ("deep-progress", "error: invalid progress"),
+        ("deep-progress", "error: after the refused renewal"),
         ("large-progress", "error: the progress exceeds"),
     ]);
     let cluster = start(expected.keys().chain(&["good"])).await;
@@ -175,6 +178,25 @@ async fn a_handler_that_ignores_the_stop_is_dropped() {
     timeout(DEADLINE, dropped.unwrap()).await.unwrap().unwrap_err();
     let last = std::iter::from_fn(|| errors.try_recv().ok()).last();
     assert!(matches!(last, Some(WorkerError::Unreported { tasks: 1, .. })), "{last:?}");
+}
+
+#[tokio::test]
+async fn a_handler_can_complete_its_task_in_a_transaction() {
+    let cluster = start(["1"]).await;
+    let client = cluster.client().clone();
+    let (sender, mut errors) = mpsc::unbounded_channel();
+    let worker = client.worker("job").on_error(move |error| drop(sender.send(error)));
+    let worker = worker.task("work", move |task: Task| {
+        let client = client.clone();
+        async move {
+            client.transact([Write::complete_task("job", task.lease, json!({ "n": 1 }))]).await?;
+            Ok(())
+        }
+    });
+    worker.run_until(drained(cluster.client())).await.unwrap();
+    while let Ok(error) = errors.try_recv() {
+        assert!(matches!(error, WorkerError::Request(_)), "{error}");
+    }
 }
 
 #[tokio::test]

@@ -190,7 +190,8 @@ impl Command {
             Command::Signed(signed) => signed.parse().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
-            Command::Configure(_) | Command::UpdateTimeZones(_) => Ok(()),
+            Command::UpdateTimeZones(zones) => zones.check(),
+            Command::Configure(_) => Ok(()),
         }
     }
 }

@@ -5,9 +5,9 @@
 //! | `TASK` task | the [`Task`](super::record::Task) |
 //! | `PART` part, task | one of its large [parts](Part) |
 //! | `STATUS` queue, status, [rank](super::record::Phase::rank), task | nothing |
-//! | `KEY` queue, key | the counts of a key, and its first ready task |
+//! | `KEY` queue, key | the counts of a key, and its first ready tasks |
 //! | `OPEN` queue, key, task | nothing; the order of creation, for `ordered` |
-//! | `READY` queue, key, priority, sequence | a ready task |
+//! | `READY` queue, key, priority, sequence | one of its further ready tasks |
 //! | `ROTATION` queue, priority, sequence | a key that may start a task |
 //! | `START` queue, time, sequence | the key of a start that still counts towards the rate |
 //! | `BY_WORKER` queue, worker, task | nothing; the task is cancelling |

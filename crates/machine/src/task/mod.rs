@@ -83,7 +83,7 @@ pub(crate) use self::invoke::{InstanceTasks, Movement, TaskForecast, invocation,
 pub use self::query::TaskChanges;
 pub(crate) use self::queue::Tasks;
 pub(crate) use self::record::EndedTask;
-pub use self::reply::{Failure, ReportResult, Resolved, Skipped, TaskReply};
+pub use self::reply::{Failure, RenewalResult, ReportResult, Resolved, Skipped, TaskReply};
 use crate::apply::{machine_not_found, reject};
 use crate::command::reply::Reply;
 use crate::registry::Registry;

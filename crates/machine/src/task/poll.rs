@@ -11,7 +11,7 @@ use super::command::{LeaseRequest, Report};
 use super::keys::{Part, Position, QueueId};
 use super::record::{Grant, Phase, Task};
 use super::reply::TaskReply;
-use super::rotation::{KeyWriter, ReadAhead};
+use super::rotation::KeyWriter;
 use super::{Target, TaskStep};
 use crate::command::reason::Reason;
 use crate::query::PAGE_BYTES;
@@ -24,16 +24,11 @@ struct Source {
     queue: QueueId,
     /// When the queue last served a poll like this one. The one that has waited longest is next.
     last_start: u64,
-    front: BTreeMap<Position, EligibleKey>,
+    front: BTreeMap<Position, Arc<str>>,
     /// For how many more starts `front` is certain to begin as the rotation does.
     starts_left: usize,
     /// The queue's `changed` after the last start. Any other change makes the copy useless.
     changed: u64,
-}
-
-struct EligibleKey {
-    key: Arc<str>,
-    ahead: ReadAhead,
 }
 
 /// What all starts of a poll have in common.
@@ -135,18 +130,16 @@ impl Registry {
             source.starts_left = share.min(capacity);
             source.changed = queue.changed;
             let front = self.rotation_front(id, poller.key, source.starts_left, meter);
-            let eligible = |key| EligibleKey { key, ahead: ReadAhead::default() };
-            source.front = front.into_iter().map(|(at, key)| (at, eligible(key))).collect();
+            source.front = front.into_iter().collect();
         }
-        let Some((_, mut first)) = source.front.pop_first() else { return Step::Empty };
-        first.ahead.len = source.starts_left.div_ceil(source.front.len() + 1);
+        let Some((_, key)) = source.front.pop_first() else { return Step::Empty };
         source.starts_left -= 1;
 
         // After a change of the limits, the rotation may hold a key that they no longer allow.
-        let state = self.key_state(id, &first.key, meter);
-        let candidate = state.and_then(|mut it| self.candidate(id, &first.key, &mut it, meter));
+        let mut state = self.key_state(id, &key, meter);
+        let candidate = state.as_mut().and_then(|state| self.candidate(id, &key, state, meter));
         let Some(candidate) = candidate else {
-            KeyWriter::new(&mut self.view, id, &first.key, meter).finish();
+            KeyWriter::new(&mut self.view, id, &key, meter).finish();
             source.changed = self.head.tasks.queue(id).changed;
             return Step::Skipped;
         };
@@ -161,9 +154,8 @@ impl Registry {
 
         let view = &mut self.view;
         let running = view.with_new_lease(&ready, poller);
-        let position =
-            view.write_task_reading_ahead(Some(&ready), Some(&running), &mut first.ahead, meter);
-        source.front.extend(position.map(|position| (position, first)));
+        let position = view.write_task_of_key(Some(&ready), Some(&running), state, meter);
+        source.front.extend(position.map(|position| (position, key)));
 
         let wait_ms = view.head.tasks.now_ms().saturating_sub(ready.phase.rank());
         let queue = view.head.tasks.queue_mut(id);

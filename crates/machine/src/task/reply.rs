@@ -2,7 +2,7 @@
 //! hold no inputs, and no messages whose wording a release could change.
 
 use quorate_api::outcome::RejectionCode;
-use quorate_api::task::{self as api, Lease, RenewalResult, ReportStatus, TaskId, error_code};
+use quorate_api::task::{self as api, Lease, LeaseStatus, ReportStatus, TaskId, error_code};
 use quorate_definition::task::InputError;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +37,15 @@ pub struct ReportResult {
     pub result: ReportStatus,
     /// Why the task has failed, unless that is the error in the report itself.
     pub error: Option<Failure>,
+}
+
+/// A lease after its renewal.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RenewalResult {
+    /// Whether the handler should go on.
+    pub status: LeaseStatus,
+    /// The milliseconds from the renewal until the lease ends; 0 if it is lost.
+    pub expires_in_ms: u64,
 }
 
 /// One step of resolving failed tasks.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_api::outcome::{Committed, Ignored, RejectionCode};
+use quorate_api::outcome::{Committed, RejectionCode};
 use quorate_api::task::{
-    AttemptOutcome, Lease, LeaseStatus, RenewalResult, ReportStatus, TaskOutcome, error_code,
+    AttemptOutcome, Lease, LeaseStatus, ReportStatus, TaskOutcome, error_code,
 };
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
@@ -13,7 +13,7 @@ use super::Target;
 use super::command::{Action, MAX_DELAY_MS, Output, Renewal, Report};
 use super::keys::Part;
 use super::record::{Attempt, Effect, Phase, Task};
-use super::reply::{Failure, ReportResult};
+use super::reply::{Failure, RenewalResult, ReportResult};
 use super::transition::{Refusal, done_event, is_unhandled};
 use crate::apply::{reject, state_of};
 use crate::command::Trigger;
@@ -186,7 +186,7 @@ impl Registry {
                 let mut loaded = self.instance_of(task, meter);
                 match self.decide_error(context, &loaded, task, failure, meter) {
                     Ok(decided) => {
-                        self.end_task(context, &mut loaded, task, attempts, Some(decided), meter);
+                        self.end_task(context, &mut loaded, task, attempts, decided, meter);
                         return ReportStatus::Handled.into();
                     }
                     Err(reason) if is_unhandled(&reason) => Next::WaitForOperator(failure.clone()),
@@ -307,34 +307,19 @@ impl Registry {
         let cause = Cause::TaskDone(loaded.instance.tasks.state_of(&task));
         let event = cause.label(&loaded.definition).into_owned();
         let from = loaded.state_name().to_owned();
-        let has_transition = decided.is_some();
         let attempts = self.view.close_attempt(&task, Ending::Completed(output), meter);
         self.end_task(context, &mut loaded, &task, attempts, decided, meter);
-
-        let revision = loaded.instance.revision;
-        let version = loaded.instance.version;
-        let index = context.entry.index.0;
-        let term = context.entry.term.0;
-        let etag = self.etag(&loaded.instance);
-        let created = false;
-        if !has_transition {
-            let ignored =
-                Ignored { event, state: from, revision, created, version, index, term, etag };
-            return Reply::Ignored(ignored);
-        }
-        let to = loaded.state_name().to_owned();
-        let started_tasks = Vec::new();
         Reply::Committed(Committed {
             event,
             from,
-            to,
-            revision,
-            created,
-            version,
-            index,
-            term,
-            etag,
-            started_tasks,
+            to: loaded.state_name().to_owned(),
+            revision: loaded.instance.revision,
+            created: false,
+            version: loaded.instance.version,
+            index: context.entry.index.0,
+            term: context.entry.term.0,
+            etag: self.etag(&loaded.instance),
+            started_tasks: Vec::new(),
         })
     }
 }

@@ -4,6 +4,10 @@
 //! key that may start a task now, sorted by the priority of that task and then by the key's turn.
 //! A start moves the key to the back. A key that a limit holds up is not in the rotation, so a poll
 //! reads only the front of it, however many keys and tasks wait.
+//!
+//! A seek in the table costs more than all else in a start, and with many keys every start would
+//! need one. So the record of a key holds the front of its list, and only the rest has `READY`
+//! entries. One seek refills the front when it has run empty.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -29,11 +33,11 @@ pub(super) struct KeyState {
     recent_starts: u64,
     /// The sequence number of its last start, or else of its first task.
     pub(super) last_start: u64,
-    /// No open task has a lower number.
+    /// No open task has a lower number. The search for the oldest one continues from here, and so
+    /// never crosses the tombstones that finished tasks have left in the store.
     oldest: u64,
-    /// The first of its ready tasks. Searches continue from here and from `oldest`, and so never
-    /// cross the tombstones that finished tasks have left in the store.
-    first: Option<ReadyTask>,
+    /// The first of its ready tasks, in order. It is empty only if there are none.
+    front: VecDeque<ReadyTask>,
     /// Its entry in the rotation.
     position: Option<Position>,
 }
@@ -53,14 +57,6 @@ struct ReadyTask {
 pub(super) struct Candidate {
     pub(super) number: u64,
     position: Position,
-}
-
-/// The ready tasks after the first one of a key. With it, a poll that starts many needs one seek.
-#[derive(Debug, Default)]
-pub(super) struct ReadAhead {
-    tasks: VecDeque<ReadyTask>,
-    /// How many to read at the next seek. At least one is read.
-    pub(super) len: usize,
 }
 
 impl KeyState {
@@ -120,7 +116,7 @@ impl View {
             return None;
         }
         if !queue.settings.ordered {
-            let first = state.first?;
+            let first = state.front.front()?;
             let position = Position { priority: first.position.priority, sequence: first.turn };
             return Some(Candidate { number: first.number, position });
         }
@@ -157,6 +153,17 @@ pub(super) struct KeyWriter<'a> {
 impl<'a> KeyWriter<'a> {
     pub(super) fn new(view: &'a mut View, queue: QueueId, key: &'a str, meter: &'a Meter) -> Self {
         let stored = view.key_state(queue, key, meter);
+        KeyWriter::with_state(view, queue, key, stored, meter)
+    }
+
+    /// Like [`new`](Self::new), for a caller that has just read the state of the key.
+    pub(super) fn with_state(
+        view: &'a mut View,
+        queue: QueueId,
+        key: &'a str,
+        stored: Option<KeyState>,
+        meter: &'a Meter,
+    ) -> Self {
         let is_new = stored.is_none();
         let mut state = stored.unwrap_or_default();
         if is_new {
@@ -167,7 +174,7 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// Follows a task from `old` to `new`. `None` means that it does not belong to the key.
-    pub(super) fn update(&mut self, old: Option<&Task>, new: Option<&Task>, ahead: &mut ReadAhead) {
+    pub(super) fn update(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let open = |task: &Task| Slice::from(keys::open(task.queue, &task.key).number(task.number));
         match (old, new) {
             (None, Some(new)) => {
@@ -196,7 +203,7 @@ impl<'a> KeyWriter<'a> {
         let new_position = new.and_then(Task::ready_position);
         if old_position != new_position {
             if let Some(position) = old_position {
-                self.remove_ready(position, is_leased, ahead);
+                self.remove_ready(position, is_leased);
             }
             if let Some((task, position)) = new.zip(new_position) {
                 self.add_ready(ReadyTask {
@@ -233,37 +240,49 @@ impl<'a> KeyWriter<'a> {
     }
 
     fn add_ready(&mut self, task: ReadyTask) {
+        let front = &mut self.state.front;
+        let has_rest = self.state.ready > front.len();
         self.state.ready += 1;
-        let entry = self.ready_entry(task.position);
-        self.view.table.insert(entry, to_slice(&task));
-        if self.state.first.is_some_and(|first| first.position < task.position) {
-            return;
-        }
-        // A task that a higher priority displaces keeps its turn for later.
-        if let Some(displaced) = self.state.first.replace(task) {
-            let entry = self.ready_entry(displaced.position);
-            self.view.table.put(entry, to_slice(&displaced));
+        let index = front.partition_point(|other| other.position < task.position);
+        // A task that comes after all of the front may also come after some of the rest.
+        let belongs_to_rest = has_rest && index == front.len();
+        front.insert(index, task);
+        if belongs_to_rest || front.len() > self.view.limits.max_tasks_in_key_record {
+            let last = front.pop_back().expect("one was just added");
+            let entry = self.ready_entry(last.position);
+            self.view.table.insert(entry, to_slice(&last));
         }
     }
 
-    fn remove_ready(&mut self, position: Position, has_started: bool, ahead: &mut ReadAhead) {
+    fn remove_ready(&mut self, position: Position, has_started: bool) {
         self.state.ready -= 1;
-        let entry = self.ready_entry(position);
-        self.view.table.delete(entry);
-        let Some(first) = self.state.first.filter(|it| it.position == position) else { return };
-        if ahead.tasks.is_empty() && self.state.ready > 0 {
-            let len = ahead.len.clamp(1, self.state.ready);
-            self.meter.charge(SEEK_COST + len);
-            let from = self.ready_entry(Position { sequence: position.sequence + 1, ..position });
-            let entries = keys::scan_from(self.view, &keys::ready(self.queue, self.key), &from);
-            ahead.tasks.extend(entries.take(len).map(|(_, task)| decode::<ReadyTask>(&task)));
+        let index = self.state.front.iter().position(|task| task.position == position);
+        let Some(removed) = index.and_then(|index| self.state.front.remove(index)) else {
+            let entry = self.ready_entry(position);
+            return self.view.table.delete(entry);
+        };
+        if self.state.front.is_empty() && self.state.ready > 0 {
+            self.refill_front(position);
         }
-        self.state.first = ahead.tasks.pop_front();
-        if let Some(next) = &mut self.state.first
+        if index == Some(0)
+            && let Some(next) = self.state.front.front_mut()
             && next.position.priority == position.priority
         {
             // A start uses up the turn of the key. A cancelled task leaves it to the next one.
-            next.turn = if has_started { self.state.last_start } else { first.turn };
+            next.turn = if has_started { self.state.last_start } else { removed.turn };
+        }
+    }
+
+    /// Moves the tasks that follow `after` from their `READY` entries to the front.
+    fn refill_front(&mut self, after: Position) {
+        let len = self.state.ready.min(self.view.limits.max_tasks_in_key_record);
+        self.meter.charge(SEEK_COST + len);
+        let rest = keys::ready(self.queue, self.key);
+        let from = self.ready_entry(after);
+        let entries: Vec<_> = keys::scan_from(self.view, &rest, &from).take(len).collect();
+        for (entry, task) in entries {
+            self.state.front.push_back(decode(&task));
+            self.view.table.delete(entry);
         }
     }
 

@@ -86,7 +86,8 @@ impl View {
         self.load_indexed(machine, &task.instance, meter)
     }
 
-    /// Decides `onDone`. Returns `None` if the state has none.
+    /// Decides `onDone`. A state without one takes an empty transition, so that the history and
+    /// the feed still have the attempts and the output.
     pub(super) fn decide_done(
         &self,
         context: &Context,
@@ -94,16 +95,14 @@ impl View {
         task: &Task,
         output: &Output,
         meter: &Meter,
-    ) -> Result<Option<Decided>, Refusal> {
+    ) -> Result<Decided, Refusal> {
         let state = loaded.instance.tasks.state_of(task);
         let invoke = invocation(&loaded.definition, state);
         let event = done_event(&invoke.task, output, meter).map_err(Refusal::Output)?;
-        if invoke.on_done.is_empty() {
-            return Ok(None);
-        }
-        let cause = Cause::TaskDone(state);
-        let decided = self.decide(context, loaded, cause, &invoke.on_done, &event, meter);
-        decided.map(Some).map_err(Refusal::Transition)
+        let empty = invoke.on_done.is_empty().then(Transition::default);
+        let transitions = invoke.on_done.iter().chain(&empty);
+        self.decide(context, loaded, Cause::TaskDone(state), transitions, &event, meter)
+            .map_err(Refusal::Transition)
     }
 
     /// Decides `onError`.
@@ -192,25 +191,22 @@ impl Registry {
         self.read_task(task.number, meter)
     }
 
-    /// Removes a task, and takes its `onDone` or `onError`. Without a transition, it has completed.
+    /// Removes a task, and takes its `onDone` or `onError`.
     pub(super) fn end_task(
         &mut self,
         context: &Context,
         loaded: &mut Loaded<'_>,
         task: &Task,
         attempts: Vec<Attempt>,
-        decided: Option<Decided>,
+        Decided { cause, change, data }: Decided,
         meter: &Meter,
     ) {
         self.view.write_task(Some(task), None, meter);
-        let outcome = if matches!(decided, Some(Decided { cause: Cause::TaskError(_), .. })) {
+        let outcome = if matches!(cause, Cause::TaskError(_)) {
             TaskOutcome::Failed
         } else {
             self.view.head.tasks.queue_mut(task.queue).statistics.completed += 1;
             TaskOutcome::Completed
-        };
-        let Some(Decided { cause, change, data }) = decided else {
-            return self.amend(loaded, meter, |_, loaded| loaded.instance.tasks.remove(task));
         };
         loaded.instance.tasks.remove(task);
         let mut details = Details::of(context, Some(&data));

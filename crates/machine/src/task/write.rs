@@ -7,7 +7,7 @@ use quorate_store::Slice;
 use super::keys::{self, Part, Position};
 use super::record::{Phase, TIMED_STATUSES, Task};
 use super::reply::Failure;
-use super::rotation::{KeyWriter, ReadAhead};
+use super::rotation::{KeyState, KeyWriter};
 use crate::apply::cost::INDEX_ENTRY_COST;
 use crate::store::{View, to_slice};
 
@@ -48,15 +48,17 @@ impl View {
 
     /// Replaces the stored task `old` with `new`. `None` stands for a task that does not exist.
     pub(super) fn write_task(&mut self, old: Option<&Task>, new: Option<&Task>, meter: &Meter) {
-        self.write_task_reading_ahead(old, new, &mut ReadAhead::default(), meter);
+        let key_state = new.or(old).and_then(|task| self.key_state(task.queue, &task.key, meter));
+        self.write_task_of_key(old, new, key_state, meter);
     }
 
-    /// Like [`write_task`](Self::write_task). Returns the position of its key in the rotation.
-    pub(super) fn write_task_reading_ahead(
+    /// Like [`write_task`](Self::write_task), given what is stored for the task's key. Returns the
+    /// position of that key in the rotation.
+    pub(super) fn write_task_of_key(
         &mut self,
         old: Option<&Task>,
         new: Option<&Task>,
-        ahead: &mut ReadAhead,
+        key_state: Option<KeyState>,
         meter: &Meter,
     ) -> Option<Position> {
         let task = new.or(old)?;
@@ -67,11 +69,11 @@ impl View {
         // The key changes if an operator retries a task whose key could not be evaluated.
         if let Some(old) = old.filter(|old| old.key != task.key) {
             let mut key = KeyWriter::new(self, old.queue, &old.key, meter);
-            key.update(Some(old), None, ahead);
+            key.update(Some(old), None);
             key.finish();
         }
-        let mut key = KeyWriter::new(self, task.queue, &task.key, meter);
-        key.update(old.filter(|old| old.key == task.key), new, ahead);
+        let mut key = KeyWriter::with_state(self, task.queue, &task.key, key_state, meter);
+        key.update(old.filter(|old| old.key == task.key), new);
         let position = key.finish();
 
         let old_size = old.map_or(0, Task::size);

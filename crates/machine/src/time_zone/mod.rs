@@ -18,7 +18,11 @@ use serde::{Deserialize, Serialize};
 
 pub use self::database::TimeZoneError;
 pub(crate) use self::zone::Zone;
+use crate::command::error::{CheckError, malformed};
 use crate::store::{View, encode, key};
+
+/// The most zones in one update, each of which can cost a copy of its rules. There are about 600.
+const MAX_ZONES: usize = 2_000;
 
 /// One release of the [IANA time zone database](https://www.iana.org/time-zones).
 ///
@@ -58,6 +62,13 @@ impl TimeZones {
 
     pub(crate) fn get(&self, name: &str) -> Option<&Zone> {
         self.zones.get(name).map(AsRef::as_ref)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), CheckError> {
+        if self.zones.len() > MAX_ZONES {
+            return Err(malformed("time zones")(format!("must be at most {MAX_ZONES}")));
+        }
+        Ok(())
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
@@ -104,14 +115,23 @@ impl View {
     }
 
     /// Adopts `new` if it is a later release, so the order of concurrent updates does not matter.
+    ///
+    /// The past keeps the rules by which its timers have fired. Otherwise a late update could move
+    /// a local time that has fired already into the current period of a timer, and repeat it.
     pub(crate) fn update_time_zones(&mut self, new: &TimeZones) {
         if !is_newer(&new.version, &self.head.time_zones.version) {
             return;
         }
+        let next_second = (self.head.now_ms / 1_000 + 1).cast_signed();
         let current = Arc::make_mut(&mut self.head.time_zones);
         current.version.clone_from(&new.version);
         // A zone that the new release lacks keeps its rules, because instances may still use it.
-        current.zones.extend(new.zones.clone());
+        for (name, rules) in &new.zones {
+            let zone = current.zones.entry(name.clone()).or_insert_with(|| Arc::clone(rules));
+            if *zone != *rules {
+                *zone = Arc::new(zone.followed_by(rules, next_second));
+            }
+        }
         self.table.put(key::TIME_ZONES.into(), current.to_bytes().into());
     }
 }

@@ -71,6 +71,23 @@ impl Zone {
         Some(next - offset)
     }
 
+    /// Returns a zone with these rules before the Unix time `at`, and with `new` from then on. If
+    /// they disagree about the local time, the clocks change at that moment.
+    pub(super) fn followed_by(&self, new: &Zone, at: i64) -> Zone {
+        let past = &self.changes[..self.changes.partition_point(|it| it.at < at)];
+        let (replaced, future) =
+            new.changes.split_at(new.changes.partition_point(|it| it.at <= at));
+        let offset = new.offset_after(replaced);
+        let mut changes = past.to_vec();
+        if offset != self.offset_after(past) {
+            changes.push(Change { at, offset });
+        }
+        changes.extend(future);
+        // The result must be valid too, or it could not be loaded again.
+        let (forgotten, kept) = changes.split_at(changes.len().saturating_sub(MAX_CHANGES));
+        Zone { offset: self.offset_after(forgotten), changes: kept.to_vec() }
+    }
+
     fn offset_after(&self, changes: &[Change]) -> i64 {
         changes.last().map_or(self.offset, |change| change.offset)
     }
@@ -127,6 +144,18 @@ mod tests {
             }
         }
         assert!(compared > 10_000, "{compared}");
+    }
+
+    #[test]
+    fn an_update_forgets_the_oldest_changes_if_there_would_be_too_many() {
+        let zone = |from: i64| Zone {
+            offset: 0,
+            changes: (from..from + 1_500).map(|at| Change { at, offset: at }).collect(),
+        };
+        let updated = zone(0).followed_by(&zone(5_000), 3_000);
+        assert!(updated.is_valid());
+        assert_eq!(updated.offset, 1_000);
+        assert!(updated.changes.ends_with(&zone(5_000).changes));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use quorate_api::bulk::BulkCounts;
 use quorate_api::deletion::Deleted;
 use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
 use quorate_api::proposal::Expect;
-use quorate_api::task::{Lease, LeaseStatus, RenewalResult, ReportStatus, TaskId, TaskStatus};
+use quorate_api::task::{Lease, LeaseStatus, ReportStatus, TaskId, TaskStatus};
 use quorate_machine::{
     AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, DefineOutcome, Defined,
     Definition, DeliveryFailure, Etag, EvalError, EvalErrorKind, EventFilter, FailureKind,
@@ -236,7 +236,7 @@ fn task_replies() -> [Reply; 4] {
         Failure::NotFound,
     ];
     let results = results.into_iter().zip(failures.map(Some));
-    let renewal = |status| RenewalResult { status, expires_in_ms: 5 };
+    let renewal = |status| task::RenewalResult { status, expires_in_ms: 5 };
     let skipped = |status| task::Skipped { id: TASK_ID, error: Failure::NotFailed(status) };
     let replies = [
         TaskReply::Polled {

@@ -174,6 +174,23 @@ impl Authenticator {
         }
     }
 
+    /// For a node without TLS: logs a warning once its state has principals. That happens if the
+    /// certificates were forgotten at a restart, or after the restore of a backup.
+    pub(crate) async fn warn_if_tokens_are_ignored(&self) {
+        let mut principals = self.principals.clone();
+        if principals.wait_for(|table| !table.is_empty()).await.is_ok() {
+            tracing::warn!(
+                "the cluster has tokens or roles, but this node checks none without TLS: every client \
+                 has full access. Restart it with --certs DIR (tls.certs)"
+            );
+        }
+    }
+
+    /// Whether the table has any principal, as far as this node has applied the log.
+    pub(crate) fn has_principals(&self) -> bool {
+        !self.principals.borrow().is_empty()
+    }
+
     pub(crate) fn is_static_operator(&self, name: &str) -> bool {
         self.operators.iter().any(|operator| operator == name)
     }

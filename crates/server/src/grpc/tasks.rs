@@ -150,8 +150,8 @@ impl From<ReportResult> for pb::ReportResult {
 
 impl From<RenewalResult> for pb::RenewalResult {
     fn from(value: RenewalResult) -> Self {
-        let RenewalResult { status, expires_in_ms } = value;
-        Self { status: status.as_str().to_owned(), expires_in_ms }
+        let RenewalResult { status, expires_in_ms, error } = value;
+        Self { status: status.as_str().to_owned(), expires_in_ms, error: error.map(Into::into) }
     }
 }
 

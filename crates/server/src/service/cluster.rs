@@ -104,6 +104,8 @@ impl Service {
             task_problems: queues.iter().filter_map(|it| it.problems(log_time_ms)).collect(),
             storage: usage.map(|(_, storage)| storage),
             time_zones,
+            // Only a node without TLS serves requests that have no caller.
+            tokens_ignored: context.caller.is_none() && self.auth.has_principals(),
             log_time_offset_ms: leader_status
                 .map(|status| status.log_time_offset_ms)
                 .filter(|offset_ms| *offset_ms != 0),

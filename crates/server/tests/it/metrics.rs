@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, DEADLINE, MAIL, get, post, put_toml, send};
+use crate::support::{Cluster, DEADLINE, MAIL, get, pause, post, put_toml, send};
 
 const INTRO: &str = "# Metrics and alerts
 
@@ -202,6 +202,7 @@ pub(crate) async fn page_when(cluster: &Cluster, text: &str, is_present: bool) -
             return page;
         }
         assert!(begin.elapsed() < DEADLINE, "{page}");
+        pause().await;
     }
 }
 

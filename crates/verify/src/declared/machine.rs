@@ -11,7 +11,7 @@ use quorate_sim::rng::Rng;
 use quorate_sim::runner::tuning::{draw_limit, draw_table};
 use quorate_sim::workload::extension::ExtensionMachine;
 
-use super::generated::Observer;
+use super::generated::{Observer, time_zones};
 use super::lifecycle;
 
 /// The limits that affect the replicated state, and that all nodes of a run therefore share.
@@ -49,6 +49,8 @@ impl Settings {
             max_units_per_group: draw_limit(rng, 100, 200),
             sweep_budget: draw_limit(rng, 1_000, ordinary.sweep_budget),
             landmark_interval: draw_limit(rng, 8, ordinary.landmark_interval),
+            // A key has a few tasks, which would never outgrow the ordinary limit.
+            max_tasks_in_key_record: draw_limit(rng, 4, 2),
             ..ordinary
         };
         // Even the largest feed is so small that most runs evict events and sweep the event log.
@@ -92,6 +94,7 @@ impl ExtensionMachine for ObservedRegistry {
             let feed_max_bytes = Some(self.feed_max_bytes);
             let change = StorageChange { feed_max_bytes, ..StorageChange::default() };
             self.registry.apply(&newest, Command::Configure(change));
+            self.registry.apply(&newest, Command::UpdateTimeZones(time_zones()));
         }
         let feed_before = self.feed_end();
         let reply = self.registry.apply(&newest, command);

@@ -1,8 +1,10 @@
 //! The rules for workers in `clients/README.md`. The clients of a test share one node.
 
+use std::collections::BTreeSet;
 use std::io::Write;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use quorate_e2e::fault::process::{pause, signal};
 use quorate_e2e::{Cluster, http, wait_until};
@@ -23,13 +25,14 @@ for_all_clients!(
     tenants_take_turns_in_one_slot_with_one_request_per_task,
     a_lease_ends_while_the_node_is_unreachable,
     a_stopping_worker_still_renews_its_leases,
+    refused_progress_costs_no_lease,
+    a_paused_node_holds_up_no_request_for_long,
+    a_task_whose_lease_has_ended_on_its_way_does_not_start,
     an_outcome_outlasts_an_outage,
     a_stopping_worker_finishes_or_releases_its_tasks,
 );
 
 const HOUR_MS: u64 = 3_600_000;
-/// How often a test tries to keep a short lease. A host that stalls can cost any worker one.
-const TRIES: usize = 4;
 
 /// Runs `check` for each client, with a queue of its own and the address of the node.
 fn with_queues(clients: &[&'static str], task_settings: &str, check: impl Fn(&Queue, &str) + Sync) {
@@ -37,6 +40,38 @@ fn with_queues(clients: &[&'static str], task_settings: &str, check: impl Fn(&Qu
     each(clients, |client| {
         check(&Queue::new(client, &cluster.endpoints(), task_settings), cluster.api(0));
     });
+}
+
+/// A proxy that understates the length of leases, but not the time that is left of them. So the
+/// worker renews ten times a second, and yet a host that stalls cannot cost it a lease.
+struct FrequentRenewals {
+    _proxy: Server,
+    count: Arc<AtomicUsize>,
+}
+
+impl FrequentRenewals {
+    /// The queue must have a [`LONG_LEASE`].
+    fn connect(queue: &Queue, node: &str) -> FrequentRenewals {
+        let node = node.to_owned();
+        let count = Arc::new(AtomicUsize::new(0));
+        let counter = Arc::clone(&count);
+        let proxy = Server::start(move |request, stream| {
+            let response = proxy::fetch(&node, request)?;
+            if response.contains(r#""status":"held""#) {
+                counter.fetch_add(1, Ordering::SeqCst);
+            }
+            // The spaces keep the length of the body.
+            let response = response.replace(r#""lease_ms":3600000"#, r#""lease_ms":    300"#);
+            stream.write_all(response.as_bytes())
+        });
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        FrequentRenewals { _proxy: proxy, count }
+    }
+
+    fn wait_for(&self, more: usize) {
+        let target = self.count.load(Ordering::SeqCst) + more;
+        wait_until("leases are renewed", || self.count.load(Ordering::SeqCst) >= target).unwrap();
+    }
 }
 
 /// How each attempt of a task has ended: the code of its error, or else its outcome.
@@ -172,34 +207,37 @@ fn a_cancelled_handler_is_told_and_keeps_its_place_until_it_ends(clients: &[&'st
 }
 
 fn a_hung_handler_loses_its_task_and_then_its_slot(clients: &[&'static str]) {
-    with_queues(clients, "lease = '1s'\ntimeout = '1500ms'", |queue, _| {
+    with_queues(clients, "lease = '1s'\ntimeout = '1s'", |queue, _| {
+        queue.create_scripted("0", &json!([[{ "do": "hold" }, { "do": "ignore" }]]));
         let worker = queue.work(&json!({}));
-        let has_timed_out = (0..TRIES).any(|id| {
-            let id = id.to_string();
-            queue.create_scripted(&id, &json!([[{ "do": "hold" }, { "do": "ignore" }], []]));
-            // The second attempt needs the only slot, and the first one never returns.
-            let end = queue.wait_end(&id, "Done");
-            let was_told = queue.client.events("cancelled").contains(&id);
-            was_told && attempts(&end["tasks"][0])[0] == "timeout"
-        });
-        assert!(has_timed_out, "{:?}", queue.histories());
+        queue.client.wait_event("cancelled", "0");
+        // The second handler needs the only slot, and the first one has not returned.
+        wait_until("the slot is used again", || queue.client.starts("0").len() > 1).unwrap();
+        assert!(attempts(&queue.task("0")).contains(&"timeout"), "{}", queue.task("0"));
+        queue.resume("0");
         queue.stop(worker);
     });
 }
 
-/// Each handler blocks for a tenth of a lease, and all of them together for longer than a lease.
+/// One after the other, the handlers would block their thread for a minute. Outcomes and renewals
+/// must not wait for the last one, and neither does the test.
 fn computing_handlers_cost_their_neighbours_no_lease(clients: &[&'static str]) {
-    const JOBS: usize = 15;
-    with_queues(clients, SHORT_LEASE, |queue, _| {
-        let each_ran_once = (0..TRIES).any(|round| {
-            let ids: Vec<_> = (0..JOBS).map(|job| format!("{round}-{job}")).collect();
-            for id in &ids {
-                queue.create_scripted(id, &json!([[{ "do": "compute", "ms": 200 }], []]));
-            }
-            queue.stop_at(queue.work(&json!({ "concurrency": JOBS })), (round + 1) * JOBS, "Done");
-            ids.iter().flat_map(|id| queue.client.starts(id)).all(|start| start["attempt"] == 1)
-        });
-        assert!(each_ran_once, "{:?}", queue.client.events("started"));
+    const JOBS: usize = 200;
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let renewals = FrequentRenewals::connect(queue, node);
+        queue.create_scripted("held", &json!([[{ "do": "hold" }]]));
+        let script = json!([[{ "do": "compute", "ms": 300 }]]).to_string();
+        let context = json!({ "script": script });
+        let job =
+            |id| json!({ "machine": queue.machine, "id": format!("{id}"), "context": context });
+        let lines: Vec<_> = (0..JOBS).map(job).collect();
+        queue.observer.call("propose_all", json!({ "lines": lines })).unwrap();
+
+        let started = Instant::now();
+        queue.work(&json!({ "concurrency": JOBS + 1 }));
+        wait_until("an outcome is reported", || queue.count("Done") > 0).unwrap();
+        renewals.wait_for(3);
+        assert!(started.elapsed() < Duration::from_secs(50), "{:?}", started.elapsed());
     });
 }
 
@@ -260,16 +298,96 @@ fn a_lease_ends_while_the_node_is_unreachable(clients: &[&'static str]) {
 }
 
 fn a_stopping_worker_still_renews_its_leases(clients: &[&'static str]) {
-    with_queues(clients, SHORT_LEASE, |queue, _| {
-        queue.create_scripted("0", &json!([[{ "do": "sleep", "ms": 3_000 }]]));
-        let has_kept_the_lease = (0..TRIES).any(|earlier| {
-            let worker = queue.work(&json!({}));
-            wait_until("the handler starts", || queue.client.starts("0").len() > earlier).unwrap();
-            queue.stop(worker);
-            queue.count("Done") == 1
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let renewals = FrequentRenewals::connect(queue, node);
+        queue.create_scripted("0", &json!([[{ "do": "hold" }]]));
+        let worker = queue.work(&json!({}));
+        queue.client.wait_event("started", "0");
+        queue.client.call("stop", json!({})).unwrap();
+        renewals.wait_for(3);
+        queue.resume("0");
+        queue.client.finish(worker).unwrap();
+        assert_eq!(queue.wait_end("0", "Done")["revision"], 2, "a renewal is not a transition");
+    });
+}
+
+/// The server reads JSON more strictly than the clients write it. Here a key is reserved.
+fn refused_progress_costs_no_lease(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let node = node.to_owned();
+        let is_renewed = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_renewed);
+        let proxy = Server::start(move |request, stream| {
+            let response = proxy::fetch(&node, request)?;
+            flag.fetch_or(response.contains(r#""status":"held""#), Ordering::SeqCst);
+            stream.write_all(response.as_bytes())
         });
-        assert!(has_kept_the_lease, "{}", queue.task("0"));
-        assert_eq!(queue.get("0")["revision"], 2, "a renewal is not a transition");
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        let progress = json!({ "$serde_json::private::x": 1 });
+        let script = json!([[{ "do": "progress", "value": progress }, { "do": "hold" }]]);
+        queue.create_scripted("0", &script);
+        let worker = queue.work(&json!({}));
+        wait_until("the lease is renewed", || is_renewed.load(Ordering::SeqCst)).unwrap();
+        assert_eq!(queue.task("0")["progress"], Value::Null);
+        queue.resume("0");
+        queue.stop_at(worker, 1, "Done");
+    });
+}
+
+/// Two proxies stand for two nodes. The first that is asked for cancellations falls silent for good.
+fn a_paused_node_holds_up_no_request_for_long(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let paused = Arc::new(OnceLock::new());
+        let waits = Arc::new(Mutex::new(BTreeSet::new()));
+        let [first, second] = [0, 1].map(|index| {
+            let node = node.to_owned();
+            let paused = Arc::clone(&paused);
+            let waits = Arc::clone(&waits);
+            Server::start(move |request, stream| {
+                let (_, call) = request.path().rsplit_once('/').unwrap();
+                if let Some(wait) = request.parameter("wait") {
+                    waits.lock().unwrap().insert(format!("{call} {wait}"));
+                }
+                if call == "cancellations" {
+                    paused.get_or_init(|| index);
+                }
+                if paused.get() == Some(&index) {
+                    return stay_silent(stream);
+                }
+                proxy::pass(&node, request, stream)
+            })
+        });
+        let endpoints = format!("{},{}", first.address, second.address);
+        queue.client.connect(json!({ "endpoints": endpoints }));
+        queue.create_scripted("0", &json!([[{ "do": "progress", "value": 1 }, { "do": "hold" }]]));
+        let worker = queue.work(&json!({ "concurrency": 2 }));
+        wait_until("a renewal arrives", || queue.task("0")["progress"] == 1).unwrap();
+        queue.cancel("0");
+        queue.wait_end("0", "Cancelled");
+        queue.create_with("1", &json!({}));
+        queue.stop_at(worker, 1, "Done");
+        // A stopwatch would fail on a busy host. `retries` checks what follows the end of a wait.
+        let waits = Vec::from_iter(waits.lock().unwrap().clone());
+        assert_eq!(waits, ["cancellations 500ms", "poll 1000ms"]);
+    });
+}
+
+/// That is what a worker finds in its socket after its process was paused.
+fn a_task_whose_lease_has_ended_on_its_way_does_not_start(clients: &[&'static str]) {
+    with_queues(clients, "lease = '1s'", |queue, node| {
+        let node = node.to_owned();
+        let proxy = Server::start(move |request, stream| {
+            let response = proxy::fetch(&node, request)?;
+            if response.contains(r#""attempt":1,"#) {
+                // This is more than the wait of a poll, the patience with a node, and the lease.
+                std::thread::sleep(Duration::from_millis(3_100));
+            }
+            stream.write_all(response.as_bytes())
+        });
+        queue.create(0);
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        queue.drain(1);
+        assert_ne!(queue.client.starts("0")[0]["attempt"], 1);
     });
 }
 

@@ -15,7 +15,7 @@ from .._machine import AnyMachine, ContextT, Machine, NoInfer, StateT, name_of
 from .._transport.request import path
 from .._transport.settings import actor_header, parse_endpoints, parse_timeout, parse_token
 from .._transport.tls import Certificates
-from .._worker.settings import Settings
+from .._worker.settings import ErrorHook, Settings
 from .._worker.worker import Worker
 from .operations import Operations
 from .transport import Transport
@@ -125,6 +125,7 @@ class Client(Operations):
         name: str | None = None,
         key: str | None = None,
         stop_timeout: float = 30,
+        on_error: ErrorHook | None = None,
     ) -> Worker:
         """Creates a worker. Register handlers with its `task`, and then call its `run`.
 
@@ -136,6 +137,9 @@ class Client(Operations):
             name: What operators see as the start of its id. Defaults to the name of the host.
             key: Only tasks whose `key` has this value.
             stop_timeout: The seconds after `stop` at which the remaining handlers are cancelled.
+            on_error: Gets each error that does not end the worker, and its task or `None`. It is
+                called from any thread, and must not block. By default, the errors go to the logger
+                "quorate.worker".
         """
         settings = Settings(
             machine=machine,
@@ -143,6 +147,7 @@ class Client(Operations):
             name=name,
             key=key,
             stop_timeout=stop_timeout,
+            on_error=on_error,
             call_timeout=self._timeout,
             headers=self._headers,
         )

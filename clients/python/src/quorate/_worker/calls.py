@@ -1,6 +1,5 @@
 """The requests of a worker. Each blocks its thread until the cluster has answered."""
 
-import logging
 import random
 import time
 from collections.abc import Iterable, Sequence
@@ -13,17 +12,19 @@ from .._errors import QuorateError, UnavailableError
 from .._machine import name_of
 from .._transport.request import Request, duration, encode, path, present, random_id
 from .._transport.retry import FAILOVER_AFTER, BaseTransport, Call
+from .problems import warn
 from .report import Report, of_invalid_output
 from .settings import Settings
-
-log = logging.getLogger("quorate.worker")
 
 #: The most tasks, reports or renewals in one request.
 MAX_BATCH = 1000
 _MAX_BATCH_BYTES = 256 << 10
-#: The seconds for which a node may hold a request. They are few, so that the worker soon notices a
-#: paused node, and knows closely enough when a lease has begun.
-_WAIT = 1.0
+#: The seconds that a long poll waits. They are few, because a paused node looks like one that has
+#: no task.
+_POLL_WAIT = 1.0
+#: If the leader is paused, a request for cancellations has moved on to another node by about the
+#: time that a new leader can cancel anything.
+_CANCELLATIONS_WAIT = 0.5
 #: Besides unavailability, the errors that can pass without anybody changing the worker.
 _PASSING = ("cost_exceeded", "invalid_response", "quota_exceeded", "request_timeout")
 #: The errors that a single output or progress can cause for a whole request.
@@ -65,7 +66,7 @@ class Calls:
         self._worker = settings.new_worker_id()
 
     def poll(self, slots: int) -> Response:
-        return self._send("poll", encode(self._poll_fields(slots)), _WAIT)
+        return self._send("poll", encode(self._poll_fields(slots)), _POLL_WAIT)
 
     def report(self, reports: Sequence[Report], slots: int) -> Response:
         """Sends outcomes, and in the same request asks for up to `slots` tasks."""
@@ -85,11 +86,13 @@ class Calls:
         except QuorateError as error:
             if error.code not in _REFUSED:
                 raise
-            log.warning("%s: the progress is dropped: %s", self._machine, error)
+            warn(self._settings, error)
+        # Progress that the server cannot read is dropped, because it must cost no task its lease.
         return self._send("renew", encode({"leases": [{"lease": lease} for lease in leases]}))
 
     def cancellations(self, known: Sequence[str]) -> Response:
-        return self._send("cancellations", encode({"worker": self._worker, "known": known}), _WAIT)
+        body = encode({"worker": self._worker, "known": known})
+        return self._send("cancellations", body, _CANCELLATIONS_WAIT)
 
     def end_long_poll(self) -> None:
         """Makes `poll` return without waiting any longer."""
@@ -147,7 +150,7 @@ class Calls:
                 # So the key changes only if it would bring the same error again.
                 if is_expired or error.body.get("outcome") == "rejected":
                     begin = None
-                log.warning('%s: "%s" will be retried: %s', self._machine, operation, error)
+                warn(self._settings, error)
             time.sleep(random.uniform(0.25, 1))
 
 

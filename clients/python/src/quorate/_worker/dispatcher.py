@@ -8,11 +8,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from time import monotonic
 
-from .._machine import name_of
-from .._task import PermanentError, Release, TaskError
-from .calls import MAX_BATCH, Calls, Response, batch_size, log
+from .._errors import WorkerError
+from .._task import PermanentError, Release
+from .calls import MAX_BATCH, Calls, Response, batch_size
 from .execution import Execution, Handler
-from .report import Report, message, of_exception, of_output
+from .problems import warn
+from .report import Report, of_exception, of_output
 from .runner import Runner
 from .settings import Settings
 from .threads import Threads
@@ -134,11 +135,8 @@ class Dispatcher:
         self._requests[kind] = slots
         self._threads.submit(call, lambda result: self._inbox.put(partial(on_end, result)))
 
-    def _warn(self, execution: Execution, text: str, trace: BaseException | None = None) -> None:
-        task = execution.task
-        instance = f"{name_of(self._settings.machine)}/{task.instance}"
-        attempt = f"attempt {task.attempt} of {task.max_attempts}"
-        log.warning("%s: %s, %s: %s", instance, task.name, attempt, text, exc_info=trace)
+    def _warn(self, execution: Execution, text: str) -> None:
+        warn(self._settings, WorkerError(text), execution.task)
 
     # Polls and reports
 
@@ -172,7 +170,8 @@ class Dispatcher:
                 if result["result"] == "failed":
                     reason = f": {result['error']['message']}" if "error" in result else ""
                     self._warn(execution, f"the task waits for an operator{reason}")
-                elif result["result"] == "lease_lost" and execution.is_held():
+                elif result["result"] == "lease_lost" and not execution.is_fresh():
+                    # A fresh lease was ended on purpose, as by the handler's transaction.
                     self._warn(execution, "the outcome is not applied, because the lease has ended")
             self._start_tasks(response)
 
@@ -224,7 +223,9 @@ class Dispatcher:
         if was_interrupted and isinstance(result, asyncio.CancelledError):
             # Nobody knows whether the work was done. A lease that expires says just that.
             return None
-        self._warn(execution, message(result), None if isinstance(result, TaskError) else result)
+        # Raising is the usual way to follow a cancellation.
+        if not execution.task.cancelled:
+            warn(self._settings, result, execution.task)
         return of_exception(lease, result)
 
     def _finish(self, execution: Execution, report: Report | None) -> None:
@@ -279,6 +280,8 @@ class Dispatcher:
                 execution.expires = response.time + result["expires_in_ms"] / 1000
                 execution.renewal_due = now + execution.lease_seconds / 3
                 execution.saved_progress = progress[execution] or execution.saved_progress
+                if error := result.get("error"):
+                    self._warn(execution, f"the progress was not recorded: {error['message']}")
                 if result["status"] == "lost":
                     self._lose(execution)
                 elif result["status"] == "cancelled":

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
+from time import monotonic
 from typing import Any
 
 from .. import types
@@ -41,7 +42,7 @@ class Execution:
         self.lease_seconds = leased["lease_ms"] / 1000
         #: When the lease ends. The server never lets that be after the attempt's timeout.
         self.expires = time + leased["expires_in_ms"] / 1000
-        self.renewal_due = time + (self.expires - time) / 3
+        self.renewal_due = time + min(self.lease_seconds, self.expires - time) / 3
         #: When the lease was lost.
         self.lost = math.inf
         #: The progress that the cluster has.
@@ -49,6 +50,10 @@ class Execution:
 
     def is_held(self) -> bool:
         return self.lost == math.inf
+
+    def is_fresh(self) -> bool:
+        """Whether the lease is valid and not due for renewal."""
+        return monotonic() < min(self.renewal_due, self.expires)
 
     def new_progress(self) -> bytes | None:
         progress = self.task._progress

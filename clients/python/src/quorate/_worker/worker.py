@@ -131,7 +131,7 @@ class Worker(_BaseWorker):
 
         worker.run()
 
-    Problems that do not end it go to the logger "quorate.worker".
+    Problems that do not end it go to `on_error`, or else to the logger "quorate.worker".
     """
 
     _runs_coroutines = False

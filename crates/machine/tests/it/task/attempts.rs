@@ -80,9 +80,30 @@ fn only_states_in_which_the_instance_rests_have_tasks() {
     assert_eq!(jobs.status("a"), "A.Two running ready");
     // Without `onDone` the task just ends, and moving within its state does not start it again.
     assert_eq!(jobs.complete(watch.lease), "completed");
-    assert_eq!(jobs.get("a").revision, 2);
+    assert_eq!(jobs.status("a"), "A.Two ready");
     jobs.drain(1);
     assert_eq!(jobs.status("a"), "A.Three");
+}
+
+#[test]
+fn a_task_without_on_done_is_recorded_and_leaves_its_state_alone() {
+    let mut jobs = Jobs::new(
+        r#"
+        states.A = { invoke.task = "work", after.1h = "Done" }
+        tasks.work.output.id = { type = "int" }
+        "#,
+    );
+    jobs.add("a");
+    let before = jobs.get("a");
+    let lease = jobs.start();
+    jobs.wait(1_000);
+    assert_eq!(jobs.report(lease, success(json!({ "id": 7 }))), "completed");
+    let record = jobs.history("a").pop().unwrap();
+    assert_eq!(record.data.as_deref(), Some(r#"{"output":{"id":7}}"#));
+    assert_eq!(record.tasks[0].attempts[0].worker, "w");
+    assert_eq!(jobs.status("a"), "A");
+    assert_eq!(jobs.get("a").since_ms, before.since_ms);
+    assert_eq!(jobs.get("a").timers, before.timers);
 }
 
 #[test]

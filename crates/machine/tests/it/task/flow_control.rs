@@ -15,6 +15,30 @@ fn priorities_come_first_and_keys_take_turns_with_any_number_of_slots() {
 }
 
 #[test]
+fn the_order_is_the_same_however_many_tasks_the_record_of_a_key_lists() {
+    for max_tasks_in_key_record in 1..=7 {
+        let limits = Limits { max_tasks_in_key_record, ..Limits::default() };
+        let mut jobs = Jobs::with_limits(&queue(""), limits);
+        jobs.add("a1 a2 a3 a4 a- b1 b2");
+        let lease = jobs.start();
+        jobs.complete(lease);
+        jobs.add("a5 a+1 a+2");
+        jobs.propose("a3 cancel");
+        assert_eq!(jobs.drain(3), "a+1 a+2 b1 a2 b2 a4 a5 a-");
+        assert_eq!(jobs.stored_keys(), 0);
+    }
+}
+
+/// A start costs 44 units, and a seek would add 40 to each.
+#[test]
+fn a_poll_over_many_keys_needs_no_seek_for_each() {
+    let limits = Limits { task_budget: 26 * 60, ..Limits::default() };
+    let mut jobs = Jobs::with_limits(&queue(""), limits);
+    ('a'..='z').for_each(|key| jobs.add(&format!("{key}1 {key}2")));
+    assert_eq!(jobs.poll(26).len(), 26);
+}
+
+#[test]
 fn a_backlog_does_not_delay_a_key_that_comes_later() {
     let mut jobs = Jobs::new(&queue(""));
     (0..60).for_each(|number| jobs.add(&format!("a{number}")));

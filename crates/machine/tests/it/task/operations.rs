@@ -198,7 +198,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "882a86a9e53651e6c1c28562561b5b2d6ae5e36a13400c60059119f024cdad6a",
+        "dd47348a2b58c02d08e68fdfdf8a54337592a96cb6cf3fa6086ef8dd274eb889",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

@@ -407,6 +407,9 @@ pub struct RenewalResult {
     pub status: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub expires_in_ms: u64,
+    /// Why the progress was not recorded. This does not affect the lease.
+    #[prost(message, optional, tag = "3")]
+    pub error: ::core::option::Option<TaskError>,
 }
 /// Why an attempt or a task has failed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

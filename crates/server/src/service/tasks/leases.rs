@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_api::access::Role;
+use quorate_api::outcome::RejectionCode;
 use quorate_api::task::{
-    Cancellations, Lease, LeaseStatus, MAX_RENEWALS, MAX_WORKER_BYTES, Renew, Renewed,
-    TaskResponse, WaitForCancellations,
+    Cancellations, Lease, LeaseStatus, MAX_PROGRESS_BYTES, MAX_RENEWALS, MAX_WORKER_BYTES, Renew,
+    Renewal, RenewalResult, Renewed, TaskError, TaskResponse, WaitForCancellations,
 };
+use quorate_machine::CheckError;
 use quorate_machine::task::TaskReply;
 use tokio::time::timeout;
 
@@ -32,8 +34,9 @@ impl Service {
         &self,
         context: &RequestContext,
         machine: &str,
-        request: Renew,
+        mut request: Renew,
     ) -> Result<Renewed, Failure> {
+        let errors: Vec<_> = request.leases.iter_mut().map(drop_oversized_progress).collect();
         let leases: Vec<Lease> = request.leases.iter().map(|renewal| renewal.lease).collect();
         let command = self.task_command(machine, request.into())?;
         let TaskReply::Renewed(results) = self.execute_task(context, command).await? else {
@@ -43,7 +46,12 @@ impl Service {
         if let Some((lease, _)) = held {
             self.note_holder(context, machine, *lease);
         }
-        Ok(Renewed { leases: results })
+        let results = results.into_iter().zip(errors).map(|(result, error)| RenewalResult {
+            status: result.status,
+            expires_in_ms: result.expires_in_ms,
+            error,
+        });
+        Ok(Renewed { leases: results.collect() })
     }
 
     /// Returns the leases of a worker's cancelled tasks. Waits for up to `wait` while the worker
@@ -87,6 +95,19 @@ impl Service {
         }
         Ok(interrupt.guard(read()).await??.value)
     }
+}
+
+/// Removes progress that is too large, and returns the error for it. Refusing the request instead
+/// would cost the worker all its leases, and those handlers would run again.
+fn drop_oversized_progress(renewal: &mut Renewal) -> Option<TaskError> {
+    let bytes = renewal.progress.as_ref()?.to_string().len();
+    if bytes <= MAX_PROGRESS_BYTES {
+        return None;
+    }
+    renewal.progress = None;
+    let error = CheckError::TooLarge { what: "progress", bytes, max_bytes: MAX_PROGRESS_BYTES };
+    let code = RejectionCode::TooLarge.as_str().to_owned();
+    Some(TaskError { code, message: error.to_string(), stack: None })
 }
 
 /// The other requests are checked as commands, but this one never becomes one.

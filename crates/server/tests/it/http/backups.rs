@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 
-use crate::support::{Cluster, DEADLINE, get, send};
+use crate::support::{Cluster, DEADLINE, get, pause, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
@@ -48,6 +48,7 @@ async fn a_client_that_does_not_read_its_backup_is_cut_off() {
     let begin = Instant::now();
     while send(cluster.address(), get("/v1/backup")).await.status != 200 {
         assert!(begin.elapsed() < DEADLINE, "the connection is still open");
+        pause().await;
     }
     let mut rest = Vec::new();
     let end = stream.read_to_end(&mut rest).await;

@@ -88,7 +88,8 @@ async fn a_retried_poll_gets_the_same_task_on_each_node_and_after_a_leader_chang
             }
         }
     }
-    assert_eq!(cluster.get("/v1/task-queues").await.1["queues"][0]["workers"], 3);
+    // The count leaves out the workers of a node that is slow to respond.
+    cluster.get_until("/v1/task-queues", |_, list| list["queues"][0]["workers"] == 3).await;
 
     assert_eq!(report(&cluster, &[complete(&json!(leases[0]))]).await, ["completed"]);
     assert_eq!(bounded(cluster.check(poll("a", "?wait=1h"))).await.1["tasks"], json!([]));
@@ -255,7 +256,6 @@ async fn bad_requests_get_clear_errors_and_change_no_task() {
     };
     let patch = |path, body| call(path, &body).method("PATCH");
     let read = |path| get(&format!("{MACHINE}/{path}"));
-    let progress = json!({ "leases": [{ "lease": lease, "progress": "x".repeat(5_000) }] });
     let no_window = json!({ "overrides": { "rate": { "max": 1, "per_ms": 0 } } });
     for (request, status, words) in [
         (poll_with("worker", json!("")), 400, "worker"),
@@ -268,7 +268,6 @@ async fn bad_requests_get_clear_errors_and_change_no_task() {
         (poll_with("reports", json!([done, complete(&json!("e-1"))])), 400, "invalid lease"),
         (poll_with("reports", json!([{ "lease": lease, "action": "done" }])), 400, "`complete`"),
         (poll("w", "?wait=soon"), 400, "wait"),
-        (call("tasks/renew", &progress), 413, "progress"),
         (call("tasks/cancellations", &json!({ "worker": "" })), 400, "`worker`"),
         (call("tasks/resolve", &json!({ "action": "retry" })), 400, "ids"),
         (patch("task-queues/sned", json!({ "paused": true })), 404, "sned"),
@@ -284,6 +283,24 @@ async fn bad_requests_get_clear_errors_and_change_no_task() {
         assert!(response["detail"].as_str().unwrap().contains(words), "{words}: {response}");
     }
     assert_eq!(report(&cluster, &[done]).await, ["completed"]);
+}
+
+#[tokio::test]
+async fn oversized_progress_costs_no_lease() {
+    let cluster = with_mails(Cluster::one().await, 2).await;
+    let leases = lease_all(&cluster).await;
+    let renewals = json!({ "leases": [
+        { "lease": leases[0], "progress": "x".repeat(5_000) },
+        { "lease": leases[1], "progress": 7 },
+    ] });
+    let (status, response) = cluster.check(call("tasks/renew", &renewals)).await;
+    assert_eq!(status, 200, "{response}");
+    assert_eq!(column(&response["leases"], "status"), ["held", "held"]);
+    let message = "progress is too large: 5002 bytes (limit 4096)";
+    let error = json!({ "code": "too_large", "message": message });
+    assert_eq!(column(&response["leases"], "error"), [error, Value::Null]);
+    let (_, list) = cluster.get(&format!("{MACHINE}/tasks")).await;
+    assert_eq!(column(&list["tasks"], "progress"), [Value::Null, json!(7)]);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{Cluster, DEADLINE, get, json_of, post, send};
+use crate::support::{Cluster, DEADLINE, get, json_of, pause, post, send};
 
 const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 
@@ -65,6 +65,7 @@ async fn a_client_that_does_not_read_its_responses_is_disconnected() {
     let begin = Instant::now();
     while open_connections(&cluster).await > 1 {
         assert!(begin.elapsed() < DEADLINE, "the connection is still open");
+        pause().await;
     }
 }
 

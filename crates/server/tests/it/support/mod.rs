@@ -45,6 +45,11 @@ pub(crate) struct TestResponse {
 /// The time limit of every wait. It only ends a test that hangs.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 
+/// Pauses between two looks at a condition. A loop without it takes a core from the other tests.
+pub(crate) async fn pause() {
+    tokio::time::sleep(Duration::from_millis(20)).await;
+}
+
 /// A machine with the task `send`, whose leases outlast any test.
 pub(crate) const MAIL: &str = r#"
 format = 1
@@ -159,6 +164,7 @@ impl Cluster {
                 return response;
             }
             assert!(begin.elapsed() < DEADLINE, "{path} says {status} {response}");
+            pause().await;
         }
     }
 

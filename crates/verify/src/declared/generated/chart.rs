@@ -10,6 +10,7 @@ use quorate_machine::task::FlowLimits;
 use serde_json::{Map, Value, json};
 
 use super::data::{Assignment, Context, Field, Guard};
+use super::zones;
 
 /// The path of the top level, which contains all states.
 pub(super) const ROOT: &str = "";
@@ -87,6 +88,8 @@ pub(super) enum Schedule {
     Every(u64),
     /// Repeats with the period of `ByPriority`.
     EveryByPriority(u64),
+    /// Repeats at the start of each minute in one of the [`zones`].
+    Cron,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -329,11 +332,15 @@ impl Chart {
                 _ => {
                     let key = match schedule {
                         Schedule::Due => "at",
+                        Schedule::Cron => "cron",
                         Schedule::Every(_) | Schedule::EveryByPriority(_) => "every",
                         Schedule::Fixed(_) | Schedule::ByPriority(_) | Schedule::Backoff => "delay",
                     };
                     json["after"][name] =
                         json!({ key: schedule.text(), "transitions": list(transitions) });
+                    if *schedule == Schedule::Cron {
+                        json["after"][name]["zone"] = json!(zones::expression());
+                    }
                 }
             }
         }
@@ -404,7 +411,7 @@ impl Transition {
 
 impl Schedule {
     pub(super) fn repeats(self) -> bool {
-        matches!(self, Schedule::Every(_) | Schedule::EveryByPriority(_))
+        matches!(self, Schedule::Every(_) | Schedule::EveryByPriority(_) | Schedule::Cron)
     }
 
     fn text(self) -> String {
@@ -415,6 +422,7 @@ impl Schedule {
             }
             Schedule::Backoff => "backoff(ctx.tries + 1, '600ms', '2s')".to_owned(),
             Schedule::Due => Field::Due.reference(),
+            Schedule::Cron => "* * * * *".to_owned(),
         }
     }
 
@@ -434,6 +442,7 @@ impl Schedule {
                 ceiling_ms - i64::from_be_bytes(hash.first()).rem_euclid(jitters).unsigned_abs()
             }
             Schedule::Due => return context[Field::Due],
+            Schedule::Cron => return zones::next_minute_ms(context, start_ms),
         };
         Some(start_ms + delay_ms)
     }

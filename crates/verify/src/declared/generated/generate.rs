@@ -329,6 +329,10 @@ impl Generator<'_> {
                 transitions: self.transitions(chart, None),
             });
         }
+        if self.rng.chance(200) {
+            let transitions = self.transitions(chart, None);
+            timers.push(Timer { name: "report", schedule: Schedule::Cron, transitions });
+        }
         if path != ROOT && self.rng.chance(350) {
             let mut transitions = self.transitions(chart, None);
             for transition in &mut transitions {

@@ -2,7 +2,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | [`chart`], [`data`] | a definition as plain data, and its JSON |
+//! | [`chart`], [`data`], [`zones`] | a definition as plain data, and its JSON |
 //! | [`generate`] | draws the versions of a machine |
 //! | [`commands`] | draws the commands of clients |
 //! | [`model`] | what a command must do |
@@ -18,6 +18,7 @@ mod data;
 mod generate;
 mod model;
 mod observe;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -35,6 +36,7 @@ pub(super) use self::model::text::of_reply as reply_text;
 use self::model::{BrokenRule, Model};
 pub(super) use self::observe::Observer;
 use self::observe::{Change, Entry, FeedPart, Observation};
+pub(super) use self::zones::time_zones;
 
 /// The name of each machine, in ascending order, and how many versions it gets.
 const MACHINES: [(&str, usize); 2] = [("first", 6), ("second", 2)];

@@ -2,13 +2,14 @@
 //! rare cases.
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 43] = [
+pub const COUNTERS: [&str; 44] = [
     ALREADY_PAST,
     ASSIGNMENT_FAILED,
     ATTEMPT_TIMED_OUT,
     BULK_RESUMED,
     BULK_SKIPPED,
     CHILD_MOVED,
+    CRON_FIRED,
     HELD_BY_CONCURRENCY,
     HELD_BY_ORDER,
     HELD_BY_PAUSE,
@@ -54,6 +55,7 @@ pub(super) const ATTEMPT_TIMED_OUT: &str = "machine: attempt timed out";
 pub(super) const BULK_RESUMED: &str = "machine: bulk operation resumed";
 pub(super) const BULK_SKIPPED: &str = "machine: bulk operation skipped an instance";
 pub(super) const CHILD_MOVED: &str = "machine: child changed while a parent's timer ran";
+pub(super) const CRON_FIRED: &str = "machine: cron timer fired";
 pub(super) const HELD_BY_CONCURRENCY: &str = "machine: task held by a concurrency limit";
 pub(super) const HELD_BY_ORDER: &str = "machine: task held by `ordered`";
 pub(super) const HELD_BY_PAUSE: &str = "machine: task held by a pause";

@@ -1,13 +1,13 @@
 //! When timers fire, and what they do.
 
 use super::coverage::{
-    ALREADY_PAST, SEVERAL_TIMERS, TIMEOUT_FELL_BACK, TIMER_CAUGHT_UP, TIMER_REPEATED, TIMER_SPENT,
-    TIMERS_LEFT,
+    ALREADY_PAST, CRON_FIRED, SEVERAL_TIMERS, TIMEOUT_FELL_BACK, TIMER_CAUGHT_UP, TIMER_REPEATED,
+    TIMER_SPENT, TIMERS_LEFT,
 };
 use super::macrostep::Macrostep;
 use super::{Instance, Model};
 use crate::declared::generated::Key;
-use crate::declared::generated::chart::{RETAIN, TIMEOUT, Timer, Transition};
+use crate::declared::generated::chart::{RETAIN, Schedule, TIMEOUT, Timer, Transition};
 
 /// A timer that has neither fired nor been stopped.
 #[derive(Clone, Debug)]
@@ -99,7 +99,12 @@ impl Model {
                 return self.remove(key);
             }
             let mut periods = 0;
-            if instance.declaration(&timer).schedule.repeats() {
+            let declaration = instance.declaration(&timer);
+            let schedule = declaration.schedule;
+            if schedule == Schedule::Cron {
+                let next = RunningTimer::start(instance, &timer.state, declaration, self.now_ms);
+                instance.timers.push(next);
+            } else if schedule.repeats() {
                 let period_ms = deadline_ms - timer.start_ms;
                 periods = (self.now_ms - timer.start_ms) / period_ms;
                 let start_ms = timer.start_ms + periods * period_ms;
@@ -107,6 +112,7 @@ impl Model {
                 instance.timers.push(RunningTimer { start_ms, deadline_ms, ..timer.clone() });
             }
             let instance = instance.clone();
+            self.count(CRON_FIRED, schedule == Schedule::Cron);
             self.count(TIMER_REPEATED, periods > 0);
             self.count(TIMER_CAUGHT_UP, periods > 1);
             let step = self.expire(&instance, &timer);

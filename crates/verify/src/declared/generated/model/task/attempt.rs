@@ -5,6 +5,7 @@ use quorate_machine::RejectionCode;
 use quorate_machine::task::{Action, Output, Renewal, Report, Resolution};
 
 use super::{Effect, Grant, Phase, Task};
+use crate::declared::generated::chart::Transition;
 use crate::declared::generated::data::DECLINED;
 use crate::declared::generated::model::coverage::{
     ATTEMPT_TIMED_OUT, LATE_OUTCOME, LEASE_EXPIRED, LEASE_RENEWED, STALE_LEASE, TASK_COMPLETED,
@@ -108,13 +109,12 @@ impl Model {
         let output = output.ok_or(RejectionCode::PayloadInvalid)?;
         let instance = &self.instances[&task.instance];
         let on_done = instance.chart.invoke(&task.state).on_done.as_slice();
-        let step = (!on_done.is_empty())
-            .then(|| self.decide(instance, &[(&task.state, on_done)], output))
-            .map(|decided| decided?.ok_or(RejectionCode::GuardFailed))
-            .transpose()?;
+        let empty = [Transition::default()];
+        let on_done = if on_done.is_empty() { &empty[..] } else { on_done };
+        let step = self.decide(instance, &[(&task.state, on_done)], output)?;
+        let step = step.ok_or(RejectionCode::GuardFailed)?;
         self.count(TASK_COMPLETED, true);
         self.tasks.open.remove(&task.id.number);
-        let Some(step) = step else { return Ok(text::IGNORED.to_owned()) };
         let moved = self.commit(step);
         Ok(text::moved(&moved.leaf, moved.revision))
     }

@@ -33,14 +33,14 @@ struct Start {
     has_lapsed: bool,
 }
 
-/// Why a task must not start.
+/// Why a task must not start, in the order in which the reasons are checked.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Obstacle {
+    NotReady,
     Paused,
     Order,
     Concurrency,
     Rate,
-    NotReady,
 }
 
 impl Obstacle {
@@ -284,9 +284,11 @@ impl Model {
     pub(in crate::declared::generated) fn check_startable(&mut self, startable: &[QueueName]) {
         for name in self.queues().collect::<Vec<_>>() {
             if startable.contains(&name) {
-                // The smallest value is `None` if any task is free to start.
-                let obstacle = self.tasks.of_queue(name).map(|task| self.obstacle(task)).min();
-                if let Some(obstacle) = obstacle.unwrap_or(Some(Obstacle::NotReady)) {
+                let obstacles: Option<Vec<Obstacle>> =
+                    self.tasks.of_queue(name).map(|task| self.obstacle(task)).collect();
+                if let Some(obstacles) = obstacles {
+                    // The registry most likely means the task that has passed the most checks.
+                    let obstacle = obstacles.into_iter().max().unwrap_or(Obstacle::NotReady);
                     self.require(false, obstacle.rule(), name);
                 }
             } else if !self.has_backlog {

@@ -1,0 +1,28 @@
+"""Tells the user of the errors that do not end a worker."""
+
+import logging
+
+from .._errors import WorkerError
+from .._machine import name_of
+from .._task import Task, TaskError
+from .report import message
+from .settings import Settings
+
+_log = logging.getLogger("quorate.worker")
+
+
+def warn(settings: Settings, error: BaseException, task: Task | None = None) -> None:
+    """Calls `on_error`, or logs the error. It never raises, which would strand an outcome."""
+    machine = name_of(settings.machine)
+    if settings.on_error:
+        try:
+            settings.on_error(error, task)
+        except BaseException:
+            _log.exception("%s: `on_error` has failed", machine)
+    elif task:
+        attempt = f"attempt {task.attempt} of {task.max_attempts}"
+        subject = f"{machine}/{task.instance}: {task.name}, {attempt}"
+        trace = None if isinstance(error, TaskError | WorkerError) else error
+        _log.warning("%s: %s", subject, message(error), exc_info=trace)
+    else:
+        _log.warning("%s: a request failed: %s", machine, error)

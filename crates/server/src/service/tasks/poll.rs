@@ -173,6 +173,7 @@ impl Service {
             return Err(ApiError::unexpected_reply().into());
         };
         let mut results: Vec<ReportResult> = results.into_iter().map(Into::into).collect();
+        results.iter_mut().for_each(hide_instance);
         let unprocessed = ReportResult { result: ReportStatus::Unprocessed, error: None };
         results.extend(std::iter::repeat_n(unprocessed, left_out));
         Ok(Granted { results, leases })
@@ -194,6 +195,16 @@ impl Service {
         let tasks =
             query::run(permit, move || view.leased_tasks(&machine, &leases, cluster, now_ms));
         Ok(deduct(tasks.await?, elapsed_ms(read_at)))
+    }
+}
+
+/// Removes the reason why a transition has failed. It can quote the context, which a worker may not
+/// read. The failed task keeps it for those who may.
+fn hide_instance(result: &mut ReportResult) {
+    if let Some(error) = &mut result.error
+        && error.code == error_code::TRANSITION_FAILED
+    {
+        error.message = "cannot take the transition; `quorate get` shows why".to_owned();
     }
 }
 

@@ -63,6 +63,35 @@ async fn has_finding(cluster: &Cluster, code: &str) -> bool {
     column(&cluster.get(FINDINGS).await.1["findings"], "code").contains(&json!(code))
 }
 
+/// Regression test: the result of a report named the value for which a state was at its limit.
+#[tokio::test]
+async fn a_failed_transition_tells_the_worker_nothing_of_the_context() {
+    let definition = r#"
+        format = 1
+        machine = "mail"
+        version = 1
+        initial = "Sending"
+        context.account = { type = "string", default = "private" }
+        [states]
+        Sending.invoke = { task = "send", input = { copies = "1" }, onDone = "Sent" }
+        Sent = { limit = { max = 1, per = "ctx.account" }, on.close = "Closed" }
+        Closed.type = "final"
+    "#;
+    let cluster = Cluster::one().await;
+    let (status, response) = cluster.check(put_toml(MACHINE, definition)).await;
+    assert_eq!(status, 201, "{response}");
+    create(&cluster, 0).await;
+    create(&cluster, 1).await;
+
+    let reports: Vec<_> = lease_all(&cluster).await.iter().map(complete).collect();
+    let response = cluster.check(call("tasks/report", &json!({ "reports": reports }))).await.1;
+    assert_eq!(response["results"][1]["error"]["code"], "transition_failed", "{response}");
+    assert!(!response.to_string().contains("private"), "{response}");
+
+    let instance = cluster.get(&format!("{MACHINE}/instances/1")).await.1;
+    assert!(instance["tasks"][0]["error"].to_string().contains("private"), "{instance}");
+}
+
 /// If the retry waited instead, the task would be stuck until its lease ended.
 #[tokio::test]
 async fn a_retried_poll_gets_the_same_task_on_each_node_and_after_a_leader_change() {

@@ -94,6 +94,14 @@ fn masked(text: &str) -> String {
         {
             *term = "#".to_owned();
         }
+        // A node hears of the workers of the others only after a second.
+        if text.contains("WORKERS")
+            && let [task, _status, _scheduled, _ready, _running, _failed, workers, ..] =
+                &mut words[..]
+            && task.contains('/')
+        {
+            *workers = "#".to_owned();
+        }
         let is_rate =
             matches!(words.first().map(String::as_str), Some("elapsed" | "rate" | "bytes"));
         lines.push(if is_rate { words[0].clone() } else { words.join(" ") });

@@ -119,7 +119,7 @@ fn other_protocols_are_identified() {
     let mut too_long = hello.clone();
     too_long[10..12].copy_from_slice(&1025u16.to_le_bytes());
     let mut backward = hello.clone();
-    backward[16..18].copy_from_slice(&9u16.to_le_bytes());
+    backward[16..18].copy_from_slice(&u16::MAX.to_le_bytes());
     let mut followed = hello.clone();
     followed.push(0);
     let malformed = |what| HandshakeError::Malformed { what };

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_api::cluster::ClusterStatus;
-use quorate_api::diagnosis::{best, findings};
+use quorate_api::diagnosis::{FindingCode, best, findings};
 use quorate_client::{
     AttemptErrorKind, Client, ClientConfig, ClientError, ConfigError, Endpoint, RetryPolicy,
 };
@@ -93,8 +93,23 @@ fn reason(responses: &[StatusResult]) -> String {
     let leader = best.leader.filter(|_| best.lost_leader().is_none());
     let leader =
         leader.map(|leader| format!("node {leader} is the leader but has not responded yet"));
-    let problems = findings(&statuses).into_iter().map(|finding| finding.detail);
+    let problems = findings(&statuses).into_iter().filter(|finding| can_stall(finding.code));
+    let problems = problems.map(|finding| finding.detail);
     leader.into_iter().chain(problems).collect::<Vec<_>>().join("; ")
+}
+
+/// Whether a problem can keep a node from responding, unlike those of tasks, webhooks and settings.
+fn can_stall(code: FindingCode) -> bool {
+    !matches!(
+        code,
+        FindingCode::TasksFailed
+            | FindingCode::TasksPaused
+            | FindingCode::TasksUnpolled
+            | FindingCode::WebhookFailing
+            | FindingCode::StorageQuota
+            | FindingCode::TimeZonesOutdated
+            | FindingCode::TokensIgnored
+    )
 }
 
 /// Describes the errors when no endpoint has responded.
@@ -136,6 +151,14 @@ mod tests {
         );
         let text = reason(&[Ok(cut_off), Ok(status(Some(2), &[1, 2, 3], &[]))]);
         assert_eq!(text, "node 2 is the leader but has not responded yet");
+    }
+
+    #[test]
+    fn a_problem_that_cannot_delay_a_request_is_not_its_reason() {
+        let mut status = status(Some(2), &[1, 2, 3], &[]);
+        let webhook = json!({"name": "audit", "state": "active", "lag": 5});
+        status.failing_webhooks.push(serde_json::from_value(webhook).expect("it is a webhook"));
+        assert_eq!(reason(&[Ok(status)]), "node 2 is the leader but has not responded yet");
     }
 
     /// Regression test: a dead leader was reported as slow until the other nodes noticed its

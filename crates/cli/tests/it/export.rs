@@ -242,6 +242,21 @@ fn an_export_warns_about_rows_that_an_import_would_refuse_or_change() {
 }
 
 #[test]
+fn a_migration_that_changes_the_output_of_a_task_is_announced() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
+    let with_output =
+        |fields: &str| format!("states.Q.invoke.task = 't'\ntasks.t.output = {fields}");
+    apply(&dev, dir, "m", 1, &with_output("{ v.type = 'int' }"));
+    dev.run(&["create", "m/a"]).check(0, &[]);
+    let wider = with_output("{ v.type = 'double', w = { type = 'int', optional = true } }");
+    assert!(!apply(&dev, dir, "m", 2, &wider).stderr.contains("`t` tasks"));
+    let warning = ["err:2 to 3 keeps open `t` tasks", "err:changed field `w`"];
+    apply(&dev, dir, "m", 3, &with_output("{ w.type = 'int' }")).check(0, &warning);
+    dev.run(&["migrate", "m", "--dry-run"]).check(0, &warning);
+}
+
+#[test]
 fn a_migration_that_loses_values_is_announced() {
     let dir = tempfile::tempdir().expect("a directory");
     let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_api::status_codes::Exit;
 use quorate_machine::Definition;
 
-use super::{lost_fields, short};
+use super::{migration_warnings, short};
 use crate::commands::machine::file::DefinitionFile;
 use crate::context::Context;
 use crate::error::CliError;
@@ -39,7 +39,7 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
             .map_err(|error| CliError::from_write(error).context(source.path.display()))?;
         if applied.created && applied.version > 1 {
             let checked = match context.client.migration(&applied.machine).await {
-                Ok(plan) => lost_fields::warn_about(&context.client, &plan).await,
+                Ok(plan) => migration_warnings::warn_about(&context.client, &plan).await,
                 Err(error) => Err(error.into()),
             };
             // The definition has been applied, so the command must not fail.

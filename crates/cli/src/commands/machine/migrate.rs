@@ -4,7 +4,7 @@ use quorate_api::migration::{MigrationPlan, MigrationRow};
 use quorate_api::problem::WasApplied;
 use quorate_api::status_codes::Exit;
 
-use super::lost_fields;
+use super::migration_warnings;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -26,7 +26,7 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         .migration(machine)
         .await
         .map_err(|error| CliError::from_read(error, machine))?;
-    lost_fields::warn_about(&context.client, &plan).await?;
+    migration_warnings::warn_about(&context.client, &plan).await?;
     let is_blocked = plan.rows.iter().any(|row| row.to.is_none());
     if dry_run || is_blocked {
         show(context, &plan)?;

@@ -7,8 +7,8 @@ pub(crate) mod convert;
 pub(crate) mod diagram;
 pub(crate) mod file;
 pub(crate) mod init;
-mod lost_fields;
 pub(crate) mod migrate;
+mod migration_warnings;
 mod simulate;
 pub(crate) mod statistics;
 

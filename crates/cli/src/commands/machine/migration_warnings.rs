@@ -1,16 +1,17 @@
-//! Warns about the context fields whose values a migration does not carry over.
+//! Warns about what a migration does not carry over: the values of context fields, and the outputs
+//! that workers will report for open tasks.
 
 use std::collections::BTreeSet;
 
 use quorate_api::migration::MigrationPlan;
 use quorate_client::Client;
-use quorate_machine::{Definition, Field};
+use quorate_machine::{Definition, Field, TaskDefinition};
 
 use crate::context::all_definitions;
 use crate::error::CliError;
 use crate::output::stderr::warn;
 
-/// Warns about each field that instances in `plan` lose on their way to the newest version.
+/// Warns about each such change on the way of the instances in `plan` to the newest version.
 pub(super) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<(), CliError> {
     let mut pending: BTreeSet<u64> = plan.rows.iter().map(|row| row.version).collect();
     if pending.is_empty() {
@@ -33,6 +34,18 @@ pub(super) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<
                 new.version(),
             ));
         }
+        for task in old.tasks() {
+            let Some(field) = new_output_field(task, new) else { continue };
+            warn(&format!(
+                "migrating {} from version {version} to {} keeps open `{}` tasks with their old \
+                 input, but their output then needs a new or changed field `{}`; update the workers \
+                 first, or let those tasks finish",
+                plan.machine,
+                new.version(),
+                task.name,
+                field.name,
+            ));
+        }
         pending.insert(new.version());
     }
     Ok(())
@@ -53,4 +66,16 @@ fn loss(field: &Field, version: u64, new: &Definition) -> Option<String> {
     let has_default = successor.default.is_some() || successor.computed_default.is_some();
     (has_default && !is_assigned && !successor.kind.continues(&field.kind))
         .then(|| format!("resets the field `{name}` to its default, because its type changes"))
+}
+
+/// Finds a field of the task's output in `new` that an output for the `old` task would not satisfy.
+fn new_output_field<'a>(old: &TaskDefinition, new: &'a Definition) -> Option<&'a Field> {
+    new.task(&old.name)?.output().iter().find(|field| {
+        let is_required = field.default.is_none();
+        match old.output().iter().find(|before| before.name == field.name) {
+            Some(before) if !field.kind.continues(&before.kind) => true,
+            Some(before) => is_required && before.default.is_some(),
+            None => is_required,
+        }
+    })
 }

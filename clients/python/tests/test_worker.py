@@ -80,6 +80,20 @@ def test_any_exception_fails_only_its_task(
     assert "in raise_" in attempts(client, jobs, "Abort")[0]["error"]["stack"]
 
 
+def test_the_log_says_that_an_error_is_permanent(
+    client: Client, owner: Client | AsyncClient, jobs: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def work(task: Task) -> None:
+        raise quorate.PermanentError("gone", "404")
+
+    client.create(jobs, id="a")
+    worker = owner.worker(jobs)
+    worker.task("work", work)
+    with running(worker):
+        attempts(client, jobs, "a")
+    assert "failed permanently with gone: 404" in caplog.text
+
+
 def test_on_error_gets_the_errors_and_costs_no_outcome_if_it_fails(
     client: Client, owner: Client | AsyncClient, jobs: str, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -4,7 +4,7 @@ import logging
 
 from .._errors import WorkerError
 from .._machine import name_of
-from .._task import Task, TaskError
+from .._task import PermanentError, Task, TaskError
 from .report import message
 from .settings import Settings
 
@@ -22,6 +22,9 @@ def warn(settings: Settings, error: BaseException, task: Task | None = None) -> 
     elif task:
         attempt = f"attempt {task.attempt} of {task.max_attempts}"
         subject = f"{machine}/{task.instance}: {task.name}, {attempt}"
+        if isinstance(error, TaskError):
+            verb = "failed permanently" if isinstance(error, PermanentError) else "failed"
+            subject = f"{subject} {verb} with {error.code}"
         trace = None if isinstance(error, TaskError | WorkerError) else error
         _log.warning("%s: %s", subject, message(error), exc_info=trace)
     else:

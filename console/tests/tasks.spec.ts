@@ -75,7 +75,7 @@ test("failed tasks lead from the start page to their repair, singly and in bulk"
   await click(dialog, "Complete");
   await expect(page.getByTestId("state")).toHaveText("Sent");
   expect((await cluster.client.get("mail", "bounced")).context.receipt).toBe("by hand");
-  await page.getByText("Task send completed after 1 attempt").click();
+  await page.getByText("Task send completed by an operator after 1 attempt").click();
   await expect(page.getByText("on mailer-1")).toBeVisible();
 
   await page.goBack();

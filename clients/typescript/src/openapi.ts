@@ -5630,10 +5630,10 @@ export interface components {
             tasks: components["schemas"]["Task"][];
         };
         /**
-         * @description How a task ended.
+         * @description How a task ended. `resolved` means that it had failed, and an operator completed it.
          * @enum {string}
          */
-        TaskOutcome: "completed" | "failed" | "cancelled";
+        TaskOutcome: "completed" | "failed" | "cancelled" | "resolved";
         /** @description All open tasks with one name in one machine. */
         TaskQueue: {
             /**

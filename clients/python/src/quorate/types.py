@@ -1925,9 +1925,9 @@ class TaskLimits(TypedDict):
     rate: NotRequired[RateLimit | None]
 
 
-TaskOutcome: TypeAlias = Literal["completed", "failed", "cancelled"]
+TaskOutcome: TypeAlias = Literal["completed", "failed", "cancelled", "resolved"]
 """
-How a task ended.
+How a task ended. `resolved` means that it had failed, and an operator completed it.
 """
 
 

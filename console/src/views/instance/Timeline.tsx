@@ -88,7 +88,7 @@ function ContextChanges({ before, after }: { before: JsonObject; after: JsonObje
 
 function EndedTask({ task, outcome, attempts }: Schemas["EndedTask"]) {
   const last = attempts.at(-1);
-  const text = `Task ${task} ${outcome}`;
+  const text = `Task ${task} ${outcome === "resolved" ? "completed by an operator" : outcome}`;
   if (!last) return <p className="hint">{text}</p>;
   return (
     <Attempts summary={`${text} after ${plural(last.attempt, "attempt")}`} attempts={attempts} />

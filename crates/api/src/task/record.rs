@@ -133,7 +133,7 @@ pub struct Attempt {
     pub ended_ms: u64,
     /// How it ended.
     pub outcome: AttemptOutcome,
-    /// Why it failed.
+    /// Why it failed, or why its output could not be applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<TaskError>,
 }
@@ -177,17 +177,19 @@ pub struct EndedTask {
     pub attempts: Vec<Attempt>,
 }
 
-/// How a task ended.
+/// How a task ended. `resolved` means that it had failed, and an operator completed it.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TaskOutcome {
-    /// A worker or an operator completed it.
+    /// A worker completed it.
     Completed,
     /// Its last attempt failed.
     Failed,
     /// Its state was exited.
     Cancelled,
+    /// It had failed, and an operator completed it.
+    Resolved,
 }
 
 impl TaskOutcome {
@@ -197,6 +199,7 @@ impl TaskOutcome {
             TaskOutcome::Completed => "completed",
             TaskOutcome::Failed => "failed",
             TaskOutcome::Cancelled => "cancelled",
+            TaskOutcome::Resolved => "resolved",
         }
     }
 }

@@ -87,15 +87,12 @@ pub enum EvalErrorKind {
     /// A timestamp would be outside the years 1 to 9999, or a duration longer than 292 years.
     #[error("timestamp or duration out of range")]
     TimeOutOfRange,
-    /// A cron schedule is invalid or never fires, or a period is out of range.
-    #[error("invalid schedule")]
-    Schedule,
+    /// The period of a repeating timer or of `nextMonthly` is not positive, or is too long.
+    #[error("period must be positive, and at most 100 years")]
+    Period,
     /// `math.least` or `math.greatest` got an empty list.
     #[error("list is empty")]
     EmptyList,
-    /// The `zone` of a timer is not the name of a time zone that the cluster knows.
-    #[error("unknown time zone")]
-    TimeZone,
 }
 
 /// A failed evaluation.

@@ -170,7 +170,7 @@ impl Function {
             (F::NextMonthly, [D::Timestamp(anchor), D::Int(period @ 1..)]) => {
                 timestamp(anchor.next_monthly(*period, time()))
             }
-            (F::NextMonthly, _) => Err(E::Schedule),
+            (F::NextMonthly, _) => Err(E::Period),
             (F::AddMonths, [D::Timestamp(time), D::Int(months)]) => {
                 timestamp(time.add_months(*months))
             }

@@ -7,7 +7,9 @@
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{Data, EvalError, EvalErrorKind};
 use quorate_definition::meter::Meter;
-use quorate_definition::{Cron, Definition, MAX_TIMEOUT_MS, Repeat, Setting, TimerId};
+use quorate_definition::{
+    Cron, Definition, MAX_CRON_BYTES, MAX_TIMEOUT_MS, Repeat, Setting, TimerId,
+};
 
 use crate::apply::cost::LOOKUP_COST;
 use crate::apply::fire::{EvalContext, scope};
@@ -51,20 +53,30 @@ impl<'a> Recurrence<'a> {
                 }
                 match u64::try_from(length.as_delay_ms()) {
                     Ok(period_ms @ 1..=MAX_TIMEOUT_MS) => Ok(Recurrence::Every { period_ms }),
-                    Ok(_) | Err(_) => Err(invalid(period, EvalErrorKind::Schedule)),
+                    Ok(_) | Err(_) => Err(Reason::Expression {
+                        text: period.to_string(),
+                        error: EvalError { at: 0, kind: EvalErrorKind::Period },
+                    }),
                 }
             }
             Repeat::Cron { cron, zone } => {
-                let Data::String(text) = value(cron)? else { return Ok(Recurrence::Never) };
-                let cron = text.parse().map_err(|_| invalid(cron, EvalErrorKind::Schedule))?;
-                eval.meter.charge(LOOKUP_COST + text.len());
+                // The zone comes first, so that a bad one is refused even while the timer is off.
                 let zone = if let Some(zone) = zone
                     && let Data::String(name) = value(zone)?
                 {
-                    eval.zones.get(&name).ok_or_else(|| invalid(zone, EvalErrorKind::TimeZone))?
+                    eval.zones.get(&name).ok_or_else(|| Reason::UnknownTimeZone {
+                        expression: zone.to_string(),
+                        zone: shortened(&name),
+                    })?
                 } else {
                     Zone::UTC
                 };
+                let Data::String(text) = value(cron)? else { return Ok(Recurrence::Never) };
+                let cron = text.parse().map_err(|_| Reason::InvalidSchedule {
+                    expression: cron.to_string(),
+                    schedule: shortened(&text),
+                })?;
+                eval.meter.charge(LOOKUP_COST + text.len());
                 Ok(Recurrence::Cron { cron, zone })
             }
         }
@@ -102,6 +114,7 @@ pub(crate) fn is_unchanged(
     old == new && !new.as_ref().is_err_and(|reason| reason.code() == RejectionCode::CostExceeded)
 }
 
-fn invalid(setting: &Setting, kind: EvalErrorKind) -> Reason {
-    Reason::Expression { text: setting.to_string(), error: EvalError { at: 0, kind } }
+/// Bounds a value for a rejection, which is cached. A schedule that was too long still is.
+fn shortened(value: &str) -> String {
+    value.chars().take(MAX_CRON_BYTES + 1).collect()
 }

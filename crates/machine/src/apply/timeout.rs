@@ -14,7 +14,7 @@ use crate::command::Trigger;
 use crate::registry::Registry;
 use crate::store::event::Details;
 use crate::store::instance::{Cause, Loaded};
-use crate::store::quota::{MIN_TIMEOUT_MS_OVER_QUOTA, Work};
+use crate::store::quota::{LOOP_PAUSE_MS_OVER_QUOTA, Work};
 use crate::store::timers::RunningTimer;
 
 /// A timer can start another one that is overdue already. After this many in a row, or after
@@ -40,8 +40,13 @@ impl Registry {
             let is_loop = fired >= MAX_TIMERS_IN_A_ROW || meter.spent() - spent > MACROSTEP_BUDGET;
             let timer = loaded.instance.timers.first().copied().filter(|it| it.at_ms <= now_ms);
             let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
+            // Once it is due, `invoke.stopped` counts as a timer of the instance.
             if loaded.instance.tasks.stopped_due_ms().is_some_and(|due_ms| due_ms <= next_ms) {
-                self.fire_stopped(context, &mut loaded, is_loop, meter);
+                if is_loop {
+                    self.postpone_stopped(&mut loaded, LOOP_PAUSE_MS, meter);
+                } else {
+                    self.deliver_stopped(context, &mut loaded, meter);
+                }
                 continue;
             }
             let Some(due) = timer else { break };
@@ -52,22 +57,6 @@ impl Registry {
             self.fire_timer(context, &mut loaded, due, is_loop, meter);
         }
         Some(loaded)
-    }
-
-    /// Delivers `invoke.stopped`, which counts as a timer of the instance once it is due.
-    fn fire_stopped(
-        &mut self,
-        context: &Context,
-        loaded: &mut Loaded<'_>,
-        is_loop: bool,
-        meter: &Meter,
-    ) {
-        if !is_loop {
-            return self.deliver_stopped(context, loaded, meter);
-        }
-        let has_room = self.head.check_quota(loaded.definition.name(), Work::Existing).is_ok();
-        let pause_ms = if has_room { LOOP_PAUSE_MS } else { MIN_TIMEOUT_MS_OVER_QUOTA };
-        self.postpone_stopped(loaded, pause_ms, meter);
     }
 
     fn fire_timer(
@@ -100,7 +89,7 @@ impl Registry {
         }
         if !definition.is_final(change.to) {
             if self.head.check_quota(name, Work::Existing).is_err() {
-                let earliest_ms = now_ms.saturating_add(MIN_TIMEOUT_MS_OVER_QUOTA);
+                let earliest_ms = now_ms.saturating_add(LOOP_PAUSE_MS_OVER_QUOTA);
                 change.started.postpone(earliest_ms, earliest_ms);
             } else if is_loop {
                 change.started.postpone(now_ms, now_ms.saturating_add(LOOP_PAUSE_MS));

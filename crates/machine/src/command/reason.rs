@@ -6,8 +6,8 @@
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
 use quorate_definition::field::{FieldError, FieldErrorKind};
-use quorate_definition::quoted;
 use quorate_definition::task::STOPPED_EVENT;
+use quorate_definition::{Cron, quoted};
 
 use crate::apply::chart::MAX_MICROSTEPS;
 use crate::command::error::CheckError;
@@ -172,6 +172,20 @@ pub enum Reason {
         /// Its size as JSON, in bytes.
         bytes: u64,
     },
+    /// The `cron` of a timer has evaluated to an invalid schedule.
+    InvalidSchedule {
+        /// The source text of the expression.
+        expression: String,
+        /// Its value. A text that is too long for a schedule is cut short.
+        schedule: String,
+    },
+    /// The `zone` of a timer has evaluated to a name that the cluster does not know.
+    UnknownTimeZone {
+        /// The source text of the expression.
+        expression: String,
+        /// Its value. A very long one is cut short.
+        zone: String,
+    },
 }
 
 /// Where an invalid field value came from.
@@ -208,6 +222,7 @@ impl Reason {
         match self {
             Reason::MachineNotFound { machine: name }
             | Reason::TaskNotFound { task: name }
+            | Reason::UnknownTimeZone { zone: name, .. }
             | Reason::UnknownEvent { event: name }
             | Reason::UnknownState { to: name } => Some(name),
             Reason::InvalidField {
@@ -251,7 +266,10 @@ impl Reason {
             Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. }
             | Reason::Unsettled { .. }
             | Reason::OverBudget => RejectionCode::CostExceeded,
-            Reason::GuardFalse { .. } | Reason::Expression { .. } => RejectionCode::GuardFailed,
+            Reason::GuardFalse { .. }
+            | Reason::Expression { .. }
+            | Reason::InvalidSchedule { .. }
+            | Reason::UnknownTimeZone { .. } => RejectionCode::GuardFailed,
         }
     }
 }
@@ -312,6 +330,13 @@ impl std::fmt::Display for Reason {
             },
             Reason::GuardFalse { event, guard } => write!(f, "guard failed for event {event:?}: {guard}"),
             Reason::Expression { text, error } => write!(f, "{error} in {}", quoted(text)),
+            Reason::InvalidSchedule { expression, schedule } => {
+                write!(f, "invalid schedule in {}", quoted(expression))?;
+                schedule.parse::<Cron>().err().iter().try_for_each(|error| write!(f, ": {error}"))
+            }
+            Reason::UnknownTimeZone { expression, zone } => {
+                write!(f, "unknown time zone {} in {}", quoted(zone), quoted(expression))
+            }
             Reason::InvalidCondition { condition } => {
                 write!(f, "invalid `where` expression {}", quoted(condition))
             }

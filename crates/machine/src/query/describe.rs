@@ -51,10 +51,13 @@ impl View {
             return Some(QueryError::Condition { what }.to_string());
         }
         let name = reason.unknown_name()?;
-        let similar = did_you_mean(
-            name,
-            self.known_names(reason, definition)?.take(MAX_SUGGESTION_CANDIDATES),
-        )?;
+        let similar = if let Reason::UnknownTimeZone { .. } = reason {
+            // Users cannot add to this list, so all of it can be searched.
+            did_you_mean(name, self.head.time_zones.names())
+        } else {
+            let known = self.known_names(reason, definition)?;
+            did_you_mean(name, known.take(MAX_SUGGESTION_CANDIDATES))
+        }?;
         // The name may have been defined since the rejection.
         (similar != name).then(|| format!("{reason}; did you mean {similar:?}?"))
     }

@@ -5,9 +5,9 @@
 //!
 //! At the quota, new instances and definitions are rejected. Existing instances may use another
 //! tenth; after that, they can only enter a final state or be forced, with little data, and
-//! timeouts follow each other slowly. Tasks, migrations and deletions always work. A machine that
-//! uses less than a thousandth of the quota is stopped only at 120 %, so that it keeps working when
-//! another one fills the cluster.
+//! loops that need no caller run slowly. Tasks, migrations and deletions always work. A machine
+//! that uses less than a thousandth of the quota is stopped only at 120 %, so that it keeps working
+//! when another one fills the cluster.
 
 use quorate_api::storage::{StorageChange, StorageUsage};
 
@@ -16,9 +16,9 @@ use crate::command::reason::Reason;
 
 /// The most data of a proposal that finishes an instance beyond the headroom, in bytes.
 pub(crate) const MAX_DATA_BYTES_OVER_QUOTA: usize = 1 << 10;
-/// The least time between two timeouts of an instance beyond the headroom. Timeouts cannot be
-/// rejected, and one that leads back to its state would otherwise fill the disk.
-pub(crate) const MIN_TIMEOUT_MS_OVER_QUOTA: u64 = 60_000;
+/// The least time between two steps of a loop beyond the headroom. Timeouts and the outcomes of
+/// tasks cannot be rejected, and one that leads back to its state would otherwise fill the disk.
+pub(crate) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
 
 /// What a command adds to the state.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -19,6 +19,7 @@ use super::reply::Failure;
 use super::stopped::Stopping;
 use crate::registry::Registry;
 use crate::store::instance::{Cause, Loaded, MigratingInstance, StateChange};
+use crate::store::quota::{LOOP_PAUSE_MS_OVER_QUOTA, Work};
 use crate::store::{View, broken_invariant};
 
 /// What the record of an instance holds about its tasks. Attempts never change it.
@@ -27,6 +28,8 @@ pub(crate) struct InstanceTasks {
     /// The open tasks of its active states.
     invoked: Vec<Invoked>,
     pub(super) stopping: Stopping,
+    /// How many revisions in a row it has got while its machine was beyond the quota's headroom.
+    revisions_over_quota: usize,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -73,6 +76,15 @@ impl InstanceTasks {
     pub(super) fn state_of(&self, task: &Task) -> StateId {
         let invoked = self.invoked.iter().find(|invoked| invoked.number == task.number);
         StateId(invoked.unwrap_or_else(|| broken_invariant("an instance has lost a task")).state)
+    }
+
+    /// How long a new task or `invoke.stopped` must wait, so that a loop cannot fill the disk.
+    ///
+    /// After more revisions than there are states, the instance has been in one of them twice. Any
+    /// other instance ends by itself, so a backlog drains at full speed.
+    pub(super) fn pause_ms(&self, definition: &Definition) -> u64 {
+        let is_looping = self.revisions_over_quota > definition.state_count();
+        if is_looping { LOOP_PAUSE_MS_OVER_QUOTA } else { 0 }
     }
 
     pub(super) fn remove(&mut self, task: &Task) {
@@ -247,6 +259,9 @@ impl Registry {
         }
         let definition = Arc::clone(&loaded.definition);
         let leaf = loaded.instance.state;
+        let has_room = self.head.check_quota(definition.name(), Work::Existing).is_ok();
+        let revisions = &mut loaded.instance.tasks.revisions_over_quota;
+        *revisions = if has_room { 0 } else { *revisions + 1 };
         if matches!(movement, Movement::Transition { cause: Cause::Stopped, .. }) {
             self.view.consume_stopped(loaded);
         }
@@ -323,7 +338,7 @@ impl View {
             created_ms: tasks.now_ms(),
             attempt: 0,
             starts: 0,
-            phase: tasks.ready_in(0),
+            phase: tasks.ready_in(loaded.instance.tasks.pause_ms(definition)),
             effect: Effect::NotStarted,
             part_bytes: [0; Part::ALL.len()],
         };

@@ -80,7 +80,7 @@ pub use self::command::{
     Report, Resolution, ResolveCursor, Selection, TaskCommand,
 };
 pub(crate) use self::invoke::{InstanceTasks, Movement, TaskForecast, invocation, started_by};
-pub use self::query::TaskChanges;
+pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
 pub(crate) use self::record::EndedTask;
 pub use self::reply::{Failure, RenewalResult, ReportResult, Resolved, Skipped, TaskReply};

@@ -29,6 +29,8 @@ struct Source {
     starts_left: usize,
     /// The queue's `changed` after the last start. Any other change makes the copy useless.
     changed: u64,
+    /// How many more tasks the poll may start, even if the queue has room for more.
+    allowance: u64,
 }
 
 /// What all starts of a poll have in common.
@@ -64,6 +66,15 @@ impl Registry {
         let queues = names.map(|name| self.head.tasks.find(target.machine, name));
         let queues = queues.collect::<Result<BTreeSet<QueueId>, Reason>>()?;
 
+        // A poll for one key bypasses the rotation, and one with reports also bypasses the polls that
+        // wait. It must leave them a place, and those that it frees, or their keys would starve.
+        let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
+        let allowance = |id: QueueId| {
+            let free_places = self.head.tasks.queue(id).free_places();
+            if must_yield { free_places.saturating_sub(1) } else { u64::MAX }
+        };
+        let allowances = queues.iter().map(|id| (*id, allowance(*id))).collect();
+
         let meter = Meter::new(self.limits.task_budget);
         let mut results = Vec::with_capacity(reports.len());
         for report in reports {
@@ -77,7 +88,7 @@ impl Registry {
         self.catch_up(context, queues.iter().copied(), &meter);
         self.deliver_newly_stopped(context, &meter);
 
-        let leases = request.map(|it| self.start_tasks(context, target.cluster, &queues, it));
+        let leases = request.map(|it| self.start_tasks(context, target.cluster, &allowances, it));
         let index = context.entry.index.0;
         Ok(TaskReply::Polled { results, leases: leases.unwrap_or_default(), index })
     }
@@ -86,13 +97,16 @@ impl Registry {
         &mut self,
         context: &Context,
         cluster: u32,
-        queues: &BTreeSet<QueueId>,
+        allowances: &BTreeMap<QueueId, u64>,
         request: &LeaseRequest,
     ) -> Vec<Lease> {
         let meter = &Meter::new(self.limits.task_budget);
         let worker = request.worker.as_str().into();
         let poller = Poller { context, cluster, worker, key: request.key.as_deref(), meter };
-        let mut sources: Vec<Source> = queues.iter().map(|id| self.source(*id, &poller)).collect();
+        let mut sources: Vec<Source> = allowances
+            .iter()
+            .map(|(id, allowance)| self.source(*id, *allowance, &poller))
+            .collect();
         let max = request.max as usize;
         let mut leases = Vec::new();
         let mut total_bytes = 0;
@@ -122,7 +136,8 @@ impl Registry {
         let Poller { context, meter, .. } = *poller;
         let id = source.queue;
         let queue = self.head.tasks.queue(id);
-        let capacity = usize::try_from(queue.capacity(poller.cluster)).unwrap_or(usize::MAX);
+        let capacity = queue.capacity(poller.cluster).min(source.allowance);
+        let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
         if capacity == 0 {
             return Step::Empty;
         }
@@ -156,6 +171,7 @@ impl Registry {
         let running = view.with_new_lease(&ready, poller);
         let position = view.write_task_of_key(Some(&ready), Some(&running), state, meter);
         source.front.extend(position.map(|position| (position, key)));
+        source.allowance -= 1;
 
         let wait_ms = view.head.tasks.now_ms().saturating_sub(ready.phase.rank());
         let queue = view.head.tasks.queue_mut(id);
@@ -174,12 +190,12 @@ impl Registry {
 }
 
 impl View {
-    fn source(&self, queue: QueueId, poller: &Poller<'_>) -> Source {
+    fn source(&self, queue: QueueId, allowance: u64, poller: &Poller<'_>) -> Source {
         let last_start = match poller.key {
             Some(key) => self.key_state(queue, key, poller.meter).map_or(0, |it| it.last_start),
             None => self.head.tasks.queue(queue).last_start,
         };
-        Source { queue, last_start, front: BTreeMap::new(), starts_left: 0, changed: 0 }
+        Source { queue, last_start, front: BTreeMap::new(), starts_left: 0, changed: 0, allowance }
     }
 
     fn with_new_lease(&self, task: &Task, poller: &Poller<'_>) -> Task {

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::Target;
 use super::command::LeaseRequest;
-use super::keys::{self, Part, QueueId};
+use super::keys::{self, Part, Position, QueueId};
 use super::queue::Queue;
 use super::record::{Attempt, Phase, Task};
 use crate::query::describe::MAX_SUGGESTION_CANDIDATES;
@@ -40,6 +40,14 @@ pub struct TaskChanges {
     pub queues: u64,
     /// Changes whenever the result of [`View::cancelled_leases`] may.
     pub cancellations: u64,
+}
+
+/// Where a key stands among those that wait for a place in a queue. Earlier turns are less.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Turn {
+    /// Whether it is the turn of another key, which may or may not have a worker.
+    pub is_behind: bool,
+    position: Position,
 }
 
 /// The position of a task in a list.
@@ -84,6 +92,35 @@ impl View {
             changes.cancellations = changes.cancellations.max(queue.cancellations_changed);
         }
         changes
+    }
+
+    /// Returns the turn of a poll for one key, if it could start a task now and would take a place
+    /// under a limit that all keys share. With several such queues, it is the earliest turn.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn turn(
+        &self,
+        machine: &str,
+        request: &LeaseRequest,
+        cluster: u32,
+    ) -> Result<Option<Turn>, QueryError> {
+        let Some(key) = request.key.as_deref().filter(|key| key.len() <= MAX_KEY_BYTES) else {
+            return Ok(None);
+        };
+        let meter = &Meter::default();
+        let turn_in = |task: &String| {
+            let id = self.head.tasks.find(machine, task).ok()?;
+            let queue = self.head.tasks.queue(id);
+            let is_shared = queue.free_places() < u64::MAX;
+            if !is_shared || queue.capacity(cluster) == 0 {
+                return None;
+            }
+            let (position, _) = self.rotation_front(id, Some(key), 1, meter).pop()?;
+            let (first, _) = self.rotation_front(id, None, 1, meter).pop()?;
+            Some(Turn { is_behind: position != first, position })
+        };
+        reading(|| Ok(request.tasks.iter().filter_map(turn_in).min()))
     }
 
     /// Returns how many tasks a poll could start now, up to its `max`.

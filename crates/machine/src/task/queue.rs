@@ -160,10 +160,15 @@ impl Queue {
         if self.pause(cluster).is_some() {
             return 0;
         }
+        self.counts.ready.min(self.free_places())
+    }
+
+    /// How many more starts the limits that all keys share allow. `u64::MAX` if there are none.
+    pub(super) fn free_places(&self) -> u64 {
         let limits = self.limits();
         let by_leases = room(limits.max_running, self.counts.running + self.counts.cancelling);
         let by_rate = room(limits.rate.and_then(|rate| rate.max), self.recent_starts);
-        self.counts.ready.min(by_leases).min(by_rate)
+        by_leases.min(by_rate)
     }
 
     /// Adds `change` to the number of tasks with this state and status.

@@ -154,7 +154,7 @@ impl Registry {
         meter: &Meter,
     ) -> ReportResult {
         let task = &Task { effect: task.effect.max(ending.effect()), ..task.clone() };
-        let attempts = self.view.close_attempt(task, ending, meter);
+        let mut attempts = self.view.close_attempt(task, ending, meter);
         if task.is_cancelling() {
             self.confirm_cancellation(context, task, ending, attempts, meter);
             return ReportStatus::Cancelled.into();
@@ -169,7 +169,12 @@ impl Registry {
                         self.end_task(context, &mut loaded, task, attempts, decided, meter);
                         return ReportStatus::Completed.into();
                     }
-                    Err(refusal) => Next::WaitForOperator(refusal.into()),
+                    Err(refusal) => {
+                        let failure = Failure::from(refusal);
+                        let attempt = attempts.last_mut().expect("one has just ended");
+                        attempt.error = Some(failure.clone());
+                        Next::WaitForOperator(failure)
+                    }
                 }
             }
             // The work was done, so neither another attempt nor `onError` would be right.

@@ -142,10 +142,14 @@ impl Registry {
             self.view.consume_stopped(loaded);
         }
         let handles = may_handle && loaded.definition.handles_stopped(loaded.instance.state);
+        let pause_ms = loaded.instance.tasks.pause_ms(&loaded.definition);
+        let earliest_ms = self.head.now_ms.saturating_add(pause_ms);
         let stopping = &mut loaded.instance.tasks.stopping;
         stopping.is_waiting = handles && (stopping.is_waiting || begins_to_wait);
         let is_due = stopping.is_waiting && stopping.cancelling == 0;
-        stopping.due_ms = is_due.then_some(self.head.now_ms);
+        // Further changes to the instance must not extend a pause that is under way.
+        let paused_until_ms = stopping.due_ms.filter(|due_ms| *due_ms > self.head.now_ms);
+        stopping.due_ms = is_due.then_some(earliest_ms.min(paused_until_ms.unwrap_or(u64::MAX)));
         if is_due {
             self.newly_stopped.push((loaded.definition.shared_name(), loaded.id.to_owned()));
         }

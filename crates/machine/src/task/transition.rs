@@ -206,7 +206,8 @@ impl Registry {
             TaskOutcome::Failed
         } else {
             self.view.head.tasks.queue_mut(task.queue).statistics.completed += 1;
-            TaskOutcome::Completed
+            // Only an operator can complete a task that no worker holds.
+            if task.grant().is_some() { TaskOutcome::Completed } else { TaskOutcome::Resolved }
         };
         loaded.instance.tasks.remove(task);
         let mut details = Details::of(context, Some(&data));

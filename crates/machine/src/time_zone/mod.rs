@@ -64,6 +64,10 @@ impl TimeZones {
         self.zones.get(name).map(AsRef::as_ref)
     }
 
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.zones.keys().map(String::as_str)
+    }
+
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         if self.zones.len() > MAX_ZONES {
             return Err(malformed("time zones")(format!("must be at most {MAX_ZONES}")));

@@ -14,7 +14,7 @@ use crate::command::signed::SignatureError;
 pub(super) struct ReasonProto {
     #[prost(
         oneof = "ReasonKind",
-        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30"
+        tags = "1, 2, 3, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32"
     )]
     kind: Option<ReasonKind>,
 }
@@ -79,6 +79,18 @@ enum ReasonKind {
     TaskNotFound(String),
     #[prost(uint64, tag = "30")]
     OutputTooLarge(u64),
+    #[prost(message, tag = "31")]
+    InvalidSchedule(InvalidValueProto),
+    #[prost(message, tag = "32")]
+    UnknownTimeZone(InvalidValueProto),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct InvalidValueProto {
+    #[prost(string, tag = "1")]
+    expression: String,
+    #[prost(string, tag = "2")]
+    value: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -217,7 +229,7 @@ const SIGNATURE_ERRORS: [SignatureError; 8] = {
     [UnknownKey, Invalid, OtherCluster, NoRole, Expired, OtherRequest, Repeated, ExpiredBeforeReset]
 };
 
-const EVAL_ERRORS: [EvalErrorKind; 14] = {
+const EVAL_ERRORS: [EvalErrorKind; 13] = {
     use EvalErrorKind as E;
     [
         E::Overflow,
@@ -231,9 +243,8 @@ const EVAL_ERRORS: [EvalErrorKind; 14] = {
         E::Conversion,
         E::NotFinite,
         E::TimeOutOfRange,
-        E::Schedule,
+        E::Period,
         E::EmptyList,
-        E::TimeZone,
     ]
 };
 
@@ -301,6 +312,12 @@ impl From<Reason> for ReasonProto {
             Reason::OverBudget => ReasonKind::OverBudget(()),
             Reason::TaskNotFound { task } => ReasonKind::TaskNotFound(task),
             Reason::OutputTooLarge { bytes } => ReasonKind::OutputTooLarge(bytes),
+            Reason::InvalidSchedule { expression, schedule } => {
+                ReasonKind::InvalidSchedule(InvalidValueProto { expression, value: schedule })
+            }
+            Reason::UnknownTimeZone { expression, zone } => {
+                ReasonKind::UnknownTimeZone(InvalidValueProto { expression, value: zone })
+            }
             Reason::LeaseLost => ReasonKind::LeaseLost(()),
             Reason::EtagChanged => ReasonKind::EtagChanged(()),
             Reason::NotLatestVersion { latest } => ReasonKind::NotLatestVersion(latest),
@@ -363,6 +380,12 @@ impl TryFrom<ReasonProto> for Reason {
             ReasonKind::OverBudget(()) => Reason::OverBudget,
             ReasonKind::TaskNotFound(task) => Reason::TaskNotFound { task },
             ReasonKind::OutputTooLarge(bytes) => Reason::OutputTooLarge { bytes },
+            ReasonKind::InvalidSchedule(InvalidValueProto { expression, value: schedule }) => {
+                Reason::InvalidSchedule { expression, schedule }
+            }
+            ReasonKind::UnknownTimeZone(InvalidValueProto { expression, value: zone }) => {
+                Reason::UnknownTimeZone { expression, zone }
+            }
             ReasonKind::LeaseLost(()) => Reason::LeaseLost,
             ReasonKind::EtagChanged(()) => Reason::EtagChanged,
             ReasonKind::NotLatestVersion(latest) => Reason::NotLatestVersion { latest },

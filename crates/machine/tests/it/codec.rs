@@ -283,9 +283,8 @@ fn detailed_reasons() -> Vec<Reason> {
         E::Conversion,
         E::NotFinite,
         E::TimeOutOfRange,
-        E::Schedule,
+        E::Period,
         E::EmptyList,
-        E::TimeZone,
     ] {
         reasons.push(Reason::Expression { text: "1 / 0".into(), error: EvalError { at: 2, kind } });
     }
@@ -484,6 +483,10 @@ fn replies() -> Vec<Reply> {
         term,
     }));
     replies.extend(task_replies());
+    let invalid = Reason::InvalidSchedule { expression: text("ctx.cron"), schedule: text("* *") };
+    replies.push(rejected(invalid, None));
+    let unknown = Reason::UnknownTimeZone { expression: text("ctx.zone"), zone: text("Mars") };
+    replies.push(rejected(unknown, None));
     replies.push(rejected(Reason::AlreadyExists { id: text("7") }, None));
     replies.push(rejected(Reason::NotLatestVersion { latest: 3 }, None));
     replies

@@ -211,6 +211,41 @@ async fn a_free_slot_and_the_end_of_a_delay_or_a_rate_window_wake_a_poll() {
 }
 
 #[tokio::test]
+async fn workers_for_single_keys_take_turns_under_a_shared_limit() {
+    let queue = Queue::start().await;
+    queue.update(json!({ "overrides": { "concurrency": { "max": 1 } } })).await;
+    queue.create(&["a1", "a2", "a3", "b1", "b2", "b3"]).await;
+    let mut running = tasks(queue.spawn(queue.context(), poll(1, Some("a")))).await.remove(0);
+    let mut waiting = queue.waiter(poll(1, Some("b"))).await;
+    for expected in ["b1", "a2", "b2", "a3"] {
+        // As a worker does: it reports with a poll, and polls again if that brings nothing.
+        let mut next = poll(1, running.key.as_deref());
+        next.reports.push(crate::service::completion(running.lease, None));
+        assert_eq!(tasks(queue.spawn(queue.context(), next)).await, []);
+        let again = queue.spawn(queue.context(), poll(1, running.key.as_deref()));
+
+        running = tasks(waiting).await.remove(0);
+        assert_eq!(running.instance, expected);
+        waiting = again;
+        queue.parked(1).await;
+    }
+}
+
+#[tokio::test]
+async fn the_key_whose_turn_it_is_goes_before_a_poll_that_has_arrived_earlier() {
+    let queue = Queue::start().await;
+    queue.update(json!({ "overrides": { "concurrency": { "max": 1 } } })).await;
+    // Nobody polls for the key `c`, which must not hold up the others.
+    queue.create(&["c1", "a1", "a2", "b1"]).await;
+    let lease = tasks(queue.spawn(queue.context(), poll(1, Some("a")))).await[0].lease;
+    let a = queue.waiter(poll(1, Some("a"))).await;
+    let b = queue.waiter(poll(1, Some("b"))).await;
+    queue.report(json!({ "lease": lease, "action": "complete" })).await;
+    assert_eq!(instances(b).await, ["b1"]);
+    assert!(!a.is_finished());
+}
+
+#[tokio::test]
 async fn a_retry_that_waits_beside_its_first_attempt_gets_the_same_task() {
     let queue = Queue::start().await;
     let context = queue.context();

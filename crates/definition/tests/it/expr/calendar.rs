@@ -46,7 +46,7 @@ fn a_monthly_anniversary_returns_to_the_day_of_its_anchor() {
     fires("nextMonthly(ctx.due)", "2020-01-01", "2028-02-29 23:59:59.25, 2028-03-29 23:59:59.25");
     check(
         "nextMonthly(created, 0) => refused: this schedule never fires
-        nextMonthly(created, -ctx.n) => fails: invalid schedule
+        nextMonthly(created, -ctx.n) => fails: period must be positive
         nextMonthly(created, 9223372036854775807) => fails: timestamp or duration out of range",
     );
 }

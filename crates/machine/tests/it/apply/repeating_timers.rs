@@ -202,8 +202,11 @@ fn a_schedule_follows_the_context() {
 fn an_invalid_schedule_rejects_the_command_that_sets_it() {
     let mut chart = Chart::in_2027(PERSONAL);
     for (data, words) in [
-        (json!({ "cron": "0 0 30 2 *" }), ["invalid schedule", "ctx.cron"]),
+        (json!({ "cron": "0 0 30 2 *" }), ["this schedule never fires", "ctx.cron"]),
+        (json!({ "cron": "0 25 * * *" }), ["invalid hour: \"25\"", "ctx.cron"]),
+        (json!({ "cron": "0 0 9 * * *" }), ["a schedule has 5 fields, found 6", "ctx.cron"]),
         (json!({ "cron": "@daily", "zone": "Mars/Olympus" }), ["unknown time zone", "ctx.zone"]),
+        (json!({ "zone": "Mars/Olympus" }), ["zone \"Mars/Olympus\"", "ctx.zone"]),
     ] {
         let context = Some(data.to_string());
         let create = Command::Create { machine: "m".into(), id: "2".into(), context };
@@ -212,7 +215,20 @@ fn an_invalid_schedule_rejects_the_command_that_sets_it() {
         }
     }
     let reply = chart.migrate_at("01-02 00:00", &counting("every = 'ctx.n'"));
-    assert!(reply.starts_with("0 in version 2, 1 not") && reply.contains("invalid schedule"));
+    assert!(
+        reply.starts_with("0 in version 2, 1 not") && reply.contains("period must be positive")
+    );
+}
+
+#[test]
+fn a_misspelled_zone_gets_a_suggestion() {
+    let mut chart = Chart::in_2027(PERSONAL);
+    let context = Some(json!({ "zone": "Europe/Berln" }).to_string());
+    let create = Command::Create { machine: "m".into(), id: "2".into(), context };
+    let quorate_machine::Reply::Rejected(rejected) = chart.driver.apply(&create) else { panic!() };
+    assert!(rejected.needs_lookup());
+    let detail = chart.driver.registry.describe(rejected).detail;
+    assert!(detail.ends_with("did you mean \"Europe/Berlin\"?"), "{detail}");
 }
 
 #[test]

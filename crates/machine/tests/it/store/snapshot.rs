@@ -136,7 +136,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "a14ccc8b7e9e5a7ac10ba167ab2ad788047b361a183a60456eab5cf279ad4991",
+        "458be382bcddcb0ab021c9a6cc892f0e43d96b2e05415ada1cfe8ae4662d5d38",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

@@ -260,6 +260,10 @@ fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
     let given = json!({ "action": "complete", "task": "work", "output": { "id": "manual" } });
     assert_eq!(jobs.resolve(given).resolved, 5);
     assert_eq!(jobs.get("a").context["note"], "manual");
+    // The history must not pass the operator's output off as that of the worker.
+    let ended = json!(jobs.history("a").pop().unwrap().tasks[0]);
+    assert_eq!(ended["outcome"], "resolved");
+    assert_eq!(ended["attempts"][0]["error"]["code"], "output_invalid");
     assert_eq!(jobs.stored_keys(), 0);
 }
 

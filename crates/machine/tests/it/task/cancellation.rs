@@ -192,3 +192,24 @@ fn a_deleted_machine_leaves_nothing_behind() {
     jobs.add("a b");
     assert_eq!(jobs.drain(2), "a b");
 }
+
+/// Found by the simulator, whose model expected the first entry to end both leases.
+#[test]
+fn an_overdue_lease_that_is_cancelled_during_the_expiries_ends_in_the_next_entry() {
+    let chart = r#"
+        states.A.invoke.task = "work"
+        states.A.on.again = { target = "A", reenter = true }
+        states.A.after.1s = "Done"
+    "#;
+    let limits = Limits { max_instances_per_timer_step: 1, ..Limits::default() };
+    let mut jobs = Jobs::with_limits(chart, limits);
+    jobs.add("a");
+    jobs.start();
+    // This instance gets the earlier timer, and so uses up the step.
+    jobs.add("b");
+    jobs.propose("a again");
+    jobs.poll(2);
+    assert_eq!(jobs.status("a"), "A running cancelling");
+    assert_eq!(jobs.wait(30_000), 2);
+    assert_eq!(jobs.status("a"), "Done");
+}

@@ -173,3 +173,33 @@ fn a_poll_does_not_visit_keys_that_are_held_up() {
         }
     }
 }
+
+#[test]
+fn a_worker_for_one_key_leaves_the_place_that_it_frees_to_the_polls_that_wait() {
+    let mut jobs = Jobs::new(&queue("concurrency.max = 1"));
+    jobs.add("a1 a2 a3 b1");
+    let lease = jobs.start();
+    let reports = json!([{ "lease": lease, "action": "complete" }]);
+    assert_eq!(jobs.poll_with(json!({ "tasks": ["work"], "key": "a", "reports": reports })), []);
+    let of_b = jobs.poll_with(json!({ "tasks": ["work"], "key": "b" }));
+    assert_eq!(instances(&of_b), "b1");
+
+    // A worker for all keys serves them in turn, so it may go on at once.
+    let reports = json!([{ "lease": of_b[0].lease, "action": "complete" }]);
+    assert_eq!(instances(&jobs.poll_with(json!({ "tasks": ["work"], "reports": reports }))), "a2");
+}
+
+#[test]
+fn a_worker_for_one_key_reports_and_polls_at_once_but_leaves_the_last_place() {
+    for (limit, expected) in [
+        ("concurrency.max = 4", "a2 a3"),
+        ("rate = { max = 4, per = '1h' }", "a2 a3"),
+        ("concurrency.perKey = 4", "a2 a3 a4 a5"),
+    ] {
+        let mut jobs = Jobs::new(&queue(limit));
+        jobs.add("a1 a2 a3 a4 a5 a6");
+        let reports = json!([{ "lease": jobs.start(), "action": "complete" }]);
+        let poll = json!({ "tasks": ["work"], "key": "a", "max": 9, "reports": reports });
+        assert_eq!(instances(&jobs.poll_with(poll)), expected, "{limit}");
+    }
+}

@@ -5,7 +5,7 @@ use quorate_machine::task::Operation;
 use quorate_machine::{Limits, QueryError, Reply};
 use serde_json::json;
 
-use super::{Jobs, failure, instances, permanent, queue, read};
+use super::{Jobs, failure, instances, permanent, queue, read, success};
 use crate::support::{definition, summary};
 
 #[test]
@@ -183,6 +183,61 @@ fn a_backlog_that_has_filled_the_quota_can_be_worked_off() {
 }
 
 #[test]
+fn a_loop_of_tasks_slows_down_beyond_the_quota() {
+    let mut jobs = Jobs::new(
+        r#"
+        states.A.invoke = { task = "work", onDone = "B", onError = "B" }
+        states.B.invoke = { task = "work", onDone = "A", onError = "A" }
+        "#,
+    );
+    jobs.driver.set_quota(20_000);
+    jobs.add("a");
+    while let [task] = &jobs.poll(1)[..] {
+        jobs.complete(task.lease);
+        assert!(jobs.driver.registry.storage().used_bytes < 25_000);
+    }
+    for report in [success(json!({})), permanent("broken")] {
+        jobs.wait(59_999);
+        assert!(jobs.status("a").ends_with("scheduled"));
+        jobs.wait(1);
+        let lease = jobs.start();
+        jobs.report(lease, report);
+    }
+    assert!(jobs.status("a").ends_with("scheduled"));
+}
+
+#[test]
+fn a_loop_through_a_timer_and_invoke_stopped_slows_down_beyond_the_quota() {
+    let mut jobs = Jobs::new("states.A.after.1ms = 'B'\nstates.B.on.'invoke.stopped' = 'A'");
+    jobs.add("a");
+    jobs.driver.set_quota(100);
+    for _ in 0..100 {
+        jobs.wait(1);
+    }
+    let revision = jobs.get("a").revision;
+    assert!(revision < 10, "{revision}");
+    jobs.wait(60_000);
+    assert_eq!(jobs.get("a").revision, revision + 1);
+}
+
+#[test]
+fn earlier_revisions_do_not_make_an_instance_a_loop() {
+    let mut jobs = Jobs::new(
+        r#"
+        states.A.on.touch.assign.n = "ctx.n + 1"
+        states.A.invoke = { task = "work", onDone = "B" }
+        states.B.invoke = { task = "work", onDone = "Done" }
+        "#,
+    );
+    jobs.add("a");
+    for _ in 0..10 {
+        jobs.propose("a touch");
+    }
+    jobs.driver.set_quota(100);
+    assert_eq!(jobs.drain(1), "a a");
+}
+
+#[test]
 fn the_stored_format_is_pinned() {
     let chart = queue("rate = { perKey = 5, per = '1s' }");
     let mut jobs = Jobs::new(&format!(
@@ -198,7 +253,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "dd47348a2b58c02d08e68fdfdf8a54337592a96cb6cf3fa6086ef8dd274eb889",
+        "d0e4fb27c1639c7dedfe7f518fd541a6132f9f580af403bfa2bf771374b28b1c",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

@@ -17,7 +17,7 @@ use quorate_api::task::{
 use quorate_machine::Command;
 use quorate_machine::task::{LeaseRequest, Operation, TaskCommand, TaskReply};
 use serde_json::Value;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::observer::Handoff;
 use super::waiters::{Place, Want};
@@ -125,8 +125,14 @@ impl Service {
         let name = machine.to_owned();
         let one = LeaseRequest { max: 1, ..request.clone() };
         let cluster = self.feed.cluster();
-        let look = self.look_up(context, move |view| view.startable_tasks(&name, &one, cluster));
-        if look.await?.value > 0 {
+        let look = self.look_up(context, move |view| {
+            let startable = view.startable_tasks(&name, &one, cluster)?;
+            Ok((startable, view.turn(&name, &one, cluster)?))
+        });
+        let (startable, turn) = look.await?.value;
+        // A poll for one key lets the keys before it go first, if it can wait.
+        let is_behind = turn.is_some_and(|turn| turn.is_behind);
+        if startable > 0 && (!is_behind || wait.is_zero()) {
             return Ok(Waited::Ready(None));
         }
         if let Some(handoff) = &handoff
@@ -148,12 +154,19 @@ impl Service {
                 None => std::future::pending().await,
             }
         };
-        tokio::select! {
+        let pause = tokio::select! {
             biased;
             reason = interrupt.wait() => return Err(reason),
             () = applied_elsewhere => return Ok(Waited::Ready(None)),
             woken = place.woken() => woken?,
-            () = sleep_until(deadline) => return Ok(Waited::TimedOut),
+            () = sleep_until(deadline) => match startable {
+                0 => return Ok(Waited::TimedOut),
+                // A wait that is too short for one round must not hide a task that can start.
+                _ => Duration::ZERO,
+            },
+        };
+        if !pause.is_zero() {
+            sleep(pause).await;
         }
         // The interrupt follows a revocation with a delay, in which a task could have arrived.
         if let Some(caller) = &context.caller {

@@ -5,13 +5,16 @@
 //!
 //! Polls are woken in the order of their arrival, and only as many as there are tasks for. A woken
 //! poll *claims* its `max` until it ends. If its client has gone instead, the next poll is woken.
+//!
+//! Polls for single keys that share a limit are woken in the order of their keys' [`Turn`]s instead.
+//! Workers poll again every second, so their order of arrival says nothing about who was served last.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_api::task::{Lease, MAX_POLL_TASKS};
-use quorate_machine::task::{LeaseRequest, TaskChanges};
+use quorate_machine::task::{LeaseRequest, TaskChanges, Turn};
 use quorate_machine::{QueryError, Registry, View};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -25,6 +28,9 @@ use crate::service::Service;
 /// reacts at once to a change on an idle node, and takes little from a busy one.
 const MIN_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
+/// A poll whose key is not next yields for a random time up to this. An idle follower learns of a
+/// free place with the next heartbeat, so the waiters of the leader would otherwise get them all.
+const MAX_YIELD_MS: u64 = 100;
 
 /// What a request waits for.
 pub(super) enum Want {
@@ -47,7 +53,7 @@ struct Lines {
 struct Waiter {
     want: Arc<Want>,
     /// `None` once it has been woken.
-    wake: Option<oneshot::Sender<Result<()>>>,
+    wake: Option<oneshot::Sender<Result<Duration>>>,
     /// The value of [`Want::version`] at which there was nothing for it.
     empty_at: Option<u64>,
 }
@@ -57,7 +63,7 @@ pub(super) struct Place<'a> {
     tasks: &'a Tasks,
     machine: String,
     ticket: u64,
-    woken: oneshot::Receiver<Result<()>>,
+    woken: oneshot::Receiver<Result<Duration>>,
 }
 
 /// One look at the waiters of a machine.
@@ -116,9 +122,9 @@ impl Tasks {
 }
 
 impl Place<'_> {
-    /// Waits until there is something for this request. Fails if there can never be, for example
-    /// because the machine was deleted.
-    pub(super) async fn woken(&mut self) -> Result<()> {
+    /// Waits until there is something for this request, and returns how long it should yield to the
+    /// waiters of other nodes. Fails if there can never be, as after the deletion of the machine.
+    pub(super) async fn woken(&mut self) -> Result<Duration> {
         (&mut self.woken).await.map_err(ApiError::internal)?
     }
 }
@@ -155,7 +161,13 @@ impl Waiters {
         (!due.is_empty()).then_some(Round { machine, cluster, due, woken })
     }
 
-    fn settle(&self, machine: &str, ticket: u64, verdict: Result<Verdict, QueryError>) {
+    fn settle(
+        &self,
+        machine: &str,
+        ticket: u64,
+        verdict: Result<Verdict, QueryError>,
+        pause: Duration,
+    ) {
         let mut lines = self.lock();
         let waiter = lines.by_machine.get_mut(machine).and_then(|line| line.get_mut(&ticket));
         let Some(waiter) = waiter else { return };
@@ -164,7 +176,7 @@ impl Waiters {
             Ok(Verdict::Claimed) => waiter.empty_at = None,
             Ok(Verdict::Wake) | Err(_) => {
                 if let Some(wake) = waiter.wake.take() {
-                    let _ = wake.send(verdict.map(drop).map_err(ApiError::from));
+                    let _ = wake.send(verdict.map(|_| pause).map_err(ApiError::from));
                 }
             }
         }
@@ -174,13 +186,27 @@ impl Waiters {
 impl Round {
     fn run(mut self, view: &View, waiters: &Waiters) {
         let mut supply = Supply::new();
-        for (ticket, want) in std::mem::take(&mut self.due) {
+        let mut due = Vec::from_iter(
+            std::mem::take(&mut self.due)
+                .into_iter()
+                .map(|(ticket, want)| (self.turn(view, &want), ticket, want)),
+        );
+        due.sort_by_key(|(turn, ticket, _)| (*turn, *ticket));
+        for (turn, ticket, want) in due {
             let verdict = self.judge(view, &want, &mut supply);
             if matches!(verdict, Ok(Verdict::Wake)) {
                 self.woken.push(want);
             }
-            waiters.settle(&self.machine, ticket, verdict);
+            let is_behind = turn.is_some_and(|turn| turn.is_behind);
+            let pause_ms = if is_behind { fastrand::u64(..MAX_YIELD_MS) } else { 0 };
+            waiters.settle(&self.machine, ticket, verdict, Duration::from_millis(pause_ms));
         }
+    }
+
+    fn turn(&self, view: &View, want: &Want) -> Option<Turn> {
+        let Want::Tasks(request) = want else { return None };
+        // If the store fails, `judge` reports that.
+        view.turn(&self.machine, request, self.cluster).ok().flatten()
     }
 
     fn judge(&self, view: &View, want: &Want, supply: &mut Supply) -> Result<Verdict, QueryError> {

@@ -133,8 +133,7 @@ impl Generated {
             self.model.follow_remaining_steps();
         } else {
             self.model.fire_all_timers();
-            self.model.follow_remaining_steps();
-            self.model.check_expiries();
+            self.model.follow_expiries();
         }
         let difference = wrong_reply
             .or_else(|| difference(&entry.instances, &self.model.summaries()))

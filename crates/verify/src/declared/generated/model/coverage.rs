@@ -2,7 +2,7 @@
 //! rare cases.
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 44] = [
+pub const COUNTERS: [&str; 45] = [
     ALREADY_PAST,
     ASSIGNMENT_FAILED,
     ATTEMPT_TIMED_OUT,
@@ -27,6 +27,7 @@ pub const COUNTERS: [&str; 44] = [
     MIGRATED_TWICE,
     MIGRATION_FAILED,
     MIGRATION_RESUMED,
+    PLACE_YIELDED,
     PRIORITY_DECIDED,
     REPORT_UNPROCESSED,
     REVIVED,
@@ -73,6 +74,7 @@ pub(super) const MIGRATED_TIMER: &str = "machine: migrated with a running timer"
 pub(super) const MIGRATED_TWICE: &str = "machine: migrated across several versions";
 pub(super) const MIGRATION_FAILED: &str = "machine: instance could not migrate";
 pub(super) const MIGRATION_RESUMED: &str = "machine: migration resumed";
+pub(super) const PLACE_YIELDED: &str = "machine: poll for one key left a place to others";
 pub(super) const PRIORITY_DECIDED: &str = "machine: poll chose by priority";
 pub(super) const REPORT_UNPROCESSED: &str = "machine: report left for a later entry";
 pub(super) const REVIVED: &str = "machine: forced out of a final state";

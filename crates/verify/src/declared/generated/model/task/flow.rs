@@ -1,5 +1,7 @@
 //! Judges which tasks start: no limit is exceeded, the order is kept, and nothing is starved.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use quorate_api::task::Lease;
 use quorate_machine::Limits;
 use quorate_machine::task::{FlowLimits, LeaseRequest};
@@ -9,9 +11,12 @@ use crate::declared::generated::chart::{Chart, TaskSettings};
 use crate::declared::generated::model::Model;
 use crate::declared::generated::model::coverage::{
     HELD_BY_CONCURRENCY, HELD_BY_ORDER, HELD_BY_PAUSE, HELD_BY_RATE, KEYS_TOOK_TURNS,
-    PRIORITY_DECIDED,
+    PLACE_YIELDED, PRIORITY_DECIDED,
 };
 use crate::declared::generated::observe::Step;
+
+/// The most tasks that a poll may still start, for the queues in which that is limited.
+pub(super) type Allowances = BTreeMap<QueueName, usize>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Queue {
@@ -163,6 +168,28 @@ impl Model {
             && !self.tasks.queues[&task.queue].is_throttled(&task.key, self.now_ms, |_| true)
     }
 
+    /// The most tasks that a poll for one key may start if it has reports, judged before those. It
+    /// must leave a place under a shared limit to the workers of other keys.
+    pub(super) fn allowances(&self, queues: &[QueueName]) -> Allowances {
+        let allowance = |name: &QueueName| {
+            let FlowLimits { max_running, rate, .. } = self.tasks.queues[name].limits();
+            let leased = self.tasks.of_queue(*name).filter(|task| task.grant().is_some()).count();
+            let by_leases = max_running.map(|max| (max as usize).saturating_sub(leased));
+            // The registry may have forgotten any number of earlier starts, so this is only a bound.
+            let by_rate = rate.and_then(|rate| rate.max).map(|max| max as usize);
+            let free_places = by_leases.into_iter().chain(by_rate).min()?;
+            Some((*name, free_places.saturating_sub(1)))
+        };
+        queues.iter().filter_map(allowance).collect()
+    }
+
+    /// Whether a poll with these remaining `allowances` may leave a task that could start.
+    fn may_yield(&self, task: &Task, allowances: &Allowances) -> bool {
+        let rate = self.tasks.queues[&task.queue].limits().rate;
+        let has_shared_rate = rate.is_some_and(|rate| rate.max.is_some());
+        allowances.get(&task.queue).is_some_and(|left| *left == 0 || has_shared_rate)
+    }
+
     /// The tasks that a poll must consider. With small steps, the registry may not yet know of them.
     fn rivals(&self, request: &LeaseRequest, queues: &[QueueName]) -> Vec<Task> {
         if self.has_small_steps() && self.has_backlog {
@@ -178,6 +205,7 @@ impl Model {
         &mut self,
         request: &LeaseRequest,
         queues: &[QueueName],
+        mut allowances: Allowances,
     ) -> Vec<Lease> {
         let mut leases = Vec::new();
         // A timer can add tasks to a queue that the poll has already found empty.
@@ -198,6 +226,10 @@ impl Model {
                 self.require(false, "tasks start only on request", lease);
                 continue;
             };
+            if let Some(left) = allowances.get_mut(&task.queue) {
+                self.require(*left > 0, "a poll for one key leaves a place to the others", &task);
+                *left = left.saturating_sub(1);
+            }
             let own = [task.queue];
             for rival in self.rivals(request, if has_fired { &own } else { queues }) {
                 self.check_precedence(&task, rival, request);
@@ -207,7 +239,10 @@ impl Model {
         }
         let owed = if self.has_small_steps() { 1 } else { request.max as usize };
         if leases.len() < owed && !has_fired {
-            let left = self.rivals(request, queues);
+            let rivals = self.rivals(request, queues).into_iter();
+            let (yielded, left): (Vec<Task>, Vec<Task>) =
+                rivals.partition(|task| self.may_yield(task, &allowances));
+            self.count(PLACE_YIELDED, !yielded.is_empty());
             self.require(left.is_empty(), NOTHING_STARVES, left);
         }
         self.count_obstacles(queues);
@@ -298,9 +333,19 @@ impl Model {
         }
     }
 
-    /// Checks that a timer entry has ended all leases and delays that were due.
-    pub(in crate::declared::generated) fn check_expiries(&mut self) {
-        let overdue_ms = self.task_due_ms().filter(|due_ms| *due_ms <= self.now_ms);
+    /// Follows the steps of a timer entry, and checks that it has ended the leases and delays that
+    /// were due.
+    ///
+    /// A step first fires those timers of its instance that the entry has left over. They may cancel
+    /// a task after the cancelling ones have had their turn. The next entry ends that task's lease.
+    pub(in crate::declared::generated) fn follow_expiries(&mut self) {
+        let active = self.tasks.open.values().filter(|task| !task.is_cancelled);
+        let was_active: BTreeSet<u64> = active.map(|task| task.id.number).collect();
+        self.follow_remaining_steps();
+        let is_newly_cancelled =
+            |task: &Task| task.is_cancelled && was_active.contains(&task.id.number);
+        let owed = self.tasks.open.values().filter(|task| !is_newly_cancelled(task));
+        let overdue_ms = owed.filter_map(Task::due_ms).find(|due_ms| *due_ms <= self.now_ms);
         self.require(overdue_ms.is_none() || self.has_small_steps(), NOTHING_STARVES, overdue_ms);
     }
 }

@@ -210,6 +210,8 @@ impl Model {
         let names = request.iter().flat_map(|request| &request.tasks);
         let queues = names.map(|task| self.tasks.find_queue(machine, task));
         let queues = queues.collect::<Result<Vec<_>, _>>()?;
+        let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
+        let allowances = self.allowances(if must_yield { &queues } else { &[] });
 
         let mut results = Vec::new();
         for (index, report) in reports.iter().enumerate() {
@@ -222,7 +224,7 @@ impl Model {
                 results.push(self.report(machine, report));
             }
         }
-        let leases = request.map(|request| self.follow_poll(request, &queues));
+        let leases = request.map(|request| self.follow_poll(request, &queues, allowances));
         Ok(text::polled(results, &leases.unwrap_or_default()))
     }
 

@@ -248,15 +248,24 @@ pub(crate) fn connect(endpoints: &str) -> Client {
 
 /// Creates a client that makes up to 40 attempts per call, because an election can take long on a
 /// slow host.
+///
+/// Its writes have idempotency keys. Without one, the client could not repeat a write that it has
+/// sent on a pooled connection to a node that was just killed.
 pub(crate) fn connect_with_retries(endpoints: &str) -> Client {
-    connect_with(endpoints, RetryPolicy::new().with_max_attempts(40))
+    Client::new(client_config(endpoints, RetryPolicy::new().with_max_attempts(40))).unwrap()
 }
 
+/// Creates a client whose writes have no idempotency key unless the caller sets one.
 pub(crate) fn connect_with(endpoints: &str, retry: RetryPolicy) -> Client {
-    let endpoints = Endpoint::parse_list(endpoints).unwrap();
-    let mut config = ClientConfig::new(endpoints).with_retry(retry);
-    (config.request_timeout, config.generate_keys) = (ATTEMPT_TIMEOUT, false);
+    let mut config = client_config(endpoints, retry);
+    config.generate_keys = false;
     Client::new(config).unwrap()
+}
+
+fn client_config(endpoints: &str, retry: RetryPolicy) -> ClientConfig {
+    let mut config = ClientConfig::new(Endpoint::parse_list(endpoints).unwrap()).with_retry(retry);
+    config.request_timeout = ATTEMPT_TIMEOUT;
+    config
 }
 
 /// Checks that the state of one node has exactly the acknowledged proposals, in order.

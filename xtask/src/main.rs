@@ -2,6 +2,7 @@
 
 mod crate_graph;
 mod dist;
+mod module_order;
 mod package;
 mod proto;
 mod references;
@@ -89,6 +90,7 @@ fn main() -> Result<()> {
 
 fn tidy(root: &Path) -> Result<()> {
     let mut problems = crate_graph::check(root)?;
+    problems.extend(module_order::check(root)?);
     problems.extend(proto::check(root)?);
     problems.extend(references::check(root)?);
     for problem in &problems {

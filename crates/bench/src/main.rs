@@ -140,6 +140,9 @@ struct Load {
     /// (`server` only)
     #[arg(long, conflicts_with_all = ["batch", "production"])]
     bare: bool,
+    /// Read the instances linearizably instead of proposing to them
+    #[arg(long, requires = "bare")]
+    read: bool,
     /// The `quorate` binary to measure [default: the one next to `quorate-bench`]
     #[arg(long, value_name = "FILE")]
     quorate: Option<PathBuf>,

@@ -3,18 +3,20 @@
 use std::fmt;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::expr::{Data, Expression};
 use crate::field::Field;
 use crate::task::Invoke;
 
 /// The index of a state in its definition, where all states, including parents, are sorted by the
 /// bytes of their paths. A parent therefore comes before its descendants.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct StateId(pub u16);
 
 /// The index of a timer in its definition. Of the timers that expire together, the one with the
 /// lowest index fires first: a parent's before its child's, `after` by key, and then `timeout`.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct TimerId(pub u16);
 
 /// One table of assignments: pairs of a context field index and the expression for its new value.

@@ -70,6 +70,8 @@ pub struct Definition {
     pub(crate) tree: Tree,
     pub(crate) has_actions: bool,
     pub(crate) has_limits: bool,
+    pub(crate) has_stopped_event: bool,
+    pub(crate) footprint: u64,
     /// Indexed by [`TimerId`].
     pub(crate) timers: Vec<Timer>,
     /// The names of the events and the wildcards, sorted by their bytes.
@@ -184,6 +186,27 @@ impl Definition {
     /// own or from an ancestor.
     pub fn handles_stopped(&self, state: StateId) -> bool {
         self.transitions(state, STOPPED_EVENT).next().is_some()
+    }
+
+    /// Whether any state handles `invoke.stopped`.
+    pub fn has_stopped_event(&self) -> bool {
+        self.has_stopped_event
+    }
+
+    /// Whether any state has a `limit`.
+    pub fn has_limits(&self) -> bool {
+        self.has_limits
+    }
+
+    /// An upper bound for the memory that this compiled definition takes, in bytes. It follows a fixed
+    /// formula, so it is the same on every platform.
+    ///
+    /// ```
+    /// let lifecycle = quorate_definition::Definition::lifecycle();
+    /// assert!(lifecycle.footprint() > lifecycle.canonical_json().len() as u64);
+    /// ```
+    pub fn footprint(&self) -> u64 {
+        self.footprint
     }
 
     /// The rules for migrating instances of an older version to this version.

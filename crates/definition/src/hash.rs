@@ -1,11 +1,13 @@
 //! SHA-256 hashes of definitions and tokens.
 
+use serde::{Deserialize, Serialize};
+
 use std::fmt;
 
 use ring::digest::{Context, SHA256};
 
 /// A SHA-256 hash. It is displayed as 64 lower-case hex digits.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Hash(pub [u8; 32]);
 
 impl Hash {

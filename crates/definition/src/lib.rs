@@ -34,6 +34,7 @@ mod diagnostic;
 pub mod diagram;
 pub mod expr;
 pub mod field;
+mod footprint;
 mod hash;
 pub mod meter;
 mod names;

@@ -5,59 +5,69 @@
 //! yields a [`Reply`]. The crate is deterministic: its only clock is the timestamp of the log
 //! entry, and it reaches the disk only through a [`Store`](quorate_store::Store).
 //!
+//! Each feature is one module, which owns its keys, records, commands and queries. A module uses only
+//! those above it in this table, and `cargo xtask tidy` checks that.
+//!
 //! | module | contents |
 //! |---|---|
-//! | `command` | commands, replies and rejection reasons, and the checks that need no state |
-//! | `apply` | the effect of each command; [`fire`](fn@fire) decides a single proposal |
-//! | `store` | the state: machines, instances, indexes, the event log, principals and webhooks |
-//! | `query` | read-only queries, on a [`View`] |
-//! | [`task`] | the work that states invoke: its commands, its state and its queries |
-//! | [`simulation`] | one machine in memory, with a simulated clock |
+//! | `limits`, `cost` | what bounds the state, and the work of one log entry |
+//! | `storage` | the table, and the encoding of keys and records |
+//! | `error` | why commands and queries fail |
 //! | `time_zone` | the replicated rules of time zones, for cron timers |
-//! | `wire` | the Protocol Buffers encoding of commands and replies |
+//! | `chart` | the pure interpreter; [`fire`] decides a single proposal |
+//! | `catalog` | definitions and their versions |
+//! | `events` | the event log: histories, the feed and retention |
+//! | `statistics` | counts and durations of transitions |
+//! | `instance` | records, indexes, timers, the quota and the write path |
+//! | [`task`] | the work that states invoke |
+//! | `migration`, `bulk` | commands that change many instances |
+//! | `webhook`, `access` | webhooks; principals and signed proposals |
+//! | `upgrade` | numbered migrations of the table |
+//! | `state` | the [`Registry`]: decodes commands, dispatches them and rolls them back; the [`View`] |
+//! | [`simulation`] | one machine in memory, with a simulated clock |
 //!
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
 
-mod apply;
-mod command;
+mod access;
+mod bulk;
+mod catalog;
+mod chart;
+mod cost;
+mod error;
+mod events;
+mod instance;
 mod limits;
-mod query;
-mod registry;
+mod migration;
 pub mod simulation;
-mod store;
+mod state;
+mod statistics;
+mod storage;
 pub mod task;
 mod time_zone;
-mod wire;
+mod upgrade;
+mod webhook;
 
-pub use apply::chart::MAX_MICROSTEPS;
-pub use apply::fire::{Decision, EvalContext, fire};
-pub use apply::payload::Payload;
-pub use command::bulk::{BulkAction, BulkCommand, BulkReply};
-pub use command::error::CheckError;
-pub use command::import::ImportCommand;
-pub use command::reason::{FieldSource, Reason};
-pub use command::reply::{
-    DefineOutcome, Defined, InstanceState, Migrated, Rejected, Reply, TableChanged, Transacted,
+pub use access::{
+    AccessChange, MAX_GRANTS, MAX_SIGNED_BYTES, Principal, Principals, PublicKey, Requester,
+    SignedProposal, Statement, principal_of, verify_signature,
 };
-pub use command::signed::{
-    MAX_SIGNED_BYTES, SignatureError, SignedProposal, Statement, verify_signature,
+pub use bulk::{BulkAction, BulkCommand, BulkReply};
+pub use catalog::{DefineOutcome, Defined, MAX_DEFINITION_BYTES};
+pub use chart::{Decision, EvalContext, Payload, StateChange, Trigger, fire};
+pub use error::{
+    CheckError, FieldSource, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, QueryError, Reason,
+    Rejected, SignatureError, TableOutcome,
 };
-pub use command::table_outcome::TableOutcome;
-pub use command::webhook::{
-    DeliveryFailure, FailureKind, MAX_WEBHOOK_ERROR_BYTES, WebhookChange, WebhookSettings,
+pub use events::{FeedEvent, FeedPage};
+pub use instance::{
+    Committed, Created, Deleted, Filter, Ignored, ImportCommand, MAX_LIST_SCAN, ProposeCommand,
+    StateUsage, Tally,
 };
-pub use command::{
-    Command, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, ProposeCommand, Trigger,
-};
-pub use limits::{Limits, MAX_STATES_IN_USE, Tuning};
-pub use query::QueryError;
-pub use query::count::Tally;
-pub use query::feed::{FeedEvent, FeedPage};
-pub use query::instances::{Filter, MAX_LIST_SCAN};
-pub use query::metrics::{Activity, StateUsage};
+pub use limits::{Limits, MAX_STATES_IN_USE};
+pub use migration::Migrated;
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;
-pub use quorate_api::outcome::{Committed, Created, Ignored, RejectionCode};
+pub use quorate_api::outcome::RejectionCode;
 pub use quorate_api::proposal::Expect;
 pub use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
 pub use quorate_api::token::Etag;
@@ -71,15 +81,17 @@ pub use quorate_definition::{
     check_name, check_path, diagram, did_you_mean, is_wildcard, is_within_path, parse, parse_bytes,
     xstate,
 };
-pub use registry::{ApplyObserver, MAX_FEATURE_LEVEL, Registry, StateObserver};
-pub use store::View;
-pub use store::checkpoint::snapshot_totals;
-pub use store::counters::{Counted, MAX_SERIES, MAX_SERIES_PER_MACHINE, OVERFLOW_LABEL, Series};
-pub use store::instance::StateChange;
-pub use store::parked::{MAX_PARKED_BYTES, MAX_PARKED_EVENTS, Parked, ParkedEvents};
-pub use store::principals::{
-    AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester, principal_of,
+pub use quorate_store::Tuning;
+pub use state::{
+    ApplyObserver, Command, MAX_FEATURE_LEVEL, MAX_TRANSACTION_STEPS, Registry, Reply,
+    StateObserver, TableChanged, Transacted, View, snapshot_totals,
 };
-pub use store::statistics::MAX_TRIGGERS_PER_EDGE;
-pub use store::webhooks::{MAX_WEBHOOKS, Retry, Webhook, Webhooks};
+pub use statistics::{
+    Activity, Counted, MAX_SERIES, MAX_SERIES_PER_MACHINE, MAX_TRIGGERS_PER_EDGE, OVERFLOW_LABEL,
+    Series,
+};
 pub use time_zone::{TimeZoneError, TimeZones};
+pub use webhook::{
+    DeliveryFailure, FailureKind, MAX_PARKED_BYTES, MAX_PARKED_EVENTS, MAX_WEBHOOK_ERROR_BYTES,
+    MAX_WEBHOOKS, Parked, ParkedEvents, Retry, Webhook, WebhookChange, WebhookSettings, Webhooks,
+};

@@ -1,4 +1,4 @@
-//! Capacity limits of the registry, and the sizes of its caches.
+//! Capacity limits of the registry.
 
 /// The maximum number of states in a machine's newest version and its versions that have instances,
 /// all together. It bounds the queries that look at every state, such as counts.
@@ -11,7 +11,9 @@ pub struct Limits {
     /// The maximum number of definitions; each version counts. Further definitions are refused. A
     /// principal may add one only if at least as many as it already holds stay free.
     pub max_definitions: usize,
-    /// The maximum size of all definitions in canonical form, in bytes. They stay in memory.
+    /// The maximum memory of all compiled definitions, in bytes, as
+    /// [`Definition::footprint`](crate::Definition::footprint) counts it. Principals share it by the
+    /// same rule as the number of definitions.
     pub max_definitions_bytes: u64,
     /// The maximum number of principals. Further principals are refused.
     pub max_principals: usize,
@@ -49,15 +51,15 @@ pub struct Limits {
     pub max_tasks_in_key_record: usize,
     /// The maximum number of outcomes that an instance keeps for `invoke.stopped`. At least 1.
     pub max_stopped_tasks: usize,
-    /// The maximum number of segments that are evicted from the feed after one command, or in one
-    /// timer entry. At least 1.
+    /// The number of segments that are evicted from the feed after one command, or in one timer
+    /// entry. One that has filled blocks of the event log evicts more, to make up for them. At least 1.
     pub max_evictions: usize,
-    /// The work that one log entry may spend on removing garbage from the event log, in the units
+    /// The work that one timer entry spends on removing garbage from the event log, in the units
     /// of a [`Meter`](crate::Meter). An event costs about 10. At least 1.
     pub sweep_budget: usize,
     /// Every this many revisions, an event is listed in the table, so that a page of a long history
     /// can be read from there. At least 1. It must never change for a stored state.
-    pub landmark_interval: u64,
+    pub skip_pointer_interval: u64,
 }
 
 impl Default for Limits {
@@ -81,23 +83,7 @@ impl Default for Limits {
             max_stopped_tasks: 64,
             max_evictions: 64,
             sweep_budget: 20_000,
-            landmark_interval: 32,
+            skip_pointer_interval: 32,
         }
-    }
-}
-
-/// The sizes of the registry's caches. Unlike the [`Limits`], they affect no outcome, and may differ
-/// between nodes. The defaults suit production; tests use small values.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub struct Tuning {
-    /// Those of the table that holds the state.
-    pub table: quorate_store::Tuning,
-    /// How many of the earliest deadlines stay in memory, and are read at a time. At least 1.
-    pub max_cached_deadlines: usize,
-}
-
-impl Default for Tuning {
-    fn default() -> Tuning {
-        Tuning { table: quorate_store::Tuning::default(), max_cached_deadlines: 256 }
     }
 }

@@ -68,6 +68,6 @@ pub trait Store: Reader + 'static {
     fn clear(&self) -> io::Result<()>;
 
     /// Returns whether the store is known to be damaged, as
-    /// [`OnDisk::is_damaged`](quorate_replica::state_machine::OnDisk::is_damaged) describes.
+    /// [`OnDisk::is_damaged`](quorate_raft::types::on_disk::OnDisk::is_damaged) describes.
     fn is_damaged(&self) -> bool;
 }

@@ -68,7 +68,7 @@ impl Role {
 /// assert!(!many.allows(Role::Reader, Some("acmecorp_orders")));
 /// # Ok::<(), quorate_api::access::NameError>(())
 /// ```
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Grant {
     /// The role name.
     pub role: String,
@@ -77,7 +77,7 @@ pub struct Grant {
 }
 
 /// The machines that a [`Grant`] covers.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Scope {
     /// All machines, and the cluster itself.
     All,

@@ -83,7 +83,9 @@ pub struct Position {
 }
 
 /// The position of an event within one history: a log index, and a number within that log entry.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+#[derive(
+    Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 pub struct LogPosition {
     /// The index of the log entry that caused the event.
     pub index: u64,
@@ -134,14 +136,22 @@ impl utoipa::PartialSchema for Position {
 #[cfg(feature = "openapi")]
 impl utoipa::ToSchema for Position {}
 
+/// A position is its text in JSON, and its numbers in binary formats.
 impl Serialize for Position {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !serializer.is_human_readable() {
+            return (self.epoch, self.log).serialize(serializer);
+        }
         serializer.collect_str(self)
     }
 }
 
 impl<'de> Deserialize<'de> for Position {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Position, D::Error> {
+        if !deserializer.is_human_readable() {
+            let (epoch, log) = Deserialize::deserialize(deserializer)?;
+            return Ok(Position { epoch, log });
+        }
         let text = std::borrow::Cow::<str>::deserialize(deserializer)?;
         text.parse().map_err(serde::de::Error::custom)
     }
@@ -229,14 +239,29 @@ impl utoipa::PartialSchema for Start {
 #[cfg(feature = "openapi")]
 impl utoipa::ToSchema for Start {}
 
+/// The form of a [`Start`] in binary formats, where its text would lose times beyond the year 9999.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Start")]
+enum BinaryStart {
+    After(Position),
+    Oldest,
+    TimeMs(u64),
+}
+
 impl Serialize for Start {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !serializer.is_human_readable() {
+            return BinaryStart::serialize(self, serializer);
+        }
         serializer.collect_str(self)
     }
 }
 
 impl<'de> Deserialize<'de> for Start {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Start, D::Error> {
+        if !deserializer.is_human_readable() {
+            return BinaryStart::deserialize(deserializer);
+        }
         let text = std::borrow::Cow::<str>::deserialize(deserializer)?;
         text.parse().map_err(serde::de::Error::custom)
     }

@@ -23,17 +23,24 @@ impl fmt::Display for TokenError {
 
 impl std::error::Error for TokenError {}
 
-/// Represents a token in JSON and OpenAPI as its text.
+/// Represents a token in JSON and OpenAPI as its text, and in binary formats as the tuple of its fields.
 macro_rules! serialize_as_text {
-    ($name:ident) => {
+    ($name:ident { $($field:tt: $value:ident),+ }) => {
         impl Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                if !serializer.is_human_readable() {
+                    return ($(self.$field,)+).serialize(serializer);
+                }
                 serializer.collect_str(self)
             }
         }
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(source: D) -> Result<$name, D::Error> {
+                if !source.is_human_readable() {
+                    let ($($value,)+) = Deserialize::deserialize(source)?;
+                    return Ok($name { $($field: $value),+ });
+                }
                 String::deserialize(source)?.parse().map_err(serde::de::Error::custom)
             }
         }
@@ -50,9 +57,9 @@ macro_rules! serialize_as_text {
     };
 }
 
-serialize_as_text!(TaskId);
-serialize_as_text!(Lease);
-serialize_as_text!(Etag);
+serialize_as_text!(TaskId { number: number, epoch: epoch });
+serialize_as_text!(Lease { number: number, serial: serial, epoch: epoch });
+serialize_as_text!(Etag { 0: position });
 
 /// Identifies a task through all its attempts. Treat its text, `t-EPOCH-NUMBER`, as opaque.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

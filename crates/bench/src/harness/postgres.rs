@@ -52,6 +52,10 @@ WITH changed AS (
 INSERT INTO history SELECT id, revision, :source, status, since, :data FROM changed;
 ";
 
+/// The primary answers this on its own. Unlike a linearizable read, it does not check that it still
+/// is the primary.
+const READ: &str = "SELECT * FROM instances WHERE id = :client_id;";
+
 /// A server process; stopped when dropped.
 struct Postgres(Child);
 
@@ -99,20 +103,21 @@ impl Installation {
         Ok(cluster)
     }
 
-    /// Measures transitions on a new cluster with `window` clients.
+    /// Measures transitions or reads on a new cluster with `window` clients.
     pub(crate) fn measure(&self, load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
         let cluster = self.start(dir)?;
         cluster.query(SCHEMA)?;
         let data = format!(r#"data={{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
         let seconds = Duration::try_from_secs_f64(load.seconds.ceil())?.as_secs();
         let before = tree_cpu_us(std::process::id())?;
+        let script = if load.read { READ } else { TRANSITION };
         let Run { latencies, elapsed } =
-            cluster.pgbench(TRANSITION, &["target=0".to_owned(), data], window as u64, seconds)?;
+            cluster.pgbench(script, &["target=0".to_owned(), data], window as u64, seconds)?;
         let cpu_us = tree_cpu_us(std::process::id())?.saturating_sub(before);
 
         let count = latencies.len() as u64;
         let rows: u64 = cluster.query("SELECT count(*) FROM history")?.parse()?;
-        ensure!(rows >= count, "only {rows} of {count} statements changed a row");
+        ensure!(load.read || rows >= count, "only {rows} of {count} statements changed a row");
         let mut measurement = Measurement::new(window, load.bytes, count, elapsed, latencies);
         measurement.set_totals(cpu_us, 0, 0);
         Ok(measurement)

@@ -218,6 +218,9 @@ impl ServerCluster {
 
     async fn propose(&self, load: &Load) -> Result<Vec<u32>> {
         match load.batch {
+            None if load.read => {
+                read_loop(&self.addresses[self.leader().await?.0], &self.ids, load).await
+            }
             None if load.bare => {
                 bare_loop(&self.addresses[self.leader().await?.0], &self.ids, load).await
             }
@@ -404,6 +407,28 @@ async fn bare_loop(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32
                     latencies.push(micros(now - since));
                     since = now;
                 }
+            }
+            anyhow::Ok(latencies)
+        })
+    };
+    collect_latencies(ids.iter().map(call).collect()).await
+}
+
+/// Like `bare_loop`, but each caller reads its instance.
+async fn read_loop(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
+    let end = Instant::now() + Duration::from_secs_f64(load.seconds);
+    let call = |id: &String| {
+        let address = address.to_owned();
+        let path = format!("/v1/machines/lifecycle/instances/{id}");
+        tokio::spawn(async move {
+            let mut connection = Connection::open(&address).await?;
+            let mut latencies = Vec::new();
+            let mut since = Instant::now();
+            while since < end {
+                connection.send(Method::GET, &path, JSON, Bytes::new()).await?;
+                let now = Instant::now();
+                latencies.push(micros(now - since));
+                since = now;
             }
             anyhow::Ok(latencies)
         })

@@ -15,9 +15,15 @@ use crate::report::{Measurement, median};
 
 #[derive(clap::Args)]
 pub(crate) struct CompareArgs {
-    /// Duration of each of the three rounds of a measurement, in seconds
+    /// Duration of each round of a measurement, in seconds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
+    /// How often each system is measured for each number of requests in flight
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    rounds: u32,
+    /// Measure linearizable reads instead of transitions. Only `postgres` and `http` support this
+    #[arg(long)]
+    read: bool,
     /// Size of each value, in bytes
     #[arg(long, default_value_t = 256)]
     bytes: usize,
@@ -84,6 +90,7 @@ impl System {
             seconds: args.seconds.into(),
             batch: (self == System::Batches).then_some(BATCH),
             bare: self == System::Http,
+            read: args.read,
             quorate: args.quorate.clone(),
             ..Load::default()
         };
@@ -98,8 +105,6 @@ impl System {
     }
 }
 
-/// How often each system is measured for each number of requests in flight.
-const ROUNDS: usize = 3;
 const BATCH: usize = 64;
 
 /// Measures the systems and prints a table. With `--svg` it also writes a bar chart.
@@ -107,14 +112,16 @@ pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
     if args.systems.contains(&System::Postgres) {
         println!("{}\n", Installation::find(args.postgres.as_deref())?.version()?);
     }
-    println!(
-        "| in flight | | transitions/s | p50 | p99 | CPU per transition |\n|---|---|---|---|---|---|"
-    );
+    let unit = if args.read { "read" } else { "transition" };
+    println!("| in flight | | {unit}s/s | p50 | p99 | CPU per {unit} |\n|---|---|---|---|---|---|");
     let (mut rates, dir) = (Vec::new(), dir.join("run"));
     for &window in &args.windows {
-        let systems = args.systems.iter().filter(|system| system.supports(window));
+        let systems = args.systems.iter().filter(|system| {
+            system.supports(window)
+                && (!args.read || matches!(system, System::Postgres | System::Http))
+        });
         let mut rows: Vec<_> = systems.map(|system| (*system, Vec::new())).collect();
-        for _ in 0..ROUNDS {
+        for _ in 0..args.rounds {
             for (system, row) in &mut rows {
                 std::fs::create_dir(&dir)?;
                 row.push(system.measure(args, window, &dir)?);

@@ -66,7 +66,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
     if let Some(stopped) = events.iter().find(|event| **event == STOPPED_EVENT) {
         payloads.insert(number(stopped), vec![stopped_field(&draft.tasks)]);
     }
-    Definition {
+    let mut definition = Definition {
         name: draft.machine.as_str().into(),
         version: draft.version,
         hash: Hash::of(&[canonical_json.as_bytes()]),
@@ -74,6 +74,8 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         history_limit: draft.history,
         has_actions: all().any(|state| !state.entry.is_empty() || !state.exit.is_empty()),
         has_limits: all().any(|state| state.limit.is_some()),
+        has_stopped_event: events.iter().any(|event| *event == STOPPED_EVENT),
+        footprint: 0,
         timers,
         wildcards: wildcards.into_iter().map(|key| (number(key), readable(key))).collect(),
         context: draft.context.clone(),
@@ -83,7 +85,9 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         migration: draft.migration.clone(),
         events: events.iter().map(|event| event.as_str().into()).collect(),
         tree,
-    }
+    };
+    definition.footprint = crate::footprint::footprint(&definition);
+    definition
 }
 
 /// Returns the handlers of each state by event number, with `from` expanded.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::expr::function::Function;
 use crate::expr::parser::{CompileError, Declarations};
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
@@ -52,7 +54,7 @@ impl<'a> Scope<'a> {
 }
 
 /// Why an evaluation failed. Replies store the discriminant, so add new variants at the end.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum EvalErrorKind {
     /// The result does not fit in 64 bits.
     #[error("integer overflow")]
@@ -96,7 +98,7 @@ pub enum EvalErrorKind {
 }
 
 /// A failed evaluation.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[error("{kind} at position {}", .at + 1)]
 pub struct EvalError {
     /// The byte offset of the failed operation in the expression.
@@ -137,6 +139,11 @@ impl Expression {
     /// Returns the source text.
     pub fn text(&self) -> &str {
         &self.text
+    }
+
+    /// The number of nodes in its tree.
+    pub(crate) fn nodes(&self) -> usize {
+        self.root.len()
     }
 
     /// Returns the fields that must have a certain value for this boolean expression to be true:

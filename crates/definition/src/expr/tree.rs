@@ -98,6 +98,11 @@ impl Node {
         }
     }
 
+    /// The number of nodes in this tree.
+    pub(super) fn len(&self) -> usize {
+        1 + self.operands().iter().map(Node::len).sum::<usize>()
+    }
+
     /// Whether `test` holds for this operation or for one below it.
     pub(super) fn any(&self, test: &impl Fn(&Operation) -> bool) -> bool {
         test(&self.what) || self.operands().iter().any(|operand| operand.any(test))

@@ -1,5 +1,7 @@
 //! The static types of fields and expressions, and how they combine.
 
+use serde::{Deserialize, Serialize};
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -45,7 +47,7 @@ pub struct Member {
 }
 
 /// A type without its parameters. Replies store the discriminant, so add new variants at the end.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the variants are those of `Type`")]
 pub enum Kind {
     Null,

@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use serde_json::Map;
 
+use serde::{Deserialize, Serialize};
+
 use crate::check::wording::quoted;
 use crate::expr::data::write_object;
 use crate::expr::{Data, Double, Expression, Kind, Timestamp, Type};
@@ -56,7 +58,7 @@ pub struct Field {
 
 /// The constraint that a value violates. The message continues a sentence that starts with the
 /// field's name.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 pub enum FieldErrorKind {
     /// A required field of this type is missing.
     #[error("is required and must be {}", expected(*.0))]
@@ -104,7 +106,7 @@ fn expected(kind: Kind) -> &'static str {
 }
 
 /// A value that violates the declaration of its field.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
 #[error("field {} {kind}", quoted(.field))]
 pub struct FieldError {
     /// The path of the value, such as `items[2].qty`. Each name in it is cut to 64 characters.

@@ -12,6 +12,7 @@ mod diagram;
 mod examples;
 mod expr;
 mod fields;
+mod footprint;
 mod indexes;
 mod object;
 mod parse;

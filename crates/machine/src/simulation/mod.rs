@@ -7,13 +7,17 @@ mod worker;
 use quorate_api::batch::Mutation;
 use quorate_api::instance::Instance;
 use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
+use quorate_definition::Definition;
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::state_machine::{Context, StateMachine};
 use serde_json::Value;
 
 pub use self::run::{SimulationError, simulate};
 pub use self::worker::{Failure, TaskAction, Worked, describe_tasks};
-use crate::{Command, Definition, ProposeCommand, Registry, Reply, Trigger};
+use crate::chart::Trigger;
+use crate::instance::ProposeCommand;
+use crate::state::{Command, Registry, Reply};
+use crate::time_zone::TimeZones;
 
 /// The time at which a simulation starts by default: 2026-01-01T00:00:00Z.
 pub const START_MS: u64 = 1_767_225_600_000;
@@ -46,7 +50,7 @@ impl Simulation {
         let machine = definition.name().to_owned();
         let mut simulation = Simulation { registry: Registry::new(), machine, index: 0, now_ms };
         if definition.uses_time_zones() {
-            simulation.apply(Command::UpdateTimeZones(crate::TimeZones::bundled()), None);
+            simulation.apply(Command::UpdateTimeZones(TimeZones::bundled()), None);
         }
         let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
         simulation.apply(Command::Define { canonical_json, hash }, None);
@@ -79,9 +83,9 @@ impl Simulation {
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "these commands have no other replies")]
         match self.apply(command, actor) {
-            Reply::Created(created) => Outcome::Created(created),
-            Reply::Committed(committed) => Outcome::Committed(committed),
-            Reply::Ignored(ignored) => Outcome::Ignored(ignored),
+            Reply::Created(created) => Outcome::Created(created.into()),
+            Reply::Committed(committed) => Outcome::Committed(committed.into()),
+            Reply::Ignored(ignored) => Outcome::Ignored(ignored.into()),
             Reply::Rejected(rejected) => Outcome::Rejected(self.registry.describe(rejected)),
             other => unreachable!("{other:?} in reply to a creation or a proposal"),
         }

@@ -7,13 +7,13 @@ use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::simulation::{
     MAX_SIMULATION_STEPS, Simulate, Simulated, SimulationStep, StepRejection,
 };
-use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, MAX_ID_BYTES};
 
-use super::{Caller, Failure, Simulation, TaskAction};
-use crate::query::PAGE_BYTES;
-use crate::store::decode;
-use crate::store::event::Event;
+use super::worker::{Failure, TaskAction};
+use super::{Caller, Simulation};
+use crate::error::PAGE_BYTES;
+use crate::events::Event;
+use crate::storage::record::decode;
 
 const ID: &str = "simulated";
 /// The most records in a result, and likewise the most stops of the clock at a timer.
@@ -62,7 +62,7 @@ pub fn simulate(
     }
     let simulation = Simulation::new(definition, start_ms);
     let mut run = Run {
-        position: simulation.registry.head.feed.end,
+        position: simulation.registry.db.events.end(),
         recorded_index: simulation.index,
         simulation,
         records: Vec::new(),
@@ -180,23 +180,25 @@ impl Run<'_> {
     /// because retention shortens or deletes it.
     fn record_entries(&mut self) -> Result<(), SimulationError> {
         let Simulation { registry, machine, index, .. } = &self.simulation;
+        let db = &registry.db;
         let first = self.records.len();
         let mut record = |event: &Event<'_>| {
             self.bytes += event.payload_bytes();
-            let record = event.to_record().try_map_data(|text| serde_json::from_str(&text));
+            let record = event
+                .to_record(event.read_base(&db.storage).as_deref())
+                .try_map_data(|text| serde_json::from_str(&text));
             self.records.push(record.expect("the data was a JSON object"));
         };
         let filter = EventFilter { id: Some(ID.to_owned()), ..EventFilter::default() };
-        self.position = registry.scan(self.position, None, |event| {
+        self.position = db.feed().scan(self.position, None, |event| {
             if event.matches(&filter) {
                 record(event);
             }
             true
         });
         // Rejections are not in the feed.
-        let machine = registry.machine(machine).ok();
-        if let Some(loaded) = machine.and_then(|it| registry.load(it, ID, &Meter::default())) {
-            for bytes in registry.rejections(&loaded.instance.history) {
+        if let Ok(instance) = db.find(machine, ID) {
+            for bytes in instance.record.history.rejections(&db.storage) {
                 let event: Event<'_> = decode(&bytes);
                 if event.index > self.recorded_index {
                     record(&event);

@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::Simulation;
+use crate::state::{Command, Reply};
 use crate::task::{Operation, TaskCommand, TaskReply};
-use crate::{Command, Reply};
 
 /// What the simulated worker does with a task.
 #[derive(Clone, PartialEq, Eq, Debug)]

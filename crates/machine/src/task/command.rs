@@ -12,11 +12,8 @@ use quorate_definition::{MAX_NAME_BYTES, check_name};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::command::error::{CheckError, at_most, malformed};
+use crate::error::{CheckError, HandlerError, MAX_OUTPUT_BYTES, at_most, malformed};
 
-/// The maximum size of an output as JSON, in bytes. It leaves room for escapes and undeclared
-/// fields beside the 256 KiB that a context can take.
-pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
 /// The length to which the code of an error is cut, in bytes.
 pub const MAX_CODE_BYTES: usize = 128;
 /// The length to which the message of an error is cut, in bytes.
@@ -137,17 +134,6 @@ pub enum Output {
     /// So many bytes that they were kept out of the log. The success must still be recorded, or the
     /// work would be done again.
     TooLarge(u64),
-}
-
-/// An error that a handler raised.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct HandlerError {
-    /// What the guards of `onError` tell errors apart by. At most [`MAX_CODE_BYTES`].
-    pub code: String,
-    /// At most [`MAX_MESSAGE_BYTES`].
-    pub message: String,
-    /// At most [`MAX_STACK_BYTES`].
-    pub stack: Option<String>,
 }
 
 /// One lease to extend.

@@ -9,21 +9,19 @@ use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 use quorate_store::Slice;
 
-use super::TaskStep;
-use super::keys::{self, Prefix, QueueId};
+use super::keys::QueueId;
 use super::record::{Phase, TIMED_STATUSES, Task};
-use super::reply::Failure;
 use super::report::Ending;
 use super::rotation::KeyWriter;
 use super::transition::anonymous;
-use crate::apply::cost::SEEK_COST;
-use crate::registry::Registry;
-use crate::store::View;
-use crate::store::key::last_number;
+use super::{TaskReader, TaskStep, TaskWriter, keys};
+use crate::cost::SEEK_COST;
+use crate::error::Failure;
+use crate::storage::key::{Key, last_number, second_last_number, text_of};
 
 /// An index of a queue whose entries expire in their order.
 struct Expiring {
-    prefix: Prefix,
+    prefix: Key,
     len: u64,
     /// How long after the time in its key an entry expires.
     after_ms: u64,
@@ -31,70 +29,72 @@ struct Expiring {
 
 impl Expiring {
     fn expiry_ms(&self, entry: &[u8]) -> u64 {
-        keys::rank_of(entry).saturating_add(self.after_ms)
+        second_last_number(entry).saturating_add(self.after_ms)
     }
 }
 
-impl Registry {
+impl TaskWriter<'_> {
     /// Does the background work of a timer entry.
-    pub(crate) fn wake_tasks(&mut self, context: &Context) {
-        let due = self.head.tasks.due_queues().take(self.limits.max_tasks_per_step);
+    pub(crate) fn wake_tasks(&mut self, entry: &Context) {
+        let due = self.tasks.due_queues().take(self.db.limits().max_tasks_per_step);
         let due: Vec<QueueId> = due.collect();
-        self.catch_up(context, due, &Meter::new(self.limits.task_budget));
+        self.catch_up(entry, due, &Meter::new(self.db.limits().task_budget));
     }
 
     /// Does one step for each of these queues that is due, until the budget is spent.
     pub(super) fn catch_up(
         &mut self,
-        context: &Context,
+        entry: &Context,
         queues: impl IntoIterator<Item = QueueId>,
         meter: &Meter,
     ) {
         for id in queues {
-            if meter.is_exhausted() || !self.head.tasks.is_due(id) {
+            if meter.is_exhausted() || !self.tasks.is_due(id) {
                 continue;
             }
             // Each kind of work handles at least one entry, so none can starve the others.
-            self.view.recheck_keys(id, meter);
-            self.view.expire_starts(id, meter);
-            let context = anonymous(context);
+            self.recheck_keys(id, meter);
+            self.expire_starts(id, meter);
+            let context = anonymous(entry);
             for status in TIMED_STATUSES {
-                for (entry, _) in self.expired(id, &self.with_status(id, status), meter) {
+                for (entry, _) in
+                    self.read().expired(id, &self.read().with_status(id, status), meter)
+                {
                     self.expire_task(&context, last_number(&entry), meter);
                     if meter.is_exhausted() {
                         break;
                     }
                 }
             }
-            self.view.plan_next_step(id, meter);
+            self.plan_next_step(id, meter);
         }
     }
 
-    fn expire_task(&mut self, context: &Context, number: u64, meter: &Meter) {
-        self.notify_task_step(TaskStep::Expire(number));
+    fn expire_task(&mut self, entry: &Context, number: u64, meter: &Meter) {
+        (self.on_step)(TaskStep::Expire(number));
         // The expiry of another task of the instance may have cancelled this one.
-        let task = self.read_task(number, meter);
-        let Some(task) = task.and_then(|it| self.after_timers(context, it, meter)) else { return };
+        let task = self.read().read_task(number, meter);
+        let Some(task) = task.and_then(|it| self.after_timers(entry, it, meter)) else { return };
         if let Some(grant) = task.grant() {
             let is_timeout = grant.expires_ms == grant.timeout_at_ms;
             let failure = if is_timeout { Failure::Timeout } else { Failure::LeaseExpired };
             let ending = Ending::Failed { failure: &failure, permanent: false, delay_ms: None };
-            self.end_attempt(context, &task, ending, meter);
+            self.end_attempt(entry, &task, ending, meter);
         } else if let Phase::Scheduled { ready_ms } = task.phase {
-            let phase = Phase::Ready { ready_ms, sequence: self.view.head.tasks.next_sequence() };
-            self.view.write_task(Some(&task), Some(&Task { phase, ..task.clone() }), meter);
+            let phase = Phase::Ready { ready_ms, sequence: self.tasks.next_sequence() };
+            self.write_task(Some(&task), Some(&Task { phase, ..task.clone() }), meter);
         }
     }
 }
 
-impl View {
+impl TaskReader<'_> {
     fn with_status(&self, id: QueueId, status: TaskStatus) -> Expiring {
-        let len = self.head.tasks.queue(id).counts.get(status);
+        let len = self.tasks.queue(id).counts.get(status);
         Expiring { prefix: keys::status(id, status), len, after_ms: 0 }
     }
 
     fn recent_starts(&self, id: QueueId) -> Expiring {
-        let queue = self.head.tasks.queue(id);
+        let queue = self.tasks.queue(id);
         let after_ms = queue.limits().rate.map_or(0, |rate| rate.per_ms);
         Expiring { prefix: keys::starts(id), len: queue.recent_starts, after_ms }
     }
@@ -104,54 +104,56 @@ impl View {
         if index.len == 0 {
             return Vec::new();
         }
-        let tasks = &self.head.tasks;
+        let tasks = self.tasks;
         let until_ms = if tasks.queue(id).is_dropped { u64::MAX } else { tasks.now_ms() };
-        let entries = keys::scan(self, &index.prefix).take(self.limits.max_tasks_per_step);
+        let entries = self.db.storage.scan(&index.prefix).take(self.db.limits().max_tasks_per_step);
         let expired: Vec<_> =
             entries.take_while(|(it, _)| index.expiry_ms(it) <= until_ms).collect();
         meter.charge(SEEK_COST + expired.len());
         expired
     }
+}
 
+impl TaskWriter<'_> {
     fn expire_starts(&mut self, id: QueueId, meter: &Meter) {
-        for (entry, key) in self.expired(id, &self.recent_starts(id), meter) {
-            let mut key = KeyWriter::new(self, id, keys::text_of(&key), meter);
+        for (entry, key) in self.read().expired(id, &self.read().recent_starts(id), meter) {
+            let mut key = KeyWriter::new(self.reborrow(), id, text_of(&key), meter);
             key.forget_start(entry);
             key.finish();
         }
     }
 
     fn recheck_keys(&mut self, id: QueueId, meter: &Meter) {
-        let Some(from) = &self.head.tasks.queue(id).recheck_from else { return };
+        let Some(from) = &self.tasks.queue(id).recheck_from else { return };
         meter.charge(SEEK_COST);
         let prefix = keys::key_states(id);
-        let mut rest = keys::scan_from(self, &prefix, from).map(|(entry, _)| entry);
-        let entries: Vec<Slice> = rest.by_ref().take(self.limits.max_tasks_per_step).collect();
+        let mut rest = self.db.storage.scan_from(&prefix, from).map(|(entry, _)| entry);
+        let entries: Vec<Slice> = rest.by_ref().take(self.db.limits().max_tasks_per_step).collect();
         let next = rest.next().map(|entry| entry.to_vec());
         drop(rest);
-        self.head.tasks.queue_mut(id).recheck_from = next;
+        self.tasks.queue_mut(id).recheck_from = next;
         for entry in entries {
-            KeyWriter::new(self, id, keys::text_of(&entry[prefix.len()..]), meter).finish();
+            KeyWriter::new(self.reborrow(), id, text_of(&entry[prefix.len()..]), meter).finish();
         }
     }
 
     fn plan_next_step(&mut self, id: QueueId, meter: &Meter) {
-        let now_ms = self.head.tasks.now_ms();
-        let queue = self.head.tasks.queue(id);
+        let now_ms = self.tasks.now_ms();
+        let queue = self.tasks.queue(id);
         if queue.is_dropped && queue.is_at_rest() {
-            return self.head.tasks.remove_queue(id);
+            return self.tasks.remove_queue(id);
         }
         if queue.is_dropped || queue.recheck_from.is_some() {
-            return self.head.tasks.set_due(id, Some(now_ms));
+            return self.tasks.set_due(id, Some(now_ms));
         }
         let first_expiry = |index: Expiring| {
             meter.charge(SEEK_COST);
-            keys::scan(self, &index.prefix).next().map(|(entry, _)| index.expiry_ms(&entry))
+            self.db.storage.scan(&index.prefix).next().map(|(entry, _)| index.expiry_ms(&entry))
         };
-        let indexes = TIMED_STATUSES.map(|status| self.with_status(id, status));
-        let indexes = indexes.into_iter().chain([self.recent_starts(id)]);
+        let indexes = TIMED_STATUSES.map(|status| self.read().with_status(id, status));
+        let indexes = indexes.into_iter().chain([self.read().recent_starts(id)]);
         let next_ms = indexes.filter(|index| index.len > 0).filter_map(first_expiry).min();
         // A queue with a backlog goes behind the others that are due, so that they take turns.
-        self.head.tasks.set_due(id, next_ms.map(|next_ms| next_ms.max(now_ms)));
+        self.tasks.set_due(id, next_ms.map(|next_ms| next_ms.max(now_ms)));
     }
 }

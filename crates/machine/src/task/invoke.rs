@@ -1,59 +1,28 @@
 //! Creates and cancels tasks as an instance moves (SCXML, section 6.4).
 //!
-//! The write path of instances calls this after each macrostep, so a state that an instance only
-//! passes through starts nothing.
+//! The write path of instances calls this through [`Invoker`].
 
 use std::sync::Arc;
 
 use quorate_api::task::TaskOutcome;
 use quorate_definition::expr::Scope;
 use quorate_definition::meter::Meter;
-use quorate_definition::task::{Invoke, STOPPED_EVENT};
+use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
-use serde::{Deserialize, Serialize};
 
-use super::keys::{self, Part};
-use super::record::{Effect, EndedTask, Phase, Task};
-use super::reply::Failure;
-use super::stopped::Stopping;
-use crate::registry::Registry;
-use crate::store::instance::{Cause, Loaded, MigratingInstance, StateChange};
-use crate::store::quota::{LOOP_PAUSE_MS_OVER_QUOTA, Work};
-use crate::store::{View, broken_invariant};
-
-/// What the record of an instance holds about its tasks. Attempts never change it.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct InstanceTasks {
-    /// The open tasks of its active states.
-    invoked: Vec<Invoked>,
-    pub(super) stopping: Stopping,
-    /// How many revisions in a row it has got while its machine was beyond the quota's headroom.
-    revisions_over_quota: usize,
-}
-
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Invoked {
-    state: u16,
-    number: u64,
-}
-
-/// How an instance has come to its present states. `exited` is the outermost state that it has
-/// left, even if it has entered it again.
-#[derive(Copy, Clone, Debug)]
-pub(crate) enum Movement<'a> {
-    Creation,
-    Transition {
-        cause: Cause,
-        exited: Option<StateId>,
-    },
-    /// `exited` is a state of the new version, which an eventless transition has left.
-    Migration {
-        old: &'a Definition,
-        old_leaf: StateId,
-        exited: Option<StateId>,
-    },
-}
+use super::TaskWriter;
+use super::keys::Part;
+use super::queue::Tasks;
+use super::record::{Effect, Phase, Task};
+use crate::chart::{Cause, invocation, invoking_states, is_above};
+use crate::error::Failure;
+use crate::events::EndedTask;
+use crate::instance::{
+    Database, Instance, InstanceTasks, Invoked, Invoker, MigratingInstance, Movement,
+};
+use crate::storage::broken_invariant;
+use crate::storage::key::text_of;
 
 /// An invocation that goes on through a migration, with its state in both versions.
 struct Kept {
@@ -76,15 +45,6 @@ impl InstanceTasks {
     pub(super) fn state_of(&self, task: &Task) -> StateId {
         let invoked = self.invoked.iter().find(|invoked| invoked.number == task.number);
         StateId(invoked.unwrap_or_else(|| broken_invariant("an instance has lost a task")).state)
-    }
-
-    /// How long a new task or `invoke.stopped` must wait, so that a loop cannot fill the disk.
-    ///
-    /// After more revisions than there are states, the instance has been in one of them twice. Any
-    /// other instance ends by itself, so a backlog drains at full speed.
-    pub(super) fn pause_ms(&self, definition: &Definition) -> u64 {
-        let is_looping = self.revisions_over_quota > definition.state_count();
-        if is_looping { LOOP_PAUSE_MS_OVER_QUOTA } else { 0 }
     }
 
     pub(super) fn remove(&mut self, task: &Task) {
@@ -112,40 +72,17 @@ impl Movement<'_> {
     }
 
     /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
-    fn actor(self, context: &Context) -> Option<&str> {
+    fn actor(self, entry: &Context) -> Option<&str> {
         match self {
             Movement::Migration { .. }
             | Movement::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
-            Movement::Creation | Movement::Transition { .. } => context.actor.as_deref(),
+            Movement::Creation | Movement::Transition { .. } => entry.actor.as_deref(),
         }
     }
 }
 
 fn declares_stopped(definition: &Definition, state: StateId) -> bool {
     definition.event(STOPPED_EVENT).is_some_and(|it| definition.node(state).handler(it).is_some())
-}
-
-fn is_above(definition: &Definition, state: StateId, exited: Option<StateId>) -> bool {
-    exited.is_none_or(|exited| exited != state && definition.is_within(exited, state))
-}
-
-/// The active states that invoke a task, outermost first.
-fn invoking_states(definition: &Definition, leaf: StateId) -> Vec<StateId> {
-    let invokes = |state: &StateId| definition.invoke(*state).is_some();
-    let mut states: Vec<StateId> = definition.ancestors(leaf).filter(invokes).collect();
-    states.reverse();
-    states
-}
-
-pub(crate) fn invocation(definition: &Definition, state: StateId) -> &Invoke {
-    definition.invoke(state).unwrap_or_else(|| broken_invariant("a task has no invoking state"))
-}
-
-/// The names of the tasks that a transition starts.
-pub(crate) fn started_by(definition: &Definition, change: &StateChange) -> Vec<String> {
-    let states = invoking_states(definition, change.to).into_iter();
-    let entered = states.filter(|state| !is_above(definition, *state, change.exited));
-    entered.map(|state| invocation(definition, state).task.name.to_string()).collect()
 }
 
 /// Pairs the active states before and after a migration that invoke the same task. If several do,
@@ -181,10 +118,10 @@ pub(crate) struct TaskForecast {
 }
 
 impl TaskForecast {
-    pub(crate) fn exact(loaded: &Loaded<'_>, new: &Definition, to: &MigratingInstance) -> Self {
-        let mut kept = kept_invocations(&loaded.definition, loaded.instance.state, new, to.state);
+    pub(crate) fn exact(instance: &Instance<'_>, new: &Definition, to: &MigratingInstance) -> Self {
+        let mut kept = kept_invocations(&instance.definition, instance.record.state, new, to.state);
         kept.retain(|kept| is_above(new, kept.new, to.exited));
-        let open = loaded.instance.tasks.invoked.iter();
+        let open = instance.record.tasks.invoked.iter();
         let cancelled = open.filter(|open| kept.iter().all(|kept| kept.old.0 != open.state));
         TaskForecast {
             cancelled: cancelled.count() as u64,
@@ -209,20 +146,20 @@ impl TaskForecast {
 
 /// What the input, the key and the priority of a task can read.
 pub(super) fn input_scope<'a>(
-    loaded: &'a Loaded<'_>,
+    instance: &'a Instance<'_>,
     actor: Option<&'a str>,
     now_ms: u64,
     meter: &'a Meter,
 ) -> Scope<'a> {
     meter.start_instance();
     Scope {
-        context: &loaded.instance.context,
+        context: &instance.record.context,
         event: &[],
-        state: loaded.state_name(),
-        id: loaded.id,
+        state: instance.state_name(),
+        id: instance.id,
         actor,
         now_ms,
-        created_ms: loaded.instance.created_ms,
+        created_ms: instance.record.created_ms,
         meter,
     }
 }
@@ -241,29 +178,58 @@ pub(super) fn evaluate(
     Ok(Evaluated { input: invoke.eval_input(definition, scope)?, priority })
 }
 
-impl Registry {
-    /// Makes the tasks of an instance match the states that it has just come to rest in, and returns
-    /// those that it cancels. The caller must then write the instance.
-    pub(crate) fn update_tasks(
+impl Invoker for Tasks {
+    fn follow(
         &mut self,
-        context: &Context,
-        loaded: &mut Loaded<'_>,
+        db: &mut Database,
+        entry: &Context,
+        instance: &mut Instance<'_>,
         movement: Movement<'_>,
         meter: &Meter,
     ) -> Vec<EndedTask> {
-        if loaded.definition.tasks().is_empty()
-            && loaded.definition.event(STOPPED_EVENT).is_none()
-            && loaded.instance.tasks == InstanceTasks::default()
+        if instance.definition.tasks().is_empty()
+            && !instance.definition.has_stopped_event()
+            && instance.record.tasks == InstanceTasks::default()
         {
             return Vec::new();
         }
-        let definition = Arc::clone(&loaded.definition);
-        let leaf = loaded.instance.state;
-        let has_room = self.head.check_quota(definition.name(), Work::Existing).is_ok();
-        let revisions = &mut loaded.instance.tasks.revisions_over_quota;
-        *revisions = if has_room { 0 } else { *revisions + 1 };
+        TaskWriter::new(self, db).update_tasks(entry, instance, movement, meter)
+    }
+
+    fn cancel_all(
+        &mut self,
+        db: &mut Database,
+        instance: &mut Instance<'_>,
+        meter: &Meter,
+    ) -> Vec<EndedTask> {
+        TaskWriter::new(self, db).delete_tasks(instance, meter)
+    }
+
+    fn deliver_stopped(
+        &mut self,
+        db: &mut Database,
+        entry: &Context,
+        instance: &mut Instance<'_>,
+        meter: &Meter,
+    ) {
+        TaskWriter::new(self, db).deliver_stopped(entry, instance, meter);
+    }
+}
+
+impl TaskWriter<'_> {
+    /// Makes the tasks of an instance match the states that it has just come to rest in, and returns
+    /// those that it cancels. The caller must then write the instance.
+    fn update_tasks(
+        &mut self,
+        entry: &Context,
+        instance: &mut Instance<'_>,
+        movement: Movement<'_>,
+        meter: &Meter,
+    ) -> Vec<EndedTask> {
+        let definition = Arc::clone(&instance.definition);
+        let leaf = instance.record.state;
         if matches!(movement, Movement::Transition { cause: Cause::Stopped, .. }) {
-            self.view.consume_stopped(loaded);
+            self.consume_stopped(instance);
         }
 
         let invoking = invoking_states(&definition, leaf);
@@ -275,70 +241,64 @@ impl Registry {
         kept.retain(|kept| movement.stays_in(&definition, kept.new));
 
         let mut cancelled = Vec::new();
-        for Invoked { state, number } in std::mem::take(&mut loaded.instance.tasks.invoked) {
+        for Invoked { state, number } in std::mem::take(&mut instance.record.tasks.invoked) {
             let Some(kept) = kept.iter().find(|kept| kept.old.0 == state) else {
-                cancelled.push(self.view.cancel_task(loaded, number, meter));
+                cancelled.push(self.cancel_task(instance, number, meter));
                 continue;
             };
-            loaded.instance.tasks.invoked.push(Invoked { state: kept.new.0, number });
+            instance.record.tasks.invoked.push(Invoked { state: kept.new.0, number });
             if matches!(movement, Movement::Migration { .. }) {
-                let old = self.indexed_task(number, meter);
+                let old = self.read().indexed_task(number, meter);
                 let new = Task { state: definition.shared_state(kept.new), ..old.clone() };
-                self.view.write_task(Some(&old), Some(&new), meter);
+                self.write_task(Some(&old), Some(&new), meter);
             }
         }
         // An invocation that is kept starts nothing, even if its task has ended already.
         for state in invoking.into_iter().filter(|state| kept.iter().all(|it| it.new != *state)) {
-            let scope = input_scope(loaded, movement.actor(context), context.timestamp_ms, meter);
-            let number = self.view.create_task(context, loaded, state, &scope);
-            loaded.instance.tasks.invoked.push(Invoked { state: state.0, number });
+            let scope = input_scope(instance, movement.actor(entry), entry.timestamp_ms, meter);
+            let number = self.create_task(entry, instance, state, &scope);
+            instance.record.tasks.invoked.push(Invoked { state: state.0, number });
         }
 
         let begins_to_wait = definition.ancestors(leaf).any(|state| {
             declares_stopped(&definition, state) && !movement.was_waiting_in(&definition, state)
         });
-        self.plan_stopped(loaded, begins_to_wait || !cancelled.is_empty());
+        self.plan_stopped(instance, begins_to_wait || !cancelled.is_empty());
         cancelled
     }
 
     /// Cancels the tasks of an instance that is being deleted, and returns them.
-    pub(crate) fn delete_tasks(
-        &mut self,
-        loaded: &mut Loaded<'_>,
-        meter: &Meter,
-    ) -> Vec<EndedTask> {
-        let invoked = std::mem::take(&mut loaded.instance.tasks.invoked);
-        let cancel = |invoked: Invoked| self.view.cancel_task(loaded, invoked.number, meter);
+    fn delete_tasks(&mut self, instance: &mut Instance<'_>, meter: &Meter) -> Vec<EndedTask> {
+        let invoked = std::mem::take(&mut instance.record.tasks.invoked);
+        let cancel = |invoked: Invoked| self.cancel_task(instance, invoked.number, meter);
         let cancelled = invoked.into_iter().map(cancel).collect();
-        self.view.consume_stopped(loaded);
+        self.consume_stopped(instance);
         cancelled
     }
-}
 
-impl View {
     fn create_task(
         &mut self,
-        context: &Context,
-        loaded: &Loaded<'_>,
+        entry: &Context,
+        instance: &Instance<'_>,
         state: StateId,
         scope: &Scope<'_>,
     ) -> u64 {
-        let definition = &loaded.definition;
-        let tasks = &mut self.head.tasks;
+        let definition = &instance.definition;
+        let tasks = &mut *self.tasks;
         let queue = tasks.find(definition.name(), &invocation(definition, state).task.name);
         let mut task = Task {
             number: tasks.next_number(),
-            epoch: context.epoch,
+            epoch: entry.epoch,
             queue: queue.unwrap_or_else(|_| broken_invariant("a task has no queue")),
-            instance: loaded.id.into(),
-            instance_created: loaded.instance.history.created,
+            instance: instance.id.into(),
+            instance_created: instance.record.history.created(),
             state: definition.shared_state(state),
             key: Arc::default(),
             priority: 0,
             created_ms: tasks.now_ms(),
             attempt: 0,
             starts: 0,
-            phase: tasks.ready_in(loaded.instance.tasks.pause_ms(definition)),
+            phase: tasks.ready_in(instance.loop_pause_ms()),
             effect: Effect::NotStarted,
             part_bytes: [0; Part::ALL.len()],
         };
@@ -353,19 +313,24 @@ impl View {
         task.number
     }
 
-    fn cancel_task(&mut self, loaded: &mut Loaded<'_>, number: u64, meter: &Meter) -> EndedTask {
-        let task = self.indexed_task(number, meter);
-        let attempts = self.recent_attempts(&task, meter);
+    fn cancel_task(
+        &mut self,
+        instance: &mut Instance<'_>,
+        number: u64,
+        meter: &Meter,
+    ) -> EndedTask {
+        let task = self.read().indexed_task(number, meter);
+        let attempts = self.read().recent_attempts(&task, meter);
         if let Some(grant) = task.grant() {
             // The handler is still at work, so the task keeps its place in all limits.
             let cancelling = Task { phase: Phase::Cancelling(grant.clone()), ..task.clone() };
             self.write_task(Some(&task), Some(&cancelling), meter);
-            loaded.instance.tasks.stopping.cancelling += 1;
+            instance.record.tasks.stopping.cancelling += 1;
         } else {
-            let output = self.read_part(&task, Part::Output, meter);
-            self.keep_outcome(loaded, &task, output.as_deref().map(keys::text_of), meter);
+            let output = self.read().read_part(&task, Part::Output, meter);
+            self.keep_outcome(instance, &task, output.as_deref().map(text_of), meter);
             self.write_task(Some(&task), None, meter);
         }
-        self.ended_task(&task, TaskOutcome::Cancelled, attempts)
+        self.read().ended_task(&task, TaskOutcome::Cancelled, attempts)
     }
 }

@@ -1,4 +1,4 @@
-//! The table keys of tasks. Their first bytes are 48 to 63, and numbers are big-endian.
+//! The table keys of tasks.
 //!
 //! | key | value |
 //! |---|---|
@@ -19,28 +19,22 @@
 use std::cmp::Reverse;
 
 use quorate_api::task::TaskStatus;
-use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 
-use crate::store::key::last_number;
-use crate::store::log::EventId;
-use crate::store::{View, broken_invariant};
+use crate::events::EventId;
+use crate::storage::key::{Key, kind, last_number, second_last_number};
 
-const TASK: u8 = 48;
-const PART: u8 = 49;
-const STATUS: u8 = 50;
-const KEY: u8 = 51;
-const OPEN: u8 = 52;
-const READY: u8 = 53;
-const ROTATION: u8 = 54;
-const START: u8 = 55;
-const BY_WORKER: u8 = 56;
-const BY_INSTANCE: u8 = 57;
-const STOPPED: u8 = 58;
-
-/// Ends a text within a key. UTF-8 never has this byte, whereas the key of a task may contain zeros.
-const END_OF_TEXT: u8 = 0xfe;
+const TASK: u8 = kind::TASKS;
+const PART: u8 = kind::TASKS + 1;
+const STATUS: u8 = kind::TASKS + 2;
+const KEY: u8 = kind::TASKS + 3;
+const OPEN: u8 = kind::TASKS + 4;
+const READY: u8 = kind::TASKS + 5;
+const ROTATION: u8 = kind::TASKS + 6;
+const START: u8 = kind::TASKS + 7;
+const BY_WORKER: u8 = kind::TASKS + 8;
+const BY_INSTANCE: u8 = kind::TASKS + 9;
+const STOPPED: u8 = kind::TASKS + 10;
 
 /// Stands for a queue in keys. It is never reused.
 pub(super) type QueueId = u64;
@@ -57,7 +51,7 @@ pub(super) enum Part {
     Output,
     /// The last [`Failure`](super::Failure).
     Error,
-    /// The recent [attempts](super::record::Attempt) that have ended.
+    /// The recent [attempts](crate::events::Attempt) that have ended.
     Attempts,
 }
 
@@ -73,128 +67,60 @@ pub(super) struct Position {
     pub(super) sequence: u64,
 }
 
-/// A key of the table, or the start of some.
-#[derive(Clone, Debug)]
-pub(super) struct Prefix(SmallVec<[u8; 64]>);
-
-impl Prefix {
-    fn new(kind: u8) -> Prefix {
-        Prefix(SmallVec::from_slice(&[kind]))
-    }
-
-    fn bytes(mut self, bytes: &[u8]) -> Prefix {
-        self.0.extend_from_slice(bytes);
-        self
-    }
-
-    pub(super) fn number(self, number: u64) -> Prefix {
-        self.bytes(&number.to_be_bytes())
-    }
-
-    pub(super) fn text(self, text: &str) -> Prefix {
-        self.bytes(text.as_bytes()).bytes(&[END_OF_TEXT])
-    }
-
-    /// Appends bytes that sort as positions do.
-    pub(super) fn position(self, position: Position) -> Prefix {
-        self.number((position.priority.0 ^ i64::MAX).cast_unsigned()).number(position.sequence)
-    }
-
-    /// The least key after all that start with this prefix.
-    fn end(&self) -> Prefix {
-        let last = self.0.iter().rposition(|byte| *byte < u8::MAX).expect("no kind is 255");
-        Prefix(SmallVec::from_slice(&self.0[..last])).bytes(&[self.0[last] + 1])
+impl Position {
+    /// Returns bytes that sort as positions do.
+    pub(super) fn to_bytes(self) -> [u8; 16] {
+        let priority = (self.priority.0 ^ i64::MAX).cast_unsigned();
+        (u128::from(priority) << 64 | u128::from(self.sequence)).to_be_bytes()
     }
 }
 
-impl std::ops::Deref for Prefix {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.0
-    }
+pub(super) fn task(number: u64) -> Key {
+    Key::new(TASK).number(number)
 }
 
-impl From<Prefix> for Slice {
-    fn from(key: Prefix) -> Slice {
-        Slice::new(&key)
-    }
+pub(super) fn part(part: Part, number: u64) -> Key {
+    Key::new(PART).bytes(&[part as u8]).number(number)
 }
 
-pub(super) fn task(number: u64) -> Prefix {
-    Prefix::new(TASK).number(number)
+pub(super) fn status(queue: QueueId, status: TaskStatus) -> Key {
+    Key::new(STATUS).number(queue).bytes(&[status as u8])
 }
 
-pub(super) fn part(part: Part, number: u64) -> Prefix {
-    Prefix::new(PART).bytes(&[part as u8]).number(number)
+pub(super) fn key_states(queue: QueueId) -> Key {
+    Key::new(KEY).number(queue)
 }
 
-pub(super) fn status(queue: QueueId, status: TaskStatus) -> Prefix {
-    Prefix::new(STATUS).number(queue).bytes(&[status as u8])
+pub(super) fn open(queue: QueueId, key: &str) -> Key {
+    Key::new(OPEN).number(queue).text(key)
 }
 
-pub(super) fn key_states(queue: QueueId) -> Prefix {
-    Prefix::new(KEY).number(queue)
+pub(super) fn ready(queue: QueueId, key: &str) -> Key {
+    Key::new(READY).number(queue).text(key)
 }
 
-pub(super) fn open(queue: QueueId, key: &str) -> Prefix {
-    Prefix::new(OPEN).number(queue).text(key)
+pub(super) fn rotation(queue: QueueId) -> Key {
+    Key::new(ROTATION).number(queue)
 }
 
-pub(super) fn ready(queue: QueueId, key: &str) -> Prefix {
-    Prefix::new(READY).number(queue).text(key)
+pub(super) fn starts(queue: QueueId) -> Key {
+    Key::new(START).number(queue)
 }
 
-pub(super) fn rotation(queue: QueueId) -> Prefix {
-    Prefix::new(ROTATION).number(queue)
+pub(super) fn by_worker(queue: QueueId, worker: &str) -> Key {
+    Key::new(BY_WORKER).number(queue).text(worker)
 }
 
-pub(super) fn starts(queue: QueueId) -> Prefix {
-    Prefix::new(START).number(queue)
+pub(super) fn by_instance(instance: EventId) -> Key {
+    Key::new(BY_INSTANCE).number(instance.0)
 }
 
-pub(super) fn by_worker(queue: QueueId, worker: &str) -> Prefix {
-    Prefix::new(BY_WORKER).number(queue).text(worker)
-}
-
-pub(super) fn by_instance(instance: EventId) -> Prefix {
-    Prefix::new(BY_INSTANCE).number(instance.0)
-}
-
-pub(super) fn stopped(instance: EventId) -> Prefix {
-    Prefix::new(STOPPED).number(instance.0)
-}
-
-/// The number before the last one: the rank of a `STATUS` key, or the time of a `START` key.
-pub(super) fn rank_of(key: &[u8]) -> u64 {
-    last_number(&key[..key.len().saturating_sub(size_of::<u64>())])
+pub(super) fn stopped(instance: EventId) -> Key {
+    Key::new(STOPPED).number(instance.0)
 }
 
 /// The position that a key ends with.
 pub(super) fn position_of(key: &[u8]) -> Position {
-    let priority = Reverse(rank_of(key).cast_signed() ^ i64::MAX);
+    let priority = Reverse(second_last_number(key).cast_signed() ^ i64::MAX);
     Position { priority, sequence: last_number(key) }
-}
-
-/// Reads a value that is a text, or the text at the end of a key.
-pub(super) fn text_of(bytes: &[u8]) -> &str {
-    let bytes = bytes.strip_suffix(&[END_OF_TEXT]).unwrap_or(bytes);
-    str::from_utf8(bytes).unwrap_or_else(|_| broken_invariant("a task has invalid text"))
-}
-
-/// Iterates over the entries under `prefix`.
-pub(super) fn scan<'a>(
-    view: &'a View,
-    prefix: &Prefix,
-) -> impl Iterator<Item = (Slice, Slice)> + use<'a> {
-    scan_from(view, prefix, prefix)
-}
-
-/// Iterates over the entries under `prefix`, from the key `from`.
-pub(super) fn scan_from<'a>(
-    view: &'a View,
-    prefix: &Prefix,
-    from: &[u8],
-) -> impl Iterator<Item = (Slice, Slice)> + use<'a> {
-    view.range(from.max(prefix), &prefix.end())
 }

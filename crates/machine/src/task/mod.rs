@@ -75,18 +75,17 @@ use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
 pub use self::command::{
-    Action, FlowLimits, HandlerError, LeaseRequest, MAX_CODE_BYTES, MAX_DELAY_MS,
-    MAX_MESSAGE_BYTES, MAX_OUTPUT_BYTES, MAX_STACK_BYTES, Operation, Output, RateLimit, Renewal,
-    Report, Resolution, ResolveCursor, Selection, TaskCommand,
+    Action, FlowLimits, LeaseRequest, MAX_CODE_BYTES, MAX_DELAY_MS, MAX_MESSAGE_BYTES,
+    MAX_STACK_BYTES, Operation, Output, RateLimit, Renewal, Report, Resolution, ResolveCursor,
+    Selection, TaskCommand,
 };
-pub(crate) use self::invoke::{InstanceTasks, Movement, TaskForecast, invocation, started_by};
+pub(crate) use self::invoke::TaskForecast;
 pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
-pub(crate) use self::record::EndedTask;
-pub use self::reply::{Failure, RenewalResult, ReportResult, Resolved, Skipped, TaskReply};
-use crate::apply::{machine_not_found, reject};
-use crate::command::reply::Reply;
-use crate::registry::Registry;
+pub use self::reply::{RenewalResult, ReportResult, Resolved, Skipped, TaskReply};
+use crate::error::{Applied, Rejected};
+pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
+use crate::instance::{Committed, Database, Writer};
 
 /// A piece of work that the registry picks by itself, for a [`StateObserver`](crate::StateObserver).
 ///
@@ -117,40 +116,82 @@ struct Target<'a> {
     cluster: u32,
 }
 
-impl Registry {
+/// The reply to a [`TaskCommand`].
+#[derive(Debug)]
+pub(crate) enum TaskApplied {
+    Reply(TaskReply),
+    /// The command was a step of a transaction, which replies like a proposal.
+    Committed(Committed),
+}
+
+/// Reads tasks.
+#[derive(Copy, Clone)]
+pub(crate) struct TaskReader<'a> {
+    pub(crate) tasks: &'a Tasks,
+    pub(crate) db: &'a Database,
+}
+
+/// Changes tasks, and moves their instances.
+pub(crate) struct TaskWriter<'a> {
+    pub(crate) tasks: &'a mut Tasks,
+    pub(crate) db: &'a mut Database,
+    pub(crate) on_step: &'a dyn Fn(TaskStep<'_>),
+}
+
+impl<'a> TaskWriter<'a> {
+    /// Creates a writer for work that has no [`TaskStep`]s.
+    fn new(tasks: &'a mut Tasks, db: &'a mut Database) -> TaskWriter<'a> {
+        TaskWriter { tasks, db, on_step: &|_| {} }
+    }
+
+    fn reborrow(&mut self) -> TaskWriter<'_> {
+        TaskWriter { tasks: self.tasks, db: self.db, on_step: self.on_step }
+    }
+
+    fn read(&self) -> TaskReader<'_> {
+        TaskReader { tasks: self.tasks, db: self.db }
+    }
+
+    fn instances<'b>(&'b mut self, entry: &'b Context, meter: &'b Meter) -> Writer<'b> {
+        Writer { db: self.db, invoker: self.tasks, entry, meter }
+    }
+
     /// Applies a command that has passed [`TaskCommand::check`].
-    pub(crate) fn apply_task_command(
+    pub(crate) fn apply(
         &mut self,
-        context: &Context,
+        entry: &Context,
         command: TaskCommand,
         meter: &Meter,
-    ) -> Reply {
+    ) -> Applied<TaskApplied> {
         let target = Target { machine: &command.machine, cluster: command.cluster };
         let result = match command.operation {
             Operation::Identify => {
-                self.view.head.tasks.identify(target.cluster);
+                self.tasks.identify(target.cluster);
                 Ok(TaskReply::Done)
             }
-            _ if !self.head.machines.contains_key(target.machine) => {
-                return machine_not_found(context, target.machine);
+            _ if self.db.catalog.get(target.machine).is_none() => {
+                return Err(Rejected::machine_not_found(entry, target.machine));
             }
             Operation::Complete { lease, output } => {
-                return self.complete_or_reject(context, target, lease, &output, meter);
+                let committed = self.complete_or_reject(entry, target, lease, &output, meter);
+                return committed.map(TaskApplied::Committed);
             }
             Operation::Poll { reports, request } => {
-                self.poll(context, target, reports, request.as_ref())
+                self.poll(entry, target, reports, request.as_ref())
             }
             Operation::Renew(renewals) => {
-                let results = renewals.iter().map(|it| self.view.renew(target, it, meter));
+                let results = renewals.iter().map(|renewal| self.renew(target, renewal, meter));
                 Ok(TaskReply::Renewed(results.collect()))
             }
             Operation::Resolve { resolution, selection, cursor } => {
-                self.resolve(context, target.machine, &resolution, &selection, cursor)
+                self.resolve(entry, target.machine, &resolution, &selection, cursor)
             }
             Operation::Update { task, paused, overrides } => {
-                self.update_queue(context, target, &task, paused, overrides)
+                self.update_queue(entry, target, &task, paused, overrides)
             }
         };
-        result.map_or_else(|reason| reject(context, target.machine, reason, None), Reply::Task)
+        result
+            .map(TaskApplied::Reply)
+            .map_err(|reason| Rejected::new(entry, target.machine, reason))
     }
 }

@@ -12,11 +12,8 @@ use super::keys::{Part, Position, QueueId};
 use super::record::{Grant, Phase, Task};
 use super::reply::TaskReply;
 use super::rotation::KeyWriter;
-use super::{Target, TaskStep};
-use crate::command::reason::Reason;
-use crate::query::PAGE_BYTES;
-use crate::registry::Registry;
-use crate::store::View;
+use super::{Target, TaskReader, TaskStep, TaskWriter};
+use crate::error::{PAGE_BYTES, Reason};
 
 /// What a poll has read of one queue. A seek costs more than all else in a start, so the poll reads
 /// the front of the rotation once, and keeps its copy up to date.
@@ -35,7 +32,7 @@ struct Source {
 
 /// What all starts of a poll have in common.
 struct Poller<'a> {
-    context: &'a Context,
+    entry: &'a Context,
     cluster: u32,
     worker: Arc<str>,
     key: Option<&'a str>,
@@ -53,59 +50,59 @@ enum Step {
     Empty,
 }
 
-impl Registry {
+impl TaskWriter<'_> {
     pub(super) fn poll(
         &mut self,
-        context: &Context,
+        entry: &Context,
         target: Target<'_>,
         reports: Vec<Report>,
         request: Option<&LeaseRequest>,
     ) -> Result<TaskReply, Reason> {
         // This comes first, because a rejected command must not have applied any report.
         let names = request.iter().flat_map(|request| &request.tasks);
-        let queues = names.map(|name| self.head.tasks.find(target.machine, name));
+        let queues = names.map(|name| self.tasks.find(target.machine, name));
         let queues = queues.collect::<Result<BTreeSet<QueueId>, Reason>>()?;
 
         // A poll for one key bypasses the rotation, and one with reports also bypasses the polls that
         // wait. It must leave them a place, and those that it frees, or their keys would starve.
         let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
         let allowance = |id: QueueId| {
-            let free_places = self.head.tasks.queue(id).free_places();
+            let free_places = self.tasks.queue(id).free_places();
             if must_yield { free_places.saturating_sub(1) } else { u64::MAX }
         };
         let allowances = queues.iter().map(|id| (*id, allowance(*id))).collect();
 
-        let meter = Meter::new(self.limits.task_budget);
+        let meter = Meter::new(self.db.limits().task_budget);
         let mut results = Vec::with_capacity(reports.len());
         for report in reports {
             if meter.is_exhausted() {
                 results.push(ReportStatus::Unprocessed.into());
                 continue;
             }
-            results.push(self.report(context, target, report, &meter));
+            results.push(self.report(entry, target, report, &meter));
         }
         // Both can make tasks ready, which this poll can then start.
-        self.catch_up(context, queues.iter().copied(), &meter);
-        self.deliver_newly_stopped(context, &meter);
+        self.catch_up(entry, queues.iter().copied(), &meter);
+        self.deliver_newly_stopped(entry, &meter);
 
-        let leases = request.map(|it| self.start_tasks(context, target.cluster, &allowances, it));
-        let index = context.entry.index.0;
+        let leases = request.map(|it| self.start_tasks(entry, target.cluster, &allowances, it));
+        let index = entry.entry.index.0;
         Ok(TaskReply::Polled { results, leases: leases.unwrap_or_default(), index })
     }
 
     fn start_tasks(
         &mut self,
-        context: &Context,
+        entry: &Context,
         cluster: u32,
         allowances: &BTreeMap<QueueId, u64>,
         request: &LeaseRequest,
     ) -> Vec<Lease> {
-        let meter = &Meter::new(self.limits.task_budget);
+        let meter = &Meter::new(self.db.limits().task_budget);
         let worker = request.worker.as_str().into();
-        let poller = Poller { context, cluster, worker, key: request.key.as_deref(), meter };
+        let poller = Poller { entry, cluster, worker, key: request.key.as_deref(), meter };
         let mut sources: Vec<Source> = allowances
             .iter()
-            .map(|(id, allowance)| self.source(*id, *allowance, &poller))
+            .map(|(id, allowance)| self.read().source(*id, *allowance, &poller))
             .collect();
         let max = request.max as usize;
         let mut leases = Vec::new();
@@ -115,7 +112,7 @@ impl Registry {
             match self.start_next(&mut sources[next], share, &poller) {
                 Step::Started { lease, bytes } => {
                     total_bytes += bytes;
-                    self.notify_task_step(TaskStep::Start(lease));
+                    (self.on_step)(TaskStep::Start(lease));
                     leases.push(lease);
                 }
                 Step::Skipped => {}
@@ -133,9 +130,9 @@ impl Registry {
 
     /// Starts the next task of a queue, from which the poll expects to start `share` more.
     fn start_next(&mut self, source: &mut Source, share: usize, poller: &Poller<'_>) -> Step {
-        let Poller { context, meter, .. } = *poller;
+        let Poller { entry, meter, .. } = *poller;
         let id = source.queue;
-        let queue = self.head.tasks.queue(id);
+        let queue = self.tasks.queue(id);
         let capacity = queue.capacity(poller.cluster).min(source.allowance);
         let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
         if capacity == 0 {
@@ -144,37 +141,36 @@ impl Registry {
         if source.starts_left == 0 || source.changed != queue.changed {
             source.starts_left = share.min(capacity);
             source.changed = queue.changed;
-            let front = self.rotation_front(id, poller.key, source.starts_left, meter);
+            let front = self.read().rotation_front(id, poller.key, source.starts_left, meter);
             source.front = front.into_iter().collect();
         }
         let Some((_, key)) = source.front.pop_first() else { return Step::Empty };
         source.starts_left -= 1;
 
         // After a change of the limits, the rotation may hold a key that they no longer allow.
-        let mut state = self.key_state(id, &key, meter);
-        let candidate = state.as_mut().and_then(|state| self.candidate(id, &key, state, meter));
+        let mut state = self.read().key_state(id, &key, meter);
+        let candidate =
+            state.as_mut().and_then(|state| self.read().candidate(id, &key, state, meter));
         let Some(candidate) = candidate else {
-            KeyWriter::new(&mut self.view, id, &key, meter).finish();
-            source.changed = self.head.tasks.queue(id).changed;
+            KeyWriter::new(self.reborrow(), id, &key, meter).finish();
+            source.changed = self.tasks.queue(id).changed;
             return Step::Skipped;
         };
-        let ready = self.indexed_task(candidate.number, meter);
-        let machine = &self.head.tasks.queue(id).machine;
-        self.notify_task_step(TaskStep::FireTimers { machine, id: &ready.instance });
-        let ready = self.after_timers(context, ready, meter);
-        let Some(ready) = ready.filter(|_| self.head.tasks.queue(id).changed == source.changed)
-        else {
+        let ready = self.read().indexed_task(candidate.number, meter);
+        let machine = &self.tasks.queue(id).machine;
+        (self.on_step)(TaskStep::FireTimers { machine, id: &ready.instance });
+        let ready = self.after_timers(entry, ready, meter);
+        let Some(ready) = ready.filter(|_| self.tasks.queue(id).changed == source.changed) else {
             return Step::Skipped;
         };
 
-        let view = &mut self.view;
-        let running = view.with_new_lease(&ready, poller);
-        let position = view.write_task_of_key(Some(&ready), Some(&running), state, meter);
+        let running = self.read().with_new_lease(&ready, poller);
+        let position = self.write_task_of_key(Some(&ready), Some(&running), state, meter);
         source.front.extend(position.map(|position| (position, key)));
         source.allowance -= 1;
 
-        let wait_ms = view.head.tasks.now_ms().saturating_sub(ready.phase.rank());
-        let queue = view.head.tasks.queue_mut(id);
+        let wait_ms = self.tasks.now_ms().saturating_sub(ready.phase.rank());
+        let queue = self.tasks.queue_mut(id);
         queue.statistics.wait_ms.record(wait_ms);
         source.changed = queue.changed;
         source.last_start = queue.changed;
@@ -189,21 +185,21 @@ impl Registry {
     }
 }
 
-impl View {
+impl TaskReader<'_> {
     fn source(&self, queue: QueueId, allowance: u64, poller: &Poller<'_>) -> Source {
         let last_start = match poller.key {
             Some(key) => self.key_state(queue, key, poller.meter).map_or(0, |it| it.last_start),
-            None => self.head.tasks.queue(queue).last_start,
+            None => self.tasks.queue(queue).last_start,
         };
         Source { queue, last_start, front: BTreeMap::new(), starts_left: 0, changed: 0, allowance }
     }
 
     fn with_new_lease(&self, task: &Task, poller: &Poller<'_>) -> Task {
-        let settings = self.head.tasks.queue(task.queue).settings;
-        let now_ms = self.head.tasks.now_ms();
+        let settings = self.tasks.queue(task.queue).settings;
+        let now_ms = self.tasks.now_ms();
         let grant = Grant {
             worker: Arc::clone(&poller.worker),
-            epoch: poller.context.epoch,
+            epoch: poller.entry.epoch,
             cluster: poller.cluster,
             started_ms: now_ms,
             lease_ms: settings.lease_ms,

@@ -8,16 +8,16 @@ use quorate_definition::meter::Meter;
 use quorate_definition::task::MAX_KEY_BYTES;
 use serde_json::{Map, Value};
 
-use super::Target;
 use super::command::LeaseRequest;
-use super::keys::{self, Part, Position, QueueId};
+use super::keys::{Part, Position, QueueId};
 use super::queue::Queue;
-use super::record::{Attempt, Phase, Task};
-use crate::query::describe::MAX_SUGGESTION_CANDIDATES;
-use crate::query::{PAGE_BYTES, QueryError, reading};
-use crate::store::instance::Instance;
-use crate::store::key::last_number;
-use crate::store::{View, broken_invariant};
+use super::record::{Phase, Task};
+use super::{Target, TaskReader, keys};
+use crate::error::{MAX_SUGGESTION_CANDIDATES, PAGE_BYTES, QueryError, reading};
+use crate::events::Attempt;
+use crate::instance::InstanceRecord;
+use crate::storage::broken_invariant;
+use crate::storage::key::{last_number, second_last_number};
 
 /// The most cancelling tasks that an instance shows. The list of tasks has all of them.
 const MAX_CANCELLING_SHOWN: usize = 100;
@@ -72,34 +72,19 @@ impl ListCursor {
     }
 }
 
-impl View {
-    /// Returns the [cluster](super::TaskCommand::cluster) that new queues get.
-    pub fn task_cluster(&self) -> u32 {
-        self.head.tasks.cluster()
-    }
-
-    /// Returns the names of the machines of which any version has a task, sorted.
-    pub fn machines_with_tasks(&self) -> impl Iterator<Item = &str> {
-        self.head.tasks.machines()
-    }
-
-    /// Returns a value that changes with the tasks of a machine, without reading the disk. Time
-    /// changes tasks only through timer entries, so a waiting request needs no clock.
-    pub fn task_changes(&self, machine: &str) -> TaskChanges {
+impl TaskReader<'_> {
+    /// Implements [`View::task_changes`](crate::View::task_changes).
+    pub(crate) fn task_changes(&self, machine: &str) -> TaskChanges {
         let mut changes = TaskChanges::default();
-        for (_, queue) in self.head.tasks.of_machine(machine) {
+        for (_, queue) in self.tasks.of_machine(machine) {
             changes.queues = changes.queues.max(queue.changed);
             changes.cancellations = changes.cancellations.max(queue.cancellations_changed);
         }
         changes
     }
 
-    /// Returns the turn of a poll for one key, if it could start a task now and would take a place
-    /// under a limit that all keys share. With several such queues, it is the earliest turn.
-    ///
-    /// # Errors
-    /// If the store fails.
-    pub fn turn(
+    /// Implements [`View::turn`](crate::View::turn).
+    pub(crate) fn turn(
         &self,
         machine: &str,
         request: &LeaseRequest,
@@ -110,8 +95,8 @@ impl View {
         };
         let meter = &Meter::default();
         let turn_in = |task: &String| {
-            let id = self.head.tasks.find(machine, task).ok()?;
-            let queue = self.head.tasks.queue(id);
+            let id = self.tasks.find(machine, task).ok()?;
+            let queue = self.tasks.queue(id);
             let is_shared = queue.free_places() < u64::MAX;
             if !is_shared || queue.capacity(cluster) == 0 {
                 return None;
@@ -123,11 +108,8 @@ impl View {
         reading(|| Ok(request.tasks.iter().filter_map(turn_in).min()))
     }
 
-    /// Returns how many tasks a poll could start now, up to its `max`.
-    ///
-    /// # Errors
-    /// If the machine or one of the tasks does not exist, or the store fails.
-    pub fn startable_tasks(
+    /// Implements [`View::startable_tasks`](crate::View::startable_tasks).
+    pub(crate) fn startable_tasks(
         &self,
         machine: &str,
         request: &LeaseRequest,
@@ -142,8 +124,7 @@ impl View {
         reading(|| {
             let mut found = 0;
             for id in queues {
-                let wanted =
-                    at_most(self.head.tasks.queue(id).capacity(cluster), request.max - found);
+                let wanted = at_most(self.tasks.queue(id).capacity(cluster), request.max - found);
                 found += self.startable_in(id, key, wanted);
             }
             Ok(found)
@@ -160,18 +141,14 @@ impl View {
             if let Some(mut state) = self.key_state(id, &key, meter)
                 && self.candidate(id, &key, &mut state, meter).is_some()
             {
-                found += at_most(state.capacity(self.head.tasks.queue(id)), max - found);
+                found += at_most(state.capacity(self.tasks.queue(id)), max - found);
             }
         }
         found
     }
 
-    /// Returns what a worker needs to run the tasks of a poll's reply, in the same order. Those
-    /// whose lease no longer holds at the log time `now_ms` are left out.
-    ///
-    /// # Errors
-    /// If the store fails.
-    pub fn leased_tasks(
+    /// Implements [`View::leased_tasks`](crate::View::leased_tasks).
+    pub(crate) fn leased_tasks(
         &self,
         machine: &str,
         leases: &[Lease],
@@ -179,11 +156,11 @@ impl View {
         now_ms: u64,
     ) -> Result<Vec<LeasedTask>, QueryError> {
         let meter = &Meter::default();
-        let now_ms = self.head.tasks.time_at(now_ms);
+        let now_ms = self.tasks.time_at(now_ms);
         let describe = |lease: &Lease| {
             let task = self.held_task(Target { machine, cluster }, *lease, meter)?;
             let grant = task.grant().filter(|grant| now_ms < grant.expires_ms)?;
-            let queue = self.head.tasks.queue(task.queue);
+            let queue = self.tasks.queue(task.queue);
             Some(LeasedTask {
                 id: task.id(),
                 task: queue.name.to_string(),
@@ -202,29 +179,27 @@ impl View {
         reading(|| Ok(leases.iter().filter_map(describe).collect()))
     }
 
-    /// Returns the leases of a worker whose tasks were cancelled, at most [`api::MAX_RENEWALS`].
-    ///
-    /// # Errors
-    /// If the machine does not exist, or the store fails.
-    pub fn cancelled_leases(&self, machine: &str, worker: &str) -> Result<Vec<Lease>, QueryError> {
-        self.machine(machine)?;
+    /// Implements [`View::cancelled_leases`](crate::View::cancelled_leases).
+    pub(crate) fn cancelled_leases(
+        &self,
+        machine: &str,
+        worker: &str,
+    ) -> Result<Vec<Lease>, QueryError> {
+        self.db.catalog.find(machine)?;
         if worker.len() > api::MAX_WORKER_BYTES {
             return Ok(Vec::new());
         }
         let meter = &Meter::default();
-        let queues = self.head.tasks.of_machine(machine).filter(|(_, it)| it.counts.cancelling > 0);
-        let entries = queues.flat_map(|(id, _)| keys::scan(self, &keys::by_worker(id, worker)));
+        let queues = self.tasks.of_machine(machine).filter(|(_, it)| it.counts.cancelling > 0);
+        let entries = queues.flat_map(|(id, _)| self.db.storage.scan(&keys::by_worker(id, worker)));
         let leases =
             entries.filter_map(|(it, _)| self.indexed_task(last_number(&it), meter).lease());
         reading(|| Ok(leases.take(api::MAX_RENEWALS).collect()))
     }
 
-    /// Returns an open task with its input.
-    ///
-    /// # Errors
-    /// If the machine does not exist, it has no such open task, or the store fails.
-    pub fn task(&self, machine: &str, id: TaskId) -> Result<api::Task, QueryError> {
-        self.machine(machine)?;
+    /// Implements [`View::task`](crate::View::task).
+    pub(crate) fn task(&self, machine: &str, id: TaskId) -> Result<api::Task, QueryError> {
+        self.db.catalog.find(machine)?;
         let meter = &Meter::default();
         reading(|| {
             let task = self.task_of(machine, id.number, meter).filter(|task| task.id() == id);
@@ -239,13 +214,8 @@ impl View {
         })
     }
 
-    /// Returns a page of open tasks, without their inputs: the failed ones first, and then those
-    /// that are cancelling, running, scheduled and ready. A page of large tasks may be shorter than
-    /// `limit`. A task that changes between two pages can be missed or repeated.
-    ///
-    /// # Errors
-    /// If the machine or the task does not exist, the cursor is invalid, or the store fails.
-    pub fn list_tasks(
+    /// Implements [`View::list_tasks`](crate::View::list_tasks).
+    pub(crate) fn list_tasks(
         &self,
         machine: &str,
         task: Option<&str>,
@@ -253,10 +223,10 @@ impl View {
         limit: usize,
         cursor: Option<&str>,
     ) -> Result<TaskList, QueryError> {
-        self.machine(machine)?;
+        self.db.catalog.find(machine)?;
         let queues: BTreeSet<QueueId> = match task {
             Some(task) => [self.queue_named(machine, task)?].into(),
-            None => self.head.tasks.of_machine(machine).map(|(id, _)| id).collect(),
+            None => self.tasks.of_machine(machine).map(|(id, _)| id).collect(),
         };
         let from = cursor.map_or(Some(ListCursor::default()), ListCursor::read);
         let from = from.ok_or(QueryError::InvalidCursor)?;
@@ -287,39 +257,39 @@ impl View {
             for &queue in queues.iter().filter(|_| only.is_none_or(|only| only == status)) {
                 let start = ListCursor { status: index, queue, rank: 0, number: 0 }.max(from);
                 let is_passed = start.status != index || start.queue != queue;
-                if !is_passed && self.head.tasks.queue(queue).counts.get(status) > 0 {
+                if !is_passed && self.tasks.queue(queue).counts.get(status) > 0 {
                     ranges.push((keys::status(queue, status), start));
                 }
             }
         }
         ranges.into_iter().flat_map(|(prefix, start)| {
             let first = prefix.clone().number(start.rank).number(start.number);
-            keys::scan_from(self, &prefix, &first).map(move |(entry, _)| ListCursor {
-                rank: keys::rank_of(&entry),
+            self.db.storage.scan_from(&prefix, &first).map(move |(entry, _)| ListCursor {
+                rank: second_last_number(&entry),
                 number: last_number(&entry),
                 ..start
             })
         })
     }
 
-    /// Returns the queues of a machine, sorted by name. `workers` is 0, because workers are not part
-    /// of the replicated state. Empty queues that no instance can use any more are left out.
-    ///
-    /// # Errors
-    /// If the machine does not exist, or the store fails.
-    pub fn task_queues(&self, machine: &str, cluster: u32) -> Result<Vec<TaskQueue>, QueryError> {
-        let found = self.machine(machine)?;
+    /// Implements [`View::task_queues`](crate::View::task_queues).
+    pub(crate) fn task_queues(
+        &self,
+        machine: &str,
+        cluster: u32,
+    ) -> Result<Vec<TaskQueue>, QueryError> {
+        let found = self.db.find_population(machine)?;
         let versions = std::iter::once(found.latest()).chain(found.versions_in_use());
         let in_use: BTreeSet<&str> =
             versions.flat_map(|it| it.tasks()).map(|it| &*it.name).collect();
-        let queues = self.head.tasks.of_machine(machine);
+        let queues = self.tasks.of_machine(machine);
         let shown = queues.filter(|(_, it)| in_use.contains(&*it.name) || !it.states.is_empty());
         reading(|| Ok(shown.map(|(id, queue)| self.describe_queue(id, queue, cluster)).collect()))
     }
 
     fn describe_queue(&self, id: QueueId, queue: &Queue, cluster: u32) -> TaskQueue {
         let wait = queue.statistics.wait_ms.describe();
-        let mut ready = keys::scan(self, &keys::status(id, TaskStatus::Ready));
+        let mut ready = self.db.storage.scan(&keys::status(id, TaskStatus::Ready));
         let oldest = if queue.counts.ready > 0 { ready.next() } else { None };
         TaskQueue {
             machine: queue.machine.to_string(),
@@ -330,7 +300,7 @@ impl View {
             overrides: queue.overrides.into(),
             counts: queue.counts,
             states: queue.states.iter().map(|(path, counts)| (path.to_string(), *counts)).collect(),
-            oldest_ready_ms: oldest.map(|(it, _)| self.head.tasks.log_time(keys::rank_of(&it))),
+            oldest_ready_ms: oldest.map(|(it, _)| self.tasks.log_time(second_last_number(&it))),
             started: wait.count,
             completed: queue.statistics.completed,
             failed_attempts: queue.statistics.failed_attempts,
@@ -341,16 +311,17 @@ impl View {
     }
 
     /// Describes the tasks of an instance's active states, and then its cancelling ones.
-    pub(crate) fn tasks_of_instance(&self, instance: &Instance) -> Vec<api::Task> {
+    pub(crate) fn tasks_of_instance(&self, record: &InstanceRecord) -> Vec<api::Task> {
         let meter = &Meter::default();
-        let len = instance.tasks.stopping.cancelling.min(MAX_CANCELLING_SHOWN);
-        let cancelling = keys::scan(self, &keys::by_instance(instance.history.created)).take(len);
-        let numbers = instance.tasks.numbers().chain(cancelling.map(|(it, _)| last_number(&it)));
+        let len = record.tasks.stopping.cancelling.min(MAX_CANCELLING_SHOWN);
+        let cancelling =
+            self.db.storage.scan(&keys::by_instance(record.history.created())).take(len);
+        let numbers = record.tasks.numbers().chain(cancelling.map(|(it, _)| last_number(&it)));
         numbers.map(|number| self.describe_task(&self.indexed_task(number, meter), meter)).collect()
     }
 
     fn describe_task(&self, task: &Task, meter: &Meter) -> api::Task {
-        let tasks = &self.head.tasks;
+        let tasks = self.tasks;
         let queue = tasks.queue(task.queue);
         let grant = task.grant();
         api::Task {
@@ -394,8 +365,8 @@ impl View {
     }
 
     fn queue_named(&self, machine: &str, task: &str) -> Result<QueueId, QueryError> {
-        let latest = self.machine(machine)?.latest();
-        self.head.tasks.find(machine, task).map_err(|_| {
+        let latest = self.db.catalog.find(machine)?.latest();
+        self.tasks.find(machine, task).map_err(|_| {
             let names = latest.tasks().iter().take(MAX_SUGGESTION_CANDIDATES).map(|it| &*it.name);
             QueryError::TaskNotFound {
                 machine: machine.to_owned(),

@@ -3,7 +3,7 @@
 //! A *queue* is all open tasks with one name in one machine. It lives as long as the machine, so a
 //! worker that still polls for the task of an old version keeps working.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::task::{PauseReason, TaskCounts, TaskDurations, TaskStatus};
@@ -14,17 +14,22 @@ use serde::{Deserialize, Serialize};
 use super::command::{FlowLimits, RateLimit};
 use super::keys::QueueId;
 use super::record::{Phase, TIMED_STATUSES};
-use crate::command::reason::Reason;
-use crate::store::broken_invariant;
-use crate::store::histogram::Histogram;
+use crate::error::Reason;
+use crate::statistics::Histogram;
+use crate::storage::key::Feature;
+use crate::storage::record::to_slice;
+use crate::storage::{SharedMap, SharedSet, Storage, broken_invariant};
 
-/// All queues. This is part of the head, so it is saved and rolled back with it. A clone is cheap.
+/// The metadata of tasks: all queues. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tasks {
-    queues: Arc<BTreeMap<QueueId, Arc<Queue>>>,
-    by_machine: Arc<BTreeMap<Arc<str>, Arc<QueuesByName>>>,
+    #[serde(with = "crate::storage::record::map")]
+    queues: SharedMap<QueueId, Queue>,
+    #[serde(with = "crate::storage::record::map")]
+    by_machine: SharedMap<Arc<str>, QueuesByName>,
     /// The `due_ms` of each queue that has one.
-    due: Arc<BTreeSet<(u64, QueueId)>>,
+    #[serde(skip)]
+    due: SharedSet<(u64, QueueId)>,
     last_number: u64,
     last_sequence: u64,
     /// The cluster of new queues.
@@ -32,6 +37,10 @@ pub(crate) struct Tasks {
     now_ms: u64,
     /// How far `now_ms` is ahead of log time.
     offset_ms: u64,
+    /// The machines and ids of the instances for which the current command has made `invoke.stopped`
+    /// due. It is empty between commands.
+    #[serde(skip)]
+    pub(super) newly_stopped: Vec<(Arc<str>, String)>,
 }
 
 type QueuesByName = BTreeMap<Arc<str>, QueueId>;
@@ -204,6 +213,17 @@ pub(super) fn room(limit: Option<u32>, used: u64) -> u64 {
 }
 
 impl Tasks {
+    pub(crate) fn load(storage: &Storage) -> std::io::Result<Tasks> {
+        let mut tasks: Tasks = storage.load_metadata(&Feature::Tasks.key())?;
+        tasks.due =
+            tasks.queues.iter().filter_map(|(id, queue)| Some((queue.due_ms?, *id))).collect();
+        Ok(tasks)
+    }
+
+    pub(crate) fn save(&self, storage: &mut Storage) {
+        storage.put(Feature::Tasks.key(), to_slice(self));
+    }
+
     /// The clock of tasks, in milliseconds. It is log time until a restore sets that back (ADR 72).
     /// It then runs on from where it was, so that leases, delays and rates keep their lengths.
     pub(super) fn now_ms(&self) -> u64 {
@@ -225,7 +245,7 @@ impl Tasks {
         time_ms.saturating_sub(self.offset_ms)
     }
 
-    pub(super) fn cluster(&self) -> u32 {
+    pub(crate) fn cluster(&self) -> u32 {
         self.cluster
     }
 
@@ -259,9 +279,8 @@ impl Tasks {
 
     pub(super) fn queue_mut(&mut self, id: QueueId) -> &mut Queue {
         let sequence = self.next_sequence();
-        let queue = Arc::make_mut(&mut self.queues).get_mut(&id);
+        let queue = self.queues.get_mut(&id);
         let queue = queue.unwrap_or_else(|| broken_invariant("a task queue is missing"));
-        let queue = Arc::make_mut(queue);
         queue.changed = sequence;
         queue
     }
@@ -280,7 +299,7 @@ impl Tasks {
         ids.map(|id| (*id, self.queue(*id)))
     }
 
-    pub(super) fn machines(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn machines(&self) -> impl Iterator<Item = &str> {
         self.by_machine.keys().map(AsRef::as_ref)
     }
 
@@ -315,9 +334,12 @@ impl Tasks {
             cancellations_changed: id,
             statistics: Statistics::default(),
         };
-        Arc::make_mut(&mut self.queues).insert(id, Arc::new(queue));
-        let by_name = Arc::make_mut(&mut self.by_machine).entry(machine).or_default();
-        Arc::make_mut(by_name).insert(Arc::clone(&task.name), id);
+        self.queues.insert_mut(id, queue);
+        let name = Arc::clone(&task.name);
+        match self.by_machine.get_mut(&machine) {
+            Some(by_name) => drop(by_name.insert(name, id)),
+            None => self.by_machine.insert_mut(machine, [(name, id)].into()),
+        }
     }
 
     /// Changes the settings or the overrides of a queue. If that affects which keys are eligible,
@@ -335,7 +357,8 @@ impl Tasks {
 
     /// Forgets a deleted machine. Later entries remove its cancelling tasks and its recent starts.
     pub(crate) fn drop_machine(&mut self, machine: &str) {
-        let Some(queues) = Arc::make_mut(&mut self.by_machine).remove(machine) else { return };
+        let Some(queues) = self.by_machine.get(machine).cloned() else { return };
+        self.by_machine.remove_mut(machine);
         for id in queues.values() {
             self.queue_mut(*id).is_dropped = true;
             self.wake_by(*id, self.now_ms);
@@ -344,7 +367,7 @@ impl Tasks {
 
     pub(super) fn remove_queue(&mut self, id: QueueId) {
         self.set_due(id, None);
-        Arc::make_mut(&mut self.queues).remove(&id);
+        self.queues.remove_mut(&id);
     }
 
     /// The log time at which a queue needs a timer entry.
@@ -374,10 +397,11 @@ impl Tasks {
             return;
         }
         self.queue_mut(id).due_ms = due_ms;
-        let due = Arc::make_mut(&mut self.due);
         if let Some(old_ms) = old_ms {
-            due.remove(&(old_ms, id));
+            self.due.remove_mut(&(old_ms, id));
         }
-        due.extend(due_ms.map(|due_ms| (due_ms, id)));
+        if let Some(due_ms) = due_ms {
+            self.due.insert_mut((due_ms, id));
+        }
     }
 }

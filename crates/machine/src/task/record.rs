@@ -1,24 +1,22 @@
-//! What is stored for one task. Times are on the [clock of tasks](super::Tasks::now_ms), except
-//! those of an [`Attempt`].
+//! What is stored for one task. Times are on the [clock of tasks](super::Tasks::now_ms).
 
 use std::sync::Arc;
 
-use quorate_api::task::{self as api, AttemptOutcome, Lease, TaskId, TaskOutcome, TaskStatus};
+use quorate_api::task::{Lease, TaskId, TaskOutcome, TaskStatus};
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
-use super::Target;
-use super::keys::{self, Part, QueueId};
-use super::reply::Failure;
-use crate::apply::cost::LOOKUP_COST;
-use crate::store::log::EventId;
-use crate::store::{View, broken_invariant, decode};
+use super::keys::{Part, QueueId};
+use super::{Target, TaskReader, keys};
+use crate::cost::LOOKUP_COST;
+use crate::error::Failure;
+use crate::events::{Attempt, EndedTask, EventId};
+use crate::storage::broken_invariant;
+use crate::storage::record::decode;
 
 /// The logical size of a task with its index entries, without its texts and parts.
 const TASK_BYTES: usize = 128;
-/// How many attempts of a task are kept.
-const MAX_RECENT_ATTEMPTS: usize = 5;
 
 /// An open task. It is small, and a clone is cheap.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -81,27 +79,6 @@ pub(super) enum Effect {
     Completed,
 }
 
-/// An attempt that has ended. It goes into the history, so its times are log times.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Attempt {
-    pub(super) attempt: u32,
-    pub(super) worker: Arc<str>,
-    pub(super) started_ms: u64,
-    pub(super) ended_ms: u64,
-    pub(super) outcome: AttemptOutcome,
-    pub(super) error: Option<Failure>,
-}
-
-/// A task in the event that has ended or cancelled it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct EndedTask {
-    number: u64,
-    epoch: u64,
-    task: Arc<str>,
-    outcome: TaskOutcome,
-    attempts: Vec<Attempt>,
-}
-
 impl Phase {
     pub(super) fn status(&self) -> TaskStatus {
         match self {
@@ -152,8 +129,8 @@ impl Task {
         self.part_bytes[part as usize]
     }
 
-    /// What the task adds to the quota of its machine. A cancelling task adds nothing: it is gone
-    /// within its timeout, and the machine may be deleted before that.
+    /// What the task adds to the quota. A cancelling task adds nothing: it is gone within its
+    /// timeout, and its instance may be deleted before that.
     pub(super) fn size(&self) -> u64 {
         if self.is_cancelling() {
             return 0;
@@ -163,56 +140,10 @@ impl Task {
     }
 }
 
-impl Attempt {
-    /// Adds the attempt to the recent ones. Only the newest error keeps its stack trace.
-    pub(super) fn append_to(self, recent: &mut Vec<Attempt>) {
-        if self.error.is_some() {
-            for earlier in recent.iter_mut() {
-                if let Some(Failure::Handler(error)) = &mut earlier.error {
-                    error.stack = None;
-                }
-            }
-        }
-        recent.push(self);
-        recent.drain(..recent.len().saturating_sub(MAX_RECENT_ATTEMPTS));
-    }
-
-    pub(super) fn describe(&self) -> api::Attempt {
-        api::Attempt {
-            attempt: self.attempt,
-            worker: self.worker.to_string(),
-            started_ms: self.started_ms,
-            ended_ms: self.ended_ms,
-            outcome: self.outcome,
-            error: self.error.clone().map(Into::into),
-        }
-    }
-}
-
-impl EndedTask {
-    pub(crate) fn describe(&self) -> api::EndedTask {
-        api::EndedTask {
-            id: TaskId { number: self.number, epoch: self.epoch },
-            task: self.task.to_string(),
-            outcome: self.outcome,
-            attempts: self.attempts.iter().map(Attempt::describe).collect(),
-        }
-    }
-
-    /// The size of the texts that workers have chosen, in bytes.
-    pub(crate) fn payload_bytes(&self) -> usize {
-        let bytes = |attempt: &Attempt| {
-            let Some(Failure::Handler(error)) = &attempt.error else { return 0 };
-            error.message.len() + error.stack.as_ref().map_or(0, String::len)
-        };
-        self.attempts.iter().map(bytes).sum()
-    }
-}
-
-impl View {
+impl TaskReader<'_> {
     pub(super) fn read_task(&self, number: u64, meter: &Meter) -> Option<Task> {
         meter.charge(LOOKUP_COST);
-        self.get(&keys::task(number)).map(|record| decode(&record))
+        self.db.storage.get(&keys::task(number)).map(|record| decode(&record))
     }
 
     /// Reads a task that an index or an instance refers to.
@@ -223,7 +154,7 @@ impl View {
     /// Reads a task whose number comes from a caller.
     pub(super) fn task_of(&self, machine: &str, number: u64, meter: &Meter) -> Option<Task> {
         let task = self.read_task(number, meter)?;
-        let queue = self.head.tasks.queue(task.queue);
+        let queue = self.tasks.queue(task.queue);
         (*queue.machine == *machine && !queue.is_dropped).then_some(task)
     }
 
@@ -238,7 +169,7 @@ impl View {
         let grant = task.grant()?;
         let holds = task.lease() == Some(lease)
             && grant.cluster == target.cluster
-            && self.head.tasks.now_ms() < grant.expires_ms;
+            && self.tasks.now_ms() < grant.expires_ms;
         holds.then_some(task)
     }
 
@@ -247,7 +178,7 @@ impl View {
             return None;
         }
         meter.charge(LOOKUP_COST + task.bytes_of(part) / COPY_BYTES_PER_UNIT);
-        let bytes = self.get(&keys::part(part, task.number));
+        let bytes = self.db.storage.get(&keys::part(part, task.number));
         Some(bytes.unwrap_or_else(|| broken_invariant("a part of a task is missing")))
     }
 
@@ -266,7 +197,7 @@ impl View {
         outcome: TaskOutcome,
         attempts: Vec<Attempt>,
     ) -> EndedTask {
-        let name = Arc::clone(&self.head.tasks.queue(task.queue).name);
+        let name = Arc::clone(&self.tasks.queue(task.queue).name);
         EndedTask { number: task.number, epoch: task.epoch, task: name, outcome, attempts }
     }
 }

@@ -2,27 +2,24 @@
 
 use std::sync::Arc;
 
-use quorate_api::outcome::{Committed, RejectionCode};
+use quorate_api::outcome::RejectionCode;
 use quorate_api::task::{
     AttemptOutcome, Lease, LeaseStatus, ReportStatus, TaskOutcome, error_code,
 };
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
-use super::Target;
 use super::command::{Action, MAX_DELAY_MS, Output, Renewal, Report};
 use super::keys::Part;
-use super::record::{Attempt, Effect, Phase, Task};
-use super::reply::{Failure, RenewalResult, ReportResult};
+use super::record::{Effect, Phase, Task};
+use super::reply::{RenewalResult, ReportResult};
 use super::transition::{Refusal, done_event, is_unhandled};
-use crate::apply::{reject, state_of};
-use crate::command::Trigger;
-use crate::command::reason::Reason;
-use crate::command::reply::Reply;
-use crate::registry::Registry;
-use crate::store::event::Details;
-use crate::store::instance::{Cause, Loaded};
-use crate::store::{View, to_slice};
+use super::{Target, TaskWriter};
+use crate::chart::{Cause, Trigger};
+use crate::error::{Applied, Failure, Reason, Rejected};
+use crate::events::{Attempt, Details};
+use crate::instance::{Committed, Instance};
+use crate::storage::record::to_slice;
 
 /// How an attempt ends: by an [`Action`] of its handler, or with its lease.
 #[derive(Copy, Clone)]
@@ -59,17 +56,17 @@ fn with_jitter(delay_ms: u64, task: &Task) -> u64 {
     delay_ms - ((u128::from(delay_ms / 2) * u128::from(fraction)) >> 64) as u64
 }
 
-impl View {
+impl TaskWriter<'_> {
     pub(super) fn renew(
         &mut self,
         target: Target<'_>,
         renewal: &Renewal,
         meter: &Meter,
     ) -> RenewalResult {
-        let Some(old) = self.held_task(target, renewal.lease, meter) else {
+        let Some(old) = self.read().held_task(target, renewal.lease, meter) else {
             return RenewalResult { status: LeaseStatus::Lost, expires_in_ms: 0 };
         };
-        let now_ms = self.head.tasks.now_ms();
+        let now_ms = self.tasks.now_ms();
         let mut new = old.clone();
         let (Phase::Running(grant) | Phase::Cancelling(grant)) = &mut new.phase else {
             unreachable!("a task that is held has a lease");
@@ -87,7 +84,7 @@ impl View {
     /// Counts the attempt that is ending, and returns it after the other recent ones.
     fn close_attempt(&mut self, task: &Task, ending: Ending<'_>, meter: &Meter) -> Vec<Attempt> {
         let grant = task.grant().expect("an attempt has a lease");
-        let tasks = &mut self.head.tasks;
+        let tasks = &mut *self.tasks;
         let ended_ms = tasks.now_ms().min(grant.expires_ms);
         let attempt = Attempt {
             attempt: task.attempt,
@@ -107,7 +104,7 @@ impl View {
         let statistics = &mut tasks.queue_mut(task.queue).statistics;
         statistics.run_ms.record(ended_ms - grant.started_ms);
         statistics.failed_attempts += u64::from(attempt.error.is_some());
-        let mut recent = self.recent_attempts(task, meter);
+        let mut recent = self.read().recent_attempts(task, meter);
         attempt.append_to(&mut recent);
         recent
     }
@@ -120,19 +117,19 @@ enum Next {
     WaitForOperator(Failure),
 }
 
-impl Registry {
+impl TaskWriter<'_> {
     pub(super) fn report(
         &mut self,
-        context: &Context,
+        entry: &Context,
         target: Target<'_>,
         report: Report,
         meter: &Meter,
     ) -> ReportResult {
-        let held = self.held_task(target, report.lease, meter);
-        let Some(task) = held.and_then(|task| self.after_timers(context, task, meter)) else {
+        let held = self.read().held_task(target, report.lease, meter);
+        let Some(task) = held.and_then(|task| self.after_timers(entry, task, meter)) else {
             return ReportStatus::LeaseLost.into();
         };
-        let mut end = |ending: Ending<'_>| self.end_attempt(context, &task, ending, meter);
+        let mut end = |ending: Ending<'_>| self.end_attempt(entry, &task, ending, meter);
         match report.action {
             Action::Complete(output) => end(Ending::Completed(&output)),
             Action::Fail { error, permanent, delay_ms } => {
@@ -148,25 +145,25 @@ impl Registry {
     /// Ends the attempt of a task with a lease. The overdue timers of its instance must have fired.
     pub(super) fn end_attempt(
         &mut self,
-        context: &Context,
+        entry: &Context,
         task: &Task,
         ending: Ending<'_>,
         meter: &Meter,
     ) -> ReportResult {
         let task = &Task { effect: task.effect.max(ending.effect()), ..task.clone() };
-        let mut attempts = self.view.close_attempt(task, ending, meter);
+        let mut attempts = self.close_attempt(task, ending, meter);
         if task.is_cancelling() {
-            self.confirm_cancellation(context, task, ending, attempts, meter);
+            self.confirm_cancellation(entry, task, ending, attempts, meter);
             return ReportStatus::Cancelled.into();
         }
-        let retry = self.head.tasks.queue(task.queue).settings.retry;
+        let retry = self.tasks.queue(task.queue).settings.retry;
         let next = match ending {
             Ending::Released { delay_ms } => Next::Release { delay_ms },
             Ending::Completed(output) => {
-                let mut loaded = self.instance_of(task, meter);
-                match self.decide_done(context, &loaded, task, output, meter) {
+                let mut instance = self.read().instance_of(task, meter);
+                match self.read().decide_done(entry, &instance, task, output, meter) {
                     Ok(decided) => {
-                        self.end_task(context, &mut loaded, task, attempts, decided, meter);
+                        self.end_task(entry, &mut instance, task, attempts, decided, meter);
                         return ReportStatus::Completed.into();
                     }
                     Err(refusal) => {
@@ -188,10 +185,10 @@ impl Registry {
                 Next::Retry { failure: failure.clone(), delay_ms: delay_ms.unwrap_or(by_policy) }
             }
             Ending::Failed { failure, .. } => {
-                let mut loaded = self.instance_of(task, meter);
-                match self.decide_error(context, &loaded, task, failure, meter) {
+                let mut instance = self.read().instance_of(task, meter);
+                match self.read().decide_error(entry, &instance, task, failure, meter) {
                     Ok(decided) => {
-                        self.end_task(context, &mut loaded, task, attempts, decided, meter);
+                        self.end_task(entry, &mut instance, task, attempts, decided, meter);
                         return ReportStatus::Handled.into();
                     }
                     Err(reason) if is_unhandled(&reason) => Next::WaitForOperator(failure.clone()),
@@ -210,66 +207,64 @@ impl Registry {
         output: Option<&str>,
         meter: &Meter,
     ) -> ReportResult {
-        let view = &mut self.view;
         let mut new = old.clone();
-        view.write_part(&mut new, Part::Attempts, &to_slice(&attempts), meter);
+        self.write_part(&mut new, Part::Attempts, &to_slice(&attempts), meter);
         let result = match next {
             Next::Release { delay_ms } => {
                 new.attempt -= 1;
-                new.phase = view.head.tasks.ready_in(delay_ms);
+                new.phase = self.tasks.ready_in(delay_ms);
                 ReportStatus::Released.into()
             }
             Next::Retry { failure, delay_ms } => {
-                view.write_part(&mut new, Part::Error, &to_slice(&failure), meter);
-                new.phase = view.head.tasks.ready_in(delay_ms);
+                self.write_part(&mut new, Part::Error, &to_slice(&failure), meter);
+                new.phase = self.tasks.ready_in(delay_ms);
                 ReportStatus::Retrying.into()
             }
             Next::WaitForOperator(failure) => {
-                view.write_part(&mut new, Part::Output, output.unwrap_or("").as_bytes(), meter);
-                view.mark_failed(&mut new, &failure, meter);
+                self.write_part(&mut new, Part::Output, output.unwrap_or("").as_bytes(), meter);
+                self.mark_failed(&mut new, &failure, meter);
                 let error = Some(failure).filter(|it| !matches!(it, Failure::Handler(_)));
                 ReportResult { result: ReportStatus::Failed, error }
             }
         };
-        view.write_task(Some(old), Some(&new), meter);
+        self.write_task(Some(old), Some(&new), meter);
         result
     }
 
     /// Removes a cancelling task, and tells its instance, if that still exists.
     fn confirm_cancellation(
         &mut self,
-        context: &Context,
+        entry: &Context,
         task: &Task,
         ending: Ending<'_>,
         attempts: Vec<Attempt>,
         meter: &Meter,
     ) {
-        self.view.write_task(Some(task), None, meter);
-        let machine = self.head.machines.get(&self.head.tasks.queue(task.queue).machine);
-        let loaded = machine.and_then(|machine| self.load(machine, &task.instance, meter));
+        self.write_task(Some(task), None, meter);
+        let machine = self.db.catalog.get(&self.tasks.queue(task.queue).machine);
+        let instance = machine.and_then(|machine| self.db.load(machine, &task.instance, meter));
         let is_same =
-            |loaded: &Loaded<'_>| loaded.instance.history.created == task.instance_created;
-        let Some(mut loaded) = loaded.filter(is_same) else { return };
-        self.record_late_outcome(context, &mut loaded, task, ending, attempts, meter);
-        self.amend(&mut loaded, meter, |registry, loaded| {
-            loaded.instance.tasks.stopping.cancelling -= 1;
-            registry.view.keep_outcome(loaded, task, ending.output(), meter);
-            registry.plan_stopped(loaded, false);
-        });
+            |instance: &Instance<'_>| instance.record.history.created() == task.instance_created;
+        let Some(mut instance) = instance.filter(is_same) else { return };
+        self.record_late_outcome(entry, &mut instance, task, ending, attempts, meter);
+        instance.record.tasks.stopping.cancelling -= 1;
+        self.keep_outcome(&mut instance, task, ending.output(), meter);
+        self.plan_stopped(&mut instance, false);
+        self.db.amend(&mut instance, meter);
     }
 
     fn record_late_outcome(
         &mut self,
-        context: &Context,
-        loaded: &mut Loaded<'_>,
+        entry: &Context,
+        instance: &mut Instance<'_>,
         task: &Task,
         ending: Ending<'_>,
         attempts: Vec<Attempt>,
         meter: &Meter,
     ) {
-        let name = &self.head.tasks.queue(task.queue).name;
+        let name = &self.tasks.queue(task.queue).name;
         // A migration may have removed the task from the instance's version.
-        let declared = loaded.definition.task(name);
+        let declared = instance.definition.task(name);
         let (event_name, event) = match ending {
             Ending::Released { .. } => return,
             Ending::Completed(output) => {
@@ -282,49 +277,38 @@ impl Registry {
             }
         };
         let data = event.map(|event| event.to_json());
-        let mut details = Details::of(context, data.as_deref());
-        details.tasks = vec![self.ended_task(task, TaskOutcome::Cancelled, attempts)];
-        let rejection = (&Trigger::Event(event_name), RejectionCode::Conflict);
-        self.record_rejection(context, loaded, rejection, details, meter);
+        let mut details = Details::of(entry, data.as_deref());
+        details.tasks = vec![self.read().ended_task(task, TaskOutcome::Cancelled, attempts)];
+        let trigger = &Trigger::Event(event_name);
+        self.db.record_rejection(entry, instance, trigger, RejectionCode::Conflict, details, meter);
     }
 
     /// Completes a task as a step of a transaction: entirely or not at all.
     pub(super) fn complete_or_reject(
         &mut self,
-        context: &Context,
+        entry: &Context,
         target: Target<'_>,
         lease: Lease,
         output: &Output,
         meter: &Meter,
-    ) -> Reply {
-        let held = self.held_task(target, lease, meter);
-        let current = held.and_then(|task| self.after_timers(context, task, meter));
+    ) -> Applied<Committed> {
+        let held = self.read().held_task(target, lease, meter);
+        let current = held.and_then(|task| self.after_timers(entry, task, meter));
         let Some(task) = current.filter(|task| !task.is_cancelling()) else {
-            return reject(context, target.machine, Reason::LeaseLost, None);
+            return Err(Rejected::new(entry, target.machine, Reason::LeaseLost));
         };
-        let mut loaded = self.instance_of(&task, meter);
-        let decided = match self.decide_done(context, &loaded, &task, output, meter) {
+        let mut instance = self.read().instance_of(&task, meter);
+        let decided = match self.read().decide_done(entry, &instance, &task, output, meter) {
             Ok(decided) => decided,
             Err(Refusal::Output(reason) | Refusal::Transition(reason)) => {
-                return reject(context, target.machine, reason, Some(state_of(&loaded)));
+                return Err(instance.reject(entry, reason));
             }
         };
-        let cause = Cause::TaskDone(loaded.instance.tasks.state_of(&task));
-        let event = cause.label(&loaded.definition).into_owned();
-        let from = loaded.state_name().to_owned();
-        let attempts = self.view.close_attempt(&task, Ending::Completed(output), meter);
-        self.end_task(context, &mut loaded, &task, attempts, decided, meter);
-        Reply::Committed(Committed {
-            event,
-            from,
-            to: loaded.state_name().to_owned(),
-            revision: loaded.instance.revision,
-            created: false,
-            version: loaded.instance.version,
-            index: context.entry.index.0,
-            term: context.entry.term.0,
-            etag: self.etag(&loaded.instance),
-            started_tasks: Vec::new(),
-        })
+        let cause = Cause::TaskDone(instance.record.tasks.state_of(&task));
+        let event = cause.label(&instance.definition).into_owned();
+        let from = instance.state_name().to_owned();
+        let attempts = self.close_attempt(&task, Ending::Completed(output), meter);
+        self.end_task(entry, &mut instance, &task, attempts, decided, meter);
+        Ok(self.db.committed(entry, &instance, event, from))
     }
 }

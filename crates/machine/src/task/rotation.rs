@@ -17,12 +17,14 @@ use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
-use super::keys::{self, Position, QueueId};
+use super::keys::{Position, QueueId};
 use super::queue::{Queue, room};
 use super::record::{Phase, Task};
-use crate::apply::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
-use crate::store::key::last_number;
-use crate::store::{View, broken_invariant, decode, to_slice};
+use super::{TaskReader, TaskWriter, keys};
+use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
+use crate::storage::broken_invariant;
+use crate::storage::key::{last_number, text_of};
+use crate::storage::record::{decode, to_slice};
 
 /// What is stored for one key of a queue, for as long as it has open tasks or recent starts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -77,10 +79,10 @@ impl Task {
     }
 }
 
-impl View {
+impl TaskReader<'_> {
     pub(super) fn key_state(&self, queue: QueueId, key: &str, meter: &Meter) -> Option<KeyState> {
         meter.charge(LOOKUP_COST);
-        self.get(&keys::key_states(queue).text(key)).map(|record| decode(&record))
+        self.db.storage.get(&keys::key_states(queue).text(key)).map(|record| decode(&record))
     }
 
     /// Reads the first `max` entries of the rotation, or only that of one key.
@@ -95,12 +97,10 @@ impl View {
             let position = self.key_state(queue, key, meter).and_then(|state| state.position);
             return position.map(|position| (position, key.into())).into_iter().collect();
         }
-        let len = max.min(self.head.tasks.queue(queue).eligible_keys);
+        let len = max.min(self.tasks.queue(queue).eligible_keys);
         meter.charge(SEEK_COST + len);
-        let entries = keys::scan(self, &keys::rotation(queue)).take(len);
-        entries
-            .map(|(entry, key)| (keys::position_of(&entry), keys::text_of(&key).into()))
-            .collect()
+        let entries = self.db.storage.scan(&keys::rotation(queue)).take(len);
+        entries.map(|(entry, key)| (keys::position_of(&entry), text_of(&key).into())).collect()
     }
 
     /// Finds the task that a key may start under the present limits.
@@ -111,7 +111,7 @@ impl View {
         state: &mut KeyState,
         meter: &Meter,
     ) -> Option<Candidate> {
-        let queue = self.head.tasks.queue(id);
+        let queue = self.tasks.queue(id);
         if state.capacity(queue) == 0 {
             return None;
         }
@@ -133,7 +133,7 @@ impl View {
         }
         meter.charge(SEEK_COST);
         let open = keys::open(queue, key);
-        let first = keys::scan_from(self, &open, &open.clone().number(from)).next();
+        let first = self.db.storage.scan_from(&open, &open.clone().number(from)).next();
         let (entry, _) = first.unwrap_or_else(|| broken_invariant("a key has lost its tasks"));
         self.indexed_task(last_number(&entry), meter)
     }
@@ -142,7 +142,7 @@ impl View {
 /// Changes the state of one key. [`finish`](Self::finish) stores it and updates the rotation.
 #[must_use]
 pub(super) struct KeyWriter<'a> {
-    view: &'a mut View,
+    writer: TaskWriter<'a>,
     queue: QueueId,
     key: &'a str,
     state: KeyState,
@@ -151,14 +151,19 @@ pub(super) struct KeyWriter<'a> {
 }
 
 impl<'a> KeyWriter<'a> {
-    pub(super) fn new(view: &'a mut View, queue: QueueId, key: &'a str, meter: &'a Meter) -> Self {
-        let stored = view.key_state(queue, key, meter);
-        KeyWriter::with_state(view, queue, key, stored, meter)
+    pub(super) fn new(
+        writer: TaskWriter<'a>,
+        queue: QueueId,
+        key: &'a str,
+        meter: &'a Meter,
+    ) -> Self {
+        let stored = writer.read().key_state(queue, key, meter);
+        KeyWriter::with_state(writer, queue, key, stored, meter)
     }
 
     /// Like [`new`](Self::new), for a caller that has just read the state of the key.
     pub(super) fn with_state(
-        view: &'a mut View,
+        writer: TaskWriter<'a>,
         queue: QueueId,
         key: &'a str,
         stored: Option<KeyState>,
@@ -168,9 +173,9 @@ impl<'a> KeyWriter<'a> {
         let mut state = stored.unwrap_or_default();
         if is_new {
             // Otherwise a key that keeps running empty would always seem to have waited longest.
-            state.last_start = view.head.tasks.next_sequence();
+            state.last_start = writer.tasks.next_sequence();
         }
-        KeyWriter { view, queue, key, state, is_new, meter }
+        KeyWriter { writer, queue, key, state, is_new, meter }
     }
 
     /// Follows a task from `old` to `new`. `None` means that it does not belong to the key.
@@ -182,11 +187,11 @@ impl<'a> KeyWriter<'a> {
                     self.state.oldest = new.number;
                 }
                 self.state.open += 1;
-                self.view.table.insert(open(new), Slice::new(&[]));
+                self.writer.db.storage.insert(open(new), Slice::new(&[]));
             }
             (Some(old), None) => {
                 self.state.open -= 1;
-                self.view.table.delete(open(old));
+                self.writer.db.storage.delete(open(old));
             }
             (Some(_), Some(_)) | (None, None) => {}
         }
@@ -216,7 +221,7 @@ impl<'a> KeyWriter<'a> {
     }
 
     fn count_start(&mut self) {
-        let tasks = &mut self.view.head.tasks;
+        let tasks = &mut *self.writer.tasks;
         self.state.leased += 1;
         self.state.last_start = tasks.next_sequence();
         let Some(rate) = tasks.queue(self.queue).limits().rate else { return };
@@ -225,18 +230,18 @@ impl<'a> KeyWriter<'a> {
         tasks.queue_mut(self.queue).recent_starts += 1;
         tasks.wake_by(self.queue, now_ms.saturating_add(rate.per_ms));
         let entry = keys::starts(self.queue).number(now_ms).number(self.state.last_start);
-        self.view.table.insert(entry.into(), self.key.into());
+        self.writer.db.storage.insert(entry, self.key.into());
     }
 
     /// Removes the `START` entry of a start that no longer counts towards the rate.
     pub(super) fn forget_start(&mut self, entry: Slice) {
         self.state.recent_starts -= 1;
-        self.view.head.tasks.queue_mut(self.queue).recent_starts -= 1;
-        self.view.table.delete(entry);
+        self.writer.tasks.queue_mut(self.queue).recent_starts -= 1;
+        self.writer.db.storage.delete(entry);
     }
 
     fn ready_entry(&self, position: Position) -> Slice {
-        keys::ready(self.queue, self.key).position(position).into()
+        keys::ready(self.queue, self.key).bytes(&position.to_bytes()).into()
     }
 
     fn add_ready(&mut self, task: ReadyTask) {
@@ -247,10 +252,10 @@ impl<'a> KeyWriter<'a> {
         // A task that comes after all of the front may also come after some of the rest.
         let belongs_to_rest = has_rest && index == front.len();
         front.insert(index, task);
-        if belongs_to_rest || front.len() > self.view.limits.max_tasks_in_key_record {
+        if belongs_to_rest || front.len() > self.writer.db.limits().max_tasks_in_key_record {
             let last = front.pop_back().expect("one was just added");
             let entry = self.ready_entry(last.position);
-            self.view.table.insert(entry, to_slice(&last));
+            self.writer.db.storage.insert(entry, to_slice(&last));
         }
     }
 
@@ -259,7 +264,7 @@ impl<'a> KeyWriter<'a> {
         let index = self.state.front.iter().position(|task| task.position == position);
         let Some(removed) = index.and_then(|index| self.state.front.remove(index)) else {
             let entry = self.ready_entry(position);
-            return self.view.table.delete(entry);
+            return self.writer.db.storage.delete(entry);
         };
         if self.state.front.is_empty() && self.state.ready > 0 {
             self.refill_front(position);
@@ -275,41 +280,41 @@ impl<'a> KeyWriter<'a> {
 
     /// Moves the tasks that follow `after` from their `READY` entries to the front.
     fn refill_front(&mut self, after: Position) {
-        let len = self.state.ready.min(self.view.limits.max_tasks_in_key_record);
+        let len = self.state.ready.min(self.writer.db.limits().max_tasks_in_key_record);
         self.meter.charge(SEEK_COST + len);
         let rest = keys::ready(self.queue, self.key);
         let from = self.ready_entry(after);
-        let entries: Vec<_> = keys::scan_from(self.view, &rest, &from).take(len).collect();
+        let entries: Vec<_> = self.writer.db.storage.scan_from(&rest, &from).take(len).collect();
         for (entry, task) in entries {
             self.state.front.push_back(decode(&task));
-            self.view.table.delete(entry);
+            self.writer.db.storage.delete(entry);
         }
     }
 
     /// Returns the key's position in the rotation, if it may start a task.
     pub(super) fn finish(self) -> Option<Position> {
-        let KeyWriter { view, queue, key, mut state, is_new, meter } = self;
+        let KeyWriter { writer, queue, key, mut state, is_new, meter } = self;
         meter.charge(3 * INDEX_ENTRY_COST);
-        let position = view.candidate(queue, key, &mut state, meter).map(|it| it.position);
+        let position = writer.read().candidate(queue, key, &mut state, meter).map(|it| it.position);
         if position != state.position {
-            let eligible_keys = &mut view.head.tasks.queue_mut(queue).eligible_keys;
+            let eligible_keys = &mut writer.tasks.queue_mut(queue).eligible_keys;
             if let Some(old) = state.position {
                 *eligible_keys -= 1;
-                view.table.delete(keys::rotation(queue).position(old).into());
+                writer.db.storage.delete(keys::rotation(queue).bytes(&old.to_bytes()));
             }
             if let Some(new) = position {
                 *eligible_keys += 1;
-                view.table.insert(keys::rotation(queue).position(new).into(), key.into());
+                writer.db.storage.insert(keys::rotation(queue).bytes(&new.to_bytes()), key.into());
             }
             state.position = position;
         }
-        let entry = keys::key_states(queue).text(key).into();
+        let entry = keys::key_states(queue).text(key);
         if state.open == 0 && state.recent_starts == 0 {
-            view.table.delete(entry);
+            writer.db.storage.delete(entry);
         } else if is_new {
-            view.table.insert(entry, to_slice(&state));
+            writer.db.storage.insert(entry, to_slice(&state));
         } else {
-            view.table.put(entry, to_slice(&state));
+            writer.db.storage.put(entry, to_slice(&state));
         }
         position
     }

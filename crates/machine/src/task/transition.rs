@@ -13,18 +13,15 @@ use quorate_definition::task::{self as declared, OutputError, TaskEvent};
 use quorate_replica::state_machine::Context;
 
 use super::command::Output;
-use super::invoke::invocation;
-use super::record::{Attempt, Task};
-use super::reply::Failure;
-use crate::apply::chart::{Event, Macrostep, Mode};
-use crate::apply::cost::MACROSTEP_BUDGET;
-use crate::apply::fire::{EvalContext, check_capacity, permit, scope};
-use crate::apply::limit::Occupancy;
-use crate::command::reason::{FieldSource, Reason};
-use crate::registry::Registry;
-use crate::store::View;
-use crate::store::event::Details;
-use crate::store::instance::{Cause, Loaded, StateChange};
+use super::record::Task;
+use super::{TaskReader, TaskWriter};
+use crate::chart::{
+    Cause, EventData, Macrostep, Mode, StateChange, check_capacity, invocation, permit, scope,
+};
+use crate::cost::MACROSTEP_BUDGET;
+use crate::error::{Failure, FieldSource, Reason};
+use crate::events::{Attempt, Details};
+use crate::instance::Instance;
 
 /// A transition that can be taken.
 pub(super) struct Decided {
@@ -55,8 +52,8 @@ pub(super) fn is_unhandled(reason: &Reason) -> bool {
 }
 
 /// The context for work that a command only happens to find overdue.
-pub(super) fn anonymous(context: &Context) -> Context {
-    context.clone().with_actor(None).with_request_id(None)
+pub(super) fn anonymous(entry: &Context) -> Context {
+    entry.clone().with_actor(None).with_request_id(None)
 }
 
 pub(super) fn done_event<'a>(
@@ -79,65 +76,64 @@ pub(super) fn done_event<'a>(
     })
 }
 
-impl View {
+impl TaskReader<'_> {
     /// Reads the instance of a task that is not cancelled.
-    pub(super) fn instance_of<'a>(&self, task: &'a Task, meter: &Meter) -> Loaded<'a> {
-        let machine = &self.head.machines[&self.head.tasks.queue(task.queue).machine];
-        self.load_indexed(machine, &task.instance, meter)
+    pub(super) fn instance_of<'a>(&self, task: &'a Task, meter: &Meter) -> Instance<'a> {
+        let machine = self.db.catalog.known(&self.tasks.queue(task.queue).machine);
+        self.db.load_indexed(machine, &task.instance, meter)
     }
 
     /// Decides `onDone`. A state without one takes an empty transition, so that the history and
     /// the feed still have the attempts and the output.
     pub(super) fn decide_done(
         &self,
-        context: &Context,
-        loaded: &Loaded<'_>,
+        entry: &Context,
+        instance: &Instance<'_>,
         task: &Task,
         output: &Output,
         meter: &Meter,
     ) -> Result<Decided, Refusal> {
-        let state = loaded.instance.tasks.state_of(task);
-        let invoke = invocation(&loaded.definition, state);
+        let state = instance.record.tasks.state_of(task);
+        let invoke = invocation(&instance.definition, state);
         let event = done_event(&invoke.task, output, meter).map_err(Refusal::Output)?;
         let empty = invoke.on_done.is_empty().then(Transition::default);
         let transitions = invoke.on_done.iter().chain(&empty);
-        self.decide(context, loaded, Cause::TaskDone(state), transitions, &event, meter)
+        self.decide(entry, instance, Cause::TaskDone(state), transitions, &event, meter)
             .map_err(Refusal::Transition)
     }
 
     /// Decides `onError`.
     pub(super) fn decide_error(
         &self,
-        context: &Context,
-        loaded: &Loaded<'_>,
+        entry: &Context,
+        instance: &Instance<'_>,
         task: &Task,
         failure: &Failure,
         meter: &Meter,
     ) -> Result<Decided, Reason> {
-        let state = loaded.instance.tasks.state_of(task);
-        let invoke = invocation(&loaded.definition, state);
+        let state = instance.record.tasks.state_of(task);
+        let invoke = invocation(&instance.definition, state);
         let event = invoke.task.error_event(failure.code(), &failure.message());
-        self.decide(context, loaded, Cause::TaskError(state), &invoke.on_error, &event, meter)
+        self.decide(entry, instance, Cause::TaskError(state), &invoke.on_error, &event, meter)
     }
 
     /// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
     /// If there is none, a real failure is reported rather than a guard that was merely false.
     pub(super) fn decide<'a>(
         &self,
-        context: &Context,
-        loaded: &Loaded<'_>,
+        entry: &Context,
+        instance: &Instance<'_>,
         cause: Cause,
         transitions: impl IntoIterator<Item = &'a Transition>,
         event: &TaskEvent<'_>,
         meter: &Meter,
     ) -> Result<Decided, Reason> {
-        let definition = &*loaded.definition;
+        let definition = &*instance.definition;
         meter.start_instance();
         let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
-        let occupancy = Occupancy { machine: &self.head.machines[definition.name()], view: self };
-        let eval = EvalContext::of(loaded, context, None, occupancy, meter);
+        let eval = self.db.eval_context(instance, entry, None, meter);
         let scope = scope(definition, &eval, &event.values);
-        let payload = Event { name: &event.name, fields: event.fields, values: &event.values };
+        let payload = EventData { name: &event.name, fields: event.fields, values: &event.values };
         let mut failure: Option<Reason> = None;
         let mut limited_in = None;
         for transition in transitions {
@@ -168,62 +164,63 @@ impl View {
             }
         }
         Err(failure.unwrap_or_else(|| Reason::NotHandled {
-            state: loaded.state_name().to_owned(),
+            state: instance.state_name().to_owned(),
             event: event.name.to_string(),
         }))
     }
 }
 
-impl Registry {
+impl TaskWriter<'_> {
     /// Fires the overdue timers of a task's instance, and returns the task as it is then. A state
     /// that has timed out must not start or finish its task just because timer entries are late.
     pub(super) fn after_timers(
         &mut self,
-        context: &Context,
+        entry: &Context,
         task: Task,
         meter: &Meter,
     ) -> Option<Task> {
-        if self.next_deadline().is_none_or(|(at_ms, _)| at_ms > context.timestamp_ms) {
+        let machine = &self.tasks.queue(task.queue).machine;
+        if !self.db.has_due_timer(machine, entry.timestamp_ms) {
             return Some(task);
         }
-        let machine = Arc::clone(&self.head.tasks.queue(task.queue).machine);
-        self.load_current(context, &machine, &task.instance, meter);
-        self.read_task(task.number, meter)
+        let machine = Arc::clone(machine);
+        self.instances(entry, meter).load_current(&machine, &task.instance);
+        self.read().read_task(task.number, meter)
     }
 
     /// Removes a task, and takes its `onDone` or `onError`.
     pub(super) fn end_task(
         &mut self,
-        context: &Context,
-        loaded: &mut Loaded<'_>,
+        entry: &Context,
+        instance: &mut Instance<'_>,
         task: &Task,
         attempts: Vec<Attempt>,
         Decided { cause, change, data }: Decided,
         meter: &Meter,
     ) {
-        self.view.write_task(Some(task), None, meter);
+        self.write_task(Some(task), None, meter);
         let outcome = if matches!(cause, Cause::TaskError(_)) {
             TaskOutcome::Failed
         } else {
-            self.view.head.tasks.queue_mut(task.queue).statistics.completed += 1;
+            self.tasks.queue_mut(task.queue).statistics.completed += 1;
             // Only an operator can complete a task that no worker holds.
             if task.grant().is_some() { TaskOutcome::Completed } else { TaskOutcome::Resolved }
         };
-        loaded.instance.tasks.remove(task);
-        let mut details = Details::of(context, Some(&data));
-        details.tasks = vec![self.ended_task(task, outcome, attempts)];
-        self.write_transition(context, loaded, (cause, change), details, meter);
+        instance.record.tasks.remove(task);
+        let mut details = Details::of(entry, Some(&data));
+        details.tasks = vec![self.read().ended_task(task, outcome, attempts)];
+        self.instances(entry, meter).write_transition(instance, cause, change, details);
     }
 
     /// Takes a transition that ends no task.
     pub(super) fn write_decided(
         &mut self,
-        context: &Context,
-        loaded: &mut Loaded<'_>,
+        entry: &Context,
+        instance: &mut Instance<'_>,
         Decided { cause, change, data }: Decided,
         meter: &Meter,
     ) {
-        let details = Details::of(context, Some(&data));
-        self.write_transition(context, loaded, (cause, change), details, meter);
+        let details = Details::of(entry, Some(&data));
+        self.instances(entry, meter).write_transition(instance, cause, change, details);
     }
 }

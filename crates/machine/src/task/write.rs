@@ -4,12 +4,13 @@
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;
 
-use super::keys::{self, Part, Position};
+use super::keys::{Part, Position};
 use super::record::{Phase, TIMED_STATUSES, Task};
-use super::reply::Failure;
 use super::rotation::{KeyState, KeyWriter};
-use crate::apply::cost::INDEX_ENTRY_COST;
-use crate::store::{View, to_slice};
+use super::{TaskWriter, keys};
+use crate::cost::INDEX_ENTRY_COST;
+use crate::error::Failure;
+use crate::storage::record::to_slice;
 
 impl Task {
     fn status_entry(&self) -> Slice {
@@ -26,29 +27,30 @@ impl Task {
     }
 }
 
-impl View {
+impl TaskWriter<'_> {
     /// Replaces a part of a task; no bytes remove it. The caller must then write `task`.
     pub(super) fn write_part(&mut self, task: &mut Task, part: Part, bytes: &[u8], meter: &Meter) {
         meter.charge(INDEX_ENTRY_COST + bytes.len() / COPY_BYTES_PER_UNIT);
-        let key = keys::part(part, task.number).into();
+        let key = keys::part(part, task.number);
         let old_len = std::mem::replace(&mut task.part_bytes[part as usize], bytes.len());
         match (old_len, bytes.len()) {
             (0, 0) => {}
-            (0, _) => self.table.insert(key, Slice::new(bytes)),
-            (_, 0) => self.table.delete(key),
-            (_, _) => self.table.put(key, Slice::new(bytes)),
+            (0, _) => self.db.storage.insert(key, Slice::new(bytes)),
+            (_, 0) => self.db.storage.delete(key),
+            (_, _) => self.db.storage.put(key, Slice::new(bytes)),
         }
     }
 
     /// Makes a task wait for an operator. The caller must then write `task`.
     pub(super) fn mark_failed(&mut self, task: &mut Task, failure: &Failure, meter: &Meter) {
-        task.phase = Phase::Failed { sequence: self.head.tasks.next_sequence() };
+        task.phase = Phase::Failed { sequence: self.tasks.next_sequence() };
         self.write_part(task, Part::Error, &to_slice(failure), meter);
     }
 
     /// Replaces the stored task `old` with `new`. `None` stands for a task that does not exist.
     pub(super) fn write_task(&mut self, old: Option<&Task>, new: Option<&Task>, meter: &Meter) {
-        let key_state = new.or(old).and_then(|task| self.key_state(task.queue, &task.key, meter));
+        let key_state =
+            new.or(old).and_then(|task| self.read().key_state(task.queue, &task.key, meter));
         self.write_task_of_key(old, new, key_state, meter);
     }
 
@@ -68,34 +70,30 @@ impl View {
 
         // The key changes if an operator retries a task whose key could not be evaluated.
         if let Some(old) = old.filter(|old| old.key != task.key) {
-            let mut key = KeyWriter::new(self, old.queue, &old.key, meter);
+            let mut key = KeyWriter::new(self.reborrow(), old.queue, &old.key, meter);
             key.update(Some(old), None);
             key.finish();
         }
-        let mut key = KeyWriter::with_state(self, task.queue, &task.key, key_state, meter);
+        let mut key =
+            KeyWriter::with_state(self.reborrow(), task.queue, &task.key, key_state, meter);
         key.update(old.filter(|old| old.key == task.key), new);
         let position = key.finish();
 
-        let old_size = old.map_or(0, Task::size);
-        let new_size = new.map_or(0, Task::size);
-        if old_size != new_size {
-            let machine = self.head.tasks.queue(task.queue).machine.clone();
-            self.head.resize(&machine, old_size, new_size);
-        }
-        if self.head.tasks.queue(task.queue).is_at_rest() {
-            self.head.tasks.set_due(task.queue, None);
+        self.db.quota.resize(old.map_or(0, Task::size), new.map_or(0, Task::size));
+        if self.tasks.queue(task.queue).is_at_rest() {
+            self.tasks.set_due(task.queue, None);
         }
         position
     }
 
     fn write_task_record(&mut self, old: Option<&Task>, new: Option<&Task>) {
         match (old, new) {
-            (None, Some(new)) => self.table.insert(keys::task(new.number).into(), to_slice(new)),
-            (Some(_), Some(new)) => self.table.put(keys::task(new.number).into(), to_slice(new)),
+            (None, Some(new)) => self.db.storage.insert(keys::task(new.number), to_slice(new)),
+            (Some(_), Some(new)) => self.db.storage.put(keys::task(new.number), to_slice(new)),
             (Some(old), None) => {
-                self.table.delete(keys::task(old.number).into());
+                self.db.storage.delete(keys::task(old.number));
                 for part in Part::ALL.into_iter().filter(|part| old.bytes_of(*part) > 0) {
-                    self.table.delete(keys::part(part, old.number).into());
+                    self.db.storage.delete(keys::part(part, old.number));
                 }
             }
             (None, None) => {}
@@ -104,25 +102,25 @@ impl View {
 
     fn index_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let Some(task) = new.or(old) else { return };
-        let queue = self.head.tasks.queue_mut(task.queue);
+        let queue = self.tasks.queue_mut(task.queue);
         if old.is_some_and(Task::is_cancelling) != new.is_some_and(Task::is_cancelling) {
             queue.cancellations_changed = queue.changed;
         }
         if let Some(old) = old {
             queue.count(&old.state, old.phase.status(), -1);
-            self.table.delete(old.status_entry());
+            self.db.storage.delete(old.status_entry());
             for entry in old.cancellation_entries().into_iter().flatten() {
-                self.table.delete(entry);
+                self.db.storage.delete(entry);
             }
         }
         if let Some(new) = new {
             queue.count(&new.state, new.phase.status(), 1);
-            self.table.insert(new.status_entry(), Slice::new(&[]));
+            self.db.storage.insert(new.status_entry(), Slice::new(&[]));
             for entry in new.cancellation_entries().into_iter().flatten() {
-                self.table.insert(entry, Slice::new(&[]));
+                self.db.storage.insert(entry, Slice::new(&[]));
             }
             if TIMED_STATUSES.contains(&new.phase.status()) {
-                self.head.tasks.wake_by(new.queue, new.phase.rank());
+                self.tasks.wake_by(new.queue, new.phase.rank());
             }
         }
     }

@@ -13,13 +13,14 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use quorate_api::time_zones::is_newer;
-use quorate_store::Table;
 use serde::{Deserialize, Serialize};
 
 pub use self::database::TimeZoneError;
 pub(crate) use self::zone::Zone;
-use crate::command::error::{CheckError, malformed};
-use crate::store::{View, encode, key};
+use crate::error::{CheckError, malformed};
+use crate::storage::Storage;
+use crate::storage::key::{Key, kind};
+use crate::storage::record::{encode, to_slice};
 
 /// The most zones in one update, each of which can cost a copy of its rules. There are about 600.
 const MAX_ZONES: usize = 2_000;
@@ -75,7 +76,7 @@ impl TimeZones {
         Ok(())
     }
 
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    fn to_bytes(&self) -> Vec<u8> {
         let mut record = Record { version: &self.version, names: BTreeMap::new() };
         for (name, zone) in &self.zones {
             record.names.entry(Arc::clone(zone)).or_default().push(name);
@@ -86,7 +87,7 @@ impl TimeZones {
     }
 
     /// Returns `None` unless `bytes` hold exactly one set of valid rules.
-    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<TimeZones> {
+    fn from_bytes(bytes: &[u8]) -> Option<TimeZones> {
         let (record, rest) = postcard::take_from_bytes::<Record<'_>>(bytes).ok()?;
         if !rest.is_empty() || !record.names.keys().all(|zone| zone.is_valid()) {
             return None;
@@ -98,11 +99,36 @@ impl TimeZones {
         Some(TimeZones { version: record.version.to_owned(), zones })
     }
 
-    /// Reads the rules that [`View::update_time_zones`] has stored.
-    pub(crate) fn load(table: &Table) -> io::Result<Arc<TimeZones>> {
-        let Some(bytes) = table.get(key::TIME_ZONES)? else { return Ok(Arc::default()) };
-        let zones = TimeZones::from_bytes(&bytes).map(Arc::new);
-        zones.ok_or_else(|| io::Error::other("the stored time zones are invalid, which is a bug"))
+    /// The release of the rules, or `None` if there are none.
+    pub(crate) fn release(&self) -> Option<&str> {
+        Some(self.version.as_str()).filter(|version| !version.is_empty())
+    }
+
+    /// Adopts the rules of `new` from `now_ms` on, if they are of a later release.
+    pub(crate) fn update(
+        self: &mut Arc<Self>,
+        storage: &mut Storage,
+        new: &TimeZones,
+        now_ms: u64,
+    ) {
+        if !is_newer(&new.version, &self.version) {
+            return;
+        }
+        let next_second = (now_ms / 1_000 + 1).cast_signed();
+        let current = Arc::make_mut(self);
+        current.version.clone_from(&new.version);
+        // A zone that the new release lacks keeps its rules, because instances may still use it.
+        for (name, rules) in &new.zones {
+            let zone = current.zones.entry(name.clone()).or_insert_with(|| Arc::clone(rules));
+            if *zone != *rules {
+                *zone = Arc::new(zone.followed_by(rules, next_second));
+            }
+        }
+        storage.put(Key::new(kind::TIME_ZONES), to_slice(current));
+    }
+
+    pub(crate) fn load(storage: &Storage) -> io::Result<Arc<TimeZones>> {
+        storage.load_metadata(&Key::new(kind::TIME_ZONES))
     }
 }
 
@@ -112,30 +138,16 @@ impl fmt::Debug for TimeZones {
     }
 }
 
-impl View {
-    /// The release of the time zone database that timers use, such as `2026f`, if there is one.
-    pub fn time_zone_version(&self) -> Option<&str> {
-        Some(self.head.time_zones.version.as_str()).filter(|version| !version.is_empty())
+/// Stored as the bytes of `to_bytes`, which has each set of rules only once.
+impl Serialize for TimeZones {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.serialize_bytes(&self.to_bytes())
     }
+}
 
-    /// Adopts `new` if it is a later release, so the order of concurrent updates does not matter.
-    ///
-    /// The past keeps the rules by which its timers have fired. Otherwise a late update could move
-    /// a local time that has fired already into the current period of a timer, and repeat it.
-    pub(crate) fn update_time_zones(&mut self, new: &TimeZones) {
-        if !is_newer(&new.version, &self.head.time_zones.version) {
-            return;
-        }
-        let next_second = (self.head.now_ms / 1_000 + 1).cast_signed();
-        let current = Arc::make_mut(&mut self.head.time_zones);
-        current.version.clone_from(&new.version);
-        // A zone that the new release lacks keeps its rules, because instances may still use it.
-        for (name, rules) in &new.zones {
-            let zone = current.zones.entry(name.clone()).or_insert_with(|| Arc::clone(rules));
-            if *zone != *rules {
-                *zone = Arc::new(zone.followed_by(rules, next_second));
-            }
-        }
-        self.table.put(key::TIME_ZONES.into(), current.to_bytes().into());
+impl<'de> Deserialize<'de> for TimeZones {
+    fn deserialize<D: serde::Deserializer<'de>>(source: D) -> Result<TimeZones, D::Error> {
+        let zones = TimeZones::from_bytes(&Vec::deserialize(source)?);
+        zones.ok_or_else(|| serde::de::Error::custom("invalid rules of time zones"))
     }
 }

@@ -3,18 +3,17 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_api::bulk::BulkCounts;
-use quorate_api::deletion::Deleted;
-use quorate_api::outcome::{Committed, Created, Ignored, Outcome, Rejection};
+use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus, TaskId, TaskStatus};
 use quorate_machine::{
-    AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, DefineOutcome, Defined,
-    Definition, DeliveryFailure, Etag, EvalError, EvalErrorKind, EventFilter, FailureKind,
-    FieldError, FieldErrorKind, FieldSource, Hash, InstanceState, Kind, LogPosition,
-    MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS, Migrated, Position, Principal,
-    ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester, SignatureError, SignedProposal,
-    TableChanged, TableOutcome, TimeZones, Transacted, Trigger, WebhookChange, WebhookSettings,
-    task,
+    AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, Committed, Created,
+    DefineOutcome, Defined, Definition, Deleted, DeliveryFailure, Etag, EvalError, EvalErrorKind,
+    EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource, Hash, Ignored,
+    InstanceState, Kind, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS,
+    Migrated, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester,
+    SignatureError, SignedProposal, TableChanged, TableOutcome, TimeZones, Transacted, Trigger,
+    WebhookChange, WebhookSettings, task,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -510,24 +509,19 @@ fn encodings_are_pinned() {
     insta::assert_snapshot!("replies", replies().iter().map(encoded).map(line).collect::<String>());
 }
 
-/// Skipping a field of a newer release would make this node apply a different command than its
-/// peers.
+/// Skipping a field of a newer release, or making one up, would make this node apply a different
+/// command than its peers.
 #[test]
-fn unknown_and_duplicate_fields_are_refused() {
-    let create = |extra: &[u8]| {
-        let fields = [b"\x0a\x03job\x12\x017", extra].concat();
-        Command::decode(
-            &[&[0x12, u8::try_from(fields.len()).unwrap()], &fields[..]].concat().into(),
-        )
-    };
+fn extra_and_missing_bytes_are_refused() {
+    let decode = |bytes: &'static [u8]| Command::decode(&Bytes::from_static(bytes));
     assert_eq!(
-        create(b""),
+        decode(b"\x01\x03job\x017\x00"),
         Ok(Command::Create { machine: "job".into(), id: "7".into(), context: None })
     );
-    assert!(create(b"\x22\x01x").is_err(), "unknown field");
-    assert!(create(b"\x0a\x01x").is_err(), "duplicate field");
-    assert!(Command::decode(&Bytes::from_static(b"\x7a\x00")).is_err(), "unknown command");
-    assert!(Command::decode(&Bytes::new()).is_err(), "no command");
+    assert!(decode(b"\x01\x03job\x017\x00\x00").is_err(), "unknown field");
+    assert!(decode(b"\x01\x03job\x017").is_err(), "missing field");
+    assert!(decode(b"\x7a\x00").is_err(), "unknown command");
+    assert!(decode(b"").is_err(), "no command");
 }
 
 #[test]
@@ -542,12 +536,9 @@ fn decoding_a_transaction_is_bounded() {
     assert!(Reply::decode(&encoded(&transacted(vec![transacted(Vec::new())])).into()).is_err());
 
     // 1 MiB of empty steps, which is the most that the input can be amplified.
-    let bytes = Bytes::from([&b"\x32\x80\x80\x40"[..], &b"\x0a\x00".repeat(1 << 19)].concat());
+    let bytes = Bytes::from([&b"\x06\x80\x80\x40"[..], &vec![0; 1 << 20]].concat());
     let allocated = allocation_counter::measure(|| {
-        assert_eq!(
-            Command::decode(&bytes).unwrap_err().to_string(),
-            "transaction has too many steps"
-        );
+        assert!(Command::decode(&bytes).is_err());
     });
     assert!(allocated.bytes_max < 32 << 20, "{} bytes", allocated.bytes_max);
 }
@@ -620,8 +611,8 @@ fn check_rejects_invalid_commands() {
 fn outcomes_have_the_json_that_every_interface_shows() {
     let json = |position: usize| {
         let outcome = match replies().swap_remove(position) {
-            Reply::Committed(committed) => Outcome::Committed(committed),
-            Reply::Ignored(ignored) => Outcome::Ignored(ignored),
+            Reply::Committed(committed) => Outcome::Committed(committed.into()),
+            Reply::Ignored(ignored) => Outcome::Ignored(ignored.into()),
             Reply::Rejected(rejected) => Outcome::Rejected(Rejection::from(rejected)),
             other => panic!("{other:?}"),
         };
@@ -660,8 +651,7 @@ fn corruption_never_decodes_to_the_original() {
         let differs = |bytes: Vec<u8>| T::decode(&bytes.into()).ok().as_ref() != Some(original);
         for (at, &old) in bytes.iter().enumerate() {
             assert!(differs(bytes[..at].to_vec()), "cut at {at}: {original:?}");
-            // In Protocol Buffers, every nonzero number is `true`.
-            for new in (0..=u8::MAX).filter(|&new| new != old && (old != 1 || new == 0)) {
+            for new in (0..=u8::MAX).filter(|&new| new != old) {
                 let mut corrupted = bytes.clone();
                 corrupted[at] = new;
                 assert!(differs(corrupted), "{new} at {at}: {original:?}");

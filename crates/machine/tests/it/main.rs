@@ -8,6 +8,7 @@
 )]
 
 mod apply;
+mod bounds;
 mod codec;
 mod documentation;
 mod model;

@@ -204,7 +204,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
             )
         }
         Reply::Committed(committed) => {
-            let quorate_api::outcome::Committed { from, event, to, revision, .. } = committed;
+            let quorate_machine::Committed { from, event, to, revision, .. } = committed;
             format!("{from} -{event}-> {to} r{revision}")
         }
         Reply::Ignored(ignored) => {

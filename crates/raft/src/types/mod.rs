@@ -9,6 +9,7 @@ mod id;
 pub mod level;
 pub mod mac;
 pub mod message;
+pub mod on_disk;
 pub mod snapshot;
 
 pub use format::FORMAT_VERSION;

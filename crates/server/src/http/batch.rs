@@ -34,6 +34,8 @@ use crate::service::{BatchKind, BatchLine, RequestContext, Service, parse_json};
 const CHUNK_BYTES: usize = 64 << 10;
 /// The maximum number of response lines in one frame.
 const MAX_FRAME_LINES: usize = 256;
+/// Enough for most response lines, so that a frame is not copied while it grows.
+const TYPICAL_RESPONSE_BYTES: usize = 192;
 /// How long the unread rest of a request is discarded.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -111,7 +113,7 @@ fn encode(
         ))
     });
     lines.ready_chunks(MAX_FRAME_LINES).map(|lines| {
-        let mut frame = Vec::new();
+        let mut frame = Vec::with_capacity(lines.len() * TYPICAL_RESPONSE_BYTES);
         for line in lines {
             // These types always serialize, and writing to a vector cannot fail.
             let _ = serde_json::to_writer(&mut frame, &line);

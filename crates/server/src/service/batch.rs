@@ -9,12 +9,13 @@
 //! An entry has a budget of work, so only the first lines of an expensive group may be applied. The
 //! others wait again, and go into a new group (ADR 71).
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use foldhash::{HashMap, HashSet};
 use futures_util::{Stream, StreamExt, stream};
 use quorate::{GroupCommand, MAX_GROUP_LEN, PendingGroup, ProposeError, Proposed};
 use quorate_api::access::Role;
@@ -107,8 +108,8 @@ enum Failure {
     Abandoned,
 }
 
-/// The place of one line in the order of responses.
-struct Slot {
+/// A line that waits for its turn in the order of responses.
+struct OpenLine {
     number: u64,
     /// Set if the line was refused before it entered the pipeline.
     refusal: Option<Result<Box<Rejection>>>,
@@ -145,25 +146,26 @@ impl Batch {
         self,
         input: impl Stream<Item = Result<BatchLine, E>> + Send + 'static,
     ) -> impl Stream<Item = Result<LineResponse, E>> + Send {
-        let (batch, (sender, slots)) = (Arc::new(self), mpsc::channel(MAX_OPEN_LINES));
+        let (batch, (sender, open_lines)) = (Arc::new(self), mpsc::channel(MAX_OPEN_LINES));
         // Reading needs its own task, because a client may send many lines before it reads.
         let reader = AbortOnDropHandle::new(tokio::spawn({
             let batch = Arc::clone(&batch);
             async move { batch.interrupt.guard(batch.read(input, sender)).await? }
         }));
         stream::try_unfold(
-            (batch, slots, reader, None),
-            |(batch, mut slots, reader, mut cutoff)| async move {
-                let Some(slot) = slots.recv().await else {
+            (batch, open_lines, reader, None),
+            |(batch, mut open_lines, reader, mut cutoff)| async move {
+                let Some(open_line) = open_lines.recv().await else {
                     return reader.await.map_err(ApiError::internal)?.map(|()| None);
                 };
-                let result = match batch.outcome(slot.number, slot.refusal, &mut cutoff).await {
-                    Ok(outcome) => LineResult::Outcome(outcome),
-                    Err(error) => LineResult::Problem(error.into_problem()),
-                };
+                let result =
+                    match batch.outcome(open_line.number, open_line.refusal, &mut cutoff).await {
+                        Ok(outcome) => LineResult::Outcome(outcome),
+                        Err(error) => LineResult::Problem(error.into_problem()),
+                    };
                 Ok(Some((
-                    LineResponse { line: slot.number, result },
-                    (batch, slots, reader, cutoff),
+                    LineResponse { line: open_line.number, result },
+                    (batch, open_lines, reader, cutoff),
                 )))
             },
         )
@@ -172,11 +174,11 @@ impl Batch {
     async fn read<E>(
         &self,
         input: impl Stream<Item = Result<BatchLine, E>>,
-        slots: mpsc::Sender<Slot>,
+        open_lines: mpsc::Sender<OpenLine>,
     ) -> Result<(), E> {
         let mut chunks = pin!(input.ready_chunks(MAX_CHUNK_LEN));
         while let Some(chunk) = chunks.next().await {
-            let Ok(permits) = slots.reserve_many(chunk.len()).await else { return Ok(()) };
+            let Ok(permits) = open_lines.reserve_many(chunk.len()).await else { return Ok(()) };
             let (arrived, mut end) = (Instant::now(), Ok(()));
             let (mut valid, mut open) = (Vec::new(), Vec::new());
             for line in chunk {
@@ -195,13 +197,13 @@ impl Batch {
                     Ok(Err(rejection)) => Some(Ok(Box::new(rejection))),
                     Err(error) => Some(Err(error)),
                 };
-                open.push(Slot { number, refusal, _reservation: reservation });
+                open.push(OpenLine { number, refusal, _reservation: reservation });
             }
-            // No await from here on: a submitted line must get its slot even if reading is cancelled.
+            // No await from here on: a submitted line must be queued for its response even if reading is cancelled.
             let mut pipeline = self.pipeline();
             pipeline.waiting.append(&mut valid);
             self.dispatch(&mut pipeline);
-            permits.zip(open).for_each(|(permit, slot)| permit.send(slot));
+            permits.zip(open).for_each(|(permit, open_line)| permit.send(open_line));
             end?;
         }
         Ok(())

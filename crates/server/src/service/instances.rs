@@ -60,7 +60,7 @@ impl Service {
         id: String,
     ) -> Result<Read<Instance>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.look_up(context, move |view| view.instance(&machine, &id)).await
+        self.look_up_recent(context, move |view| view.instance(&machine, &id)).await
     }
 
     pub(crate) async fn list_instances(
@@ -195,7 +195,7 @@ impl Service {
             let by = context.caller.as_ref().map(|caller| &*caller.name);
             tracing::warn!(target: "audit", machine, id, state, by, reason, "an instance was deleted by force");
         }
-        Ok(Deletion::Deleted(deleted))
+        Ok(Deletion::Deleted(deleted.into()))
     }
 
     /// A change that bypasses the definition needs an operator and a reason.

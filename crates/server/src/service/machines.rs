@@ -346,7 +346,7 @@ fn was_created(defined: &Defined) -> Result<bool> {
         DefineOutcome::ShareReached { held } => (
             ProblemCode::LimitReached,
             format!(
-                "you have added {held} definitions, which is your share of the cluster's limit"
+                "your {held} definitions and this one would exceed your share of the cluster's limits on their number and their memory"
             ),
             "delete machines that are no longer used".to_owned(),
         ),

@@ -40,6 +40,7 @@ mod monitoring;
 mod principals;
 mod proposals;
 mod read;
+mod read_rounds;
 mod storage;
 mod tasks;
 mod time_zones;
@@ -109,6 +110,7 @@ pub(crate) struct ServiceState {
     pending_proposals: Arc<Quota>,
     pub(crate) scans: FairSemaphore,
     lookups: FairSemaphore,
+    read_rounds: read_rounds::ReadRounds,
     parses: FairSemaphore,
     simulations: FairSemaphore,
     /// One at a time, so that an older view never overwrites the counters of a newer one.
@@ -149,6 +151,7 @@ impl Service {
             audit: AuditLog::default(),
             feed: Feed::new(node.clone(), Arc::clone(&memory)),
             telemetry: Arc::new(Telemetry::new(&node)),
+            read_rounds: read_rounds::ReadRounds::start(node.clone()),
             node,
             limits: config.limits.clone(),
             timeouts: config.timeouts.clone(),

@@ -1,6 +1,8 @@
 //! Reading the replicated state, and paging through lists.
 
+use std::io::ErrorKind;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
@@ -9,6 +11,7 @@ use quorate_api::header::{QUORATE_APPLIED, QUORATE_APPLIED_MS, QUORATE_CONTACT_M
 use quorate_api::problem::ProblemCode;
 use quorate_machine::{QueryError, Registry, View};
 
+use super::read_rounds::Views;
 use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::net::quota::{FairPermit, FairSemaphore};
@@ -115,10 +118,36 @@ impl Service {
         query: impl FnOnce(&View) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<Read<T>> {
         // The view comes first, so that no permit is held while a quorum confirms the read.
-        let Read { value: view, headers } =
-            self.read(context, |registry, _| Ok(registry.view())).await?;
+        let Read { value: views, headers } = self.views(context).await?;
         let permit = self.acquire(context, &self.lookups).await?;
-        Ok(Read { value: query::run(permit, move || query(&view)).await?, headers })
+        Ok(Read { value: query::run(permit, move || query(&views.complete)).await?, headers })
+    }
+
+    /// Like [`Service::look_up`], for a query whose data is usually in memory. It first runs on this
+    /// task, and moves to another thread only if it needs the disk.
+    pub(super) async fn look_up_recent<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        query: impl Fn(&View) -> Result<T, QueryError> + Send + 'static,
+    ) -> Result<Read<T>> {
+        let Read { value: views, headers } = self.views(context).await?;
+        match query(&views.nonblocking) {
+            Err(QueryError::Storage { kind: ErrorKind::WouldBlock, .. }) => {}
+            result => return Ok(Read { value: result?, headers }),
+        }
+        // Boxing the rare paths keeps this future small. It is copied several times for each request.
+        let permit = Box::pin(self.acquire(context, &self.lookups)).await?;
+        Ok(Read { value: query::run(permit, move || query(&views.complete)).await?, headers })
+    }
+
+    /// Returns the state, with the consistency and the timeout of the request.
+    async fn views(&self, context: &RequestContext) -> Result<Read<Arc<Views>>> {
+        if context.consistency == Consistency::Stale {
+            let stale = Box::pin(self.read(context, |registry, _| Ok(registry.view()))).await?;
+            return Ok(stale.map(Views::new));
+        }
+        let views = with_timeout(context.timeout, self.read_rounds.views()).await;
+        Ok(Read { value: views.unwrap_or(Err(ReadError::TimedOut))?, headers: HeaderMap::new() })
     }
 
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that

@@ -223,9 +223,9 @@ impl Service {
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other replies belong to other commands")]
 pub(super) fn accepted_outcome(reply: Reply) -> Result<Outcome> {
     match reply {
-        Reply::Created(created) => Ok(Outcome::Created(created)),
-        Reply::Committed(committed) => Ok(Outcome::Committed(committed)),
-        Reply::Ignored(ignored) => Ok(Outcome::Ignored(ignored)),
+        Reply::Created(created) => Ok(Outcome::Created(created.into())),
+        Reply::Committed(committed) => Ok(Outcome::Committed(committed.into())),
+        Reply::Ignored(ignored) => Ok(Outcome::Ignored(ignored.into())),
         _ => Err(ApiError::unexpected_reply()),
     }
 }

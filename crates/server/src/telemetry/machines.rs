@@ -29,7 +29,7 @@ impl MachineMetrics {
     /// Takes all values from `view`. This may read the disk. If that fails, the series of the
     /// states are absent until it succeeds again, because old values would mislead.
     pub(crate) fn update(&self, view: &View) -> Result<(), QueryError> {
-        let counters = view.counters().map(|(series, value)| (series.clone(), value)).collect();
+        let counters = view.counters();
         *self.counters.lock().unwrap_or_else(PoisonError::into_inner) = counters;
         let usage = view.state_usage();
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);

@@ -16,7 +16,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io, iter};
 
 use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::{Checkpoint, OnDisk, Snapshot};
+use quorate_raft::types::on_disk::{Checkpoint, OnDisk, Snapshot};
 
 use self::gaps::{GapCache, Range};
 use self::layer::{Entry, Hashed, Layer, Write};
@@ -42,7 +42,7 @@ const MAX_KEY_BYTES: usize = u16::MAX as usize;
 /// ```
 /// use std::path::Path;
 /// use quorate_raft::types::EntryId;
-/// use quorate_replica::state_machine::OnDisk;
+/// use quorate_raft::types::on_disk::OnDisk;
 /// use quorate_store::{MemoryStore, Table};
 ///
 /// let store = MemoryStore::new();
@@ -89,6 +89,19 @@ enum Base {
     Pinned(Arc<dyn Reader>),
 }
 
+/// Takes the place of the store in a [nonblocking](Table::set_nonblocking) table.
+struct WouldBlock;
+
+impl Reader for WouldBlock {
+    fn get(&self, _key: &[u8]) -> io::Result<Option<Slice>> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    fn records(&self, _from: &[u8], _to: &[u8]) -> Records<'_> {
+        Box::new(iter::once(Err(io::ErrorKind::WouldBlock.into())))
+    }
+}
+
 impl Table {
     /// Creates a table over `store`. It must be [opened](OnDisk::open) before it is used.
     ///
@@ -131,6 +144,14 @@ impl Table {
         self.tuning = tuning;
     }
 
+    /// Cuts the table off from its store. A read that needs more than what is in memory then fails with
+    /// [`io::ErrorKind::WouldBlock`]. Use this on a [view](Self::view).
+    pub fn set_nonblocking(&mut self) {
+        if !matches!(self.base, Base::Nothing) {
+            self.base = Base::Pinned(Arc::new(WouldBlock));
+        }
+    }
+
     /// Returns whether the table can take checkpoints. Views and in-memory tables cannot.
     pub fn is_on_disk(&self) -> bool {
         matches!(self.base, Base::Store(_))
@@ -141,7 +162,7 @@ impl Table {
     /// # Errors
     ///
     /// Fails if the store cannot be read or is damaged. In `apply` and `wake`, pass the error to
-    /// [`storage_failed`](quorate_replica::state_machine::storage_failed).
+    /// `quorate::storage_failed`.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
         if !is_valid(key) {
             return Ok(None);

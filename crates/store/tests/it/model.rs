@@ -6,7 +6,7 @@ use std::path::Path;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::{Checkpoint, OnDisk};
+use quorate_raft::types::on_disk::{Checkpoint, OnDisk};
 use quorate_store::{LsmStore, MemoryStore, Slice, Store, Table};
 
 type Model = BTreeMap<Slice, Slice>;

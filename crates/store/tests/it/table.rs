@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::OnDisk;
+use quorate_raft::types::on_disk::OnDisk;
 use quorate_store::{MemoryStore, Reader, Slice, Table};
 
 fn open(store: &MemoryStore, cache_bytes: u64) -> Table {

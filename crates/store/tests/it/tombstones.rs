@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::OnDisk;
+use quorate_raft::types::on_disk::OnDisk;
 use quorate_store::{MemoryStore, Slice, Table};
 
 const BACKLOG: u32 = 5_000;

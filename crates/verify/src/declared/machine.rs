@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::io;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Limits, LogPosition, Registry, StorageChange, Tuning};
+use quorate_machine::{Command, Limits, LogPosition, Registry, StorageChange};
 use quorate_replica::state_machine::{Codec, Context, OnDisk, Snapshot, StateMachine};
 use quorate_sim::rng::Rng;
 use quorate_sim::runner::tuning::{draw_limit, draw_table};
@@ -48,7 +48,7 @@ impl Settings {
             max_evictions: draw_limit(rng, 3, ordinary.max_evictions),
             max_units_per_group: draw_limit(rng, 100, 200),
             sweep_budget: draw_limit(rng, 1_000, ordinary.sweep_budget),
-            landmark_interval: draw_limit(rng, 8, ordinary.landmark_interval),
+            skip_pointer_interval: draw_limit(rng, 8, ordinary.skip_pointer_interval),
             // A key has a few tasks, which would never outgrow the ordinary limit.
             max_tasks_in_key_record: draw_limit(rng, 4, 2),
             ..ordinary
@@ -81,8 +81,7 @@ impl ObservedRegistry {
 
 impl ExtensionMachine for ObservedRegistry {
     fn tune(&mut self, rng: &mut Rng) {
-        let max_cached_deadlines = draw_limit(rng, 4, Tuning::default().max_cached_deadlines);
-        self.registry.set_tuning(Tuning { table: draw_table(rng), max_cached_deadlines });
+        self.registry.set_tuning(draw_table(rng));
     }
 
     fn apply(&mut self, context: &Context, command: &Bytes) -> Bytes {

@@ -266,7 +266,7 @@ fn the_history_names_a_matched_event_and_the_metrics_name_its_wildcard() {
     assert_eq!(chart.send("job.last"), "A -job.last-> A r5");
     let (event, from, to) = ("job.n0".into(), "A".into(), "A".into());
     assert_eq!(chart.history()[1], HistoryKind::Committed { event, from, to });
-    let counters = chart.driver.registry.counters().filter_map(|(series, count)| {
+    let counters = chart.driver.registry.counters().into_iter().filter_map(|(series, count)| {
         let Counted::Transitions { event, .. } = &series.counted else { return None };
         Some((event.to_string(), count))
     });

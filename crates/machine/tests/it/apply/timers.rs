@@ -21,7 +21,7 @@ impl Chart {
     }
 
     pub(super) fn failures(&self) -> Vec<String> {
-        let counters = self.driver.registry.counters().filter_map(|(series, count)| {
+        let counters = self.driver.registry.counters().into_iter().filter_map(|(series, count)| {
             let Counted::TimerFailures { state, timer } = &series.counted else { return None };
             Some(format!("{state} {timer} {count}"))
         });

@@ -26,7 +26,7 @@ fn with_jobs(ids: &[&str]) -> Driver {
 }
 
 fn counters(driver: &Driver) -> Vec<String> {
-    let line = |(Series { machine, counted }, value): (&Series, u64)| match counted {
+    let line = |(Series { machine, counted }, value): (Series, u64)| match counted {
         Counted::Transitions { from, event, to } => {
             format!("{machine} {from} {event} {to} {value}")
         }
@@ -35,7 +35,7 @@ fn counters(driver: &Driver) -> Vec<String> {
         }
         Counted::Rejections(code) => format!("{machine} {} {value}", code.as_str()),
     };
-    driver.registry.counters().map(line).collect()
+    driver.registry.counters().into_iter().map(line).collect()
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
         // This ends in `s99`, which sorts last.
         (0..states + 99).for_each(|_| drop(driver.line(&format!("propose m{machine}/a go"))));
     }
-    let values: Vec<_> = driver.registry.counters().map(|(_, value)| value).collect();
+    let values: Vec<_> = driver.registry.counters().into_iter().map(|(_, value)| value).collect();
     assert_eq!(values.len(), MAX_SERIES + 1);
     assert_eq!(values.iter().sum::<u64>(), (machines * (states + 99)) as u64);
     assert!(counters(&driver).contains(&"m0 (other) (other) (other) 10".to_owned()));

@@ -2,6 +2,7 @@
 
 mod failures;
 mod feed;
+mod large_contexts;
 mod metrics;
 mod principals;
 mod quota;

@@ -1,6 +1,7 @@
 //! Above the quota, new work is rejected and existing work can finish.
 
-use quorate_machine::{Command, Limits};
+use quorate_machine::Limits;
+use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver};
 use crate::support::Driver;
@@ -11,7 +12,7 @@ const LOOP: &str = r#"
     machine = "loop"
     version = 1
     initial = "A"
-    states.A = { timeout = "1ms", onTimeout = "A", on.end = "B" }
+    states.A = { timeout = "1ms", onTimeout = "A", on.end = "B", on.again = "A" }
     states.B.type = "final"
 "#;
 
@@ -43,69 +44,51 @@ fn the_quota_stops_new_work_until_instances_are_deleted() {
 }
 
 #[test]
-fn beyond_the_headroom_instances_can_only_finish() {
+fn above_the_quota_instances_can_finish_in_several_steps() {
     let mut driver = driver();
     driver.set_quota(20_000);
     fill(&mut driver);
-    let pay = |driver: &mut Driver, id| {
-        driver.line(&format!(r#"propose order/{id} pay data={{"amount":9}}"#))
-    };
-    let paid = (0..50).take_while(|id| pay(&mut driver, *id).starts_with("New -pay->")).count();
+    driver.set_quota(1);
     let used = driver.registry.storage().used_bytes;
-    assert!((22_000..22_200).contains(&used), "{paid} payments, {used} bytes");
-    assert!(pay(&mut driver, 49).starts_with("quota_exceeded"));
-    assert!(driver.line("propose order/49 ship").starts_with("no_transition"));
+    assert!(driver.line("propose order/0 ship").starts_with("no_transition"));
     assert_eq!(driver.registry.storage().used_bytes, used, "rejections are not recorded");
-    assert!(driver.line("propose order/49 cancel").starts_with("New -cancel->"));
-    assert!(driver.line("propose order/48 !Paid").starts_with("New -(force)->"));
+    assert!(driver.line(r#"propose order/0 pay data={"amount":9}"#).starts_with("New -pay->"));
+    assert!(driver.line("propose order/0 ship").starts_with("Paid -ship->"));
+    assert!(driver.line("create lifecycle/0").starts_with("quota_exceeded"), "in any machine");
     driver.clock_offset_ms += 60 * MINUTE_MS;
     driver.fire_timeouts();
     assert_eq!(driver.registry.count("order").unwrap().states["New"], 0);
 }
 
-/// The proposers of one machine must not be able to stop all other machines.
 #[test]
-fn a_small_machine_can_use_the_reserve_when_another_has_filled_the_cluster() {
+fn above_the_quota_a_caller_cannot_keep_an_instance_in_a_loop() {
     let mut driver = Driver::new(Limits::default());
-    driver.define(ORDER);
-    driver.set_quota(500_000);
-    fill(&mut driver);
-    let created = |id: &u32| driver.line(&format!("create lifecycle/{id}")).starts_with("created");
-    assert_eq!((0..100).take_while(created).count(), 3, "until it has a thousandth of the quota");
-    driver.apply(&Command::Delete {
-        machine: "lifecycle".into(),
-        id: "0".into(),
-        force: true,
-        etag: None,
-    });
-    driver.set_quota(400_000);
-    assert!(driver.line("create lifecycle/0").starts_with("quota_exceeded"));
-}
-
-/// Regression test: final transitions stored any amount of data, which took the state to 18 times
-/// the quota.
-#[test]
-fn beyond_the_headroom_an_instance_finishes_only_with_little_data() {
-    let mut driver = Driver::new(Limits::default());
-    driver.define(LOOP);
+    driver.define(&LOOP.replace("1ms", "1d"));
     driver.line("create loop/1");
-    driver.set_quota(1);
-    let end =
-        |bytes: usize| format!(r#"propose loop/1 end data={{"a":"{}"}}"#, "x".repeat(bytes - 8));
-    assert!(driver.line(&end(1_025)).starts_with("quota_exceeded"));
-    assert!(driver.line(&end(1_024)).starts_with("A -end->"));
+    let laps = |driver: &mut Driver| {
+        (0..10)
+            .take_while(|_| driver.line("propose loop/1 again").starts_with("A -again->"))
+            .count()
+    };
+    for (quota, expected) in [(1, 2), (u64::MAX, 10), (1, 2)] {
+        driver.set_quota(quota);
+        assert_eq!(laps(&mut driver), expected, "as many as there are states");
+    }
+    assert!(driver.line("propose loop/1 again").starts_with("quota_exceeded"));
+    assert!(driver.line("propose loop/1 !A").starts_with("A -(force)->"));
+    assert!(driver.line("propose loop/1 end").starts_with("A -end->"));
 }
 
 /// Regression test: a timeout of 1 ms that leads back to its state filled the disk.
 #[test]
-fn beyond_the_headroom_timeouts_follow_each_other_slowly() {
+fn above_the_quota_a_loop_of_timeouts_takes_one_step_a_minute() {
     let mut driver = Driver::new(Limits::default());
     driver.define(LOOP);
     driver.line("create loop/1");
-    for (quota, interval_ms) in [(u64::MAX, 1), (1, MINUTE_MS)] {
-        driver.set_quota(quota);
-        assert!(driver.line("propose loop/1 unknown").starts_with("unknown_event"));
-        let instance = driver.registry.instance("loop", "1").unwrap();
-        assert_eq!(instance.deadline_ms, Some(driver.now_ms() + interval_ms));
-    }
+    driver.set_quota(1);
+    let intervals = [(); 3].map(|()| {
+        driver.wake();
+        driver.registry.wake_at_ms().unwrap() - driver.now_ms()
+    });
+    assert_eq!(intervals, [1, 1, MINUTE_MS]);
 }

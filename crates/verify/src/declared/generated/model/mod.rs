@@ -41,6 +41,8 @@ type Outcome = Result<String, RejectionCode>;
 #[derive(Debug, Default)]
 pub(super) struct Model {
     limits: Limits,
+    /// The machine whose timers a timer entry has fired last.
+    last_timer_turn: Option<&'static str>,
     /// The index, the epoch and the timestamp of the current entry.
     index: u64,
     epoch: u64,

@@ -70,15 +70,28 @@ impl Model {
         self.instances.values().filter_map(Instance::due_ms).min()
     }
 
-    /// Fires the timers of as many instances as one entry may, the most overdue first.
+    /// Fires the timers of as many instances as one entry may. The machines take turns by name, and
+    /// each fires its most overdue instances, up to an equal part of what is left.
     pub(in crate::declared::generated) fn fire_all_timers(&mut self) {
         let due = self.instances.values().filter_map(|it| Some((it.due_ms()?, it.entered, it.key)));
         let mut due: Vec<_> = due.filter(|(due_ms, ..)| *due_ms <= self.now_ms).collect();
         due.sort();
-        self.count(TIMERS_LEFT, due.len() > self.limits.max_instances_per_timer_step);
-        due.truncate(self.limits.max_instances_per_timer_step);
-        for (.., key) in due {
-            self.fire_timers(key);
+        let mut machines: Vec<_> = due.iter().map(|(.., key)| key.machine).collect();
+        machines.sort_by_key(|name| (Some(*name) <= self.last_timer_turn, *name));
+        machines.dedup();
+
+        let mut room = self.limits.max_instances_per_timer_step;
+        self.count(TIMERS_LEFT, due.len() > room);
+        for (number, machine) in machines.iter().enumerate() {
+            if room == 0 {
+                break;
+            }
+            self.last_timer_turn = Some(machine);
+            let part = (room / (machines.len() - number)).max(1);
+            for (.., key) in due.iter().filter(|(.., key)| key.machine == *machine).take(part) {
+                room -= 1;
+                self.fire_timers(*key);
+            }
         }
     }
 

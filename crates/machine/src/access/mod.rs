@@ -1,0 +1,71 @@
+//! Who may do what: principals with their roles and keys, and the proposals that they sign.
+//!
+//! | key | value |
+//! |---|---|
+//! | `SIGNATURE` expiry time, hash of the text | the cluster id in a signed text that was applied |
+
+mod principals;
+mod replay;
+mod signed;
+
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+use serde::{Deserialize, Serialize};
+
+pub use self::principals::{
+    AccessChange, MAX_GRANTS, Principal, Principals, PublicKey, Requester, principal_of,
+};
+use self::replay::UsedSignatures;
+pub use self::signed::{MAX_SIGNED_BYTES, SignedProposal, Statement, verify_signature};
+use crate::error::{Applied, Reason, Rejected, SignatureError};
+use crate::instance::{Database, ProposeCommand};
+
+/// The metadata of access control. A clone is cheap.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Access {
+    pub(crate) principals: Principals,
+    used_signatures: UsedSignatures,
+}
+
+/// A signed proposal that may be applied.
+pub(crate) struct Authenticated {
+    /// The proposal, with the roles of its signer.
+    pub(crate) proposal: ProposeCommand,
+    pub(crate) signer: String,
+    pub(crate) public_key: [u8; 32],
+}
+
+impl Access {
+    /// Verifies a signed proposal, and remembers it so that it cannot be replayed.
+    ///
+    /// A rejection here is not recorded in the history of the instance, or anyone could fill that.
+    pub(crate) fn authenticate(
+        &mut self,
+        db: &mut Database,
+        entry: &Context,
+        signed: &SignedProposal,
+    ) -> Applied<Authenticated> {
+        let statement =
+            signed.parse().map_err(|error| Rejected::new(entry, "", Reason::invalid(&error)))?;
+        let verify = || {
+            let public_key = signed.verify(&statement, &self.principals)?;
+            if entry.request_id.as_ref() != Some(&statement.request_id()) {
+                return Err(SignatureError::OtherRequest);
+            }
+            self.used_signatures.check(db, &signed.text, &statement)?;
+            Ok(public_key)
+        };
+        let public_key = verify().map_err(|error| {
+            Rejected::new(entry, &statement.proposal.machine, Reason::Signature(error))
+        })?;
+        self.used_signatures.insert(db, &signed.text, &statement);
+        let mut proposal = statement.proposal;
+        proposal.roles = Some(self.principals.roles(&statement.by, &proposal.machine));
+        Ok(Authenticated { proposal, signer: statement.by, public_key })
+    }
+
+    /// Forgets some of the signatures that would be refused as expired anyway.
+    pub(crate) fn expire_signatures(&mut self, db: &mut Database, meter: &Meter) {
+        self.used_signatures.expire(db, meter);
+    }
+}

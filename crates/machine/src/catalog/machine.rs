@@ -1,0 +1,85 @@
+//! One machine and its versions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_definition::Definition;
+
+use crate::storage::broken_invariant;
+
+/// A number that stands for one version of one machine in keys. It is never reused.
+pub(crate) type DefinitionId = u32;
+
+/// A number that stands for a machine in keys: the id of its first version. A machine that is
+/// deleted and defined again gets a new one.
+pub(crate) type MachineId = DefinitionId;
+
+/// A machine. A clone is cheap.
+#[derive(Clone, Debug)]
+pub(crate) struct Machine {
+    id: MachineId,
+    /// The versions by number. There is at least one.
+    versions: Arc<BTreeMap<u64, Version>>,
+}
+
+/// One version of a machine.
+#[derive(Clone, Debug)]
+pub(crate) struct Version {
+    pub(crate) id: DefinitionId,
+    pub(crate) definition: Arc<Definition>,
+    /// The principal that added the version, if the command had an actor.
+    pub(super) author: Option<Arc<str>>,
+}
+
+impl Machine {
+    pub(super) fn new(first: Version) -> Machine {
+        let mut machine = Machine { id: first.id, versions: Arc::default() };
+        machine.add_version(first);
+        machine
+    }
+
+    pub(super) fn add_version(&mut self, version: Version) {
+        Arc::make_mut(&mut self.versions).insert(version.definition.version(), version);
+    }
+
+    pub(crate) fn id(&self) -> MachineId {
+        self.id
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        self.latest().name()
+    }
+
+    pub(crate) fn latest_version(&self) -> &Version {
+        self.versions.last_key_value().expect("a machine has at least one version").1
+    }
+
+    /// The definition of the newest version.
+    pub(crate) fn latest(&self) -> &Arc<Definition> {
+        &self.latest_version().definition
+    }
+
+    pub(crate) fn version(&self, number: u64) -> Option<&Version> {
+        self.versions.get(&number)
+    }
+
+    /// Looks up a version that is known to exist, for example because it has instances.
+    pub(crate) fn known_version(&self, number: u64) -> &Version {
+        self.version(number).unwrap_or_else(|| broken_invariant("a version is missing"))
+    }
+
+    /// The definition of a version that is known to exist.
+    pub(crate) fn definition(&self, number: u64) -> &Arc<Definition> {
+        &self.known_version(number).definition
+    }
+
+    /// All versions, oldest first.
+    pub(crate) fn versions(&self) -> impl DoubleEndedIterator<Item = &Version> + ExactSizeIterator {
+        self.versions.values()
+    }
+
+    /// The oldest version whose number is at least `number`.
+    pub(crate) fn version_from(&self, number: u64) -> Option<&Version> {
+        self.versions.range(number..).next().map(|(_, version)| version)
+    }
+}

@@ -1,0 +1,220 @@
+//! The definitions of all machines, in all their versions.
+//!
+//! | key | value |
+//! |---|---|
+//! | `DEFINITION` id | a definition in canonical form, with its author |
+//!
+//! Definitions stay in memory in compiled form. `define` decides whether there is room for another.
+
+mod define;
+mod machine;
+
+use std::io;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use quorate_definition::{Definition, did_you_mean};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::define::verify_and_parse;
+pub use self::define::{DefineOutcome, Defined, MAX_DEFINITION_BYTES};
+pub(crate) use self::machine::{DefinitionId, Machine, MachineId, Version};
+use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
+use crate::storage::key::{Feature, Key, kind};
+use crate::storage::record::{to_slice, try_decode};
+use crate::storage::{SharedMap, Storage, broken_invariant, inconsistent};
+
+/// All machines.
+#[derive(Clone, Debug)]
+pub(crate) struct Catalog {
+    machines: SharedMap<Arc<str>, Machine>,
+    next_id: DefinitionId,
+    /// What all definitions take, and what those of each principal take.
+    total: Usage,
+    by_author: SharedMap<Arc<str>, Usage>,
+}
+
+/// What some definitions take of the limits.
+#[derive(Copy, Clone, Debug, Default)]
+struct Usage {
+    definitions: usize,
+    /// The sum of their footprints.
+    memory_bytes: u64,
+    /// The size of their canonical forms.
+    stored_bytes: u64,
+}
+
+impl Usage {
+    fn add(&mut self, definition: &Definition) {
+        self.definitions += 1;
+        self.memory_bytes += definition.footprint();
+        self.stored_bytes += definition.canonical_json().len() as u64;
+    }
+
+    fn remove(&mut self, definition: &Definition) {
+        self.definitions -= 1;
+        self.memory_bytes -= definition.footprint();
+        self.stored_bytes -= definition.canonical_json().len() as u64;
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Metadata {
+    next_id: DefinitionId,
+}
+
+#[derive(Serialize, Deserialize)]
+struct DefinitionRecord<'a> {
+    id: DefinitionId,
+    author: Option<&'a str>,
+    canonical_json: &'a str,
+}
+
+fn definition_key(id: DefinitionId) -> Key {
+    Key::new(kind::DEFINITION).bytes(&id.to_be_bytes())
+}
+
+impl Catalog {
+    /// Returns a catalog with only the built-in machine.
+    pub(crate) fn new() -> Catalog {
+        let mut catalog = Catalog {
+            machines: SharedMap::default(),
+            next_id: 1,
+            total: Usage::default(),
+            by_author: SharedMap::default(),
+        };
+        let definition = Arc::new(Definition::lifecycle());
+        catalog.insert(Version { id: 0, definition, author: None });
+        catalog
+    }
+
+    pub(crate) fn load(storage: &Storage) -> io::Result<Catalog> {
+        let mut catalog = Catalog::new();
+        let metadata: Metadata = storage.load_metadata(&Feature::Catalog.key())?;
+        catalog.next_id = catalog.next_id.max(metadata.next_id);
+        let prefix = Key::new(kind::DEFINITION);
+        for entry in storage.table.range(&prefix, &prefix.end()) {
+            let (_, bytes) = entry?;
+            let stored: DefinitionRecord<'_> = try_decode(&bytes).map_err(inconsistent)?;
+            let definition = Definition::from_canonical_json(stored.canonical_json)
+                .map_err(|error| inconsistent(error.detail))?;
+            catalog.insert(Version {
+                id: stored.id,
+                definition: Arc::new(definition),
+                author: stored.author.map(Arc::from),
+            });
+        }
+        Ok(catalog)
+    }
+
+    pub(crate) fn save(&self, storage: &mut Storage) {
+        storage.put(Feature::Catalog.key(), to_slice(&Metadata { next_id: self.next_id }));
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Machine> {
+        self.machines.get(name)
+    }
+
+    /// Looks up a machine that is known to exist, for example because it has instances.
+    pub(crate) fn known(&self, name: &str) -> &Machine {
+        self.get(name).unwrap_or_else(|| broken_invariant("a machine is missing"))
+    }
+
+    /// Looks up a machine for a query.
+    pub(crate) fn find(&self, name: &str) -> Result<&Machine, QueryError> {
+        self.get(name).ok_or_else(|| {
+            let names = self.machines().take(MAX_SUGGESTION_CANDIDATES).map(Machine::name);
+            let suggestion = did_you_mean(name, names).map(str::to_owned);
+            QueryError::MachineNotFound { machine: name.to_owned(), suggestion }
+        })
+    }
+
+    /// Looks up a definition for a query, by default the newest version.
+    pub(crate) fn find_definition(
+        &self,
+        name: &str,
+        version: Option<u64>,
+    ) -> Result<&Arc<Definition>, QueryError> {
+        let machine = self.find(name)?;
+        let Some(version) = version else { return Ok(machine.latest()) };
+        let found = machine.version(version).ok_or_else(|| QueryError::UnknownVersion {
+            machine: name.to_owned(),
+            version,
+            latest: machine.latest().version(),
+        });
+        found.map(|version| &version.definition)
+    }
+
+    /// All machines, sorted by name.
+    pub(crate) fn machines(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.values()
+    }
+
+    /// The machines whose name is greater than `after`, sorted by name.
+    pub(crate) fn machines_after<'a>(
+        &'a self,
+        after: &'a str,
+    ) -> impl Iterator<Item = &'a Machine> {
+        let bounds = (Bound::Excluded(after), Bound::Unbounded);
+        self.machines.range::<str, _>(bounds).map(|(_, machine)| machine)
+    }
+
+    /// The number of definitions. Each version counts.
+    pub(crate) fn definition_count(&self) -> usize {
+        self.total.definitions
+    }
+
+    /// What the definitions add to the storage quota, in bytes.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.total.stored_bytes
+    }
+
+    /// Adds a version that [`check`](Self::check) has found to be new.
+    pub(crate) fn add(
+        &mut self,
+        storage: &mut Storage,
+        definition: &Arc<Definition>,
+        author: Option<&str>,
+    ) {
+        let id = self.next_id;
+        self.next_id += 1;
+        let stored = DefinitionRecord { id, author, canonical_json: definition.canonical_json() };
+        storage.insert(definition_key(id), to_slice(&stored));
+        self.insert(Version {
+            id,
+            definition: Arc::clone(definition),
+            author: author.map(Arc::from),
+        });
+    }
+
+    fn insert(&mut self, version: Version) {
+        self.total.add(&version.definition);
+        if let Some(author) = &version.author {
+            let mut held = self.by_author.get(author).copied().unwrap_or_default();
+            held.add(&version.definition);
+            self.by_author.insert_mut(Arc::clone(author), held);
+        }
+        let name = version.definition.shared_name();
+        match self.machines.get_mut(&name) {
+            Some(machine) => machine.add_version(version),
+            None => self.machines.insert_mut(name, Machine::new(version)),
+        }
+    }
+
+    /// Removes a machine that exists, with all its versions.
+    pub(crate) fn remove(&mut self, storage: &mut Storage, name: &str) -> Machine {
+        let machine = self.known(name).clone();
+        self.machines.remove_mut(name);
+        for version in machine.versions() {
+            storage.delete(definition_key(version.id));
+            self.total.remove(&version.definition);
+            let Some(author) = &version.author else { continue };
+            let held = self.by_author.get_mut(author).expect("the definition was counted");
+            held.remove(&version.definition);
+            if held.definitions == 0 {
+                self.by_author.remove_mut(author);
+            }
+        }
+        machine
+    }
+}

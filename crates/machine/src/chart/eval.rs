@@ -1,0 +1,91 @@
+//! The inputs of a decision.
+
+use quorate_definition::expr::{Data, Scope};
+use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, StateId, check_event, check_path};
+use serde::{Deserialize, Serialize};
+
+use super::limit::Occupancy;
+use crate::error::{CheckError, malformed};
+use crate::time_zone::TimeZones;
+
+/// The event or the target state of a proposal.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Trigger {
+    /// The name of the proposed event.
+    Event(String),
+    /// A target state. The events that lead there are tried in name order, and the first that
+    /// succeeds is used.
+    State(String),
+    /// A target state that is set even if no transition leads there.
+    Force(String),
+}
+
+impl Trigger {
+    pub(crate) fn check(&self) -> Result<(), CheckError> {
+        match self {
+            Trigger::Event(name) => check_event(name).map_err(malformed("event")),
+            Trigger::State(name) | Trigger::Force(name) => {
+                check_path(name).map_err(malformed("to"))
+            }
+        }
+    }
+}
+
+/// The inputs for deciding a proposal: the instance, the caller and the time.
+#[derive(Copy, Clone, Debug)]
+pub struct EvalContext<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) state: StateId,
+    pub(crate) revision: u64,
+    pub(crate) context: &'a [Data],
+    pub(crate) actor: Option<&'a str>,
+    /// The roles of the caller. `None`: every role.
+    pub(crate) roles: Option<&'a [String]>,
+    pub(crate) now_ms: u64,
+    pub(crate) created_ms: u64,
+    pub(crate) meter: &'a Meter,
+    pub(crate) zones: &'a TimeZones,
+    /// The other instances of the machine, needed to check a state's limit on its number of
+    /// instances.
+    pub(crate) occupancy: Option<&'a dyn Occupancy>,
+}
+
+impl<'a> EvalContext<'a> {
+    /// Returns the context of an instance with no id and no fields, at time 0, for a caller that
+    /// has every role. It lets you try a definition without a registry.
+    pub fn at(state: StateId, revision: u64, meter: &'a Meter) -> EvalContext<'a> {
+        EvalContext {
+            id: "",
+            state,
+            revision,
+            context: &[],
+            actor: None,
+            roles: None,
+            now_ms: 0,
+            created_ms: 0,
+            meter,
+            zones: TimeZones::none(),
+            occupancy: None,
+        }
+    }
+}
+
+/// What an expression can read. `event` has the values of the event's payload.
+pub(crate) fn scope<'a>(
+    definition: &'a Definition,
+    eval: &EvalContext<'a>,
+    event: &'a [Data],
+) -> Scope<'a> {
+    let EvalContext { id, state, context, actor, now_ms, created_ms, meter, .. } = *eval;
+    Scope {
+        context,
+        event,
+        state: definition.state_name(state),
+        id,
+        actor,
+        now_ms,
+        created_ms,
+        meter,
+    }
+}

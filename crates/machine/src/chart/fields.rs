@@ -1,0 +1,102 @@
+//! The context that an instance gets when it is created or migrated.
+
+use quorate_definition::expr::{Data, Expression, Scope};
+use quorate_definition::field::{self, Field, FieldErrorKind, check_size, read_values};
+use quorate_definition::meter::FIELD_COST;
+use quorate_definition::{Definition, Migration};
+
+use super::eval::EvalContext;
+use super::payload::read_object;
+use crate::error::{FieldSource, Reason};
+
+/// Reads the context of a new instance from the JSON object `given`, and fills in the defaults.
+pub(crate) fn initial_context(
+    definition: &Definition,
+    given: Option<&str>,
+    eval: &EvalContext<'_>,
+) -> Result<Vec<Data>, Reason> {
+    let EvalContext { id, state, actor, now_ms, created_ms, meter, .. } = *eval;
+    let mut values = read_values(definition.context(), &read_object(given, meter)?, meter)
+        .map_err(|error| Reason::InvalidField { source: FieldSource::Context, error })?;
+    let state = definition.state_name(state);
+    let scope = Scope { context: &[], event: &[], state, id, actor, now_ms, created_ms, meter };
+    compute_defaults(definition.context(), &mut values, &scope, &FieldSource::Context)?;
+    Ok(values)
+}
+
+/// Evaluates the `defaultExpr` of each field that has one and is not set.
+fn compute_defaults(
+    fields: &[Field],
+    values: &mut [Data],
+    scope: &Scope<'_>,
+    source: &FieldSource,
+) -> Result<(), Reason> {
+    let mut has_changed = false;
+    for (index, field) in fields.iter().enumerate() {
+        if let (Some(default), Data::Null) = (&field.computed_default, &values[index]) {
+            values[index] = compute(field, default, &Scope { context: values, ..*scope }, source)?;
+            has_changed = true;
+        }
+    }
+    if has_changed {
+        scope.meter.charge(field::size_cost(values));
+        check_size(fields, values)
+            .map_err(|error| Reason::InvalidField { source: source.clone(), error })?;
+    }
+    Ok(())
+}
+
+fn compute(
+    field: &Field,
+    expression: &Expression,
+    scope: &Scope<'_>,
+    source: &FieldSource,
+) -> Result<Data, Reason> {
+    let value = expression.eval_optional(scope);
+    let value = value.map_err(|error| Reason::eval_failed(expression, error))?;
+    let invalid = |error| Reason::InvalidField { source: source.clone(), error };
+    field.accept(value, scope.meter).map_err(invalid)
+}
+
+/// Returns the index of the field of `old` whose value `field` takes over in a migration.
+pub(crate) fn predecessor(old: &Definition, field: &Field) -> Option<usize> {
+    let index = field::position(old.context(), &field.name)?;
+    field.kind.continues(&old.context()[index].kind).then_some(index)
+}
+
+/// Converts the context in `scope` from the version `old` to `new`, following `rules`.
+pub(crate) fn migrated_context(
+    old: &Definition,
+    new: &Definition,
+    rules: Option<&Migration>,
+    scope: &Scope<'_>,
+) -> Result<Box<[Data]>, Reason> {
+    let (meter, source) = (scope.meter, FieldSource::Migration);
+    let invalid = |error| Reason::InvalidField { source: FieldSource::Migration, error };
+    let inherited = |field: &Field| {
+        meter.charge(FIELD_COST);
+        let value = predecessor(old, field).map(|index| &scope.context[index]);
+        Some(field.inherit(value.filter(|value| **value != Data::Null)?.clone(), meter))
+    };
+    let (readable, assign) = rules.map_or((&[][..], &[][..]), |it| (&it.readable, &it.assign));
+    let read = |field: &Field| inherited(field).and_then(Result::ok).or(field.default.clone());
+    let readable: Vec<Data> = readable.iter().map(|it| read(it).unwrap_or(Data::Null)).collect();
+    let value = |(index, field): (usize, &Field)| {
+        if let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == index) {
+            return compute(field, value, &Scope { context: &readable, ..*scope }, &source);
+        }
+        match (inherited(field), &field.default) {
+            // If the old value is invalid in the new version, fail instead of silently using the
+            // default.
+            (Some(value), _) => value.map_err(invalid),
+            (None, Some(default)) => Ok(default.clone()),
+            (None, None) if field.computed_default.is_some() => Ok(Data::Null),
+            (None, None) => Err(invalid(field.error(FieldErrorKind::Missing(field.kind.kind())))),
+        }
+    };
+    let mut context = new.context().iter().enumerate().map(value).collect::<Result<Box<_>, _>>()?;
+    meter.charge(field::size_cost(&context));
+    check_size(new.context(), &context).map_err(invalid)?;
+    compute_defaults(new.context(), &mut context, scope, &source)?;
+    Ok(context)
+}

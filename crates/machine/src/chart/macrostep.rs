@@ -1,0 +1,370 @@
+//! The statechart interpreter: what follows from taking a transition.
+//!
+//! This is the algorithm of [SCXML, appendix D], whose names the comments give. Without parallel
+//! regions, the active states are one leaf and its ancestors, so its sets become paths in the tree.
+//!
+//! A *microstep* takes one transition: it exits states from the leaf upwards, applies the
+//! transition's assignments, and enters states downwards. A *macrostep* is one microstep for an
+//! event or a timer, followed by those for `always` and `onDone` until the instance is at rest.
+//! Nothing is written here: the result is a [`StateChange`], so a macrostep that fails has no
+//! effect.
+//!
+//! [SCXML, appendix D]: https://www.w3.org/TR/scxml/#AlgorithmforSCXMLInterpretation
+
+use std::collections::VecDeque;
+
+use quorate_api::outcome::RejectionCode;
+use quorate_definition::expr::Data;
+use quorate_definition::field::{self, Field, check_size};
+use quorate_definition::meter::ITEMS_PER_UNIT;
+use quorate_definition::{Assignments, Definition, Schedule, State, StateId, Transition};
+
+use super::change::StateChange;
+use super::eval::{EvalContext, scope};
+use super::limit::{Occupant, admit};
+use super::repeat::{Recurrence, is_unchanged};
+use super::running::Timers;
+use crate::chart::timers;
+use crate::cost::{MACROSTEP_BUDGET, TRANSITION_COST};
+use crate::error::{FieldSource, MAX_MICROSTEPS, Reason};
+
+/// A proposed event with its validated payload.
+#[derive(Copy, Clone, Debug, Default)]
+pub(crate) struct EventData<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) fields: &'a [Field],
+    pub(crate) values: &'a [Data],
+}
+
+impl EventData<'_> {
+    /// Returns the values for expressions that serve several events, and were therefore parsed with
+    /// other `fields` than this one has. Only `type` can be missing, or of another type.
+    pub(crate) fn project(&self, fields: &[Field]) -> Vec<Data> {
+        let value = |field: &Field| match field::position(self.fields, &field.name) {
+            Some(index) if self.fields[index].kind == field.kind => self.values[index].clone(),
+            Some(_) | None => Data::String(self.name.into()),
+        };
+        fields.iter().map(value).collect()
+    }
+}
+
+/// How much of a chart a macrostep runs.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Mode {
+    /// Everything, and any failure is reported to the caller.
+    Proposed,
+    /// As `Proposed`, but a timer whose expression fails expires at once, because there is nobody
+    /// to tell.
+    Timed,
+    /// Only the states and their timers change. This cannot fail.
+    Forced,
+}
+
+/// A macrostep in progress.
+pub(crate) struct Macrostep<'a> {
+    definition: &'a Definition,
+    /// The instance before the macrostep.
+    eval: &'a EvalContext<'a>,
+    mode: Mode,
+    /// The result so far. `change.to` is the current leaf.
+    change: StateChange,
+    /// The parents whose final child was entered (`internalQueue`).
+    done: VecDeque<StateId>,
+    /// The number of tables of assignments that were applied.
+    tables: usize,
+    /// The reading of the meter at which the macrostep is given up.
+    max_spent: usize,
+}
+
+impl<'a> Macrostep<'a> {
+    pub(crate) fn new(definition: &'a Definition, eval: &'a EvalContext<'a>, mode: Mode) -> Self {
+        let change = StateChange {
+            to: eval.state,
+            context: None,
+            exited: None,
+            started: Timers::default(),
+            event_name: None,
+        };
+        let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
+        Macrostep { definition, eval, mode, change, done: VecDeque::new(), tables: 0, max_spent }
+    }
+
+    /// Takes a transition for an event. Its assignments read `values` as `event`.
+    pub(crate) fn propose(
+        mut self,
+        transition: &Transition,
+        event: EventData<'_>,
+        values: &[Data],
+    ) -> Result<StateChange, Reason> {
+        // Unlike in SCXML, a global transition leaves its target alone if that is active.
+        let is_active = |target: &StateId| self.definition.is_within(self.change.to, *target);
+        let source = transition
+            .source
+            .or_else(|| transition.target.filter(|_| !transition.reenter).filter(is_active));
+        self.microstep(source, transition, event, values)?;
+        self.finish()
+    }
+
+    /// Takes the transition of a timer.
+    pub(crate) fn expire(mut self, transition: &Transition) -> Result<StateChange, Reason> {
+        self.microstep(transition.source, transition, EventData::default(), &[])?;
+        self.finish()
+    }
+
+    /// Goes on as if the leaf had just been entered, for an instance that has migrated into it.
+    pub(crate) fn resume(mut self) -> Result<StateChange, Reason> {
+        let leaf = self.definition.node(self.change.to);
+        self.done.extend(leaf.parent.filter(|_| leaf.is_final));
+        self.finish()
+    }
+
+    /// Takes `always` and `onDone` transitions until none is enabled (`mainEventLoop`).
+    fn finish(mut self) -> Result<StateChange, Reason> {
+        let (mut steps, mut has_changed) = (0, true);
+        while self.mode != Mode::Forced && !self.definition.is_final(self.change.to) {
+            let always = if has_changed { self.select_always()? } else { None };
+            let transition = match always {
+                Some(transition) => transition,
+                None if self.done.is_empty() => break,
+                None => match self.select_done()? {
+                    Some(transition) => transition,
+                    None => continue,
+                },
+            };
+            if steps == MAX_MICROSTEPS {
+                let state = self.definition.state_name(self.change.to).to_owned();
+                return Err(Reason::Unsettled { state });
+            }
+            steps += 1;
+            let before = (self.change.to, self.tables);
+            self.microstep(transition.source, transition, EventData::default(), &[])?;
+            // As in XState, an `always` that changes nothing is not taken again.
+            has_changed = always.is_none() || before != (self.change.to, self.tables);
+        }
+        if let Some(context) = &self.change.context {
+            check_size(self.definition.context(), context).map_err(invalid_assignment)?;
+        }
+        self.schedule_repeating_timers()?;
+        Ok(self.change)
+    }
+
+    /// Starts the repeating timers whose state was entered, or whose schedule has changed. This
+    /// comes last, because they follow the context with which the instance comes to rest.
+    fn schedule_repeating_timers(&mut self) -> Result<(), Reason> {
+        let definition = self.definition;
+        for id in definition.timers(self.change.to) {
+            let Schedule::Repeat(repeat) = &definition.timer(id).schedule else { continue };
+            let new = Recurrence::of(definition, &self.current(), repeat);
+            let was_entered = self.change.started.find(id).is_some();
+            if !was_entered && is_unchanged(&Recurrence::of(definition, self.eval, repeat), &new) {
+                continue;
+            }
+            let running = match new {
+                Ok(new) => new.start(id, self.eval.now_ms, self.eval.meter),
+                Err(reason) if self.mode == Mode::Proposed => return Err(reason),
+                Err(_) => timers::failed(self.eval, id),
+            };
+            self.change.started.extend([running]);
+        }
+        Ok(())
+    }
+
+    /// Finds the innermost `always` transition that is enabled (`selectEventlessTransitions`).
+    fn select_always(&self) -> Result<Option<&'a Transition>, Reason> {
+        for state in self.definition.active(self.change.to).filter(|it| !it.always.is_empty()) {
+            if let Some(transition) = self.first_enabled(&state.always)? {
+                return Ok(Some(transition));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Handles the oldest done event. It is lost if an `always` has left its state meanwhile.
+    fn select_done(&mut self) -> Result<Option<&'a Transition>, Reason> {
+        let is_active = |parent: &StateId| self.definition.is_within(self.change.to, *parent);
+        let parent = self.done.pop_front().filter(is_active);
+        parent.map_or(Ok(None), |parent| self.first_enabled(&self.definition.node(parent).on_done))
+    }
+
+    /// A guard that fails counts as false (SCXML, section 5.9.1), unless it is too expensive: then
+    /// its value is unknown.
+    fn first_enabled(&self, all: &'a [Transition]) -> Result<Option<&'a Transition>, Reason> {
+        let scope = scope(self.definition, &self.current(), &[]);
+        for transition in all {
+            self.charge(TRANSITION_COST)?;
+            let Some(guard) = &transition.guard else { return Ok(Some(transition)) };
+            match guard.eval(&scope).map_err(|error| Reason::eval_failed(guard, error)) {
+                Ok(Data::Bool(true)) => return Ok(Some(transition)),
+                Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes one transition, as if `source` declared it (`microstep`).
+    fn microstep(
+        &mut self,
+        source: Option<StateId>,
+        transition: &Transition,
+        event: EventData<'_>,
+        values: &[Data],
+    ) -> Result<(), Reason> {
+        let Some(target) = transition.target else {
+            return self.assign(&transition.assign, values);
+        };
+        let domain = self.definition.domain(source, target, transition.reenter);
+        self.exit_up_to(domain)?;
+        self.assign(&transition.assign, values)?;
+        self.change.to = self.definition.initial_leaf(target);
+        self.enter_down_to(self.change.to, domain, event)
+    }
+
+    /// Exits the active states below `domain`, innermost first (`exitStates`).
+    fn exit_up_to(&mut self, domain: Option<StateId>) -> Result<(), Reason> {
+        let definition = self.definition;
+        let mut outermost = None;
+        for state in definition.ancestors(self.change.to).take_while(|it| Some(*it) != domain) {
+            self.assign(&definition.node(state).exit, &[])?;
+            outermost = Some(state);
+        }
+        let Some(outermost) = outermost else { return Ok(()) };
+        self.change.started.stop_within(definition, outermost);
+        // Only a state that was active at the start can have timers in the instance.
+        let exited = &mut self.change.exited;
+        if exited.is_none_or(|earlier| definition.is_within(earlier, outermost)) {
+            *exited = Some(outermost);
+        }
+        Ok(())
+    }
+
+    /// Enters the states between `domain` and `state`, outermost first (`enterStates`).
+    fn enter_down_to(
+        &mut self,
+        state: StateId,
+        domain: Option<StateId>,
+        event: EventData<'_>,
+    ) -> Result<(), Reason> {
+        if Some(state) == domain {
+            return Ok(());
+        }
+        let (definition, node) = (self.definition, self.definition.node(state));
+        if let Some(parent) = node.parent {
+            self.enter_down_to(parent, domain, event)?;
+        }
+        if !node.entry.is_empty() {
+            self.assign(&node.entry, &event.project(&node.entry_event))?;
+        }
+        match node.parent {
+            _ if !node.is_final => {}
+            Some(parent) => self.done.push_back(parent),
+            // The instance ends (`exitInterpreter`).
+            None => {
+                self.assign(&node.exit, &[])?;
+                self.assign(&definition.root().exit, &[])?;
+                self.change.started = Timers::default();
+            }
+        }
+        self.start_timers(node)
+    }
+
+    fn start_timers(&mut self, state: &State) -> Result<(), Reason> {
+        self.eval.meter.charge(state.timers.len().saturating_sub(1));
+        for timer in &state.timers {
+            let running = match timers::start(self.definition, &self.current(), *timer) {
+                Err(_) if self.mode != Mode::Proposed => timers::failed(self.eval, *timer),
+                result => result?,
+            };
+            self.change.started.extend([running]);
+        }
+        Ok(())
+    }
+
+    /// Applies tables of assignments in turn. Each reads the context that the one before has left.
+    fn assign(&mut self, tables: &[Assignments], event: &[Data]) -> Result<(), Reason> {
+        if self.mode == Mode::Forced {
+            return Ok(());
+        }
+        for table in tables {
+            let eval = self.current();
+            let (scope, mut context) =
+                (scope(self.definition, &eval, event), eval.context.to_vec());
+            // The size of the context is checked once, at the end.
+            let size_cost = if self.tables == 0 { field::size_cost(&context) } else { 0 };
+            self.charge(context.len() / ITEMS_PER_UNIT + size_cost)?;
+            for (index, value) in table {
+                let value = value
+                    .eval_optional(&scope)
+                    .map_err(|error| Reason::eval_failed(value, error))?;
+                let field = &self.definition.context()[*index];
+                context[*index] = field.accept(value, eval.meter).map_err(invalid_assignment)?;
+            }
+            self.change.context = Some(context);
+            self.tables += 1;
+        }
+        Ok(())
+    }
+
+    /// The instance as it is now.
+    fn current(&self) -> EvalContext<'_> {
+        let context = self.change.context.as_deref().unwrap_or(self.eval.context);
+        EvalContext { state: self.change.to, context, ..*self.eval }
+    }
+
+    fn charge(&self, cost: usize) -> Result<(), Reason> {
+        self.eval.meter.charge(cost);
+        if self.eval.meter.spent() > self.max_spent { Err(Reason::OverBudget) } else { Ok(()) }
+    }
+
+    /// Enters the root and the states down to `target`, and checks their limits (`interpret`).
+    fn start(mut self, target: StateId) -> Result<StateChange, Reason> {
+        let (definition, eval) = (self.definition, self.eval);
+        self.change.to = definition.initial_leaf(target);
+        self.assign(&definition.root().entry, &[])?;
+        self.start_timers(definition.root())?;
+        self.enter_down_to(self.change.to, None, EventData::default())?;
+        let change = self.finish()?;
+        let context = change.context.as_deref().unwrap_or(eval.context);
+        if let Some(occupancy) = eval.occupancy {
+            admit(occupancy, definition, None, Occupant { leaf: change.to, context }, eval.meter)?;
+        }
+        Ok(change)
+    }
+}
+
+/// Starts a new instance with the context of `eval`. Given a `state`, it starts in the initial leaf
+/// of that one, without any assignment or further transition.
+pub(crate) fn start_instance(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    state: Option<StateId>,
+) -> Result<StateChange, Reason> {
+    let mode = if state.is_some() { Mode::Forced } else { Mode::Proposed };
+    Macrostep::new(definition, eval, mode).start(state.unwrap_or(definition.initial()))
+}
+
+/// Moves an instance to the initial leaf of `target`, as a transition from its leaf with `reenter`
+/// would, but without any assignment or further transition.
+pub(super) fn force_into(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    target: StateId,
+) -> StateChange {
+    let mut step = Macrostep::new(definition, eval, Mode::Forced);
+    // The timers of the root were stopped when the instance ended.
+    let revived = if definition.is_final(eval.state) {
+        step.change.to = definition.initial_leaf(target);
+        let result = step.start_timers(definition.root());
+        step.change.to = eval.state;
+        result
+    } else {
+        Ok(())
+    };
+    let (source, target) = (Some(eval.state), Some(target));
+    let transition = Transition { source, target, reenter: true, ..Transition::default() };
+    revived.and_then(|()| step.expire(&transition)).expect("a forced macrostep cannot fail")
+}
+
+fn invalid_assignment(error: field::FieldError) -> Reason {
+    Reason::InvalidField { source: FieldSource::Assignment, error }
+}

@@ -1,0 +1,66 @@
+//! The data of a proposal, parsed at most once however many events and instances are tried.
+
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use quorate_definition::Definition;
+use quorate_definition::expr::Data;
+use quorate_definition::field::read_values;
+use quorate_definition::meter::Meter;
+use quorate_definition::object::{Object, parse_object};
+
+use crate::error::{FieldSource, Reason};
+
+/// The data of one proposal to one machine.
+#[derive(Debug)]
+pub struct Payload<'a> {
+    text: Option<&'a str>,
+    object: OnceCell<Result<Object, Reason>>,
+    /// The validated values, by version and event.
+    values: RefCell<BTreeMap<(u64, u16), Values>>,
+}
+
+type Values = Result<Rc<[Data]>, Reason>;
+
+impl<'a> Payload<'a> {
+    /// Wraps the text of a JSON object; `None` stands for `{}`. The text is parsed only if an event
+    /// declares a payload.
+    pub fn new(text: Option<&'a str>) -> Payload<'a> {
+        Payload { text, object: OnceCell::new(), values: RefCell::default() }
+    }
+
+    /// The values of the fields that `event` declares, or `None` if it declares no payload.
+    pub(crate) fn values(
+        &self,
+        definition: &Definition,
+        event: u16,
+        meter: &Meter,
+    ) -> Result<Option<Rc<[Data]>>, Reason> {
+        let Some(fields) = definition.payload(event) else { return Ok(None) };
+        let validate = || {
+            let object = self.object.get_or_init(|| read_object(self.text, meter));
+            let values = read_values(fields, object.as_ref().map_err(Reason::clone)?, meter);
+            values.map(Rc::from).map_err(|error| {
+                let source =
+                    FieldSource::Payload { event: definition.event_name(event).to_owned() };
+                Reason::InvalidField { source, error }
+            })
+        };
+        let values = self
+            .values
+            .borrow_mut()
+            .entry((definition.version(), event))
+            .or_insert_with(validate)
+            .clone();
+        values.map(Some)
+    }
+}
+
+/// Parses the `data` or `context` of a command. `None` stands for `{}`.
+pub(crate) fn read_object(text: Option<&str>, meter: &Meter) -> Result<Object, Reason> {
+    text.map_or_else(
+        || Ok(Object::new()),
+        |text| parse_object(text, meter).map_err(|_| Reason::Malformed),
+    )
+}

@@ -1,0 +1,119 @@
+//! The running timers of an instance. Only the earliest one is in the deadline index.
+
+use std::fmt;
+use std::ops::Deref;
+
+use quorate_definition::{Definition, StateId, TimerId};
+use serde::de::{SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::SmallVec;
+
+/// A timer that has neither fired nor been stopped. Timers fire in the order of this type.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct RunningTimer {
+    /// When it expires, in milliseconds since the Unix epoch.
+    pub(crate) at_ms: u64,
+    pub(crate) id: TimerId,
+    /// The log time from which it counts.
+    pub(crate) started_ms: u64,
+}
+
+impl RunningTimer {
+    /// The `at_ms` of a timer whose expression was null, or whose schedule is invalid. It is stored
+    /// so that a migration can tell it from one that is spent.
+    pub(crate) const NEVER: u64 = u64::MAX;
+
+    /// Returns a timer that never expires.
+    pub(crate) fn off(id: TimerId, started_ms: u64) -> RunningTimer {
+        RunningTimer { at_ms: RunningTimer::NEVER, id, started_ms }
+    }
+
+    pub(crate) fn describe(&self, definition: &Definition) -> quorate_api::instance::Timer {
+        let timer = definition.timer(self.id);
+        let state = timer.state.map(|state| definition.state_name(state).to_owned());
+        quorate_api::instance::Timer {
+            name: timer.name.to_string(),
+            state,
+            deadline_ms: self.at_ms,
+        }
+    }
+}
+
+/// Timers in ascending order. A single one needs no allocation.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Timers(SmallVec<[RunningTimer; 1]>);
+
+impl Timers {
+    /// The timers that will expire, in ascending order.
+    pub(crate) fn scheduled(&self) -> impl Iterator<Item = &RunningTimer> {
+        self.0.iter().take_while(|timer| timer.at_ms != RunningTimer::NEVER)
+    }
+
+    pub(crate) fn find(&self, id: TimerId) -> Option<RunningTimer> {
+        self.0.iter().copied().find(|timer| timer.id == id)
+    }
+
+    pub(crate) fn stop(&mut self, id: TimerId) {
+        self.0.retain(|timer| timer.id != id);
+    }
+
+    /// Stops the timers of an active state and of its descendants.
+    pub(crate) fn stop_within(&mut self, definition: &Definition, state: StateId) {
+        // All timers belong to active states, of which the inner ones have the higher ids.
+        self.0.retain(|timer| definition.timer(timer.id).state < Some(state));
+    }
+
+    /// Moves the timers that expire by `due_ms` to `at_ms`.
+    pub(crate) fn postpone(&mut self, due_ms: u64, at_ms: u64) {
+        self.0
+            .iter_mut()
+            .filter(|timer| timer.at_ms <= due_ms)
+            .for_each(|timer| timer.at_ms = at_ms);
+        self.0.sort_unstable();
+    }
+}
+
+impl Deref for Timers {
+    type Target = [RunningTimer];
+
+    fn deref(&self) -> &[RunningTimer] {
+        &self.0
+    }
+}
+
+/// Each new timer replaces the one with the same id, if there is one.
+impl Extend<RunningTimer> for Timers {
+    fn extend<I: IntoIterator<Item = RunningTimer>>(&mut self, timers: I) {
+        for timer in timers {
+            self.stop(timer.id);
+            self.0.insert(self.0.partition_point(|other| *other < timer), timer);
+        }
+    }
+}
+
+impl Serialize for Timers {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        self.0[..].serialize(out)
+    }
+}
+
+impl<'de> Deserialize<'de> for Timers {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Timers, D::Error> {
+        source.deserialize_seq(Timers::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Timers {
+    type Value = Timers;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of timers")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut items: A) -> Result<Timers, A::Error> {
+        while let Some(timer) = items.next_element()? {
+            self.0.push(timer);
+        }
+        Ok(self)
+    }
+}

@@ -1,0 +1,230 @@
+//! Decides when a timer expires and what it then does, without changing anything.
+
+use std::borrow::Cow;
+
+use quorate_api::outcome::RejectionCode;
+use quorate_definition::expr::Data;
+use quorate_definition::{
+    Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,
+};
+
+use super::change::StateChange;
+use super::eval::{EvalContext, scope};
+use super::fire::check_capacity;
+use super::macrostep::{Macrostep, Mode};
+use super::repeat::{Recurrence, is_unchanged};
+use super::running::{RunningTimer, Timers};
+use crate::cost::MACROSTEP_BUDGET;
+use crate::error::Reason;
+
+/// Starts a timer at `eval.now_ms`. An `after` timer whose expression is null never expires.
+pub(crate) fn start(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    id: TimerId,
+) -> Result<RunningTimer, Reason> {
+    let (Timer { kind, schedule, .. }, now_ms) = (definition.timer(id), eval.now_ms);
+    let running = |at_ms| Ok(RunningTimer { at_ms, id, started_ms: now_ms });
+    let expression = match schedule {
+        Schedule::Fixed(delay_ms) => return running(now_ms.saturating_add(*delay_ms)),
+        Schedule::Delay(expression) | Schedule::At(expression) => expression,
+        // It gets its deadline at the end of the macrostep.
+        Schedule::Repeat(_) => return running(RunningTimer::NEVER),
+    };
+    let (scope, is_after) = (scope(definition, eval, &[]), *kind == TimerKind::After);
+    let value = if is_after { expression.eval_optional(&scope) } else { expression.eval(&scope) };
+    let value = value.map_err(|error| Reason::eval_failed(expression, error))?;
+    if value == Data::Null {
+        return running(RunningTimer::NEVER);
+    }
+    if matches!(schedule, Schedule::At(_)) {
+        // A time in the past is kept, because it orders the timers that are overdue.
+        let at_ms = u64::try_from(value.as_instant_ms()).unwrap_or(0);
+        return running(at_ms.min(now_ms.saturating_add(MAX_TIMEOUT_MS)));
+    }
+    let value_ms = u64::try_from(value.as_delay_ms()).unwrap_or(0);
+    running(now_ms.saturating_add(value_ms.clamp(u64::from(!is_after), MAX_TIMEOUT_MS)))
+}
+
+/// Stands in for a timer whose expression has failed. It expires after 1 ms, so that the instance
+/// does not stay in its state for ever. A repeating timer then only records the failure.
+pub(crate) fn failed(eval: &EvalContext<'_>, id: TimerId) -> RunningTimer {
+    RunningTimer { at_ms: eval.now_ms.saturating_add(1), id, started_ms: eval.now_ms }
+}
+
+/// What an expired timer does.
+pub(crate) struct Expiry {
+    /// `None` if the timer takes no transition.
+    pub(crate) change: Option<StateChange>,
+    /// Why the first transition that has failed did so. A false guard and a full state are no
+    /// failures.
+    pub(crate) failure: Option<RejectionCode>,
+    /// How a repeating timer goes on, unless the transition stops or restarts it.
+    pub(crate) next: Option<RunningTimer>,
+}
+
+/// Decides what a timer does whose deadline has passed.
+pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: RunningTimer) -> Expiry {
+    let timer = definition.timer(due.id);
+    let Schedule::Repeat(repeat) = &timer.schedule else {
+        return take_transition(definition, eval, timer);
+    };
+    let recurrence = match Recurrence::of(definition, eval, repeat) {
+        Ok(recurrence) => recurrence,
+        Err(reason) => {
+            let next = Some(RunningTimer::off(due.id, eval.now_ms));
+            return Expiry { change: None, failure: Some(reason.code()), next };
+        }
+    };
+    // The deadline may come from older rules of its time zone. If the new rules make it later,
+    // firing now would run the same local time twice.
+    let current = recurrence.start(due.id, due.started_ms, eval.meter);
+    if current.at_ms > eval.now_ms {
+        return Expiry { change: None, failure: None, next: Some(current) };
+    }
+    let next = Some(recurrence.restart(due, eval.now_ms, eval.meter));
+    Expiry { next, ..take_transition(definition, eval, timer) }
+}
+
+/// Takes the first transition of a timer that is enabled and succeeds.
+fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Timer) -> Expiry {
+    let scope = scope(definition, eval, &[]);
+    let is_enabled = |transition: &&Transition| {
+        transition.guard.as_ref().is_none_or(|guard| guard.eval(&scope) == Ok(Data::Bool(true)))
+    };
+    let take = |transition: &Transition| {
+        let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition)?;
+        check_capacity(definition, eval, &change).map(|()| change)
+    };
+    let (mut failure, max_spent) = (None, eval.meter.spent().saturating_add(MACROSTEP_BUDGET));
+    for transition in timer.transitions.iter().filter(is_enabled) {
+        if eval.meter.spent() > max_spent {
+            failure = failure.or(Some(RejectionCode::CostExceeded));
+            break;
+        }
+        match take(transition).map_err(|reason| reason.code()) {
+            Ok(change) => return Expiry { change: Some(change), failure, next: None },
+            Err(RejectionCode::LimitReached) => {}
+            Err(code) => failure = failure.or(Some(code)),
+        }
+    }
+    let Some(last) = timer.transitions.last().filter(|_| timer.kind == TimerKind::Timeout) else {
+        return Expiry { change: None, failure, next: None };
+    };
+    // A timeout keeps its guarantee, with as much of its last transition as works.
+    eval.meter.start_instance();
+    let change = take(&Transition { assign: [].into(), ..last.clone() })
+        .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last))
+        .expect("a forced macrostep cannot fail");
+    Expiry {
+        change: Some(change),
+        failure: failure.or(Some(RejectionCode::LimitReached)),
+        next: None,
+    }
+}
+
+/// An instance before it migrates from one version to the next.
+pub(crate) struct Migrating<'a> {
+    pub(crate) definition: &'a Definition,
+    pub(crate) state: StateId,
+    pub(crate) context: &'a [Data],
+    pub(crate) timers: &'a Timers,
+    /// When its retention period began, if it has ended.
+    pub(crate) ended_ms: u64,
+    /// Whether the migration has assignments.
+    pub(crate) assigns: bool,
+}
+
+/// Returns the timers of an instance that migrates to `eval.state` of `new`. `rename` translates the
+/// path of an old state.
+///
+/// A timer continues the old one with the same name in the corresponding state: it keeps its start,
+/// or stays spent, but the new version decides how long it lasts. Other timers start now, and so
+/// does a repeating one whose schedule has changed. Fails if such a schedule is invalid.
+pub(crate) fn migrate<'a>(
+    old: &Migrating<'a>,
+    new: &Definition,
+    eval: &EvalContext<'_>,
+    rename: impl Fn(&'a str) -> Cow<'a, str>,
+) -> Result<Timers, Reason> {
+    let corresponds = |before: &Timer, after: &Timer| {
+        before.name == after.name
+            && match (before.state, after.state) {
+                (Some(from), Some(to)) => {
+                    let (from, to) = (old.definition.state_name(from), new.state_name(to));
+                    from == to || rename(from) == to
+                }
+                (from, to) => from == to,
+            }
+    };
+    // The leaves correspond whatever their paths, unless the old timer has moved to a parent.
+    let moves_with_leaf = |before: &Timer, after: &Timer| {
+        before.name == after.name
+            && (before.state, after.state) == (Some(old.state), Some(eval.state))
+            && !new.timers(eval.state).any(|other| corresponds(before, new.timer(other)))
+    };
+    let predecessor = |id: TimerId| {
+        let find = |is_match: &dyn Fn(&Timer, &Timer) -> bool| {
+            let mut timers = old.definition.timers(old.state);
+            timers.find(|it| is_match(old.definition.timer(*it), new.timer(id)))
+        };
+        find(&corresponds).or_else(|| find(&moves_with_leaf))
+    };
+    let start_at = |now_ms, id| start(new, &EvalContext { now_ms, ..*eval }, id);
+    let not_past =
+        |timer: RunningTimer| RunningTimer { at_ms: timer.at_ms.max(eval.now_ms), ..timer };
+    let carry_over = |id: TimerId| {
+        let after = new.timer(id);
+        if after.kind == TimerKind::Retain && old.definition.is_final(old.state) {
+            return start_at(old.ended_ms, id).ok().map(not_past);
+        }
+        let is_single =
+            |it: &TimerId| !matches!(old.definition.timer(*it).schedule, Schedule::Repeat(_));
+        let Some(previous) = predecessor(id).filter(is_single) else {
+            return Some(start_at(eval.now_ms, id).unwrap_or(failed(eval, id)));
+        };
+        let kept = RunningTimer { id, ..old.timers.find(previous)? };
+        match (&old.definition.timer(previous).schedule, &after.schedule) {
+            // The context may have changed since the timer started, so evaluating the same
+            // expression again could move the deadline.
+            (Schedule::Delay(a), Schedule::Delay(b)) | (Schedule::At(a), Schedule::At(b))
+                if a.text() == b.text() && !old.assigns =>
+            {
+                Some(kept)
+            }
+            _ => {
+                let has_started = kept.at_ms != RunningTimer::NEVER;
+                let started_ms = if has_started { kept.started_ms } else { eval.now_ms };
+                Some(start_at(started_ms, id).map_or(kept, not_past))
+            }
+        }
+    };
+    let mut timers = Timers::default();
+    eval.meter.charge(new.timers(eval.state).count().saturating_sub(1) * old.timers.len().max(1));
+    let before = EvalContext { state: old.state, context: old.context, ..*eval };
+    for id in new.timers(eval.state) {
+        let Schedule::Repeat(repeat) = &new.timer(id).schedule else {
+            timers.extend(carry_over(id));
+            continue;
+        };
+        let recurrence = Recurrence::of(new, eval, repeat);
+        if let Some(kept) = predecessor(id).and_then(|previous| old.timers.find(previous))
+            && let Schedule::Repeat(previous) = &old.definition.timer(kept.id).schedule
+            && is_unchanged(&Recurrence::of(old.definition, &before, previous), &recurrence)
+        {
+            timers.extend([RunningTimer { id, ..kept }]);
+        } else {
+            timers.extend([recurrence?.start(id, eval.now_ms, eval.meter)]);
+        }
+    }
+    Ok(timers)
+}
+
+/// The name of a timer where that of an event is expected: in metrics, and in the record of a
+/// failure. No event can have this name.
+pub(crate) fn label(timer: &Timer) -> String {
+    match timer.kind {
+        TimerKind::After => format!("(after {})", timer.name),
+        TimerKind::Timeout | TimerKind::Retain => format!("({})", timer.name),
+    }
+}

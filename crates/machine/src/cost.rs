@@ -1,0 +1,22 @@
+//! The cost of operations on the state, in the units of [`quorate_definition::meter`].
+//!
+//! Costs decide which commands are rejected, so changing one changes what `apply` does
+//! (`docs/compatibility.md`).
+
+/// The work after which one macrostep, the search for a transition, or a run of one instance's
+/// timers is given up.
+pub(crate) const MACROSTEP_BUDGET: usize = 100_000;
+/// Looking up an instance or an event.
+pub(crate) const LOOKUP_COST: usize = 8;
+/// Trying a transition, without its expressions.
+pub(crate) const TRANSITION_COST: usize = 2;
+/// Looking at one version of a machine.
+pub(crate) const VERSION_COST: usize = 2;
+/// Writing an instance, with its history, its index entries and its feed event.
+pub(crate) const WRITE_COST: usize = 40;
+/// Writing or deleting one entry of a declared index.
+pub(crate) const INDEX_ENTRY_COST: usize = 4;
+/// Starting to read a range of the table.
+pub(crate) const SEEK_COST: usize = 40;
+/// The context values and list items that one unit decodes.
+pub(crate) const DECODED_ITEMS_PER_UNIT: usize = 4;

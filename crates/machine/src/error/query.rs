@@ -1,0 +1,122 @@
+//! The error of a query.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use quorate_replica::state_machine::StorageFailure;
+
+/// A page of events ends when their data and contexts reach this size, in bytes. Limiting only
+/// their number would allow huge pages.
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
+
+/// The most names that a suggestion considers, because a query may delay `apply`.
+pub(crate) const MAX_SUGGESTION_CANDIDATES: usize = 100;
+
+/// The error of a query.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum QueryError {
+    /// The feed no longer keeps the events after the requested position.
+    #[error("the events after this position are no longer retained")]
+    Gone,
+    /// The position is not one of this history: it belongs to another cluster, or to a history that
+    /// a restore has undone, or this view has not reached it.
+    #[error("this position is not in the history of this cluster")]
+    UnknownPosition,
+    /// The store cannot read data that the query needs. Other queries and other nodes may succeed.
+    #[error("cannot read the stored state: {message}")]
+    Storage {
+        /// `InvalidData` if the store is damaged.
+        kind: io::ErrorKind,
+        /// The store's description of the error.
+        message: String,
+    },
+    /// No machine has this name.
+    #[error("machine {machine:?} not found{}", hint(.suggestion.as_ref()))]
+    MachineNotFound {
+        /// The requested machine name.
+        machine: String,
+        /// An existing machine name that is similar to the requested name, for a "did you mean"
+        /// hint.
+        suggestion: Option<String>,
+    },
+    /// The machine does not have this version.
+    #[error("machine {machine:?} has no version {version}; the latest is {latest}")]
+    UnknownVersion {
+        /// The name of the machine.
+        machine: String,
+        /// The requested version.
+        version: u64,
+        /// The newest version of the machine.
+        latest: u64,
+    },
+    /// The machine has no instance with this id.
+    #[error("instance {id:?} not found in machine {machine:?}")]
+    InstanceNotFound {
+        /// The name of the machine.
+        machine: String,
+        /// The id of the instance.
+        id: String,
+    },
+    /// Neither the newest version of the machine nor an older version with instances has this
+    /// state.
+    #[error("machine {machine:?} has no state {state:?}{}", hint(.suggestion.as_ref()))]
+    UnknownState {
+        /// The name of the machine.
+        machine: String,
+        /// The requested state name.
+        state: String,
+        /// An existing state name that is similar to the requested name, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
+    /// A feed filter names a state but no machine, and no machine has this state.
+    #[error("no machine has a state {state:?}{}", hint(.suggestion.as_ref()))]
+    UnknownStateInAnyMachine {
+        /// The requested state name.
+        state: String,
+        /// An existing state name that is similar to the requested name, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
+    /// The machine has no task with this name, or no open task with this id.
+    #[error("task {task:?} not found in machine {machine:?}{}", hint(.suggestion.as_ref()))]
+    TaskNotFound {
+        /// The name of the machine.
+        machine: String,
+        /// The requested name or id.
+        task: String,
+        /// An existing name that is similar to the requested one, for a "did you mean" hint.
+        suggestion: Option<String>,
+    },
+    /// The cursor is not one that a page of this list has returned.
+    #[error("invalid cursor; pass that of the previous page, unchanged")]
+    InvalidCursor,
+    /// The `where` expression of a list query is invalid.
+    #[error("invalid `where` expression: {what}")]
+    Condition {
+        /// The error message.
+        what: String,
+    },
+    /// The history no longer has this revision.
+    #[error(
+        "revision {from} has been compacted; the oldest available revision is {oldest_revision}"
+    )]
+    Compacted {
+        /// The first revision of the instance's history that the query asked for.
+        from: u64,
+        /// The oldest revision in the history.
+        oldest_revision: u64,
+    },
+}
+
+fn hint(suggestion: Option<&String>) -> String {
+    suggestion.map(|name| format!("; did you mean {name:?}?")).unwrap_or_default()
+}
+
+/// Runs a query that reads the table. The read functions are shared with `apply`, so they unwind if
+/// the store fails; this turns that into an error.
+pub(crate) fn reading<T>(query: impl FnOnce() -> Result<T, QueryError>) -> Result<T, QueryError> {
+    catch_unwind(AssertUnwindSafe(query)).unwrap_or_else(|payload| {
+        let failure = payload.downcast().unwrap_or_else(|other| resume_unwind(other));
+        let StorageFailure(error) = *failure;
+        Err(QueryError::Storage { kind: error.kind(), message: error.to_string() })
+    })
+}

@@ -1,0 +1,415 @@
+//! Why a command was rejected.
+//!
+//! A reason is part of the replicated state and holds only data. Wording may change between
+//! releases, so a node formats the message when it responds. Variants are stored by number, so add
+//! new ones at the end.
+
+use quorate_api::outcome::RejectionCode;
+use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
+use quorate_definition::field::{FieldError, FieldErrorKind};
+use quorate_definition::task::STOPPED_EVENT;
+use quorate_definition::{Cron, quoted};
+use serde::{Deserialize, Serialize};
+
+use super::check::CheckError;
+
+/// The most `always` and `onDone` transitions in one macrostep.
+pub const MAX_MICROSTEPS: usize = 100;
+
+/// The maximum size of an output as JSON, in bytes. It leaves room for escapes and undeclared
+/// fields beside the 256 KiB that a context can take.
+pub const MAX_OUTPUT_BYTES: usize = 512 << 10;
+
+/// Why a command was rejected. Its `Display` is the message for users.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reason {
+    /// No machine has this name.
+    MachineNotFound {
+        /// The requested machine name.
+        machine: String,
+    },
+    /// The machine has no instance with this id.
+    InstanceNotFound {
+        /// The name of the machine.
+        machine: String,
+        /// The id of the instance.
+        id: String,
+    },
+    /// An instance with this id exists already.
+    AlreadyExists {
+        /// The id of the instance.
+        id: String,
+    },
+    /// No state of the machine handles the event.
+    UnknownEvent {
+        /// The name of the proposed event.
+        event: String,
+    },
+    /// The current state does not handle the event.
+    NotHandled {
+        /// The current state of the instance.
+        state: String,
+        /// The name of the proposed event.
+        event: String,
+    },
+    /// No event leads from the current state to the target state.
+    NoPath {
+        /// The current state of the instance.
+        state: String,
+        /// The requested target state.
+        to: String,
+    },
+    /// The machine does not have the target state.
+    UnknownState {
+        /// The requested target state.
+        to: String,
+    },
+    /// The current state is final.
+    Final {
+        /// The current state of the instance.
+        state: String,
+    },
+    /// The state or the revision is not the expected one.
+    Conflict {
+        /// The state that the caller expected. Set only if the instance is in a different state.
+        expected_state: Option<String>,
+        /// The revision that the caller expected. Set only if the instance has a different
+        /// revision.
+        expected_revision: Option<u64>,
+        /// The current state of the instance.
+        state: String,
+        /// The current revision of the instance.
+        revision: u64,
+    },
+    /// The command is invalid. The caller should have checked it with
+    /// [`Command::check`](crate::Command::check).
+    Malformed,
+    /// The command is too large. The caller should have checked it with
+    /// [`Command::check`](crate::Command::check).
+    TooLarge,
+    /// A signed proposal failed verification.
+    Signature(SignatureError),
+    /// A value violates the declaration of its field.
+    InvalidField {
+        /// Where the value came from.
+        source: FieldSource,
+        /// The field and the violated constraint.
+        error: FieldError,
+    },
+    /// The caller has none of the roles of the transition.
+    MissingRole {
+        /// The name of the proposed event.
+        event: String,
+        /// The roles that permit the transition.
+        roles: Vec<String>,
+    },
+    /// The guard of the transition is false.
+    GuardFalse {
+        /// The name of the proposed event.
+        event: String,
+        /// The source text of the guard.
+        guard: String,
+    },
+    /// An expression failed to evaluate.
+    Expression {
+        /// The source text of the expression.
+        text: String,
+        /// What failed, and where.
+        error: EvalError,
+    },
+    /// The `where` expression of a `Bulk` command is invalid.
+    InvalidCondition {
+        /// The source text of the expression.
+        condition: String,
+    },
+    /// The state has as many instances as its limit allows.
+    StateLimit {
+        /// The state that already has its maximum number of instances.
+        state: String,
+        /// The maximum number of instances in the state.
+        max: u64,
+        /// The value of the `limit.per` field, as JSON. `None` if the limit has no `per` or the
+        /// field is not set.
+        group: Option<String>,
+    },
+    /// The instance cannot be deleted, because its state is not final.
+    NotFinal {
+        /// The current state of the instance.
+        state: String,
+    },
+    /// The storage quota leaves no room for the command.
+    QuotaExceeded {
+        /// The logical size of all definitions, instances and histories, in bytes.
+        used_bytes: u64,
+        /// The quota, in bytes.
+        quota_bytes: u64,
+    },
+    /// The machine cannot be deleted, because it still has instances.
+    InUse {
+        /// The number of instances.
+        instances: u64,
+    },
+    /// The cursor of a bulk operation is from another cluster, or a restore has undone its start.
+    UnknownCursor,
+    /// The command needs more work than one log entry may take.
+    OverBudget,
+    /// A chain of `always` and `onDone` transitions is longer than
+    /// [`MAX_MICROSTEPS`](crate::MAX_MICROSTEPS).
+    Unsettled {
+        /// The state in which the chain was given up.
+        state: String,
+    },
+    /// The lease of a task has ended, or the task no longer exists.
+    LeaseLost,
+    /// The instance does not have the expected etag.
+    EtagChanged,
+    /// The version that a migration names is not the newest one.
+    NotLatestVersion {
+        /// The newest version of the machine.
+        latest: u64,
+    },
+    /// No version of the machine has a task with this name.
+    TaskNotFound {
+        /// The requested name.
+        task: String,
+    },
+    /// The output of a task exceeds [`MAX_OUTPUT_BYTES`].
+    OutputTooLarge {
+        /// Its size as JSON, in bytes.
+        bytes: u64,
+    },
+    /// The `cron` of a timer has evaluated to an invalid schedule.
+    InvalidSchedule {
+        /// The source text of the expression.
+        expression: String,
+        /// Its value. A text that is too long for a schedule is cut short.
+        schedule: String,
+    },
+    /// The `zone` of a timer has evaluated to a name that the cluster does not know.
+    UnknownTimeZone {
+        /// The source text of the expression.
+        expression: String,
+        /// Its value. A very long one is cut short.
+        zone: String,
+    },
+}
+
+/// Where an invalid field value came from.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum FieldSource {
+    /// The context of a new instance.
+    Context,
+    /// The data of a proposal.
+    Payload {
+        /// The event whose payload was checked.
+        event: String,
+    },
+    /// An `assign` of a transition.
+    Assignment,
+    /// A migration to a newer version.
+    Migration,
+}
+
+impl Reason {
+    pub(crate) fn invalid(error: &CheckError) -> Reason {
+        match error {
+            CheckError::Malformed { .. } => Reason::Malformed,
+            CheckError::TooLarge { .. } => Reason::TooLarge,
+        }
+    }
+
+    pub(crate) fn eval_failed(expression: &Expression, error: EvalError) -> Reason {
+        Reason::Expression { text: expression.text().to_owned(), error }
+    }
+
+    /// Returns the name that was not found, if a similar name would be a useful hint.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most reasons are not about a name")]
+    pub(crate) fn unknown_name(&self) -> Option<&str> {
+        match self {
+            Reason::MachineNotFound { machine: name }
+            | Reason::TaskNotFound { task: name }
+            | Reason::UnknownTimeZone { zone: name, .. }
+            | Reason::UnknownEvent { event: name }
+            | Reason::UnknownState { to: name } => Some(name),
+            Reason::InvalidField {
+                error: FieldError { field: name, kind: FieldErrorKind::Unknown },
+                ..
+            } if !name.contains(['.', '[']) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the rejection code that clients see.
+    pub fn code(&self) -> RejectionCode {
+        match self {
+            Reason::MachineNotFound { .. } => RejectionCode::MachineNotFound,
+            Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
+            Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
+            Reason::QuotaExceeded { .. } => RejectionCode::QuotaExceeded,
+            Reason::StateLimit { .. } => RejectionCode::LimitReached,
+            Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
+            Reason::NotHandled { .. } | Reason::NoPath { .. } | Reason::UnknownState { .. } => {
+                RejectionCode::NoTransition
+            }
+            Reason::Final { .. } => RejectionCode::Final,
+            Reason::LeaseLost => RejectionCode::LeaseLost,
+            Reason::Conflict { .. }
+            | Reason::EtagChanged
+            | Reason::NotLatestVersion { .. }
+            | Reason::UnknownCursor
+            | Reason::NotFinal { .. }
+            | Reason::InUse { .. } => RejectionCode::Conflict,
+            Reason::TaskNotFound { .. } => RejectionCode::TaskNotFound,
+            Reason::TooLarge | Reason::OutputTooLarge { .. } => RejectionCode::TooLarge,
+            Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
+            Reason::InvalidField {
+                source: FieldSource::Assignment | FieldSource::Migration,
+                ..
+            } => RejectionCode::InvariantViolated,
+            Reason::Malformed | Reason::InvalidField { .. } | Reason::InvalidCondition { .. } => {
+                RejectionCode::PayloadInvalid
+            }
+            Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. }
+            | Reason::Unsettled { .. }
+            | Reason::OverBudget => RejectionCode::CostExceeded,
+            Reason::GuardFalse { .. }
+            | Reason::Expression { .. }
+            | Reason::InvalidSchedule { .. }
+            | Reason::UnknownTimeZone { .. } => RejectionCode::GuardFailed,
+        }
+    }
+}
+
+impl std::fmt::Display for Reason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Reason::MachineNotFound { machine } => write!(f, "machine {} not found", quoted(machine)),
+            Reason::InstanceNotFound { machine, id } => {
+                write!(f, "instance {} not found in machine {machine:?}", quoted(id))
+            }
+            Reason::AlreadyExists { id } => write!(f, "instance {} already exists", quoted(id)),
+            Reason::QuotaExceeded { used_bytes, quota_bytes } => write!(
+                f,
+                "the storage quota is exceeded ({used_bytes} of {quota_bytes} bytes); delete instances, or ask an operator to raise it"
+            ),
+            Reason::StateLimit { state, max, group } => {
+                write!(f, "state {state:?} has reached its limit of {}", counted(*max))?;
+                group.iter().try_for_each(|group| write!(f, " for {group}"))
+            }
+            Reason::UnknownEvent { event } if event == STOPPED_EVENT => {
+                write!(f, "event {event:?} cannot be proposed; it arrives once cancelled tasks have stopped")
+            }
+            Reason::UnknownEvent { event } => write!(f, "unknown event {}", quoted(event)),
+            Reason::UnknownState { to } => write!(f, "unknown state {}", quoted(to)),
+            Reason::NotHandled { state, event } => {
+                write!(f, "event {event:?} is not allowed in state {state:?}")
+            }
+            Reason::NoPath { state, to } => write!(f, "no transition from state {state:?} to {to:?}"),
+            Reason::Final { state } => write!(f, "state {state:?} is final and accepts no events"),
+            Reason::Conflict { expected_state, expected_revision, state, revision } => {
+                match (expected_state.as_deref().map(quoted), expected_revision) {
+                    (None, None) => f.write_str("precondition failed"),
+                    (Some(expected), None) => write!(f, "expected state {expected}, found {state:?}"),
+                    (None, Some(expected)) => write!(f, "expected revision {expected}, found {revision}"),
+                    (Some(name), Some(number)) => {
+                        write!(
+                            f,
+                            "expected state {name} at revision {number}, found {state:?} at revision {revision}"
+                        )
+                    }
+                }
+            }
+            Reason::Malformed => f.write_str("invalid command; validate commands before proposing them"),
+            Reason::TooLarge => f.write_str("command is too large; validate commands before proposing them"),
+            Reason::Signature(error) => write!(f, "{error}"),
+            Reason::InvalidField { source, error } => match source {
+                FieldSource::Context => write!(f, "context {error}"),
+                FieldSource::Payload { .. } => write!(f, "data {error}"),
+                FieldSource::Assignment => {
+                    write!(f, "invalid assignment: ctx.{} {}", error.field, error.kind)
+                }
+                FieldSource::Migration => write!(f, "cannot migrate: ctx.{} {}", error.field, error.kind),
+            },
+            Reason::MissingRole { event, roles } => match &roles[..] {
+                [role] => write!(f, "event {event:?} requires the role {role}"),
+                roles => write!(f, "event {event:?} requires one of the roles {}", roles.join(", ")),
+            },
+            Reason::GuardFalse { event, guard } => write!(f, "guard failed for event {event:?}: {guard}"),
+            Reason::Expression { text, error } => write!(f, "{error} in {}", quoted(text)),
+            Reason::InvalidSchedule { expression, schedule } => {
+                write!(f, "invalid schedule in {}", quoted(expression))?;
+                schedule.parse::<Cron>().err().iter().try_for_each(|error| write!(f, ": {error}"))
+            }
+            Reason::UnknownTimeZone { expression, zone } => {
+                write!(f, "unknown time zone {} in {}", quoted(zone), quoted(expression))
+            }
+            Reason::InvalidCondition { condition } => {
+                write!(f, "invalid `where` expression {}", quoted(condition))
+            }
+            Reason::NotFinal { state } => {
+                write!(f, "cannot delete the instance: state {state:?} is not final")
+            }
+            Reason::InUse { instances } => {
+                write!(f, "cannot delete the machine: it still has {}", counted(*instances))
+            }
+            Reason::Unsettled { state } => write!(
+                f,
+                "more than {MAX_MICROSTEPS} `always` and `onDone` transitions in a row; look for a cycle through state {state:?}"
+            ),
+            Reason::LeaseLost => f.write_str("the lease has ended, or its task was cancelled"),
+            Reason::TaskNotFound { task } => write!(f, "unknown task {}", quoted(task)),
+            Reason::OutputTooLarge { bytes } => write!(
+                f,
+                "output is too large: {bytes} bytes (limit {MAX_OUTPUT_BYTES}); store large data elsewhere and pass a reference"
+            ),
+            Reason::EtagChanged => f.write_str("the instance has changed since it had this etag"),
+            Reason::NotLatestVersion { latest } => {
+                write!(f, "the migration is not to the latest version, which is {latest}")
+            }
+            Reason::UnknownCursor => {
+                f.write_str("the cursor is not from the history of this cluster; start the operation again")
+            }
+            Reason::OverBudget => f.write_str(
+                "command exceeds the cost limit: it examines too many events, instances or versions",
+            ),
+        }
+    }
+}
+
+fn counted(instances: u64) -> String {
+    format!("{instances} instance{}", if instances == 1 { "" } else { "s" })
+}
+
+/// Why a signed proposal was rejected.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
+pub enum SignatureError {
+    /// The principal is unknown or has no key.
+    #[error("the signer has no key in this cluster; create one with `quorate key create NAME`")]
+    UnknownKey,
+    /// The signature does not match the text and the signer's public key.
+    #[error("invalid signature; sign the exact bytes that you send, with the signer's key")]
+    Invalid,
+    /// The proposal was signed for another cluster.
+    #[error("the proposal was signed for another cluster; use a key created for this one")]
+    OtherCluster,
+    /// The principal may not propose to this machine.
+    #[error("the signer lacks the role proposer for this machine; ask an operator to grant it")]
+    NoRole,
+    /// The signature has expired.
+    #[error("the signature has expired; sign the proposal again")]
+    Expired,
+    /// The request id of the command differs from the id that is derived from the signer and the
+    /// signed idempotency key.
+    #[error(
+        "the request id does not match the signed text; submit the proposal through the HTTP API"
+    )]
+    OtherRequest,
+    /// A replay: the same signed text was applied before.
+    #[error("this signed proposal was already applied; sign a new one for another transition")]
+    Repeated,
+    /// The signature had expired before a restore set log time back, so it may be a replay.
+    #[error(
+        "the signature had expired before the cluster's time was reset; revoke the signer's key and create a new one"
+    )]
+    ExpiredBeforeReset,
+}

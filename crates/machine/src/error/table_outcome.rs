@@ -1,0 +1,35 @@
+//! The outcome of a change to the principals or the webhooks.
+
+use serde::{Deserialize, Serialize};
+
+/// The outcome of a command that changes the principals (`Access`) or of webhooks (`Webhook`).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum TableOutcome {
+    /// The change was made, or was already in effect.
+    Done,
+    /// The name or the token of the new principal is already in use, or the principal already has a
+    /// different public key.
+    AlreadyExists,
+    /// No principal or webhook has this name, or a delivery report predates the position that an
+    /// operator set.
+    Unknown,
+    /// The maximum number of principals, webhooks or secrets of a webhook is reached.
+    LimitReached {
+        /// The maximum number.
+        max_len: usize,
+    },
+    /// The command fails [`Command::check`](crate::Command::check).
+    Invalid,
+    /// The requester is no longer an operator.
+    Forbidden,
+    /// The change would leave the cluster without an operator.
+    NoOperator,
+    /// The first principal is not the requester's certificate, so the requester would lose its
+    /// rights.
+    Lockout,
+    /// Parked events of a webhook were discarded, or scheduled for redelivery.
+    Selected {
+        /// The number of events.
+        len: usize,
+    },
+}

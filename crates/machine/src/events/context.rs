@@ -1,0 +1,201 @@
+//! The context in an event.
+//!
+//! A small context is stored whole. Repeating a large one in every event would fill the disk, so it
+//! is stored once under a key of its own, as a *base*, and events hold the fields that differ from
+//! it. Each event refers to the base directly, so reading one takes a single further lookup.
+//!
+//! The differences grow as more fields change. Once those since a base add up to its size, the next
+//! event gets a new base. That event also *releases* the old base: when retention removes the event,
+//! no earlier one of the instance is needed any more, so the old base is deleted with it.
+
+use std::sync::Arc;
+
+use quorate_definition::expr::Data;
+use quorate_definition::field;
+use quorate_definition::field::Field;
+use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::EventLog;
+use super::blocks::EventId;
+use crate::storage::key::{Key, kind, text_of};
+use crate::storage::{Storage, broken_invariant};
+
+/// A context up to this logical size is stored whole. It compresses well, and needs no lookup.
+const MAX_WHOLE_BYTES: usize = 1 << 10;
+
+/// The context after a change, as an event stores it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum StoredContext<'a> {
+    /// The definition has no fields, or the event is not about the state of an instance.
+    None,
+    /// A JSON object.
+    Whole(&'a str),
+    Difference {
+        base: Base,
+        /// A JSON object with the fields that have changed and are set.
+        set: &'a str,
+        /// The names of those that have changed and are not.
+        unset: Vec<&'a str>,
+    },
+}
+
+/// Refers to a whole context in the table.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Base {
+    /// The event that has stored it.
+    event: EventId,
+    /// Its size as JSON.
+    pub(super) bytes: u64,
+}
+
+/// What the history of an instance knows about its current base.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct Baseline {
+    pub(super) base: Base,
+    /// One bit for each field that has changed since.
+    changed: u64,
+    /// The size of all differences from it so far.
+    difference_bytes: u64,
+}
+
+const _: () = assert!(field::MAX_FIELDS <= u64::BITS as usize, "each field has a bit");
+
+/// The context of an instance after a change.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct NewContext<'a> {
+    pub(crate) fields: &'a [Field],
+    pub(crate) values: &'a [Data],
+    /// The values before the change. `None` if the instance is new, or had other fields.
+    pub(crate) previous: Option<&'a [Data]>,
+}
+
+impl Base {
+    pub(super) fn key(self) -> Key {
+        Key::new(kind::BASE_CONTEXT).number(self.event.0)
+    }
+}
+
+impl StoredContext<'_> {
+    pub(super) fn base(&self) -> Option<Base> {
+        match self {
+            StoredContext::Difference { base, .. } => Some(*base),
+            StoredContext::None | StoredContext::Whole(_) => None,
+        }
+    }
+
+    /// About the size of the whole context as JSON, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            StoredContext::None => 0,
+            StoredContext::Whole(json) => json.len(),
+            StoredContext::Difference { base, set, .. } => {
+                usize::try_from(base.bytes).unwrap_or(usize::MAX).saturating_add(set.len())
+            }
+        }
+    }
+
+    /// Returns the whole context. `base` is the JSON of its base, if it has one.
+    pub(super) fn to_json(&self, base: Option<&[u8]>) -> Option<Map<String, Value>> {
+        let parse = |json: &[u8]| -> Map<String, Value> {
+            serde_json::from_slice(json)
+                .unwrap_or_else(|_| broken_invariant("invalid context in an event"))
+        };
+        match self {
+            StoredContext::None => None,
+            StoredContext::Whole(json) => Some(parse(json.as_bytes())),
+            StoredContext::Difference { set, unset, .. } => {
+                let base = base.unwrap_or_else(|| broken_invariant("a base context is missing"));
+                let mut context = parse(base);
+                context.retain(|name, _| !unset.contains(&name.as_str()));
+                context.extend(parse(set.as_bytes()));
+                context.sort_keys();
+                Some(context)
+            }
+        }
+    }
+}
+
+impl EventLog {
+    /// Prepares the context for the next event, and updates `baseline`. The result borrows `json`.
+    pub(super) fn store_context<'a>(
+        &self,
+        storage: &mut Storage,
+        baseline: &mut Option<Baseline>,
+        new: NewContext<'a>,
+        json: &'a mut Vec<u8>,
+        meter: &Meter,
+    ) -> StoredContext<'a> {
+        let current = baseline.take();
+        if new.fields.is_empty() {
+            return StoredContext::None;
+        }
+        json.reserve(MAX_WHOLE_BYTES);
+        let is_large = field::bytes(new.values) > MAX_WHOLE_BYTES;
+        if is_large && let Some((mut current, previous)) = current.zip(new.previous) {
+            let unset = write_difference(&mut current.changed, previous, new, json);
+            meter.charge(json.len() / JSON_BYTES_PER_UNIT);
+            let unset_bytes: usize = unset.iter().map(|name| name.len()).sum();
+            current.difference_bytes += (json.len() + unset_bytes) as u64;
+            if current.difference_bytes < current.base.bytes {
+                *baseline = Some(current);
+                return StoredContext::Difference { base: current.base, set: text_of(json), unset };
+            }
+            json.clear();
+        }
+        field::write_json(new.fields, new.values, json);
+        meter.charge(json.len() / JSON_BYTES_PER_UNIT);
+        if !is_large {
+            return StoredContext::Whole(text_of(json));
+        }
+        let base = Base { event: self.next_id(), bytes: json.len() as u64 };
+        storage.insert(base.key(), Slice::new(json));
+        *baseline = Some(Baseline { base, changed: 0, difference_bytes: 0 });
+        StoredContext::Difference { base, set: "{}", unset: Vec::new() }
+    }
+}
+
+/// Adds the fields that differ from `previous` to `changed`. Writes all changed fields that are set
+/// to `json`, and returns the names of the others.
+fn write_difference<'a>(
+    changed: &mut u64,
+    previous: &[Data],
+    new: NewContext<'a>,
+    json: &mut Vec<u8>,
+) -> Vec<&'a str> {
+    let mut set = vec![Data::Null; new.values.len()];
+    let mut unset = Vec::new();
+    for (index, value) in new.values.iter().enumerate() {
+        if !is_identical(&previous[index], value) {
+            *changed |= 1 << index;
+        }
+        if *changed & (1 << index) == 0 {
+            continue;
+        }
+        if *value == Data::Null {
+            unset.push(new.fields[index].name.as_str());
+        }
+        set[index] = value.clone();
+    }
+    field::write_json(new.fields, &set, json);
+    unset
+}
+
+/// Like `==`, but tells `0.0` from `-0.0`, because their JSON differs.
+fn is_identical(a: &Data, b: &Data) -> bool {
+    match (a, b) {
+        (Data::Double(a), Data::Double(b)) => a.get().to_bits() == b.get().to_bits(),
+        (Data::List(a), Data::List(b)) => {
+            Arc::ptr_eq(a, b)
+                || a.len() == b.len() && a.iter().zip(b.iter()).all(|(a, b)| is_identical(a, b))
+        }
+        (Data::Map(a), Data::Map(b)) => {
+            let mut pairs = a.iter().zip(b.iter());
+            Arc::ptr_eq(a, b)
+                || a.len() == b.len() && pairs.all(|(a, b)| a.0 == b.0 && is_identical(&a.1, &b.1))
+        }
+        _ => a == b,
+    }
+}

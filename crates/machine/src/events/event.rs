@@ -1,0 +1,288 @@
+//! An event: the record of one change, as the history and the feed show it.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+use quorate_api::feed::{EventFilter, LogPosition};
+use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::outcome::RejectionCode;
+use quorate_api::signed::Proof;
+use quorate_definition::{Definition, is_within_path};
+use quorate_replica::request::RequestId;
+use quorate_replica::state_machine::Context;
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::blocks::EventId;
+use super::context::{Base, StoredContext};
+use super::ended_task::EndedTask;
+use crate::storage::{Storage, broken_invariant};
+
+/// One event, as it is stored. It spells out all names, because it can outlive its machine; they
+/// repeat within a block, so they compress well.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Event<'a> {
+    pub(crate) index: u64,
+    /// Orders the events of one log entry.
+    pub(super) sub: u32,
+    term: u64,
+    pub(super) time_ms: u64,
+    /// The number of earlier events in the feed.
+    pub(super) number: u64,
+    /// The number of earlier events of the same machine.
+    pub(super) number_in_machine: u64,
+    pub(crate) machine: &'a str,
+    /// The id of the instance, or empty if the event is about the machine itself.
+    pub(crate) id: &'a str,
+    version: u64,
+    pub(crate) revision: u64,
+    /// The event with the previous revision of the instance.
+    pub(super) previous: EventId,
+    /// If a skip pointer leads to this event, the event that created the instance.
+    pub(super) skip_pointer: Option<EventId>,
+    #[serde(borrow)]
+    kind: EventKind<'a>,
+    #[serde(borrow)]
+    pub(super) context: StoredContext<'a>,
+    /// Whether this event has stored the base of its context.
+    pub(super) has_new_base: bool,
+    /// The base that earlier events of the instance refer to, if this one does not.
+    pub(super) released_base: Option<Base>,
+    /// This comes last, so that it can gain fields.
+    #[serde(borrow)]
+    details: Details<'a>,
+}
+
+/// What happened. Variants are stored by number, so add new ones at the end.
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum EventKind<'a> {
+    Created {
+        to: &'a str,
+    },
+    Committed {
+        event: &'a str,
+        from: &'a str,
+        to: &'a str,
+    },
+    TimedOut {
+        timer: &'a str,
+        from: &'a str,
+        to: &'a str,
+    },
+    Forced {
+        from: &'a str,
+        to: &'a str,
+    },
+    Migrated {
+        to: &'a str,
+    },
+    Deleted {
+        from: &'a str,
+    },
+    Defined,
+    /// Not in the event log: anyone can cause rejections, so only the newest are kept.
+    Rejected {
+        event: Option<&'a str>,
+        to: Option<&'a str>,
+        state: &'a str,
+        code: u8,
+    },
+}
+
+/// Who asked for a change, and with which data.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Details<'a> {
+    pub(crate) actor: Option<&'a str>,
+    #[serde(borrow)]
+    pub(crate) request_id: Option<Cow<'a, str>>,
+    pub(crate) data: Option<&'a str>,
+    pub(crate) original_time_ms: Option<u64>,
+    /// If this is set, the fields above are not, because the signed text contains their values.
+    #[serde(borrow)]
+    pub(crate) signed: Option<Signature<'a>>,
+    /// The tasks that the change has ended or cancelled.
+    pub(crate) tasks: Vec<EndedTask>,
+}
+
+/// A signed proposal, with the key that its principal had at that time.
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Signature<'a> {
+    pub(crate) text: &'a str,
+    pub(crate) signature: &'a [u8],
+    pub(crate) public_key: &'a [u8],
+}
+
+impl<'a> EventKind<'a> {
+    /// The state of the instance after the event, if the event has changed an instance.
+    fn target(self) -> Option<&'a str> {
+        match self {
+            EventKind::Created { to }
+            | EventKind::Committed { to, .. }
+            | EventKind::TimedOut { to, .. }
+            | EventKind::Forced { to, .. }
+            | EventKind::Migrated { to } => Some(to),
+            EventKind::Deleted { .. } | EventKind::Defined | EventKind::Rejected { .. } => None,
+        }
+    }
+}
+
+impl<'a> Details<'a> {
+    /// Takes the actor and the request id from the log entry.
+    pub(crate) fn of(entry: &'a Context, data: Option<&'a str>) -> Details<'a> {
+        let request_id = entry.request_id.as_ref().map(format_request_id);
+        Details { actor: entry.actor.as_deref(), request_id, data, ..Details::default() }
+    }
+
+    /// The size of the proposal's data, or of its signed text.
+    pub(crate) fn data_bytes(&self) -> usize {
+        self.data.or(self.signed.map(|signed| signed.text)).map_or(0, str::len)
+    }
+}
+
+impl<'a> Event<'a> {
+    /// Creates an event about a machine. Appending it to the log assigns its numbers.
+    pub(crate) fn new(
+        entry: &Context,
+        definition: &'a Definition,
+        kind: EventKind<'a>,
+        details: Details<'a>,
+    ) -> Event<'a> {
+        Event {
+            index: entry.entry.index.0,
+            sub: 0,
+            term: entry.entry.term.0,
+            time_ms: entry.timestamp_ms,
+            number: 0,
+            number_in_machine: 0,
+            machine: definition.name(),
+            id: "",
+            version: definition.version(),
+            revision: 0,
+            previous: EventId::default(),
+            skip_pointer: None,
+            kind,
+            context: StoredContext::None,
+            has_new_base: false,
+            released_base: None,
+            details,
+        }
+    }
+
+    pub(crate) fn position(&self) -> LogPosition {
+        LogPosition { index: self.index, sub: self.sub }
+    }
+
+    pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
+        matches_filter(filter, self.machine, self.id, self.kind.target().unwrap_or_default())
+    }
+
+    /// The size of the parts that callers choose, in bytes.
+    pub(crate) fn payload_bytes(&self) -> usize {
+        let tasks: usize = self.details.tasks.iter().map(EndedTask::payload_bytes).sum();
+        self.context.bytes() + self.details.data_bytes() + tasks
+    }
+
+    /// Reads the base of the event's context, if it has one that retention has not removed.
+    pub(crate) fn read_base(&self, storage: &Storage) -> Option<Slice> {
+        storage.get(&self.context.base()?.key())
+    }
+
+    /// Converts the event for a client. `base` is the result of [`read_base`](Self::read_base).
+    pub(crate) fn to_record(&self, base: Option<&[u8]>) -> HistoryRecord<String> {
+        let Event { index, term, time_ms, version, revision, .. } = *self;
+        let Details { actor, request_id, data, original_time_ms, signed, tasks } = &self.details;
+        let context = self.context.to_json(base);
+        let signed = signed.map(|signed| Proof {
+            text: signed.text.to_owned(),
+            signature: hex::encode(signed.signature),
+            public_key: hex::encode(signed.public_key),
+        });
+        HistoryRecord {
+            kind: self.kind.into(),
+            revision,
+            version,
+            index,
+            term,
+            time_ms,
+            original_time_ms: *original_time_ms,
+            actor: actor.map(str::to_owned),
+            request_id: request_id.as_deref().map(str::to_owned),
+            data: data.map(str::to_owned),
+            context,
+            signed,
+            tasks: tasks.iter().map(EndedTask::describe).collect(),
+        }
+    }
+}
+
+/// Whether a filter selects an event that leads into the state `to`.
+pub(super) fn matches_filter(filter: &EventFilter, machine: &str, id: &str, to: &str) -> bool {
+    let fits = |expected: &Option<String>, found| expected.as_deref().is_none_or(|it| it == found);
+    fits(&filter.machine, machine)
+        && fits(&filter.id, id)
+        && filter.state.as_deref().is_none_or(|state| is_within_path(to, state))
+}
+
+impl From<EventKind<'_>> for HistoryKind {
+    fn from(kind: EventKind<'_>) -> HistoryKind {
+        match kind {
+            EventKind::Created { to } => HistoryKind::Created { to: to.into() },
+            EventKind::Committed { event, from, to } => {
+                HistoryKind::Committed { event: event.into(), from: from.into(), to: to.into() }
+            }
+            EventKind::TimedOut { timer, from, to } => {
+                HistoryKind::TimedOut { timer: timer.into(), from: from.into(), to: to.into() }
+            }
+            EventKind::Forced { from, to } => {
+                HistoryKind::Forced { from: from.into(), to: to.into() }
+            }
+            EventKind::Migrated { to } => HistoryKind::Migrated { to: to.into() },
+            EventKind::Deleted { from } => HistoryKind::Deleted { from: from.into() },
+            EventKind::Defined => HistoryKind::Defined,
+            EventKind::Rejected { event, to, state, code } => HistoryKind::Rejected {
+                event: event.map(Into::into),
+                to: to.map(Into::into),
+                state: state.into(),
+                code: RejectionCode::from_number(code)
+                    .unwrap_or_else(|| broken_invariant("unknown rejection code")),
+            },
+        }
+    }
+}
+
+/// Formats a request id for the history. A session request becomes `<32 hex digits>:<sequence>`; an
+/// idempotency key is used as it is.
+fn format_request_id(request: &RequestId) -> Cow<'_, str> {
+    match request {
+        RequestId::Session { session, sequence, .. } => {
+            // This runs for every command, and `{:032x}` on a `u128` is slow.
+            let mut digits = [0; 32];
+            hex::encode_to_slice(session.to_be_bytes(), &mut digits)
+                .expect("16 bytes are 32 digits");
+            let mut text = String::with_capacity(digits.len() + 1 + MAX_SEQUENCE_DIGITS);
+            text.push_str(std::str::from_utf8(&digits).expect("hex digits are ASCII"));
+            write!(text, ":{sequence}").expect("writing to a string cannot fail");
+            text.into()
+        }
+        RequestId::Key(key) => String::from_utf8_lossy(key),
+    }
+}
+
+/// The maximum number of decimal digits in a sequence number (`u64`).
+const MAX_SEQUENCE_DIGITS: usize = 20;
+
+#[cfg(test)]
+mod tests {
+    use quorate_replica::request::RequestId;
+
+    use super::format_request_id;
+
+    #[test]
+    fn formats_sessions_as_hex_and_keys_verbatim() {
+        for (session, sequence) in [(0, 0), (0xab, 2), (u128::MAX, u64::MAX), (1 << 127, 10_000)] {
+            let request = RequestId::Session { session, sequence, acknowledged: 0 };
+            assert_eq!(format_request_id(&request), format!("{session:032x}:{sequence}"));
+        }
+        assert_eq!(format_request_id(&RequestId::Key("k1".into())), "k1");
+    }
+}

@@ -1,0 +1,258 @@
+//! The history of an instance: a chain of events in the log, and its newest rejections.
+//!
+//! Each event links to the one before it. So that a page of a long history does not have to be
+//! reached from its end, the table has a *skip pointer* to every few revisions.
+
+use quorate_api::history::HistoryPage;
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::EventLog;
+use super::blocks::{Block, EventId};
+use super::context::{Baseline, NewContext};
+use super::event::Event;
+use crate::cost::{LOOKUP_COST, WRITE_COST};
+use crate::error::PAGE_BYTES;
+use crate::storage::key::{Key, kind};
+use crate::storage::record::{decode, to_slice};
+use crate::storage::{Storage, broken_invariant};
+
+/// Where the history of an instance is stored. It is part of the instance's record.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct History {
+    /// The event that created the instance.
+    created: EventId,
+    /// The event with the current revision.
+    last: EventId,
+    /// The oldest revision that the `history` limit of the definition keeps.
+    oldest_revision: u64,
+    /// The size of the events that are kept, in bytes.
+    event_bytes: u64,
+    /// The number of the oldest rejection that is kept, and so the number of evicted ones.
+    first_rejection: u64,
+    next_rejection: u64,
+    rejection_bytes: u64,
+    baseline: Option<Baseline>,
+}
+
+/// Selects a page of a history.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct HistoryRange {
+    /// The first revision. `None` starts with the oldest record, which may be a rejection.
+    pub(crate) from: Option<u64>,
+    /// The current revision of the instance.
+    pub(crate) last: u64,
+    /// The number of records after which the page ends.
+    pub(crate) limit: usize,
+}
+
+impl History {
+    pub(crate) fn starting_at(created: EventId) -> History {
+        History {
+            created,
+            last: EventId::default(),
+            oldest_revision: 1,
+            event_bytes: 0,
+            first_rejection: 0,
+            next_rejection: 0,
+            rejection_bytes: 0,
+            baseline: None,
+        }
+    }
+
+    /// The event that created the instance.
+    pub(crate) fn created(&self) -> EventId {
+        self.created
+    }
+
+    /// The event of the last change to the instance.
+    pub(crate) fn last(&self) -> EventId {
+        self.last
+    }
+
+    pub(crate) fn oldest_revision(&self) -> u64 {
+        self.oldest_revision
+    }
+
+    /// What the history adds to the storage quota, in bytes.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.event_bytes + self.rejection_bytes
+    }
+
+    /// Whether the history has the event `id`, which is about an instance with the same id.
+    pub(super) fn contains(&self, id: EventId, event: &Event<'_>) -> bool {
+        id >= self.created && event.revision >= self.oldest_revision
+    }
+
+    /// Adds a rejected proposal, and evicts the oldest ones above the limits.
+    pub(crate) fn add_rejection(
+        &mut self,
+        storage: &mut Storage,
+        event: &Event<'_>,
+        meter: &Meter,
+    ) {
+        let stored = to_slice(event);
+        meter.charge(WRITE_COST + stored.len() / COPY_BYTES_PER_UNIT);
+        self.rejection_bytes += stored.len() as u64;
+        storage.insert(self.rejection_key(self.next_rejection), stored);
+        self.next_rejection += 1;
+        while self.next_rejection - self.first_rejection
+            > storage.limits.max_rejections_per_instance
+            || self.rejection_bytes > storage.limits.max_rejection_bytes_per_instance
+        {
+            meter.charge(LOOKUP_COST);
+            self.rejection_bytes -= self.rejection(storage, self.first_rejection).len() as u64;
+            storage.delete(self.rejection_key(self.first_rejection));
+            self.first_rejection += 1;
+        }
+    }
+
+    /// Reads the rejections, oldest first. Each is an encoded [`Event`].
+    pub(crate) fn rejections(&self, storage: &Storage) -> impl Iterator<Item = Slice> {
+        (self.first_rejection..self.next_rejection).map(|number| self.rejection(storage, number))
+    }
+
+    fn rejection(&self, storage: &Storage, number: u64) -> Slice {
+        let stored = storage.get(&self.rejection_key(number));
+        stored.unwrap_or_else(|| broken_invariant("a rejection is missing"))
+    }
+
+    fn rejection_key(&self, number: u64) -> Key {
+        Key::new(kind::REJECTION).number(self.created.0).number(number)
+    }
+
+    /// Accounts for a new event of this size, and drops the oldest ones beyond `limit`. Returns about
+    /// how many bytes those had.
+    fn push(&mut self, revision: u64, bytes: u64, limit: Option<u64>) -> u64 {
+        let kept = revision - self.oldest_revision;
+        let excess = limit.map_or(0, |limit| (kept + 1).saturating_sub(limit));
+        let mut freed = 0;
+        if excess > 0 {
+            // Reading the old events for their sizes would be slow, so they count as average ones.
+            let share = u128::from(self.event_bytes) * u128::from(excess) / u128::from(kept.max(1));
+            freed = u64::try_from(share).unwrap_or(u64::MAX);
+        }
+        self.oldest_revision += excess;
+        self.event_bytes = self.event_bytes - freed + bytes;
+        freed
+    }
+}
+
+pub(super) fn skip_pointer_key(instance: EventId, revision: u64) -> Key {
+    Key::new(kind::SKIP_POINTER).number(instance.0).number(revision)
+}
+
+impl EventLog {
+    /// Appends the event with the next revision of an instance. At most `limit` events stay in its
+    /// history.
+    pub(crate) fn append_revision(
+        &mut self,
+        storage: &mut Storage,
+        history: &mut History,
+        event: Event<'_>,
+        context: NewContext<'_>,
+        limit: Option<u64>,
+        meter: &Meter,
+    ) {
+        let mut json = Vec::new();
+        // The new binding can have a shorter lifetime, which lets it borrow `json`.
+        let mut event = event;
+        let old_base = history.baseline.map(|baseline| baseline.base);
+        event.context =
+            self.store_context(storage, &mut history.baseline, context, &mut json, meter);
+        if event.context.base() != old_base {
+            event.released_base = old_base;
+            event.has_new_base = history.baseline.is_some();
+        }
+
+        let id = self.next_id();
+        let revision = event.revision;
+        event.previous = std::mem::replace(&mut history.last, id);
+        if revision.is_multiple_of(storage.limits.skip_pointer_interval) {
+            event.skip_pointer = Some(history.created);
+            storage.insert(skip_pointer_key(history.created, revision), to_slice(&id));
+        }
+        self.append(storage, &mut event, |bytes| history.push(revision, bytes, limit));
+    }
+
+    /// Appends the event that deletes an instance, and removes its rejections.
+    pub(crate) fn append_deletion(
+        &mut self,
+        storage: &mut Storage,
+        history: &History,
+        mut event: Event<'_>,
+        meter: &Meter,
+    ) {
+        event.released_base = history.baseline.map(|baseline| baseline.base);
+        self.append(storage, &mut event, |bytes| bytes + history.event_bytes);
+        for number in history.first_rejection..history.next_rejection {
+            meter.charge(LOOKUP_COST);
+            storage.delete(history.rejection_key(number));
+        }
+    }
+
+    /// Fills a page with the records of a history, and returns the size of their data. The range must
+    /// not start before the oldest revision.
+    pub(crate) fn read_history(
+        &self,
+        storage: &Storage,
+        history: &History,
+        range: HistoryRange,
+        page: &mut HistoryPage<String>,
+    ) -> usize {
+        page.oldest_revision = history.oldest_revision;
+        page.rejections_dropped = history.first_rejection;
+        let rejections: Vec<_> = history.rejections(storage).collect();
+        let mut rejections = (rejections.iter().map(|stored| decode::<Event<'_>>(stored)))
+            .filter(|rejection| Some(rejection.revision) >= range.from)
+            .peekable();
+        let from = range.from.unwrap_or(history.oldest_revision);
+        let mut run = Vec::new();
+        let mut bytes = 0;
+        for revision in from..=range.last {
+            while let Some(rejection) = rejections.next_if(|next| next.revision < revision) {
+                bytes += rejection.payload_bytes();
+                page.records.push(rejection.to_record(None));
+            }
+            if revision > from && (page.records.len() >= range.limit || bytes >= PAGE_BYTES) {
+                page.next = Some(revision);
+                return bytes;
+            }
+            if run.is_empty() {
+                run = self.read_run(storage, history, revision, range.last);
+            }
+            let stored = run.pop().expect("a run has the requested revision");
+            let event: Event<'_> = decode(&stored);
+            bytes += event.payload_bytes();
+            page.records.push(event.to_record(event.read_base(storage).as_deref()));
+        }
+        for rejection in rejections {
+            bytes += rejection.payload_bytes();
+            page.records.push(rejection.to_record(None));
+        }
+        bytes
+    }
+
+    /// Reads the encoded events from the next skip pointer back to the revision `from`, newest first.
+    fn read_run(&self, storage: &Storage, history: &History, from: u64, last: u64) -> Vec<Slice> {
+        let through = from.next_multiple_of(storage.limits.skip_pointer_interval).min(last);
+        let mut id = history.last;
+        if through < last {
+            let pointer = storage.get(&skip_pointer_key(history.created, through));
+            id = decode(&pointer.unwrap_or_else(|| broken_invariant("a skip pointer is missing")));
+        }
+        let mut run = Vec::new();
+        let mut block: Option<Block> = None;
+        for _ in from..=through {
+            block = (block.filter(|block| block.number == id.block()))
+                .or_else(|| self.blocks.get(storage, id.block()));
+            let frame = block.iter().flat_map(Block::frames).find(|frame| frame.id == id);
+            let frame =
+                frame.unwrap_or_else(|| broken_invariant("an event of a history is missing"));
+            id = frame.event().previous;
+            run.push(Slice::new(frame.record()));
+        }
+        run
+    }
+}

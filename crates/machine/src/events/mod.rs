@@ -1,0 +1,167 @@
+//! The event log: a record of every change, in the order of the log entries that caused them.
+//!
+//! One log serves two kinds of readers. The *history* of an instance is a chain of events that link
+//! to each other. The *feed* is the recent part of the log, which watches and webhooks follow. An
+//! event is removed once neither needs it.
+//!
+//! | file | contents | keys |
+//! |---|---|---|
+//! | `event`, `ended_task` | what an event holds | |
+//! | `context` | stores a large context as the difference from an earlier one | `BASE_CONTEXT` event |
+//! | `blocks` | packs events into blocks | `BLOCK` number |
+//! | `history` | the chain of an instance, and its rejections | `SKIP_POINTER` instance, revision; `REJECTION` instance, number |
+//! | `feed`, `read` | what is left of each machine's events, and the queries on that | `SEGMENT` machine, block |
+//! | `retention` | evicts from the feed, and removes garbage from the log | |
+//! | `epochs`, `time_resets` | keep positions and times meaningful after a restore | |
+//!
+//! In keys, an instance is given by the event that created it, which tells it from earlier instances
+//! with the same id.
+
+mod blocks;
+mod context;
+mod ended_task;
+mod epochs;
+mod event;
+mod feed;
+mod history;
+mod read;
+mod retention;
+mod time_resets;
+
+use std::io;
+
+use quorate_api::feed::{LogPosition, Position};
+use quorate_definition::Definition;
+use quorate_replica::state_machine::Context;
+use serde::{Deserialize, Serialize};
+
+use self::blocks::Blocks;
+pub(crate) use self::blocks::EventId;
+pub(crate) use self::context::NewContext;
+pub(crate) use self::ended_task::{Attempt, EndedTask};
+use self::epochs::Epochs;
+pub(crate) use self::event::{Details, Event, EventKind, Signature};
+use self::feed::{EventSize, Feed};
+pub(crate) use self::history::{History, HistoryRange};
+pub(crate) use self::read::FeedReader;
+pub use self::read::{FeedEvent, FeedPage};
+use self::retention::Sweep;
+use self::time_resets::TimeResets;
+use crate::storage::Storage;
+use crate::storage::key::Feature;
+use crate::storage::record::to_slice;
+
+/// The metadata of the event log. A clone is cheap.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct EventLog {
+    /// The timestamp of the last entry.
+    now_ms: u64,
+    epochs: Epochs,
+    time_resets: TimeResets,
+    blocks: Blocks,
+    sweep: Sweep,
+    feed: Feed,
+}
+
+impl EventLog {
+    pub(crate) fn load(storage: &Storage) -> io::Result<EventLog> {
+        let mut log: EventLog = storage.load_metadata(&Feature::Events.key())?;
+        log.feed.rebuild_eviction_order();
+        Ok(log)
+    }
+
+    pub(crate) fn save(&self, storage: &mut Storage) {
+        storage.put(Feature::Events.key(), to_slice(self));
+    }
+
+    /// Takes note of the log entry that is about to be applied.
+    pub(crate) fn begin(&mut self, entry: &Context) {
+        if entry.timestamp_ms < self.now_ms {
+            self.time_resets.record(entry, self.blocks.next_id());
+            self.blocks.cap_time(entry.timestamp_ms);
+            self.feed.cap_times(entry.timestamp_ms);
+        }
+        self.now_ms = entry.timestamp_ms;
+        self.epochs.observe(entry);
+        self.feed.begin(entry);
+    }
+
+    /// The timestamp of the last entry, in milliseconds since the Unix epoch.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The id that the next event will get.
+    pub(crate) fn next_id(&self) -> EventId {
+        self.blocks.next_id()
+    }
+
+    /// The position of the newest event, or where the feed began. Its index is 0 until the first
+    /// entry is applied.
+    pub(crate) fn end(&self) -> LogPosition {
+        self.feed.end
+    }
+
+    /// Adds the epoch to a position that the log has reached.
+    pub(crate) fn position(&self, log: LogPosition) -> Position {
+        Position { epoch: self.epochs.of(log.index), log }
+    }
+
+    /// Whether the entry at `index` was applied in `epoch`, and no restore has undone it.
+    pub(crate) fn has_entry(&self, epoch: u64, index: u64) -> bool {
+        self.epochs.contains(epoch, index)
+    }
+
+    /// The time that counts for an event that was recorded at `time_ms`. It is earlier if a restore
+    /// has set log time back since.
+    pub(crate) fn effective_ms(&self, event: EventId, time_ms: u64) -> u64 {
+        self.time_resets.of_event(event, time_ms)
+    }
+
+    /// The size of the events in the feed, in bytes.
+    pub(crate) fn feed_bytes(&self) -> u64 {
+        self.feed.bytes
+    }
+
+    /// The size of the log without its open block, in bytes.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.blocks.stored_bytes
+    }
+
+    /// Appends an event about a machine itself: its definition or its deletion.
+    pub(crate) fn append_machine_event(
+        &mut self,
+        storage: &mut Storage,
+        entry: &Context,
+        definition: &Definition,
+        kind: EventKind<'_>,
+    ) {
+        let mut event = Event::new(entry, definition, kind, Details::of(entry, None));
+        self.append(storage, &mut event, |bytes| bytes);
+        self.feed.set_deleted(definition.name(), matches!(kind, EventKind::Deleted { .. }));
+    }
+
+    /// Appends an event to the log and the feed. `garbage` gets the size of the event, and returns
+    /// how many bytes of the log only the feed needs from now on.
+    fn append(
+        &mut self,
+        storage: &mut Storage,
+        event: &mut Event<'_>,
+        garbage: impl FnOnce(u64) -> u64,
+    ) {
+        let blocks = &mut self.blocks;
+        self.feed.append(event, blocks.open_block, |event| {
+            let bytes = blocks.push(event);
+            EventSize { bytes, garbage_bytes: garbage(bytes) }
+        });
+        if self.blocks.is_full(storage.limits.event_block_bytes) {
+            self.close_block(storage);
+        }
+    }
+
+    /// Moves the open block and its segments to the table.
+    fn close_block(&mut self, storage: &mut Storage) {
+        self.feed.close_segments(storage, self.blocks.open_block);
+        self.sweep.written_bytes += self.blocks.close(storage);
+    }
+}

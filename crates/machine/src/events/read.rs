@@ -1,0 +1,314 @@
+//! Reads the feed.
+
+use std::sync::Arc;
+
+use quorate_api::feed::{EventFilter, LogPosition, Position};
+use quorate_api::history::{HistoryKind, HistoryRecord};
+
+use super::EventLog;
+use super::blocks::{Block, probe};
+use super::event::{Event, matches_filter};
+use super::feed::{FeedStart, MachineFeed};
+use crate::catalog::Catalog;
+use crate::error::{PAGE_BYTES, QueryError, reading};
+use crate::storage::Storage;
+
+/// The most bytes of the event log that one query looks at.
+const MAX_FEED_SCAN_BYTES: usize = 8 << 20;
+/// The most blocks that a query for the newest events looks at. Retention can leave them almost empty.
+const MAX_TAIL_BLOCKS: usize = 1_024;
+/// The memory of an event without its id, data and context.
+const EVENT_BYTES: usize = 400;
+
+/// One change to an instance or a machine. Cloning is cheap.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedEvent {
+    /// The position of the event in the feed.
+    pub position: Position,
+    /// The name of the machine.
+    pub machine: Arc<str>,
+    /// The id of the instance, or empty if the event is about the machine itself.
+    pub id: Arc<str>,
+    record: Arc<HistoryRecord<String>>,
+    bytes: usize,
+}
+
+/// One page of events from the feed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FeedPage {
+    /// The events that match the reader's filter, oldest first.
+    pub events: Vec<FeedEvent>,
+    /// The position up to which the feed was scanned. Pass it to read the next page.
+    pub through: Position,
+}
+
+impl FeedEvent {
+    /// `base` is the base of the event's context, if it has one.
+    pub(crate) fn new(position: Position, event: &Event<'_>, base: Option<&[u8]>) -> FeedEvent {
+        FeedEvent {
+            position,
+            machine: event.machine.into(),
+            id: event.id.into(),
+            record: Arc::new(event.to_record(base)),
+            bytes: EVENT_BYTES + event.id.len() + event.payload_bytes(),
+        }
+    }
+
+    /// Whether the event matches the filter.
+    pub fn matches(&self, filter: &EventFilter) -> bool {
+        let to = match &self.record.kind {
+            HistoryKind::Created { to }
+            | HistoryKind::Committed { to, .. }
+            | HistoryKind::TimedOut { to, .. }
+            | HistoryKind::Forced { to, .. }
+            | HistoryKind::Migrated { to } => to,
+            HistoryKind::Deleted { .. }
+            | HistoryKind::Defined
+            | HistoryKind::Rejected { .. }
+            | HistoryKind::Other => "",
+        };
+        matches_filter(filter, &self.machine, &self.id, to)
+    }
+
+    /// Returns the approximate memory that the event takes, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the event as a history record.
+    pub fn record(&self) -> HistoryRecord<String> {
+        HistoryRecord::clone(&self.record)
+    }
+}
+
+/// Reads the feed. All methods unwind if the store fails.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct FeedReader<'a> {
+    pub(crate) log: &'a EventLog,
+    pub(crate) storage: &'a Storage,
+    pub(crate) catalog: &'a Catalog,
+}
+
+impl<'a> FeedReader<'a> {
+    /// The position of the newest event. `None` until the first command is applied.
+    pub(crate) fn end(self) -> Option<Position> {
+        let end = self.log.end();
+        (end.index > 0).then(|| self.log.position(end))
+    }
+
+    /// The oldest position from which a reader with this filter can continue.
+    pub(crate) fn start(self, filter: &EventFilter) -> LogPosition {
+        self.last_evicted(filter).position
+    }
+
+    /// Returns at most `limit` events that come after `after` and match the filter.
+    pub(crate) fn page(
+        self,
+        after: LogPosition,
+        filter: &EventFilter,
+        limit: usize,
+    ) -> Result<FeedPage, QueryError> {
+        if self.end().is_none() || after < self.start(filter) {
+            return Err(QueryError::Gone);
+        }
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let through = reading(|| {
+            Ok(self.scan(after, filter.machine.as_deref(), |event| {
+                if events.len() >= limit || bytes >= PAGE_BYTES {
+                    return false;
+                }
+                if event.matches(filter) {
+                    bytes += event.payload_bytes();
+                    events.push(self.convert(event));
+                }
+                true
+            }))
+        });
+        let through = match through {
+            Ok(through) => self.log.position(through),
+            // Another node may have damage further on, so a reader must get as far as it can here.
+            Err(error) => events.last().ok_or(error)?.position,
+        };
+        Ok(FeedPage { events, through })
+    }
+
+    /// Returns the newest `limit` events that match the filter and whose machine `is_visible`, newest
+    /// first.
+    pub(crate) fn newest(
+        self,
+        filter: &EventFilter,
+        limit: usize,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Vec<FeedEvent> {
+        let mut events = Vec::new();
+        let mut scanned_bytes = 0;
+        let mut bytes = 0;
+        for block in self.blocks_backward(filter.machine.as_deref()).take(MAX_TAIL_BLOCKS) {
+            for event in block.events().collect::<Vec<_>>().iter().rev() {
+                if events.len() >= limit || bytes >= PAGE_BYTES {
+                    return events;
+                }
+                if event.matches(filter) && self.contains(event) && is_visible(event.machine) {
+                    bytes += event.payload_bytes();
+                    events.push(self.convert(event));
+                }
+            }
+            scanned_bytes += block.bytes.len();
+            if scanned_bytes >= MAX_FEED_SCAN_BYTES {
+                break;
+            }
+        }
+        events
+    }
+
+    /// Passes the event at `position` to `read`, if the feed has it.
+    pub(crate) fn with_event<T>(
+        self,
+        position: LogPosition,
+        read: impl FnOnce(Event<'_>) -> T,
+    ) -> Option<T> {
+        let block =
+            self.log.blocks.last_where(self.storage, |event| event.position() <= position)?;
+        let event = block.events().find(|event| event.position() == position)?;
+        self.contains(&event).then(|| read(event))
+    }
+
+    /// Returns the position from which a reader gets the events at or after `time_ms`, or `None` if
+    /// the feed has evicted such an event.
+    pub(crate) fn position_at(self, time_ms: u64, filter: &EventFilter) -> Option<LogPosition> {
+        let start = self.last_evicted(filter);
+        if start.time_ms.is_some_and(|evicted_ms| evicted_ms >= time_ms) {
+            return None;
+        }
+        let is_before =
+            |event: &Event<'_>| self.log.time_resets.of_entry(event.index, event.time_ms) < time_ms;
+        let block = self.log.blocks.last_where(self.storage, is_before);
+        let last_before = block.iter().flat_map(Block::events).take_while(is_before).last();
+        Some(last_before.map(|event| event.position()).unwrap_or_default().max(start.position))
+    }
+
+    /// Returns the number of events after `after`: of the filter's machine, or else of all.
+    pub(crate) fn len_after(self, after: LogPosition, filter: &EventFilter) -> u64 {
+        let machine = filter.machine.as_deref();
+        let mut len = 0;
+        self.scan(after.max(self.start(filter)), machine, |next| {
+            len = match machine.and_then(|name| self.log.feed.machine(name)) {
+                Some(machine) => machine.len - next.number_in_machine,
+                None => self.log.feed.len - next.number,
+            };
+            false
+        });
+        len
+    }
+
+    /// Passes the events after `after` to `visit` until it returns false, or a limit is reached.
+    /// With `machine`, only the events of that machine are passed. Returns the position up to which
+    /// all events were accepted or skipped.
+    pub(crate) fn scan(
+        self,
+        after: LogPosition,
+        machine: Option<&str>,
+        mut visit: impl FnMut(&Event<'_>) -> bool,
+    ) -> LogPosition {
+        let feed = &self.log.feed;
+        let newest = machine.map_or(Some(feed.end), |name| feed.machine(name).map(|it| it.end));
+        if newest.is_none_or(|newest| newest <= after) {
+            return after.max(feed.end);
+        }
+        let first = self.log.blocks.last_where(self.storage, |event| event.position() <= after);
+        let mut through = after;
+        let mut bytes = 0;
+        for block in self.blocks_forward(first, machine) {
+            if bytes >= MAX_FEED_SCAN_BYTES {
+                return through;
+            }
+            for event in block.events().filter(|event| event.position() > after) {
+                if machine.is_none_or(|machine| machine == event.machine) && !visit(&event) {
+                    return through;
+                }
+                through = event.position();
+            }
+            bytes += block.bytes.len();
+        }
+        feed.end
+    }
+
+    /// Whether an event is in the feed. The log keeps evicted ones while a history needs them.
+    fn contains(self, event: &Event<'_>) -> bool {
+        event.position() > self.log.feed.start_of(event.machine).position
+    }
+
+    fn convert(self, event: &Event<'_>) -> FeedEvent {
+        let base = event.read_base(self.storage);
+        FeedEvent::new(self.log.position(event.position()), event, base.as_deref())
+    }
+
+    /// The newest evicted event that may match the filter.
+    fn last_evicted(self, filter: &EventFilter) -> FeedStart {
+        let feed = &self.log.feed;
+        if let Some(machine) = &filter.machine {
+            return feed.start_of(machine);
+        }
+        let may_match = |(name, events): &(&str, &MachineFeed)| {
+            let (Some(state), Some(machine)) = (&filter.state, self.catalog.get(name)) else {
+                return true;
+            };
+            events.was_deleted || machine.versions().any(|it| it.definition.state(state).is_some())
+        };
+        // Looking at definitions is slow, so only machines that have lost events are considered.
+        let evicted = feed.machines().filter(|(_, events)| events.start > feed.start);
+        evicted.filter(may_match).map(|(_, events)| events.start).max().unwrap_or(feed.start)
+    }
+
+    /// Iterates over `first` and the blocks after it, or over all blocks. With `machine`, skips
+    /// full blocks in which the feed has no event of that machine.
+    fn blocks_forward(
+        self,
+        first: Option<Block>,
+        machine: Option<&'a str>,
+    ) -> impl Iterator<Item = Block> + 'a {
+        let FeedReader { log, storage, .. } = self;
+        let open = log.blocks.open_block;
+        let mut next = first.as_ref().map_or(0, |block| block.number + 1);
+        let mut segments = None;
+        first.into_iter().chain(std::iter::from_fn(move || {
+            if let Some(machine) = machine.filter(|_| next < open) {
+                let segments =
+                    segments.get_or_insert_with(|| log.feed.segments(storage, machine, next));
+                next = segments.next().map_or(open, |(number, _)| number);
+            }
+            log.blocks.first_from(storage, next).inspect(|block| next = block.number + 1)
+        }))
+    }
+
+    /// Like `blocks_forward`, from the newest block to the oldest.
+    fn blocks_backward(self, machine: Option<&'a str>) -> impl Iterator<Item = Block> + 'a {
+        let FeedReader { log, storage, .. } = self;
+        let first_from = move |from: u64| match machine {
+            Some(machine) => {
+                log.feed.segments(storage, machine, from).next().map(|(block, _)| block)
+            }
+            None => log.blocks.first_from(storage, from).map(|block| block.number),
+        };
+        // The store only iterates forward, so the previous block has to be searched for.
+        let previous = move |&end: &u64| {
+            let mut candidates = 0..end;
+            let mut found = None;
+            let mut step = 1;
+            while !candidates.is_empty() {
+                let middle = probe(&candidates, &mut step);
+                match first_from(middle).filter(|number| *number < end) {
+                    Some(number) => {
+                        candidates.start = number + 1;
+                        found = Some(number);
+                    }
+                    None => candidates.end = middle,
+                }
+            }
+            found
+        };
+        let numbers = std::iter::successors(Some(log.blocks.open_block), previous);
+        numbers.filter_map(move |number| log.blocks.get(storage, number))
+    }
+}

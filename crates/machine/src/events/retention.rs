@@ -1,0 +1,189 @@
+//! Retention: evicts events from the feed, and removes those from the log that no history needs.
+//!
+//! Both are steps of the state machine, so all nodes keep the same events. Eviction only moves the
+//! start of a machine's feed. Removing events means rewriting blocks, so a *sweep* over the old
+//! blocks starts only when a quarter of the log is garbage.
+//!
+//! Timer entries do this work when nothing else happens. But they could never keep up with busy
+//! writers, so whoever fills a block also cleans up in proportion to its size.
+
+use std::sync::Arc;
+
+use quorate_api::storage::StorageSettings;
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::EventLog;
+use super::blocks::{Block, block_key};
+use super::event::Event;
+use super::history::{History, skip_pointer_key};
+use crate::cost::SEEK_COST;
+use crate::limits::Limits;
+use crate::storage::Storage;
+
+/// A sweep starts when garbage is this fraction of the log. It then reads this many bytes for each
+/// byte that is written, so the log grows by at most the same fraction until it ends.
+const GARBAGE_FRACTION: u64 = 4;
+
+/// The progress of garbage collection.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Sweep {
+    /// An estimate of the garbage that has accrued since the last sweep started, in bytes.
+    garbage_bytes: u64,
+    /// No block from this one on has evicted events.
+    evicted_below: u64,
+    /// The next block of the sweep in progress, and the block before which it ends.
+    next: u64,
+    end: u64,
+    /// The size of the blocks that the current command has filled.
+    pub(super) written_bytes: u64,
+}
+
+/// Finds the history of the instance that an event is about, if that instance exists.
+pub(crate) type FindHistory<'a> = dyn Fn(&Storage, &Event<'_>, &Meter) -> Option<History> + 'a;
+
+impl EventLog {
+    /// Whether retention has work left that no command should wait for.
+    pub(crate) fn has_backlog(&self, settings: &StorageSettings, limits: &Limits) -> bool {
+        self.sweep.next < self.sweep.end
+            || self.is_sweep_due()
+            || self.next_victim(settings, limits).is_some()
+    }
+
+    /// Does the work that follows each command: evicts some of the segments that the settings no
+    /// longer cover, and makes up for the blocks that the command has filled.
+    pub(crate) fn clean_up(
+        &mut self,
+        storage: &mut Storage,
+        settings: &StorageSettings,
+        histories: &FindHistory<'_>,
+        meter: &Meter,
+    ) {
+        // In a quiet cluster, the open block may not fill up for a long time.
+        if self.blocks.opened_ms.is_some_and(|opened_ms| opened_ms < self.min_time_ms(settings)) {
+            self.close_block(storage);
+        }
+        let written_bytes = std::mem::take(&mut self.sweep.written_bytes);
+        self.evict(storage, settings, written_bytes, meter);
+        let mut unswept_bytes = written_bytes.saturating_mul(GARBAGE_FRACTION);
+        while unswept_bytes > 0
+            && let Some(bytes) = self.sweep_next_block(storage, histories, meter)
+        {
+            unswept_bytes = unswept_bytes.saturating_sub(bytes);
+        }
+    }
+
+    /// Continues the sweep in a timer entry, or starts one if it is due.
+    pub(crate) fn sweep(&mut self, storage: &mut Storage, histories: &FindHistory<'_>) {
+        let meter = Meter::new(storage.limits.sweep_budget);
+        while !meter.is_exhausted() && self.sweep_next_block(storage, histories, &meter).is_some() {
+        }
+    }
+
+    /// Events before this time are too old for the feed.
+    fn min_time_ms(&self, settings: &StorageSettings) -> u64 {
+        self.now_ms.saturating_sub(settings.feed_max_age_ms)
+    }
+
+    fn next_victim(&self, settings: &StorageSettings, limits: &Limits) -> Option<&Arc<str>> {
+        let max_machines = limits.max_definitions.saturating_mul(2);
+        self.feed.next_victim(self.min_time_ms(settings), settings.feed_max_bytes, max_machines)
+    }
+
+    /// Evicts a few segments, or as many as it takes to free `min_bytes`.
+    fn evict(
+        &mut self,
+        storage: &mut Storage,
+        settings: &StorageSettings,
+        min_bytes: u64,
+        meter: &Meter,
+    ) {
+        let mut segments = 0;
+        let mut bytes = 0;
+        while segments < storage.limits.max_evictions || bytes < min_bytes {
+            let Some(machine) = self.next_victim(settings, &storage.limits).cloned() else {
+                return;
+            };
+            meter.charge(SEEK_COST);
+            let (block, segment) = self.feed.evict(storage, &self.time_resets, &machine);
+            self.sweep.garbage_bytes += segment.garbage_bytes;
+            self.sweep.evicted_below = self.sweep.evicted_below.max(block + 1);
+            segments += 1;
+            bytes += segment.bytes;
+        }
+    }
+
+    fn is_sweep_due(&self) -> bool {
+        self.sweep.garbage_bytes > self.blocks.stored_bytes / GARBAGE_FRACTION
+    }
+
+    /// Sweeps one block, and returns the size that it had. `None` if there is nothing to sweep.
+    fn sweep_next_block(
+        &mut self,
+        storage: &mut Storage,
+        histories: &FindHistory<'_>,
+        meter: &Meter,
+    ) -> Option<u64> {
+        if self.sweep.next >= self.sweep.end {
+            if !self.is_sweep_due() {
+                return None;
+            }
+            self.sweep.garbage_bytes = 0;
+            self.sweep.next = self.blocks.first_block;
+            self.sweep.end = self.sweep.evicted_below;
+        }
+        let Sweep { next, end, .. } = self.sweep;
+        let Some(block) = self.blocks.first_from(storage, next).filter(|block| block.number < end)
+        else {
+            self.sweep.next = end;
+            return None;
+        };
+        let is_removed = self.remove_garbage(storage, &block, histories, meter);
+        self.sweep.next = block.number + 1;
+        if is_removed && self.blocks.first_block == next {
+            self.blocks.first_block = block.number + 1;
+        }
+        Some(block.bytes.len() as u64)
+    }
+
+    /// Rewrites a block without its garbage. Returns true if nothing is left of it.
+    fn remove_garbage(
+        &mut self,
+        storage: &mut Storage,
+        block: &Block,
+        histories: &FindHistory<'_>,
+        meter: &Meter,
+    ) -> bool {
+        meter.charge(SEEK_COST + block.bytes.len() / COPY_BYTES_PER_UNIT);
+        let mut kept = Vec::new();
+        for frame in block.frames() {
+            meter.charge(1);
+            let event = frame.event();
+            let is_in_feed = (self.feed.machine(event.machine))
+                .is_some_and(|machine| event.position() > machine.start.position);
+            let is_in_history = || {
+                histories(storage, &event, meter)
+                    .is_some_and(|history| history.contains(frame.id, &event))
+            };
+            if is_in_feed || is_in_history() {
+                kept.extend_from_slice(frame.bytes);
+                continue;
+            }
+            if let Some(instance) = event.skip_pointer {
+                storage.delete(skip_pointer_key(instance, event.revision));
+            }
+            if let Some(base) = event.released_base {
+                storage.delete(base.key());
+                self.blocks.stored_bytes -= base.bytes;
+            }
+        }
+        self.blocks.stored_bytes -= (block.bytes.len() - kept.len()) as u64;
+        if kept.is_empty() {
+            storage.delete(block_key(block.number));
+        } else if kept.len() < block.bytes.len() {
+            storage.put(block_key(block.number), Slice::new(&kept));
+        }
+        kept.is_empty()
+    }
+}

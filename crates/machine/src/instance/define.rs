@@ -1,0 +1,57 @@
+//! Adds versions of machines and deletes machines, as far as that concerns their instances.
+
+use std::sync::Arc;
+
+use quorate_definition::Definition;
+use quorate_replica::state_machine::Context;
+
+use super::Database;
+use super::population::Population;
+use crate::catalog::{DefineOutcome, Machine};
+use crate::error::{Applied, Reason, Rejected};
+use crate::events::EventKind;
+
+impl Database {
+    /// Adds a version of a machine on behalf of `author`, if it is new and there is room for it.
+    pub(crate) fn define(
+        &mut self,
+        entry: &Context,
+        definition: &Arc<Definition>,
+        author: Option<&str>,
+    ) -> DefineOutcome {
+        let name = definition.name();
+        let population = self.catalog.get(name).map(|machine| self.population(machine));
+        let in_use = population.into_iter().flat_map(Population::versions_in_use);
+        let states_in_use = in_use.map(|version| version.state_count()).sum();
+        let outcome = self.catalog.check(definition, author, states_in_use, self.limits());
+        if outcome != DefineOutcome::New {
+            return outcome;
+        }
+        if self.check_quota().is_err() {
+            return DefineOutcome::Full { max_bytes: self.quota.settings.quota_bytes };
+        }
+        self.catalog.add(&mut self.storage, definition, author);
+        self.instances.add_version(self.catalog.known(name));
+        self.events.append_machine_event(&mut self.storage, entry, definition, EventKind::Defined);
+        self.plan_indexes(name);
+        DefineOutcome::New
+    }
+
+    /// Deletes a machine without instances, and returns it.
+    pub(crate) fn drop_machine(&mut self, entry: &Context, name: &str) -> Applied<Machine> {
+        let Some(machine) = self.catalog.get(name) else {
+            return Err(Rejected::machine_not_found(entry, name));
+        };
+        let instances = self.population(machine).total();
+        if instances > 0 {
+            return Err(Rejected::new(entry, name, Reason::InUse { instances }));
+        }
+        let machine = self.catalog.remove(&mut self.storage, name);
+        self.instances.machines.remove_mut(&machine.id());
+        self.instances.deadlines.forget(name);
+        self.statistics.remove_machine(&mut self.storage, machine.id());
+        let kind = EventKind::Deleted { from: "" };
+        self.events.append_machine_event(&mut self.storage, entry, machine.latest(), kind);
+        Ok(machine)
+    }
+}

@@ -1,0 +1,109 @@
+//! The instances of each state, in the order in which they entered it.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use quorate_definition::StateId;
+use quorate_definition::meter::Meter;
+use quorate_store::Slice;
+
+use super::Reindexing;
+use crate::catalog::{DefinitionId, Machine};
+use crate::cost::SEEK_COST;
+use crate::events::EventId;
+use crate::instance::Database;
+use crate::instance::population::{Counts, Leaf, Population};
+use crate::instance::record::IndexPosition;
+use crate::storage::Storage;
+use crate::storage::key::{kind, last_number, text_of};
+
+fn age_key(definition: DefinitionId, state: StateId, entered: EventId) -> Slice {
+    // Every transition builds two of these keys, so they take a shortcut past `Key`.
+    let mut key = [kind::AGE; 15];
+    key[1..5].copy_from_slice(&definition.to_be_bytes());
+    key[5..7].copy_from_slice(&state.0.to_be_bytes());
+    key[7..].copy_from_slice(&entered.0.to_be_bytes());
+    Slice::new(&key)
+}
+
+pub(super) fn update(storage: &mut Storage, counts: &mut Counts, change: &Reindexing<'_>) {
+    let entry =
+        |position: IndexPosition| (position.definition_id, position.state, position.entered);
+    if change.old.map(|old| entry(old.position)) == change.new.map(|new| entry(new.position)) {
+        return;
+    }
+    if let Some(new) = &change.new {
+        let IndexPosition { definition_id, state, entered, .. } = new.position;
+        counts.enter(new.definition, state, entered);
+        storage.insert(age_key(definition_id, state, entered), change.id.into());
+    }
+    if let Some(old) = &change.old {
+        let IndexPosition { definition_id, state, entered, .. } = old.position;
+        counts.leave(old.definition, state);
+        storage.delete(age_key(definition_id, state, entered));
+    }
+}
+
+impl Database {
+    /// Iterates over the instances in `leaves`, starting with the one that has been in its state for
+    /// the longest time. With `after`, starts after the instance that entered with that event.
+    pub(crate) fn by_age<'a>(
+        &'a self,
+        population: Population<'a>,
+        leaves: &[Leaf],
+        after: Option<EventId>,
+        meter: &'a Meter,
+    ) -> ByAge<'a> {
+        let from = after.map_or(EventId::default(), |after| EventId(after.0.saturating_add(1)));
+        let start = |(number, leaf)| Reverse((from.max(population.occupants(leaf).oldest), number));
+        ByAge {
+            storage: &self.storage,
+            machine: population.machine,
+            meter,
+            order: leaves.iter().copied().enumerate().map(start).collect(),
+            cursors: leaves.iter().map(|leaf| (*leaf, None)).collect(),
+        }
+    }
+}
+
+/// Merges the age indexes of several leaves. Yields the event with which an instance entered its
+/// state, and its id.
+pub(crate) struct ByAge<'a> {
+    storage: &'a Storage,
+    machine: &'a Machine,
+    meter: &'a Meter,
+    /// For each cursor that has not ended: its next event, or a lower bound if it is not open yet.
+    order: BinaryHeap<Reverse<(EventId, usize)>>,
+    /// Opening a cursor reads the disk, so each is opened only when its turn comes.
+    cursors: Vec<(Leaf, Option<Cursor<'a>>)>,
+}
+
+type Cursor<'a> = std::iter::Peekable<Box<dyn Iterator<Item = (EventId, String)> + 'a>>;
+
+impl Iterator for ByAge<'_> {
+    type Item = (EventId, String);
+
+    fn next(&mut self) -> Option<(EventId, String)> {
+        loop {
+            let Reverse((from, number)) = self.order.pop()?;
+            let (leaf, cursor) = &mut self.cursors[number];
+            let item = cursor.as_mut().and_then(Iterator::next);
+            let open = cursor.get_or_insert_with(|| {
+                self.meter.charge(SEEK_COST);
+                let definition = self.machine.known_version(leaf.version).id;
+                let key = |event| age_key(definition, leaf.state, event);
+                let entries = self.storage.range(&key(from), &key(EventId::MAX));
+                let entries =
+                    entries.map(|(key, id)| (EventId(last_number(&key)), text_of(&id).to_owned()));
+                (Box::new(entries) as Box<dyn Iterator<Item = _>>).peekable()
+            });
+            match open.peek() {
+                Some((next, _)) => self.order.push(Reverse((*next, number))),
+                None => *cursor = None,
+            }
+            if item.is_some() {
+                return item;
+            }
+        }
+    }
+}

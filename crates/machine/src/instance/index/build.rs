@@ -1,0 +1,187 @@
+//! Replaces the declared indexes of a machine when a new version changes them.
+//!
+//! The new generation is built in timer entries, in the order in which the instances entered their
+//! states. Until it is complete, commands update both generations and queries use the old one,
+//! which is then removed in timer entries too.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use quorate_definition::meter::Meter;
+use serde::{Deserialize, Serialize};
+
+use super::keys::Generation;
+use super::set::IndexSet;
+use super::{Indexed, Reindexing};
+use crate::cost::LOOKUP_COST;
+use crate::events::EventId;
+use crate::instance::Database;
+use crate::instance::quota::Quota;
+use crate::storage::Storage;
+
+/// The budget for building in one entry.
+const BUILD_BUDGET: usize = 50_000;
+/// How many entries are removed in the time that it takes to index one instance.
+const REMOVALS_PER_INSTANCE: usize = 4;
+
+/// The declared indexes of a machine.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(in crate::instance) struct Indexes {
+    /// Covers all instances.
+    pub(super) active: Option<IndexSet>,
+    pending: Option<IndexSet>,
+    /// The pending set lacks the instances that entered their state after `built` and before `end`.
+    built: Option<EventId>,
+    end: EventId,
+}
+
+impl Indexes {
+    pub(in crate::instance) fn is_building(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// Replaces the entries of an instance in both generations.
+    pub(super) fn update(
+        &mut self,
+        storage: &mut Storage,
+        quota: &mut Quota,
+        change: &Reindexing<'_>,
+        meter: &Meter,
+    ) {
+        if let Some(active) = &mut self.active {
+            active.update(storage, quota, change, meter);
+        }
+        if let Some(pending) = &mut self.pending {
+            let is_covered = |instance: &Indexed<'_>| {
+                let entered = instance.position.entered;
+                Some(entered) <= self.built || entered >= self.end
+            };
+            let old = change.old.filter(is_covered);
+            let new = change.new.filter(is_covered);
+            pending.update(storage, quota, &Reindexing { old, new, ..*change }, meter);
+        }
+    }
+}
+
+/// The work on indexes that waits for a timer entry.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(in crate::instance) struct IndexWork {
+    next_generation: u64,
+    /// The machines that may have a build in progress. They take turns.
+    builds: VecDeque<Arc<str>>,
+    obsolete: VecDeque<Generation>,
+}
+
+impl Database {
+    pub(in crate::instance) fn has_index_backlog(&self) -> bool {
+        let work = &self.instances.index_work;
+        !work.builds.is_empty() || !work.obsolete.is_empty()
+    }
+
+    /// Starts a build if the newest version of a machine needs other indexes, and does its first
+    /// step.
+    pub(in crate::instance) fn plan_indexes(&mut self, name: &str) {
+        let latest = self.catalog.known(name).latest();
+        let fields: Arc<[String]> =
+            latest.indexes().iter().map(|field| latest.context()[*field].name.clone()).collect();
+        let has_fields =
+            |set: &Option<IndexSet>| set.as_ref().is_some_and(|set| set.fields == fields);
+        let indexes = self.indexes_mut(name);
+        if has_fields(&indexes.pending) {
+            return;
+        }
+        let is_active = has_fields(&indexes.active);
+        let pending = indexes.pending.take();
+        let unwanted = indexes.active.take_if(|_| fields.is_empty());
+        self.retire(pending);
+        self.retire(unwanted);
+        if fields.is_empty() || is_active {
+            return;
+        }
+
+        let generation = Generation(self.index_work_mut().next_generation);
+        self.index_work_mut().next_generation += 1;
+        let end = self.events.next_id();
+        let indexes = self.indexes_mut(name);
+        indexes.pending = Some(IndexSet { generation, fields, bytes: 0 });
+        indexes.built = None;
+        indexes.end = end;
+        self.build_step(name);
+        let is_queued = self.instances.index_work.builds.iter().any(|other| **other == *name);
+        if self.is_building_indexes(name) && !is_queued {
+            self.index_work_mut().builds.push_back(name.into());
+        }
+    }
+
+    /// Does one step of a build, and one of removing obsolete entries.
+    pub(in crate::instance) fn maintain_indexes(&mut self) {
+        if !self.has_index_backlog() {
+            return;
+        }
+        if let Some(name) = self.index_work_mut().builds.pop_front()
+            && self.is_building_indexes(&name)
+        {
+            self.build_step(&name);
+            if self.is_building_indexes(&name) {
+                self.index_work_mut().builds.push_back(name);
+            }
+        }
+        let Some(generation) = self.instances.index_work.obsolete.front() else { return };
+        let max = self.limits().max_instances_per_build_step.saturating_mul(REMOVALS_PER_INSTANCE);
+        let entries = self.storage.scan(&generation.prefix());
+        let keys: Vec<_> = entries.take(max).map(|(key, _)| key).collect();
+        if keys.len() < max {
+            self.index_work_mut().obsolete.pop_front();
+        }
+        keys.into_iter().for_each(|key| self.storage.delete(key));
+    }
+
+    pub(crate) fn is_building_indexes(&self, name: &str) -> bool {
+        self.catalog.get(name).is_some_and(|machine| self.population(machine).is_building_indexes())
+    }
+
+    fn build_step(&mut self, name: &str) {
+        let machine = self.catalog.known(name);
+        let population = self.population(machine);
+        let max = self.limits().max_instances_per_build_step;
+        let Indexes { built, end, .. } = population.counts.indexes;
+        // Opening the age indexes does not count, or a step might end before its first instance.
+        let seeks = Meter::default();
+        let missing = self.by_age(population, &population.occupied(None), built, &seeks);
+        let missing = missing.take_while(|(entered, _)| *entered < end);
+        let missing: Vec<_> = missing.take(max.saturating_add(1)).collect();
+        let meter = Meter::new(BUILD_BUDGET);
+        for (number, (entered, id)) in missing.into_iter().enumerate() {
+            if number == max || meter.is_exhausted() {
+                return;
+            }
+            meter.charge(LOOKUP_COST);
+            let instance = self.load_indexed(machine, &id, &meter);
+            let new = Some(Indexed::current(&instance));
+            let change = Reindexing { machine: machine.id(), id: &id, old: None, new };
+            let indexes = &mut self.instances.counts_mut(machine.id()).indexes;
+            let pending = indexes.pending.as_mut().expect("a build is in progress");
+            pending.update(&mut self.storage, &mut self.quota, &change, &meter);
+            indexes.built = Some(entered);
+        }
+        let indexes = self.indexes_mut(name);
+        let replaced = std::mem::replace(&mut indexes.active, indexes.pending.take());
+        self.retire(replaced);
+    }
+
+    /// Leaves the entries of a set to later timer entries. They no longer count towards the quota.
+    fn retire(&mut self, set: Option<IndexSet>) {
+        if let Some(IndexSet { generation, bytes: bytes @ 1.., .. }) = set {
+            self.quota.resize(bytes, 0);
+            self.index_work_mut().obsolete.push_back(generation);
+        }
+    }
+
+    fn indexes_mut(&mut self, machine: &str) -> &mut Indexes {
+        &mut self.instances.counts_mut(self.catalog.known(machine).id()).indexes
+    }
+
+    fn index_work_mut(&mut self) -> &mut IndexWork {
+        Arc::make_mut(&mut self.instances.index_work)
+    }
+}

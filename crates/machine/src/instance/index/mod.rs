@@ -1,0 +1,92 @@
+//! The secondary indexes. All are key ranges of the table.
+//!
+//! | file | key | value |
+//! |---|---|---|
+//! | `age` | `AGE` definition, state, event | the id of the instance that entered the state with the event |
+//! | `deadline` | `DEADLINE` machine, time, event | the id of that instance, which has a timer then |
+//! | `partition` | `PARTITION` machine, state, value | the number of instances, for `limit.per` |
+//! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the *declared* `indexes` of a machine (ADR 48) |
+
+mod age;
+mod build;
+mod deadline;
+mod keys;
+mod partition;
+mod set;
+
+use quorate_definition::Definition;
+use quorate_definition::expr::Data;
+use quorate_definition::meter::Meter;
+
+pub(super) use self::build::{IndexWork, Indexes};
+pub(super) use self::deadline::DeadlineCache;
+use super::Database;
+use super::record::{IndexPosition, Instance, Stored};
+use crate::catalog::MachineId;
+
+/// The parts of an instance on which its index entries depend.
+#[derive(Copy, Clone)]
+struct Indexed<'a> {
+    definition: &'a Definition,
+    position: IndexPosition,
+    context: &'a [Data],
+}
+
+impl<'a> Indexed<'a> {
+    /// The instance as it is now.
+    fn current(instance: &'a Instance<'_>) -> Indexed<'a> {
+        Indexed {
+            definition: &instance.definition,
+            position: instance.record.index_position(instance.definition_id),
+            context: &instance.record.context,
+        }
+    }
+
+    /// The instance as the indexes have it, unless it is new.
+    fn stored(instance: &'a Instance<'_>) -> Option<Indexed<'a>> {
+        let stored = instance.stored.as_ref()?;
+        Some(Indexed {
+            definition: stored.definition.as_ref().unwrap_or(&instance.definition),
+            position: stored.position,
+            context: stored.context.as_ref().unwrap_or(&instance.record.context),
+        })
+    }
+}
+
+/// A change to the index entries of one instance. `None` stands for an instance that does not exist.
+#[derive(Copy, Clone)]
+struct Reindexing<'a> {
+    machine: MachineId,
+    id: &'a str,
+    old: Option<Indexed<'a>>,
+    new: Option<Indexed<'a>>,
+}
+
+impl Database {
+    /// Brings the index entries of an instance and the counts of its states up to date.
+    pub(super) fn update_indexes(&mut self, instance: &mut Instance<'_>, meter: &Meter) {
+        let new = Indexed::current(instance);
+        let old = Indexed::stored(instance);
+        let change =
+            Reindexing { machine: instance.machine_id, id: instance.id, old, new: Some(new) };
+        self.reindex(&change, meter);
+        instance.stored = Some(Stored::at(new.position));
+    }
+
+    pub(super) fn remove_from_indexes(&mut self, instance: &Instance<'_>, meter: &Meter) {
+        let old = Indexed::stored(instance);
+        self.reindex(
+            &Reindexing { machine: instance.machine_id, id: instance.id, old, new: None },
+            meter,
+        );
+    }
+
+    fn reindex(&mut self, change: &Reindexing<'_>, meter: &Meter) {
+        let Database { storage, instances, quota, .. } = self;
+        instances.deadlines.update(storage, change);
+        partition::update(storage, change);
+        let counts = instances.counts_mut(change.machine);
+        age::update(storage, counts, change);
+        counts.indexes.update(storage, quota, change, meter);
+    }
+}

@@ -1,0 +1,225 @@
+//! Instances: their records, their indexes and timers, and the one path on which they are written.
+//!
+//! A [`Database`] holds them together with everything that they stand on. Queries are its methods.
+//! Changes that may start or cancel tasks go through a [`Writer`].
+//!
+//! | file | contents | keys |
+//! |---|---|---|
+//! | `command`, `reply` | what enters and leaves the log | |
+//! | `record`, `values` | what is stored for one instance | `INSTANCE` machine, id |
+//! | `population` | how many instances are in each state | |
+//! | `index/` | finds instances by age, by deadline or by a field | see there |
+//! | `quota` | the storage quota | |
+//! | `write` | the write path: keeps record, history, indexes and counts consistent | |
+//! | `timers` | fires the timers that are due | |
+//! | `propose`, `delete`, `define` | carry out commands | |
+//! | `condition`, `query/` | `where` expressions, and reads | |
+
+mod command;
+mod condition;
+mod define;
+mod delete;
+mod index;
+mod population;
+mod propose;
+mod query;
+mod quota;
+mod record;
+mod reply;
+mod timers;
+mod values;
+mod write;
+
+use std::io;
+use std::sync::Arc;
+
+use quorate_definition::BUILT_IN;
+use quorate_definition::meter::Meter;
+use serde::{Deserialize, Serialize};
+
+pub use self::command::{ImportCommand, ProposeCommand};
+pub(crate) use self::condition::Condition;
+use self::index::{DeadlineCache, IndexWork};
+use self::population::Counts;
+pub(crate) use self::population::{Leaf, Population};
+pub(crate) use self::propose::{NewInstance, Source};
+pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
+pub(crate) use self::quota::Quota;
+use self::record::history_finder;
+pub(crate) use self::record::{Instance, InstanceRecord, InstanceTasks, Invoked};
+pub(crate) use self::reply::Accepted;
+pub use self::reply::{Committed, Created, Deleted, Ignored};
+pub(crate) use self::write::{Invoker, MigratingInstance, Movement, Writer};
+use crate::catalog::{Catalog, Machine, MachineId};
+use crate::events::{EventLog, FeedReader};
+use crate::limits::Limits;
+use crate::statistics::Statistics;
+use crate::storage::key::Feature;
+use crate::storage::record::to_slice;
+use crate::storage::{SharedMap, Storage, inconsistent};
+use crate::time_zone::TimeZones;
+
+/// The instances of all machines, with the features that they depend on. A clone is a cheap,
+/// independent view.
+#[derive(Clone, Debug)]
+pub(crate) struct Database {
+    pub(crate) storage: Storage,
+    pub(crate) zones: Arc<TimeZones>,
+    pub(crate) catalog: Catalog,
+    pub(crate) events: EventLog,
+    pub(crate) statistics: Statistics,
+    pub(crate) quota: Quota,
+    instances: Instances,
+}
+
+/// The metadata of instances.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Instances {
+    total: u64,
+    /// Has an entry for each machine in the catalog.
+    #[serde(with = "crate::storage::record::map")]
+    machines: SharedMap<MachineId, Counts>,
+    index_work: Arc<IndexWork>,
+    /// The machine whose timers fired last. The next timer entry starts with the one after it.
+    last_timer_turn: Option<Arc<str>>,
+    #[serde(skip)]
+    deadlines: DeadlineCache,
+}
+
+/// The metadata of a [`Database`] at the start of a transaction.
+pub(crate) struct Savepoint {
+    events: EventLog,
+    statistics: Statistics,
+    quota: Quota,
+    instances: Instances,
+}
+
+impl Instances {
+    fn new(catalog: &Catalog) -> Instances {
+        let mut instances = Instances::default();
+        instances.add_version(catalog.known(BUILT_IN));
+        instances
+    }
+
+    /// Starts to count the instances of a machine's newest version.
+    fn add_version(&mut self, machine: &Machine) {
+        if !self.machines.contains_key(&machine.id()) {
+            self.machines.insert_mut(machine.id(), Counts::default());
+        }
+        self.counts_mut(machine.id()).add_version(machine);
+    }
+
+    fn counts_mut(&mut self, machine: MachineId) -> &mut Counts {
+        self.machines.get_mut(&machine).expect("every machine has counts")
+    }
+
+    fn load(storage: &Storage, catalog: &Catalog) -> io::Result<Instances> {
+        let mut instances: Instances = storage.load_metadata(&Feature::Instances.key())?;
+        if instances.machines.is_empty() {
+            instances = Instances::new(catalog);
+        }
+        for machine in catalog.machines() {
+            let counts = instances.machines.get(&machine.id()).filter(|counts| counts.fit(machine));
+            if counts.is_none() {
+                return Err(inconsistent("the counts of a machine do not match its definitions"));
+            }
+            instances.deadlines.add_unknown(machine);
+        }
+        Ok(instances)
+    }
+}
+
+impl Database {
+    /// Returns the state before the first command, in which only the built-in machine exists.
+    pub(crate) fn new(storage: Storage) -> Database {
+        let catalog = Catalog::new();
+        Database {
+            storage,
+            zones: Arc::default(),
+            instances: Instances::new(&catalog),
+            catalog,
+            events: EventLog::default(),
+            statistics: Statistics::default(),
+            quota: Quota::default(),
+        }
+    }
+
+    /// Replaces all metadata with what was saved last.
+    pub(crate) fn load_metadata(&mut self) -> io::Result<()> {
+        self.zones = TimeZones::load(&self.storage)?;
+        self.catalog = Catalog::load(&self.storage)?;
+        self.events = EventLog::load(&self.storage)?;
+        self.statistics = Statistics::load(&self.storage, &self.catalog)?;
+        self.quota = self.storage.load_metadata(&Feature::Quota.key())?;
+        self.instances = Instances::load(&self.storage, &self.catalog)?;
+        Ok(())
+    }
+
+    pub(crate) fn save_metadata(&mut self) {
+        self.catalog.save(&mut self.storage);
+        self.events.save(&mut self.storage);
+        self.statistics.save(&mut self.storage);
+        self.storage.put(Feature::Quota.key(), to_slice(&self.quota));
+        self.storage.put(Feature::Instances.key(), to_slice(&self.instances));
+    }
+
+    /// Begins a transaction, which must leave the catalog and the time zones alone. It ends with
+    /// [`commit`](Self::commit) or [`roll_back`](Self::roll_back).
+    pub(crate) fn savepoint(&mut self) -> Savepoint {
+        self.storage.table.savepoint();
+        Savepoint {
+            events: self.events.clone(),
+            statistics: self.statistics.clone(),
+            quota: self.quota,
+            instances: self.instances.clone(),
+        }
+    }
+
+    pub(crate) fn commit(&mut self) {
+        self.storage.table.release();
+    }
+
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
+        self.storage.table.rollback();
+        self.events = savepoint.events;
+        self.statistics = savepoint.statistics;
+        self.quota = savepoint.quota;
+        self.instances = savepoint.instances;
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.storage.limits
+    }
+
+    /// The timestamp of the last entry, in milliseconds since the Unix epoch.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.events.now_ms()
+    }
+
+    pub(crate) fn instance_count(&self) -> u64 {
+        self.instances.total
+    }
+
+    pub(crate) fn feed(&self) -> FeedReader<'_> {
+        FeedReader { log: &self.events, storage: &self.storage, catalog: &self.catalog }
+    }
+
+    /// The log time at which a timer entry has work to do.
+    pub(crate) fn wake_at_ms(&self) -> Option<u64> {
+        let has_backlog = self.events.has_backlog(&self.quota.settings, self.limits())
+            || self.has_index_backlog();
+        has_backlog.then_some(self.now_ms()).into_iter().chain(self.next_deadline_ms()).min()
+    }
+
+    /// Does the retention work that follows each command and each timer entry.
+    pub(crate) fn clean_up(&mut self, meter: &Meter) {
+        let histories = &history_finder(&self.catalog);
+        self.events.clean_up(&mut self.storage, &self.quota.settings, histories, meter);
+    }
+
+    /// Does one step of the work that only timer entries do.
+    pub(crate) fn maintain(&mut self) {
+        self.events.sweep(&mut self.storage, &history_finder(&self.catalog));
+        self.maintain_indexes();
+    }
+}

@@ -1,0 +1,229 @@
+//! How many instances a machine has in each state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_definition::{Definition, StateId, did_you_mean};
+use serde::{Deserialize, Serialize};
+
+use super::Database;
+use super::index::Indexes;
+use crate::catalog::Machine;
+use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
+use crate::events::EventId;
+
+/// A leaf state of one version of a machine.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Leaf {
+    pub(crate) version: u64,
+    pub(crate) state: StateId,
+}
+
+/// What stays in memory about the instances of one machine.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Counts {
+    total: u64,
+    /// The newest version, and the older ones that have instances. Together they have at most
+    /// [`MAX_STATES_IN_USE`](crate::MAX_STATES_IN_USE) states.
+    versions: BTreeMap<u64, VersionCounts>,
+    /// The instances of all older versions within each state, by path. With this sum, checking a
+    /// limit does not depend on the number of versions.
+    in_older_versions: BTreeMap<Arc<str>, u64>,
+    pub(super) indexes: Indexes,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct VersionCounts {
+    total: u64,
+    /// Indexed by `StateId`.
+    states: Vec<Occupants>,
+}
+
+/// The instances within one state of one version.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Occupants {
+    pub(crate) count: u64,
+    /// For a leaf: none of them entered it before this event. A search across many versions need not
+    /// read their index before it gets there.
+    pub(super) oldest: EventId,
+}
+
+impl Counts {
+    /// Follows the catalog after it has added a version to `machine`.
+    pub(super) fn add_version(&mut self, machine: &Machine) {
+        if let Some((version, previous)) = self.versions.pop_last()
+            && previous.total > 0
+        {
+            let definition = machine.definition(version);
+            for (state, occupants) in definition.states().zip(&previous.states) {
+                if occupants.count > 0 {
+                    let path = definition.shared_state(state);
+                    *self.in_older_versions.entry(path).or_default() += occupants.count;
+                }
+            }
+            self.versions.insert(version, previous);
+        }
+        let states = vec![Occupants::default(); machine.latest().state_count()];
+        self.versions.insert(machine.latest().version(), VersionCounts { total: 0, states });
+    }
+
+    /// Whether stored counts belong to the versions of `machine`.
+    pub(super) fn fit(&self, machine: &Machine) -> bool {
+        let fits = |(number, counts): (&u64, &VersionCounts)| {
+            machine
+                .version(*number)
+                .is_some_and(|it| it.definition.state_count() == counts.states.len())
+        };
+        self.versions.contains_key(&machine.latest().version()) && self.versions.iter().all(fits)
+    }
+
+    /// Counts an instance that entered `leaf` with the event `entered`.
+    pub(super) fn enter(&mut self, definition: &Definition, leaf: StateId, entered: EventId) {
+        let is_older = self.is_older(definition);
+        let counts = self.versions.get_mut(&definition.version()).expect("the version is in use");
+        let occupants = &mut counts.states[usize::from(leaf.0)];
+        occupants.oldest =
+            if occupants.count == 0 { entered } else { occupants.oldest.min(entered) };
+        self.total += 1;
+        counts.total += 1;
+        for state in definition.ancestors(leaf) {
+            counts.states[usize::from(state.0)].count += 1;
+            if is_older {
+                *self.in_older_versions.entry(definition.shared_state(state)).or_default() += 1;
+            }
+        }
+    }
+
+    /// Stops counting an instance. If it moves to another state, call `enter` first.
+    pub(super) fn leave(&mut self, definition: &Definition, leaf: StateId) {
+        let is_older = self.is_older(definition);
+        let counts = self.versions.get_mut(&definition.version()).expect("the version is in use");
+        self.total -= 1;
+        counts.total -= 1;
+        for state in definition.ancestors(leaf) {
+            counts.states[usize::from(state.0)].count -= 1;
+            if is_older {
+                let path = definition.state_name(state);
+                let count = self.in_older_versions.get_mut(path).expect("it was counted");
+                *count -= 1;
+                if *count == 0 {
+                    self.in_older_versions.remove(path);
+                }
+            }
+        }
+        if is_older && counts.total == 0 {
+            self.versions.remove(&definition.version());
+        }
+    }
+
+    fn is_older(&self, definition: &Definition) -> bool {
+        self.versions.last_key_value().is_some_and(|(newest, _)| *newest != definition.version())
+    }
+}
+
+/// A machine with the counts of its instances.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct Population<'a> {
+    pub(crate) machine: &'a Machine,
+    pub(super) counts: &'a Counts,
+}
+
+impl Database {
+    pub(crate) fn population<'a>(&'a self, machine: &'a Machine) -> Population<'a> {
+        Population { machine, counts: &self.instances.machines[&machine.id()] }
+    }
+
+    /// Looks up a machine for a query.
+    pub(crate) fn find_population(&self, name: &str) -> Result<Population<'_>, QueryError> {
+        self.catalog.find(name).map(|machine| self.population(machine))
+    }
+}
+
+impl<'a> Population<'a> {
+    /// The definition of the newest version.
+    pub(crate) fn latest(self) -> &'a Arc<Definition> {
+        self.machine.latest()
+    }
+
+    /// The number of instances.
+    pub(crate) fn total(self) -> u64 {
+        self.counts.total
+    }
+
+    /// Returns the number of instances in `state` and its descendants, across all versions.
+    pub(crate) fn count_in(self, path: &str) -> u64 {
+        let version = self.latest().version();
+        let newest = self.latest().state(path).map(|state| self.occupants(Leaf { version, state }));
+        let older = self.counts.in_older_versions.get(path);
+        newest.map_or(0, |occupants| occupants.count) + older.copied().unwrap_or(0)
+    }
+
+    pub(crate) fn occupants(self, leaf: Leaf) -> Occupants {
+        let counts = self.counts.versions.get(&leaf.version);
+        counts.map(|counts| counts.states[usize::from(leaf.state.0)]).unwrap_or_default()
+    }
+
+    /// The versions that have instances, oldest first.
+    pub(crate) fn versions_in_use(self) -> impl DoubleEndedIterator<Item = &'a Arc<Definition>> {
+        let in_use = self.counts.versions.iter().filter(|(_, counts)| counts.total > 0);
+        in_use.map(move |(version, _)| self.machine.definition(*version))
+    }
+
+    /// Returns the leaves that have instances, oldest version first: those within `state`, or all.
+    pub(crate) fn occupied(self, state: Option<&str>) -> Vec<Leaf> {
+        let versions = self.versions_in_use();
+        let Some(path) = state else {
+            return versions.flat_map(|it| self.occupied_in_version(it.version())).collect();
+        };
+        let leaves = versions.flat_map(|definition| {
+            let leaves = definition.state(path).into_iter().flat_map(|it| definition.leaves(it));
+            leaves.map(|state| Leaf { version: definition.version(), state })
+        });
+        leaves.filter(|leaf| self.occupants(*leaf).count > 0).collect()
+    }
+
+    /// The leaves of one version that have instances.
+    pub(crate) fn occupied_in_version(self, version: u64) -> Vec<Leaf> {
+        let Some(counts) = self.counts.versions.get(&version) else { return Vec::new() };
+        let definition = self.machine.definition(version);
+        let states = definition.states().zip(&counts.states);
+        let used = states.filter(|(state, within)| within.count > 0 && definition.is_leaf(*state));
+        used.map(|(state, _)| Leaf { version, state }).collect()
+    }
+
+    pub(crate) fn path(self, leaf: Leaf) -> &'a str {
+        self.machine.definition(leaf.version).state_name(leaf.state)
+    }
+
+    /// Whether the `indexes` of the newest version are still being built.
+    pub(crate) fn is_building_indexes(self) -> bool {
+        self.counts.indexes.is_building()
+    }
+
+    /// Whether `state` exists in the newest version, or in an older one that still has instances.
+    pub(super) fn has_state(self, state: &str) -> bool {
+        let mut versions = std::iter::once(self.latest()).chain(self.versions_in_use());
+        versions.any(|definition| definition.state(state).is_some())
+    }
+
+    pub(super) fn check_state(self, state: &str) -> Result<(), QueryError> {
+        if self.has_state(state) {
+            return Ok(());
+        }
+        Err(QueryError::UnknownState {
+            machine: self.machine.name().to_owned(),
+            state: state.to_owned(),
+            suggestion: self.similar_state(state).map(str::to_owned),
+        })
+    }
+
+    /// The state of the newest version that `state` may be a misspelling of.
+    pub(super) fn similar_state(self, state: &str) -> Option<&'a str> {
+        did_you_mean(state, self.state_names().take(MAX_SUGGESTION_CANDIDATES))
+    }
+
+    /// The states of the newest version.
+    pub(super) fn state_names(self) -> impl Iterator<Item = &'a str> {
+        self.latest().states().map(move |state| self.latest().state_name(state))
+    }
+}

@@ -1,0 +1,258 @@
+//! Creates an instance, and moves it through a transition.
+
+use std::borrow::Cow;
+
+use quorate_definition::Definition;
+use quorate_replica::state_machine::Context;
+
+use super::Database;
+use super::command::ProposeCommand;
+use super::record::Instance;
+use super::reply::{Accepted, Committed, Created, Ignored};
+use super::write::Writer;
+use crate::chart::{
+    Cause, Decision, EvalContext, Payload, StateChange, Trigger, fields, fire, start_instance,
+    started_by,
+};
+use crate::error::{Applied, Reason, Rejected};
+use crate::events::{Details, Signature};
+
+/// The event name that is reported for a forced transition. No declared event can have this name.
+const FORCED: &str = "(force)";
+
+/// An instance that is to be created.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct NewInstance<'a> {
+    pub(crate) machine: &'a str,
+    pub(crate) id: &'a str,
+    /// The context values that differ from the defaults, as a JSON object.
+    pub(crate) context: Option<&'a str>,
+    /// For an import: the present state, in which the instance rests without any assignment.
+    pub(crate) state: Option<&'a str>,
+    /// For an import: when the instance was created.
+    pub(crate) original_time_ms: Option<u64>,
+}
+
+/// Where a proposal comes from.
+#[derive(Copy, Clone, Debug)]
+pub(crate) enum Source<'a> {
+    Caller,
+    Signed(Signature<'a>),
+    /// Another system, in which it happened at this time.
+    Import(u64),
+}
+
+impl Source<'_> {
+    fn original_time_ms(self) -> Option<u64> {
+        if let Source::Import(time_ms) = self { Some(time_ms) } else { None }
+    }
+}
+
+impl Writer<'_> {
+    pub(crate) fn create(&mut self, new: NewInstance<'_>) -> Applied<Created> {
+        let entry = self.entry;
+        if let Some(existing) = self.load_current(new.machine, new.id) {
+            return Err(existing.reject(entry, Reason::AlreadyExists { id: new.id.to_owned() }));
+        }
+        let Some(machine) = self.db.catalog.get(new.machine) else {
+            return Err(Rejected::machine_not_found(entry, new.machine));
+        };
+        let change = self.initialize(machine.latest(), new);
+        let change = change.map_err(|reason| Rejected::new(entry, new.machine, reason))?;
+        let instance = self.insert(new.machine, new.id, change, new.original_time_ms);
+        Ok(Created {
+            machine: new.machine.to_owned(),
+            id: new.id.to_owned(),
+            version: instance.record.version,
+            state: instance.state_name().to_owned(),
+            revision: instance.record.revision,
+            index: entry.entry.index.0,
+            term: entry.entry.term.0,
+            etag: self.db.etag(&instance.record),
+        })
+    }
+
+    /// Computes the state, context and timers of a new instance, and checks that there is room for it.
+    fn initialize(
+        &self,
+        definition: &Definition,
+        new: NewInstance<'_>,
+    ) -> Result<StateChange, Reason> {
+        let find = |name: &str| {
+            definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })
+        };
+        let state = new.state.map(find).transpose()?;
+        self.db.check_quota()?;
+        self.meter.start_instance();
+        let mut eval = EvalContext {
+            id: new.id,
+            state: state.unwrap_or(definition.initial()),
+            revision: 0,
+            context: &[],
+            actor: self.entry.actor.as_deref(),
+            roles: None,
+            now_ms: self.entry.timestamp_ms,
+            created_ms: new.original_time_ms.unwrap_or(self.entry.timestamp_ms),
+            meter: self.meter,
+            zones: &self.db.zones,
+            occupancy: Some(self.db),
+        };
+        let values = fields::initial_context(definition, new.context, &eval)?;
+        eval.context = &values;
+        let mut change = start_instance(definition, &eval, state)?;
+        change.context.get_or_insert(values);
+        Ok(change)
+    }
+
+    /// Whether a proposal asks for its instance to be created, and there is none.
+    pub(crate) fn must_create(&mut self, proposal: &ProposeCommand) -> bool {
+        proposal.create.is_some() && self.load_current(&proposal.machine, &proposal.id).is_none()
+    }
+
+    /// Creates the instance of a proposal, and then applies that. The caller must roll back if the
+    /// result is a rejection.
+    pub(crate) fn create_and_propose(
+        &mut self,
+        proposal: &ProposeCommand,
+        source: Source<'_>,
+    ) -> Applied<Accepted> {
+        self.create(NewInstance {
+            machine: &proposal.machine,
+            id: &proposal.id,
+            context: proposal.create.as_deref(),
+            state: None,
+            original_time_ms: source.original_time_ms(),
+        })?;
+        // Revision 0 stands for a missing instance, as version 0 does in etcd.
+        let mut proposal = Cow::Borrowed(proposal);
+        if proposal.expect.revision == Some(0) {
+            proposal.to_mut().expect.revision = None;
+        }
+        let mut result = self.propose(&proposal, source);
+        match &mut result {
+            Ok(Accepted::Committed(committed)) => committed.created = true,
+            Ok(Accepted::Ignored(ignored)) => ignored.created = true,
+            Err(rejected) => rejected.instance = None,
+        }
+        result
+    }
+
+    /// Applies a proposal to an existing instance.
+    pub(crate) fn propose(
+        &mut self,
+        proposal: &ProposeCommand,
+        source: Source<'_>,
+    ) -> Applied<Accepted> {
+        let Writer { entry, meter, .. } = *self;
+        let ProposeCommand { trigger, expect, .. } = proposal;
+        let data = proposal.data.as_deref();
+        let Some(instance) = &mut self.load_current(&proposal.machine, &proposal.id) else {
+            return Err(self.not_found(&proposal.machine, &proposal.id));
+        };
+        let mut details = Details::default();
+        if let Source::Signed(signed) = source {
+            details.signed = Some(signed);
+        } else {
+            details = Details::of(entry, data);
+            details.original_time_ms = source.original_time_ms();
+        }
+
+        meter.start_instance();
+        let decision = if expect.etag.is_some_and(|etag| etag != self.db.etag(&instance.record)) {
+            Decision::Reject { reason: Reason::EtagChanged }
+        } else {
+            let eval = self.db.eval_context(instance, entry, proposal.roles.as_deref(), meter);
+            fire(&instance.definition, &eval, trigger, &Payload::new(data), expect)
+        };
+        match decision {
+            Decision::Transition { event, change } => {
+                let committed = self.take_transition(instance, event, change, details);
+                committed.map(Accepted::Committed).map_err(|reason| instance.reject(entry, reason))
+            }
+            Decision::Ignore { event } => {
+                let event = match trigger {
+                    Trigger::Event(name) => name,
+                    Trigger::State(_) | Trigger::Force(_) => instance.definition.event_name(event),
+                };
+                Ok(Accepted::Ignored(Ignored {
+                    event: event.to_owned(),
+                    state: instance.state_name().to_owned(),
+                    revision: instance.record.revision,
+                    created: false,
+                    version: instance.record.version,
+                    index: entry.entry.index.0,
+                    term: entry.entry.term.0,
+                    etag: self.db.etag(&instance.record),
+                }))
+            }
+            Decision::Reject { reason } => {
+                if self.db.check_quota().is_ok() {
+                    self.db.record_rejection(
+                        entry,
+                        instance,
+                        trigger,
+                        reason.code(),
+                        details,
+                        meter,
+                    );
+                }
+                Err(instance.reject(entry, reason))
+            }
+        }
+    }
+
+    /// Takes a transition that a caller has asked for, if the quota allows it. `event` is `None` if
+    /// an operator forces it.
+    pub(crate) fn take_transition(
+        &mut self,
+        instance: &mut Instance<'_>,
+        event: Option<u16>,
+        change: StateChange,
+        details: Details<'_>,
+    ) -> Result<Committed, Reason> {
+        let definition = &instance.definition;
+        if event.is_some() && !definition.is_final(change.to) {
+            self.db.check_quota_for(instance)?;
+        }
+        let name = event.map_or(FORCED, |event| change.event_name(definition, event)).to_owned();
+        let from = instance.state_name().to_owned();
+        let started = if event.is_none() { started_by(definition, &change) } else { Vec::new() };
+        self.write_transition(instance, event.map_or(Cause::Force, Cause::Event), change, details);
+        let mut committed = self.db.committed(self.entry, instance, name, from);
+        committed.started_tasks = started;
+        Ok(committed)
+    }
+
+    /// Rejects a command because its instance, or even its machine, does not exist.
+    pub(super) fn not_found(&self, machine: &str, id: &str) -> Box<Rejected> {
+        if self.db.catalog.get(machine).is_none() {
+            return Rejected::machine_not_found(self.entry, machine);
+        }
+        let reason = Reason::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() };
+        Rejected::new(self.entry, machine, reason)
+    }
+}
+
+impl Database {
+    /// Builds the reply for an instance that `event` has just moved out of the state `from`.
+    pub(crate) fn committed(
+        &self,
+        entry: &Context,
+        instance: &Instance<'_>,
+        event: String,
+        from: String,
+    ) -> Committed {
+        Committed {
+            event,
+            from,
+            to: instance.state_name().to_owned(),
+            revision: instance.record.revision,
+            created: false,
+            version: instance.record.version,
+            index: entry.entry.index.0,
+            term: entry.entry.term.0,
+            etag: self.etag(&instance.record),
+            started_tasks: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Counts instances: all from the counters, or those that satisfy a condition by a scan.
+
+use std::collections::BTreeMap;
+
+use quorate_api::instance::Count;
+use quorate_definition::ancestor_paths;
+use quorate_definition::meter::Meter;
+
+use super::list::{Filter, MAX_LIST_SCAN, Selection};
+use crate::error::QueryError;
+use crate::instance::Database;
+
+/// A count that is under way; see [`View::count_step`](crate::View::count_step).
+#[derive(Clone, Debug)]
+pub struct Tally {
+    filter: Filter,
+    after: Option<String>,
+    /// The instances that were found so far, by state.
+    pub count: Count,
+    /// Whether all instances have been looked at.
+    pub is_complete: bool,
+}
+
+/// Adds instances to the counts of their leaf and its ancestors.
+fn add_to_count(count: &mut Count, leaf: &str, instances: u64) {
+    count.total += instances;
+    count.states.get_mut(leaf).into_iter().for_each(|sum| *sum += instances);
+    // A leaf of one version may be a parent in another.
+    for path in ancestor_paths(leaf) {
+        count.parents.get_mut(path).into_iter().for_each(|sum| *sum += instances);
+    }
+}
+
+impl Database {
+    /// Counts the instances in each state, of one version or of all. The states of that version, or
+    /// of the newest one, appear even if they have none.
+    pub(crate) fn count(&self, machine: &str, version: Option<u64>) -> Result<Count, QueryError> {
+        let definition = self.catalog.find_definition(machine, version)?;
+        let population = self.find_population(machine)?;
+        let occupied = match version {
+            Some(version) => population.occupied_in_version(version),
+            None => population.occupied(None),
+        };
+        let mut count = Count {
+            machine: definition.name().to_owned(),
+            version: definition.version(),
+            total: 0,
+            states: BTreeMap::new(),
+            parents: BTreeMap::new(),
+            position: self.feed().end(),
+        };
+        let leaves = definition.states().filter(|state| definition.is_leaf(*state));
+        let paths = leaves.map(|leaf| definition.state_name(leaf));
+        for path in paths.chain(occupied.iter().map(|leaf| population.path(*leaf))) {
+            count.states.insert(path.to_owned(), 0);
+            count.parents.extend(ancestor_paths(path).skip(1).map(|it| (it.to_owned(), 0)));
+        }
+        for leaf in occupied {
+            add_to_count(&mut count, population.path(leaf), population.occupants(leaf).count);
+        }
+        Ok(count)
+    }
+
+    /// Implements [`View::tally`](crate::View::tally).
+    pub(crate) fn tally(
+        &self,
+        machine: &str,
+        condition: String,
+        now_ms: u64,
+    ) -> Result<Tally, QueryError> {
+        let mut count = Count { total: 0, ..self.count(machine, None)? };
+        count.states.values_mut().chain(count.parents.values_mut()).for_each(|sum| *sum = 0);
+        let filter = Filter { condition: Some(condition), now_ms, ..Filter::default() };
+        Ok(Tally { filter, after: None, count, is_complete: false })
+    }
+
+    /// Implements [`View::count_step`](crate::View::count_step).
+    pub(crate) fn count_step(&self, tally: &mut Tally) -> Result<(), QueryError> {
+        let Tally { filter, after, count, is_complete: is_complete @ false } = tally else {
+            return Ok(());
+        };
+        let population = self.find_population(&count.machine)?;
+        let meter = &Meter::new(MAX_LIST_SCAN);
+        let mut selection = Selection::new(population, filter, meter)?;
+        let mut add = |leaf: &str| add_to_count(count, leaf, 1);
+        // If the index decides the whole condition, no instance has to be read.
+        let decisive = if selection.is_equality { &selection.equalities[..] } else { &[] };
+        if let Some(found) = self.find_equal(population, decisive, None, after.as_deref()) {
+            let mut found = found.peekable();
+            for (id, state) in found.by_ref().take(MAX_LIST_SCAN) {
+                add(state);
+                *after = Some(id);
+            }
+            after.take_if(|_| found.peek().is_none());
+        } else {
+            *after = self.select_by_id(population, &mut selection, after.as_deref(), |instance| {
+                add(instance.state_name());
+                true
+            });
+        }
+        *is_complete = after.is_none();
+        Ok(())
+    }
+}

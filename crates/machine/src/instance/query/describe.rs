@@ -1,0 +1,87 @@
+//! Completes a rejection with the details that `apply` leaves out.
+
+use quorate_api::outcome::Rejection;
+use quorate_definition::meter::Meter;
+use quorate_definition::task::STOPPED_EVENT;
+use quorate_definition::{Definition, did_you_mean, is_wildcard};
+
+use crate::catalog::Machine;
+use crate::error::{FieldSource, MAX_SUGGESTION_CANDIDATES, QueryError, Reason, Rejected};
+use crate::instance::Database;
+use crate::instance::condition::Condition;
+
+impl Database {
+    /// Implements [`View::describe`](crate::View::describe).
+    pub(crate) fn describe(&self, rejected: Rejected) -> Rejection {
+        let version = rejected.instance.as_ref().map(|instance| instance.version);
+        let definition = self.catalog.get(&rejected.machine).and_then(|machine| match version {
+            Some(version) => machine.version(version),
+            None => Some(machine.latest_version()),
+        });
+        let definition = definition.map(|version| &*version.definition);
+        let detail = self.detail(&rejected.reason, definition);
+        let mut rejection = Rejection::from(rejected);
+        if let Some(detail) = detail {
+            rejection.detail = detail;
+        }
+        if let (None, Some(definition), Some(state)) =
+            (&rejection.allowed, definition, &rejection.state)
+        {
+            rejection.allowed = definition
+                .state(state)
+                .map(|state| definition.allowed(state).map(str::to_owned).collect());
+        }
+        rejection
+    }
+
+    fn detail(&self, reason: &Reason, definition: Option<&Definition>) -> Option<String> {
+        if let Reason::InvalidCondition { condition } = reason {
+            let population = self.population(self.catalog.get(definition?.name())?);
+            let error = Condition::new(Some(condition), population, 0, &Meter::default()).err()?;
+            let what = error.describe(condition, population);
+            return Some(QueryError::Condition { what }.to_string());
+        }
+        let name = reason.unknown_name()?;
+        let similar = if let Reason::UnknownTimeZone { .. } = reason {
+            // Users cannot add to this list, so all of it can be searched.
+            did_you_mean(name, self.zones.names())
+        } else {
+            let known = self.known_names(reason, definition)?;
+            did_you_mean(name, known.take(MAX_SUGGESTION_CANDIDATES))
+        }?;
+        // The name may have been defined since the rejection.
+        (similar != name).then(|| format!("{reason}; did you mean {similar:?}?"))
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most reasons are not about a name")]
+    fn known_names<'a>(
+        &'a self,
+        reason: &Reason,
+        definition: Option<&'a Definition>,
+    ) -> Option<Box<dyn Iterator<Item = &'a str> + 'a>> {
+        if let Reason::MachineNotFound { .. } = reason {
+            return Some(Box::new(self.catalog.machines().map(Machine::name)));
+        }
+        let definition = definition?;
+        let fields = match reason {
+            Reason::UnknownEvent { .. } => {
+                return Some(Box::new(
+                    definition.events().filter(|name| !is_wildcard(name) && *name != STOPPED_EVENT),
+                ));
+            }
+            Reason::TaskNotFound { .. } => {
+                return Some(Box::new(definition.tasks().iter().map(|task| &*task.name)));
+            }
+            Reason::UnknownState { .. } => {
+                return Some(Box::new(
+                    definition.states().map(|state| definition.state_name(state)),
+                ));
+            }
+            Reason::InvalidField { source: FieldSource::Payload { event }, .. } => {
+                definition.payload(definition.event(event)?)?
+            }
+            _ => definition.context(),
+        };
+        Some(Box::new(fields.iter().map(|field| field.name.as_str())))
+    }
+}

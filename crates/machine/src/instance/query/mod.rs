@@ -1,0 +1,90 @@
+//! Read-only queries about machines and instances. They return the types of the HTTP API.
+
+mod count;
+mod describe;
+mod history;
+mod list;
+mod usage;
+
+use quorate_api::definition::MachineSummary;
+use quorate_api::feed::EventFilter;
+use quorate_api::instance as api;
+use quorate_definition::meter::Meter;
+use quorate_definition::{BUILT_IN, did_you_mean, field};
+
+pub use self::count::Tally;
+pub use self::list::{Filter, MAX_LIST_SCAN};
+pub use self::usage::StateUsage;
+use super::Database;
+use super::population::Population;
+use super::record::Instance;
+use crate::catalog::Machine;
+use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
+
+impl Database {
+    /// Reads an instance for a query.
+    pub(crate) fn find<'a>(&self, machine: &str, id: &'a str) -> Result<Instance<'a>, QueryError> {
+        self.load(self.catalog.find(machine)?, id, &Meter::default()).ok_or_else(|| {
+            QueryError::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() }
+        })
+    }
+
+    /// Describes an instance, without its tasks.
+    pub(crate) fn describe_instance(&self, instance: &Instance<'_>) -> api::Instance {
+        let Instance { record, definition, .. } = instance;
+        api::Instance {
+            machine: definition.name().to_owned(),
+            id: instance.id.to_owned(),
+            state: instance.state_name().to_owned(),
+            is_final: instance.is_final(),
+            revision: record.revision,
+            version: record.version,
+            allowed: definition.allowed(record.state).map(str::to_owned).collect(),
+            context: field::to_json(definition.context(), &record.context),
+            deadline_ms: record.timers.scheduled().next().map(|timer| timer.at_ms),
+            timers: record.timers.scheduled().map(|timer| timer.describe(definition)).collect(),
+            tasks: Vec::new(),
+            created_ms: record.created_ms,
+            since_ms: record.since_ms,
+            changed_ms: record.changed_ms,
+            index: record.position.index,
+            etag: self.etag(record),
+        }
+    }
+
+    pub(crate) fn describe_machine(&self, machine: &Machine) -> MachineSummary {
+        let latest = machine.latest();
+        MachineSummary {
+            machine: latest.name().to_owned(),
+            version: latest.version(),
+            versions: machine.versions().map(|version| version.definition.version()).collect(),
+            hash: latest.hash().to_string(),
+            description: latest.description().map(str::to_owned),
+            instances: self.population(machine).total(),
+            built_in: latest.name() == BUILT_IN && latest.version() == 1,
+        }
+    }
+
+    /// Implements [`View::check_filter`](crate::View::check_filter).
+    pub(crate) fn check_filter(
+        &self,
+        filter: &EventFilter,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<(), QueryError> {
+        let named = filter.machine.as_ref().map(|name| self.find_population(name)).transpose()?;
+        let Some(state) = &filter.state else { return Ok(()) };
+        if let Some(population) = named {
+            return population.check_state(state);
+        }
+        let visible = || {
+            let machines = self.catalog.machines().filter(|machine| is_visible(machine.name()));
+            machines.map(|machine| self.population(machine))
+        };
+        if visible().any(|population| population.has_state(state)) {
+            return Ok(());
+        }
+        let names = visible().flat_map(Population::state_names).take(MAX_SUGGESTION_CANDIDATES);
+        let suggestion = did_you_mean(state, names).map(str::to_owned);
+        Err(QueryError::UnknownStateInAnyMachine { state: state.clone(), suggestion })
+    }
+}

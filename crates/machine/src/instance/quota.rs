@@ -1,0 +1,82 @@
+//! The replicated storage settings, and the quota.
+//!
+//! The quota counts logical bytes, which are the same on every node, rather than the sizes of
+//! files, which depend on compression and on when a node compacts.
+//!
+//! Above the quota, nothing new may begin, but what exists may end. Callers cannot create instances
+//! or definitions. An instance can still take as many steps as its definition has states, which is
+//! enough to reach any of them. After that it must be going round in a loop. A caller can then only
+//! finish it, and its timers and tasks take one step a minute.
+
+use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
+use serde::{Deserialize, Serialize};
+
+use super::Database;
+use super::record::Instance;
+use crate::error::Reason;
+
+/// The least time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
+/// cannot be rejected, and one that leads back to its state would otherwise fill the disk.
+pub(super) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
+
+/// The storage settings, and what counts towards the quota.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Quota {
+    pub(super) settings: StorageSettings,
+    /// The logical size of everything but definitions.
+    data_bytes: u64,
+}
+
+impl Quota {
+    pub(crate) fn configure(&mut self, change: StorageChange) {
+        let settings = &mut self.settings;
+        settings.quota_bytes = change.quota_bytes.unwrap_or(settings.quota_bytes);
+        settings.feed_max_age_ms = change.feed_max_age_ms.unwrap_or(settings.feed_max_age_ms);
+        settings.feed_max_bytes = change.feed_max_bytes.unwrap_or(settings.feed_max_bytes);
+    }
+
+    /// Accounts for something whose logical size has changed. What does not exist has size 0.
+    pub(crate) fn resize(&mut self, old_bytes: u64, new_bytes: u64) {
+        self.data_bytes = self.data_bytes - old_bytes + new_bytes;
+    }
+}
+
+impl Instance<'_> {
+    /// How long a new task or `invoke.stopped` must wait after the current revision.
+    pub(crate) fn loop_pause_ms(&self) -> u64 {
+        let is_looping = self.record.revisions_over_quota > self.definition.state_count();
+        if is_looping { LOOP_PAUSE_MS_OVER_QUOTA } else { 0 }
+    }
+}
+
+impl Database {
+    pub(crate) fn storage_usage(&self) -> StorageUsage {
+        StorageUsage {
+            settings: self.quota.settings,
+            used_bytes: self.used_bytes(),
+            feed_bytes: self.events.feed_bytes(),
+        }
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.quota.data_bytes + self.catalog.stored_bytes()
+    }
+
+    /// Checks that the quota leaves room for something new.
+    pub(super) fn check_quota(&self) -> Result<(), Reason> {
+        let used_bytes = self.used_bytes();
+        let quota_bytes = self.quota.settings.quota_bytes;
+        if used_bytes < quota_bytes {
+            return Ok(());
+        }
+        Err(Reason::QuotaExceeded { used_bytes, quota_bytes })
+    }
+
+    /// Checks that the next revision of an instance would not be a step of a loop above the quota.
+    pub(super) fn check_quota_for(&self, instance: &Instance<'_>) -> Result<(), Reason> {
+        if instance.record.revisions_over_quota < instance.definition.state_count() {
+            return Ok(());
+        }
+        self.check_quota()
+    }
+}

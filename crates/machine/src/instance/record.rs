@@ -1,0 +1,310 @@
+//! What is stored for one instance, and how it is read.
+//!
+//! A record is decoded on every access, whether it comes from memory or from disk. So what a node has
+//! cached cannot influence a result or a metered cost.
+
+use std::sync::Arc;
+
+use quorate_api::feed::LogPosition;
+use quorate_api::token::Etag;
+use quorate_definition::expr::Data;
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_definition::{Definition, MAX_ID_BYTES, StateId, field};
+use quorate_replica::state_machine::Context;
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::Database;
+use crate::catalog::{Catalog, DefinitionId, Machine, MachineId, Version};
+use crate::chart::{EvalContext, Timers, partition_cost};
+use crate::cost::{DECODED_ITEMS_PER_UNIT, LOOKUP_COST};
+use crate::error::{InstanceState, Reason, Rejected};
+use crate::events::{Event, EventId, History};
+use crate::storage::key::{Key, kind, text_of};
+use crate::storage::record::decode;
+use crate::storage::{Storage, broken_invariant};
+
+/// The logical size of an instance with its index entries, without its id, context and history.
+const INSTANCE_BYTES: usize = 128;
+/// The logical size of each running timer after the first.
+const TIMER_BYTES: usize = 16;
+/// The most bytes of event names in a rejection. Replies are cached for retries, and large ones
+/// would evict those of other clients.
+const MAX_ALLOWED_BYTES: usize = 4 << 10;
+
+/// One instance of a machine, as it is stored. Times are in milliseconds since the Unix epoch.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct InstanceRecord {
+    /// This comes first, so that retention need not decode the rest.
+    pub(crate) history: History,
+    /// The version of the definition.
+    pub(crate) version: u64,
+    pub(crate) state: StateId,
+    /// It is 1 for a new instance, and each transition or migration adds 1.
+    pub(crate) revision: u64,
+    pub(crate) created_ms: u64,
+    /// When the instance entered its state.
+    pub(super) since_ms: u64,
+    /// The event with which it did. This orders the instances of a state.
+    pub(crate) entered: EventId,
+    /// If the instance has ended, the log time from which its retention period counts. It differs
+    /// from `since_ms` if a migration ended it.
+    pub(crate) ended_ms: u64,
+    /// The timestamp and the position of the last revision.
+    pub(crate) changed_ms: u64,
+    pub(super) position: LogPosition,
+    /// When the instance was created or took its last transition, if that differs from `changed_ms`:
+    /// because it was imported with its original time, or because a migration has followed.
+    pub(super) traversed_ms: Option<u64>,
+    /// The last bulk operation that has changed the instance, as the log index of its first step.
+    pub(crate) bulk_operation: Option<u64>,
+    /// What the instance has added to the storage quota, with its history.
+    pub(super) bytes: u64,
+    /// How many revisions in a row it has got while the quota was exceeded.
+    pub(super) revisions_over_quota: usize,
+    pub(crate) timers: Timers,
+    pub(crate) tasks: InstanceTasks,
+    /// The values of the fields that the definition declares.
+    #[serde(with = "super::values")]
+    pub(crate) context: Box<[Data]>,
+}
+
+/// What the record of an instance holds for the [`Invoker`](super::Invoker). Attempts never change it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct InstanceTasks {
+    /// The open tasks of its active states.
+    pub(crate) invoked: Vec<Invoked>,
+    pub(crate) stopping: Stopping,
+}
+
+/// An open task, and the state that has invoked it.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Invoked {
+    pub(crate) state: u16,
+    pub(crate) number: u64,
+}
+
+/// The cancelled tasks of an instance, about which it is told with the event `invoke.stopped`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Stopping {
+    /// The number of those that a worker still holds.
+    pub(crate) cancelling: usize,
+    /// The size of the stored outcomes of the others, or 0 if there are none.
+    pub(crate) outcome_bytes: usize,
+    /// Whether an active state waits for the event.
+    pub(crate) is_waiting: bool,
+    /// The log time at which it is to be delivered.
+    pub(crate) due_ms: Option<u64>,
+}
+
+/// An instance that was read from the table, or that is about to be added to it.
+#[derive(Debug)]
+pub(crate) struct Instance<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) record: InstanceRecord,
+    pub(crate) definition: Arc<Definition>,
+    pub(crate) machine_id: MachineId,
+    pub(super) definition_id: DefinitionId,
+    /// How the table has the instance. `None` for a new one.
+    pub(super) stored: Option<Stored>,
+}
+
+/// What the indexes need to know about an instance as it was last read or written.
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) position: IndexPosition,
+    /// Its definition and its context, if they have been replaced since.
+    pub(super) definition: Option<Arc<Definition>>,
+    pub(super) context: Option<Box<[Data]>>,
+}
+
+impl Stored {
+    pub(super) fn at(position: IndexPosition) -> Stored {
+        Stored { position, definition: None, context: None }
+    }
+}
+
+/// Where an instance is in the indexes that every machine has.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) struct IndexPosition {
+    pub(super) definition_id: DefinitionId,
+    pub(super) state: StateId,
+    pub(super) entered: EventId,
+    /// When its first timer or `invoke.stopped` is due.
+    pub(super) due_ms: Option<u64>,
+}
+
+impl InstanceRecord {
+    pub(super) fn index_position(&self, definition_id: DefinitionId) -> IndexPosition {
+        // An `at` in the past must not count as overdue at times before it has started.
+        let timer_ms =
+            self.timers.scheduled().next().map(|timer| timer.at_ms.max(timer.started_ms));
+        let due_ms = timer_ms.into_iter().chain(self.tasks.stopping.due_ms).min();
+        IndexPosition { definition_id, state: self.state, entered: self.entered, due_ms }
+    }
+}
+
+impl<'a> Instance<'a> {
+    /// Decodes a record, and charges for its size.
+    pub(super) fn decode(machine: &Machine, id: &'a str, bytes: &[u8], meter: &Meter) -> Self {
+        let record: InstanceRecord = decode(bytes);
+        let items: usize = record.context.iter().map(Data::parts).sum();
+        meter.charge(bytes.len() / COPY_BYTES_PER_UNIT + items / DECODED_ITEMS_PER_UNIT);
+        let version = machine.known_version(record.version);
+        Instance {
+            id,
+            definition: Arc::clone(&version.definition),
+            machine_id: machine.id(),
+            definition_id: version.id,
+            stored: Some(Stored::at(record.index_position(version.id))),
+            record,
+        }
+    }
+
+    pub(crate) fn state_name(&self) -> &str {
+        self.definition.state_name(self.record.state)
+    }
+
+    pub(crate) fn is_final(&self) -> bool {
+        self.definition.is_final(self.record.state)
+    }
+
+    /// Replaces the context, and keeps the stored one until the indexes are updated.
+    pub(super) fn set_context(&mut self, values: Box<[Data]>) {
+        let old = std::mem::replace(&mut self.record.context, values);
+        if let Some(stored) = &mut self.stored {
+            stored.context.get_or_insert(old);
+        }
+    }
+
+    /// Like [`set_context`](Self::set_context), for the definition.
+    pub(super) fn set_version(&mut self, version: &Version) {
+        let old = std::mem::replace(&mut self.definition, Arc::clone(&version.definition));
+        self.definition_id = version.id;
+        self.record.version = version.definition.version();
+        if let Some(stored) = &mut self.stored {
+            stored.definition.get_or_insert(old);
+        }
+    }
+
+    /// The logical size of the instance with its history, in bytes. Open tasks count for themselves.
+    pub(super) fn size(&self) -> u64 {
+        let InstanceRecord { context, history, timers, tasks, .. } = &self.record;
+        let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);
+        let texts = self.id.len() + field::bytes(context) + tasks.stopping.outcome_bytes;
+        (INSTANCE_BYTES + timer_bytes + texts) as u64 + history.bytes()
+    }
+
+    /// The cost of finding the index entries and the size of the instance.
+    pub(super) fn index_cost(&self) -> usize {
+        let InstanceRecord { state, context, .. } = &self.record;
+        field::size_cost(context) + partition_cost(&self.definition, *state, context)
+    }
+
+    /// Rejects a command that is addressed to this instance. This is not metered: it looks at each
+    /// event once, and at most once per command.
+    pub(crate) fn reject(&self, entry: &Context, reason: Reason) -> Box<Rejected> {
+        let allowed: Vec<&str> = self.definition.allowed(self.record.state).collect();
+        let is_small = allowed.iter().map(|event| event.len()).sum::<usize>() <= MAX_ALLOWED_BYTES;
+        let mut rejected = Rejected::new(entry, self.definition.name(), reason);
+        rejected.instance = Some(InstanceState {
+            state: self.state_name().to_owned(),
+            revision: self.record.revision,
+            version: self.record.version,
+            allowed: is_small.then(|| allowed.into_iter().map(str::to_owned).collect()),
+        });
+        rejected
+    }
+}
+
+pub(super) fn instance_key(machine: MachineId, id: &str) -> Key {
+    Key::new(kind::INSTANCE).bytes(&machine.to_be_bytes()).bytes(id.as_bytes())
+}
+
+/// Returns the id in the key of an instance.
+pub(super) fn id_of(key: &[u8]) -> &str {
+    text_of(key.get(1 + size_of::<MachineId>()..).unwrap_or_default())
+}
+
+/// Lets retention ask which events the histories still need.
+pub(super) fn history_finder(
+    catalog: &Catalog,
+) -> impl Fn(&Storage, &Event<'_>, &Meter) -> Option<History> {
+    |storage, event, meter| {
+        meter.charge(LOOKUP_COST);
+        let bytes = storage.get(&instance_key(catalog.get(event.machine)?.id(), event.id))?;
+        meter.charge(bytes.len() / COPY_BYTES_PER_UNIT);
+        Some(decode(&bytes))
+    }
+}
+
+impl Database {
+    /// Reads an instance. Charges for its size, but not for the lookup.
+    pub(crate) fn load<'a>(
+        &self,
+        machine: &Machine,
+        id: &'a str,
+        meter: &Meter,
+    ) -> Option<Instance<'a>> {
+        let bytes = self.storage.get(&instance_key(machine.id(), id))?;
+        Some(Instance::decode(machine, id, &bytes, meter))
+    }
+
+    /// Reads an instance that an index or a task refers to.
+    pub(crate) fn load_indexed<'a>(
+        &self,
+        machine: &Machine,
+        id: &'a str,
+        meter: &Meter,
+    ) -> Instance<'a> {
+        self.load(machine, id, meter)
+            .unwrap_or_else(|| broken_invariant("an indexed instance is missing"))
+    }
+
+    /// Iterates in id order over the encoded instances whose id starts with `prefix` and is greater
+    /// than `after`. Both may be any text.
+    pub(super) fn records_by_id(
+        &self,
+        machine: MachineId,
+        prefix: &str,
+        after: Option<&str>,
+    ) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
+        let after = after.unwrap_or_default().as_bytes();
+        let from = instance_key(machine, "").bytes(&after[..after.len().min(MAX_ID_BYTES)]);
+        self.storage.scan_from(&instance_key(machine, prefix), &from.bytes(&[0]))
+    }
+
+    /// The token of an instance's last change.
+    pub(crate) fn etag(&self, record: &InstanceRecord) -> Etag {
+        Etag(self.events.position(record.position))
+    }
+
+    /// The time from which the age of an instance in its state counts.
+    pub(crate) fn since_ms(&self, record: &InstanceRecord) -> u64 {
+        self.events.effective_ms(record.entered, record.since_ms)
+    }
+
+    /// Returns the inputs for a decision about an instance, with the actor and the time of `entry`.
+    /// `roles` are those of the caller; `None` stands for every role.
+    pub(crate) fn eval_context<'a>(
+        &'a self,
+        instance: &'a Instance<'_>,
+        entry: &'a Context,
+        roles: Option<&'a [String]>,
+        meter: &'a Meter,
+    ) -> EvalContext<'a> {
+        EvalContext {
+            id: instance.id,
+            state: instance.record.state,
+            revision: instance.record.revision,
+            context: &instance.record.context,
+            actor: entry.actor.as_deref(),
+            roles,
+            now_ms: entry.timestamp_ms,
+            created_ms: instance.record.created_ms,
+            meter,
+            zones: &self.zones,
+            occupancy: Some(self),
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The replies to commands that change one instance.
+//!
+//! They are cached for retries and hashed to compare nodes, so their encoding is part of the
+//! replicated state. That is why they are not the types of the HTTP API, which may gain fields in any
+//! release. Convert them with `From`.
+
+use quorate_api::token::Etag;
+use quorate_api::{deletion, outcome};
+use serde::{Deserialize, Serialize};
+
+/// A proposal that was not rejected.
+#[derive(Debug)]
+pub(crate) enum Accepted {
+    Committed(Committed),
+    Ignored(Ignored),
+}
+
+/// A new instance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Created {
+    /// The machine name.
+    pub machine: String,
+    /// The id of the instance: from the request, or chosen by the server.
+    pub id: String,
+    /// The definition version that the instance uses: the newest one.
+    pub version: u64,
+    /// The state of the new instance: the initial state of its definition.
+    pub state: String,
+    /// The revision of the new instance, which is always 1.
+    pub revision: u64,
+    /// The index of the log entry that created the instance.
+    pub index: u64,
+    /// The term of the entry at `index`.
+    pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
+}
+
+impl From<Created> for outcome::Created {
+    fn from(reply: Created) -> outcome::Created {
+        let Created { machine, id, version, state, revision, index, term, etag } = reply;
+        outcome::Created { machine, id, version, state, revision, index, term, etag }
+    }
+}
+
+/// A committed transition. It may lead back to the same state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Committed {
+    /// The event. If the proposal named a target state, the event that was chosen for it.
+    pub event: String,
+    /// The state before the transition.
+    pub from: String,
+    /// The state after the transition.
+    pub to: String,
+    /// The instance's revision after the transition: one more than before.
+    pub revision: u64,
+    /// Whether the proposal had `create`, and has created the instance.
+    pub created: bool,
+    /// The definition version that was used.
+    pub version: u64,
+    /// The log index of the proposal.
+    pub index: u64,
+    /// The term of the leader that appended the proposal.
+    pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
+    /// For a forced transition: the names of the tasks that it has started.
+    pub started_tasks: Vec<String>,
+}
+
+impl From<Committed> for outcome::Committed {
+    fn from(reply: Committed) -> outcome::Committed {
+        let Committed {
+            event,
+            from,
+            to,
+            revision,
+            created,
+            version,
+            index,
+            term,
+            etag,
+            started_tasks,
+        } = reply;
+        outcome::Committed {
+            event,
+            from,
+            to,
+            revision,
+            created,
+            version,
+            index,
+            term,
+            etag,
+            started_tasks,
+        }
+    }
+}
+
+/// An event that the current state ignores.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Ignored {
+    /// The name of the ignored event.
+    pub event: String,
+    /// The instance's state, unchanged.
+    pub state: String,
+    /// The instance's revision, unchanged.
+    pub revision: u64,
+    /// Whether the proposal had `create`, and has created the instance.
+    pub created: bool,
+    /// The definition version that was used.
+    pub version: u64,
+    /// The log index of the proposal.
+    pub index: u64,
+    /// The term of the entry at `index`.
+    pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
+}
+
+impl From<Ignored> for outcome::Ignored {
+    fn from(reply: Ignored) -> outcome::Ignored {
+        let Ignored { event, state, revision, created, version, index, term, etag } = reply;
+        outcome::Ignored { event, state, revision, created, version, index, term, etag }
+    }
+}
+
+/// A deleted instance.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Deleted {
+    /// The machine name.
+    pub machine: String,
+    /// The instance id.
+    pub id: String,
+    /// The last state of the deleted instance.
+    pub state: String,
+    /// The last revision of the deleted instance.
+    pub revision: u64,
+    /// The log index of the deletion.
+    pub index: u64,
+    /// The term of the entry at `index`.
+    pub term: u64,
+}
+
+impl From<Deleted> for deletion::Deleted {
+    fn from(reply: Deleted) -> deletion::Deleted {
+        let Deleted { machine, id, state, revision, index, term } = reply;
+        deletion::Deleted { machine, id, state, revision, index, term }
+    }
+}

@@ -1,0 +1,126 @@
+//! Fires the timers of instances, and deletes instances whose retention has ended.
+
+use std::sync::Arc;
+
+use quorate_definition::TimerKind;
+
+use super::quota::LOOP_PAUSE_MS_OVER_QUOTA;
+use super::record::Instance;
+use super::write::Writer;
+use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
+use crate::cost::{MACROSTEP_BUDGET, SEEK_COST};
+use crate::events::Details;
+use crate::storage::key::text_of;
+
+/// A timer can start another one that is overdue already. After this many in a row, or after
+/// [`MACROSTEP_BUDGET`], new ones wait for [`LOOP_PAUSE_MS`].
+const MAX_TIMERS_IN_A_ROW: usize = 100;
+const LOOP_PAUSE_MS: u64 = 1_000;
+
+impl Writer<'_> {
+    /// Reads an instance for a command. Its expired timers fire first, in order, so that none is
+    /// due afterwards. Returns `None` if the machine or the instance does not exist, or if its
+    /// retention has ended.
+    pub(crate) fn load_current<'a>(&mut self, machine: &str, id: &'a str) -> Option<Instance<'a>> {
+        let Writer { entry, meter, .. } = *self;
+        let mut instance = self.db.load(self.db.catalog.get(machine)?, id, meter)?;
+        let now_ms = entry.timestamp_ms;
+        let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
+        for fired in 1.. {
+            let is_loop = fired >= MAX_TIMERS_IN_A_ROW || meter.spent() > max_spent;
+            let record = &mut instance.record;
+            let timer = record.timers.first().copied().filter(|timer| timer.at_ms <= now_ms);
+            let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
+            // Once it is due, `invoke.stopped` counts as a timer of the instance.
+            if record.tasks.stopping.due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
+                if is_loop {
+                    record.tasks.stopping.due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
+                    self.db.amend(&mut instance, meter);
+                } else {
+                    self.invoker.deliver_stopped(self.db, entry, &mut instance, meter);
+                }
+                continue;
+            }
+            let Some(due) = timer else { break };
+            if instance.definition.timer(due.id).kind == TimerKind::Retain {
+                self.write_deletion(instance, Details::default());
+                return None;
+            }
+            self.fire_timer(&mut instance, due, is_loop);
+        }
+        Some(instance)
+    }
+
+    fn fire_timer(&mut self, instance: &mut Instance<'_>, due: RunningTimer, is_loop: bool) {
+        let Writer { entry, meter, .. } = *self;
+        let definition = Arc::clone(&instance.definition);
+        let id = due.id;
+        meter.start_instance();
+        let mut eval = self.db.eval_context(instance, entry, None, meter);
+        // The caller of the command that finds a timer overdue has nothing to do with it.
+        eval.actor = None;
+        let Expiry { change, failure, next } = timers::expire(&definition, &eval, due);
+        if let Some(code) = failure {
+            self.db.statistics.count_timer_failure(instance.machine_id, &definition, id);
+            if self.db.check_quota().is_ok() {
+                let trigger = Trigger::Event(timers::label(definition.timer(id)));
+                self.db.record_rejection(
+                    entry,
+                    instance,
+                    &trigger,
+                    code,
+                    Details::default(),
+                    meter,
+                );
+            }
+        }
+        let Some(mut change) = change else {
+            instance.record.timers.stop(id);
+            instance.record.timers.extend(next);
+            return self.db.amend(instance, meter);
+        };
+        if change.started.find(id).is_none() && definition.timers(change.to).any(|it| it == id) {
+            change.started.extend(next);
+        }
+        if !definition.is_final(change.to) {
+            let now_ms = entry.timestamp_ms;
+            if self.db.check_quota_for(instance).is_err() {
+                let earliest_ms = now_ms.saturating_add(LOOP_PAUSE_MS_OVER_QUOTA);
+                change.started.postpone(earliest_ms, earliest_ms);
+            } else if is_loop {
+                change.started.postpone(now_ms, now_ms.saturating_add(LOOP_PAUSE_MS));
+            }
+        }
+        self.write_transition(instance, Cause::Timer(id), change, Details::default());
+    }
+
+    /// Fires expired timers until the limit or the budget of an entry is reached. Later entries fire
+    /// the rest.
+    ///
+    /// The machines take turns in the order of their names, and each gets an equal part of what is
+    /// left of the entry. So a backlog in one machine delays the others by one entry at most.
+    pub(crate) fn fire_due_timers(&mut self) {
+        let now_ms = self.entry.timestamp_ms;
+        let mut machines = self.db.machines_due(now_ms);
+        let last_turn = self.db.instances.last_timer_turn.as_ref();
+        let first = machines.partition_point(|name| Some(name) <= last_turn);
+        machines.rotate_left(first);
+
+        let mut room = self.db.limits().max_instances_per_timer_step;
+        for (number, machine) in machines.iter().enumerate() {
+            if room == 0 || self.meter.is_exhausted() {
+                return;
+            }
+            self.db.instances.last_timer_turn = Some(Arc::clone(machine));
+            self.meter.charge(SEEK_COST);
+            let part = (room / (machines.len() - number)).max(1);
+            for id in self.db.instances_due(machine, now_ms, part) {
+                room -= 1;
+                self.load_current(machine, text_of(&id));
+                if self.meter.is_exhausted() {
+                    return;
+                }
+            }
+        }
+    }
+}

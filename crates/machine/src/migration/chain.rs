@@ -1,0 +1,239 @@
+//! Computes the state, context and timers that an instance has after a migration.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use quorate_definition::expr::Data;
+use quorate_definition::field::Field;
+use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, Migration, StateId};
+
+use crate::catalog::Machine;
+use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
+use crate::cost::LOOKUP_COST;
+use crate::error::Reason;
+use crate::instance::{Instance, Leaf, MigratingInstance};
+use crate::time_zone::TimeZones;
+
+/// A problem that blocks the migration of all instances with some version and state.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Blocker {
+    #[error("version {version} has no state {state:?}")]
+    NoState { version: u64, state: String },
+    #[error("version {version} adds the field {field:?} without a default or an assignment")]
+    NoValue { version: u64, field: String },
+    #[error("the chain of versions is too long; add a version whose `migrate.from` skips them")]
+    TooLong,
+}
+
+/// The versions of a machine, as the steps of migrations.
+pub(super) struct Chain<'a> {
+    pub(super) machine: &'a Machine,
+    /// The targets of `migrate.from`: for a version, the newest version that names it.
+    shortcuts: BTreeMap<u64, u64>,
+}
+
+impl<'a> Chain<'a> {
+    pub(super) fn new(machine: &'a Machine) -> Chain<'a> {
+        let definitions = machine.versions().map(|version| &version.definition);
+        let all = definitions.filter_map(|new| Some((new.migration()?.from, new.version())));
+        let mut shortcuts = BTreeMap::new();
+        shortcuts.extend(all.filter(|(from, to)| from < to));
+        Chain { machine, shortcuts }
+    }
+
+    /// Returns the definitions through which an instance migrates from `version` to the newest
+    /// version. From a version `v`, the chain jumps to the newest definition with `migrate.from = v`.
+    /// If there is none, it continues with the next higher version.
+    fn after(&self, mut version: u64) -> impl Iterator<Item = &'a Definition> {
+        std::iter::from_fn(move || {
+            let lowest = self.shortcuts.get(&version).copied().or(version.checked_add(1))?;
+            let next = &*self.machine.version_from(lowest)?.definition;
+            version = next.version();
+            Some(next)
+        })
+    }
+
+    /// Returns the state that a migration gives to the instances in `leaf`, or why none of them can
+    /// migrate.
+    pub(super) fn target(&self, leaf: Leaf, meter: &Meter) -> Result<StateId, Blocker> {
+        let mut old = &**self.machine.definition(leaf.version);
+        let mut state = leaf.state;
+        // A step costs less here than in a migration, so a chain that is too long here fails there.
+        let own = Meter::default();
+        for new in self.after(leaf.version) {
+            if own.is_exhausted() {
+                return Err(Blocker::TooLong);
+            }
+            let cost = LOOKUP_COST + new.context().len();
+            own.charge(cost);
+            meter.charge(cost);
+            state = new_leaf(old, new, state).map_err(|state| Blocker::NoState {
+                version: new.version(),
+                state: state.into(),
+            })?;
+            check_fields(old, new)?;
+            old = new;
+        }
+        Ok(state)
+    }
+
+    /// Computes what an instance would be after a migration to the newest version at `now_ms`.
+    pub(super) fn migrate(
+        &self,
+        instance: &Instance<'_>,
+        zones: &TimeZones,
+        now_ms: u64,
+        meter: &Meter,
+    ) -> Result<MigratingInstance, Reason> {
+        let record = &instance.record;
+        // The chain has a budget of its own, so that an instance does not fail because of its position
+        // in the batch.
+        let own = Meter::default();
+        let fixed = Circumstances {
+            id: instance.id,
+            created_ms: record.created_ms,
+            now_ms,
+            zones,
+            meter: &own,
+        };
+        let start = MigratingInstance {
+            state: record.state,
+            context: record.context.clone(),
+            ended_ms: record.ended_ms,
+            timers: record.timers.clone(),
+            exited: None,
+        };
+        let mut old = &*instance.definition;
+        let migrated = self.after(record.version).try_fold(start, |migrating, new| {
+            if own.is_exhausted() {
+                return Err(Reason::OverBudget);
+            }
+            fixed.step(std::mem::replace(&mut old, new), new, &migrating)
+        });
+        let settled = migrated.and_then(|migrated| fixed.settle(self.machine.latest(), migrated));
+        meter.charge(own.spent());
+        settled
+    }
+}
+
+/// What stays the same in all steps of one instance's migration.
+struct Circumstances<'a> {
+    id: &'a str,
+    created_ms: u64,
+    now_ms: u64,
+    zones: &'a TimeZones,
+    meter: &'a Meter,
+}
+
+impl Circumstances<'_> {
+    /// A migration has no actor, and ignores the limits of states.
+    fn eval_context<'a>(&'a self, state: StateId, context: &'a [Data]) -> EvalContext<'a> {
+        EvalContext {
+            id: self.id,
+            state,
+            revision: 0,
+            context,
+            actor: None,
+            roles: None,
+            now_ms: self.now_ms,
+            created_ms: self.created_ms,
+            meter: self.meter,
+            zones: self.zones,
+            occupancy: None,
+        }
+    }
+
+    /// Migrates the state, context and timers of an instance from `old` to `new`.
+    fn step(
+        &self,
+        old: &Definition,
+        new: &Definition,
+        from: &MigratingInstance,
+    ) -> Result<MigratingInstance, Reason> {
+        self.meter.charge(LOOKUP_COST);
+        let state =
+            new_leaf(old, new, from.state).map_err(|to| Reason::UnknownState { to: to.into() })?;
+        let rules = migration_of(old, new);
+        let old_scope = scope(old, &self.eval_context(from.state, &from.context), &[]);
+        let context = fields::migrated_context(old, new, rules, &old_scope)?;
+        let before = timers::Migrating {
+            definition: old,
+            state: from.state,
+            context: &from.context,
+            timers: &from.timers,
+            ended_ms: from.ended_ms,
+            assigns: rules.is_some_and(|rules| !rules.assign.is_empty()),
+        };
+        let eval = self.eval_context(state, &context);
+        let timers = timers::migrate(&before, new, &eval, |path| renamed_state(old, new, path))?;
+        let ended_ms = match (old.is_final(from.state), new.is_final(state)) {
+            (_, false) => 0,
+            (false, true) => self.now_ms,
+            (true, true) => from.ended_ms,
+        };
+        Ok(MigratingInstance { state, context, ended_ms, timers, exited: None })
+    }
+
+    /// Takes the `always` and `onDone` transitions that are enabled after a migration. Without them,
+    /// an instance could be left in a state that only chooses the next one.
+    fn settle(
+        &self,
+        definition: &Definition,
+        mut migrated: MigratingInstance,
+    ) -> Result<MigratingInstance, Reason> {
+        if !definition.may_continue(migrated.state) {
+            return Ok(migrated);
+        }
+        self.meter.start_instance();
+        let eval = self.eval_context(migrated.state, &migrated.context);
+        let change = Macrostep::new(definition, &eval, Mode::Proposed).resume()?;
+        change.update_timers(definition, &mut migrated.timers);
+        migrated.state = change.to;
+        migrated.exited = change.exited;
+        if let Some(context) = change.context {
+            migrated.context = context.into();
+        }
+        if change.exited.is_some() && definition.is_final(change.to) {
+            migrated.ended_ms = self.now_ms;
+        }
+        Ok(migrated)
+    }
+}
+
+/// The `migrate` rules of `new`, if they apply to the version `old`.
+fn migration_of<'a>(old: &Definition, new: &'a Definition) -> Option<&'a Migration> {
+    new.migration().filter(|migration| migration.from == old.version())
+}
+
+/// Translates a path of `old`, following the renames in `migrate.states`.
+fn renamed_state<'a>(old: &Definition, new: &Definition, path: &'a str) -> Cow<'a, str> {
+    migration_of(old, new).map_or(path.into(), |migration| migration.rename(path))
+}
+
+/// Returns the leaf of `new` for the instances in a leaf of `old`, or the path that `new` lacks.
+fn new_leaf<'a>(
+    old: &'a Definition,
+    new: &Definition,
+    leaf: StateId,
+) -> Result<StateId, Cow<'a, str>> {
+    let path = renamed_state(old, new, old.state_name(leaf));
+    new.successor(&path).map(|state| new.initial_leaf(state)).ok_or(path)
+}
+
+/// Checks that each required field of `new` gets a value.
+fn check_fields(old: &Definition, new: &Definition) -> Result<(), Blocker> {
+    let version = new.version();
+    let assigned = |index| {
+        migration_of(old, new)
+            .is_some_and(|migration| migration.assign.iter().any(|(field, _)| *field == index))
+    };
+    let is_missing = |(index, field): &(usize, &Field)| {
+        let has_default = field.default.is_some() || field.computed_default.is_some();
+        !has_default && fields::predecessor(old, field).is_none() && !assigned(*index)
+    };
+    match new.context().iter().enumerate().find(is_missing) {
+        Some((_, field)) => Err(Blocker::NoValue { version, field: field.name.clone() }),
+        None => Ok(()),
+    }
+}

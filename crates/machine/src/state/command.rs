@@ -1,0 +1,234 @@
+//! The commands of the registry, and the checks that need no state.
+
+use std::sync::Arc;
+
+use quorate_api::storage::StorageChange;
+use quorate_api::token::Etag;
+use quorate_definition::{BUILT_IN, Hash};
+use quorate_replica::state_machine::Codec;
+use serde::{Deserialize, Serialize};
+
+use crate::access::{AccessChange, Requester, SignedProposal};
+use crate::bulk::BulkCommand;
+use crate::catalog::MAX_DEFINITION_BYTES;
+use crate::error::{CheckError, at_most, check_instance, check_json, check_machine};
+use crate::instance::{ImportCommand, NewInstance, ProposeCommand};
+use crate::task::TaskCommand;
+use crate::time_zone::TimeZones;
+use crate::webhook::WebhookChange;
+
+/// The maximum number of steps in a transaction.
+pub const MAX_TRANSACTION_STEPS: usize = 128;
+
+/// The maximum size of a migration cursor, which consists of two numbers, in bytes.
+const MAX_CURSOR_BYTES: usize = 48;
+
+/// A command for the [`Registry`](crate::Registry).
+///
+/// The log stores a variant by its number, so add new ones at the end.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Command {
+    /// Adds a version of a machine.
+    Define {
+        /// The definition in canonical form; see [`crate::Definition::canonical_json`].
+        canonical_json: String,
+        /// The hash of the definition. The registry verifies it.
+        hash: Hash,
+    },
+    /// Creates an instance in the initial state of the newest version.
+    Create {
+        /// The machine's name.
+        machine: String,
+        /// The instance's id.
+        id: String,
+        /// The context values that differ from the defaults: a JSON object of at most
+        /// [`MAX_DATA_BYTES`] bytes.
+        context: Option<String>,
+    },
+    /// Proposes a transition.
+    Propose(ProposeCommand),
+    /// Proposes a transition that a principal has signed.
+    Signed(SignedProposal),
+    /// Creates an instance in its present state, or records a change with its original time.
+    Import(ImportCommand),
+    /// Starts, ends or manages tasks.
+    Task(TaskCommand),
+    /// Applies several creations, proposals and completions of tasks atomically: at most
+    /// [`MAX_TRANSACTION_STEPS`] steps and 1 MiB.
+    Transact(#[serde(with = "super::codec::steps")] Vec<Command>),
+    /// Deletes an instance with its history.
+    Delete {
+        /// The machine's name.
+        machine: String,
+        /// The instance's id.
+        id: String,
+        /// Whether to delete the instance even if its state is not final.
+        force: bool,
+        /// Rejects the command unless the instance has this etag.
+        etag: Option<Etag>,
+    },
+    /// Proposes an event to, or deletes, some of the instances that match a filter.
+    Bulk(BulkCommand),
+    /// Deletes a machine without instances, with all its versions.
+    Drop {
+        /// The machine's name.
+        machine: String,
+    },
+    /// Moves some instances of older versions to the newest version.
+    Migrate {
+        /// The machine's name.
+        machine: String,
+        /// The cursor at which the previous `Migrate` command stopped; see
+        /// [`Migrated::next`](crate::Migrated::next).
+        after: Option<String>,
+        /// Rejects the command unless this is the newest version.
+        version: Option<u64>,
+    },
+    /// Changes the principals without an authorization check, for applications that embed the
+    /// registry.
+    Access(AccessChange),
+    /// Changes the principals on behalf of a caller. Refused if the caller is no longer an operator
+    /// when the command is applied, or if the change would lock out the caller or all operators.
+    AccessBy {
+        /// The change to apply.
+        change: AccessChange,
+        /// The caller, as the node that took the request has authenticated it.
+        requester: Requester,
+    },
+    /// Changes a webhook.
+    Webhook {
+        /// The name of the webhook.
+        name: String,
+        /// The change to apply to the webhook.
+        change: WebhookChange,
+    },
+    /// Changes the storage quota or the retention of the feed.
+    Configure(#[serde(with = "StorageChangeDef")] StorageChange),
+    /// Adopts the rules of time zones, unless the registry has the same release or a later one.
+    UpdateTimeZones(Arc<TimeZones>),
+}
+
+/// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "StorageChange")]
+struct StorageChangeDef {
+    quota_bytes: Option<u64>,
+    feed_max_age_ms: Option<u64>,
+    feed_max_bytes: Option<u64>,
+}
+
+impl Command {
+    /// Builds a creation, which is an import if it has a `state` or an original time.
+    pub fn creation(
+        machine: String,
+        id: String,
+        context: Option<String>,
+        state: Option<String>,
+        original_time_ms: Option<u64>,
+    ) -> Command {
+        if state.is_none() && original_time_ms.is_none() {
+            return Command::Create { machine, id, context };
+        }
+        Command::Import(ImportCommand::Instance { machine, id, context, state, original_time_ms })
+    }
+
+    /// Builds a proposal, which is an import if it has an original time.
+    pub fn proposal(proposal: ProposeCommand, original_time_ms: Option<u64>) -> Command {
+        match original_time_ms {
+            Some(original_time_ms) => {
+                Command::Import(ImportCommand::Event { proposal, original_time_ms })
+            }
+            None => Command::Propose(proposal),
+        }
+    }
+
+    /// Validates names, ids, sizes and JSON, without looking at any state. Call this before
+    /// proposing, to keep invalid commands out of the log; `apply` repeats it.
+    ///
+    /// # Errors
+    /// Returns the first violation.
+    pub fn check(&self) -> Result<(), CheckError> {
+        match self {
+            Command::Define { canonical_json, .. } => {
+                at_most("definition", canonical_json.len(), MAX_DEFINITION_BYTES)
+            }
+            Command::Create { machine, id, context } => {
+                check_instance(machine, id)?;
+                context.as_ref().map_or(Ok(()), |context| check_json("context", context))
+            }
+            Command::Propose(proposal) => proposal.check(),
+            Command::Import(import) => import.check(),
+            Command::Task(command) => command.check(),
+            Command::Transact(steps) => check_steps(steps),
+            Command::Bulk(bulk) => bulk.check(),
+            Command::Delete { machine, id, .. } => check_instance(machine, id),
+            Command::Drop { machine } if machine == BUILT_IN => Err(CheckError::Malformed {
+                detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
+            }),
+            Command::Drop { machine } => check_machine(machine),
+            Command::Migrate { machine, after, .. } => {
+                check_machine(machine)?;
+                at_most("cursor", after.as_ref().map_or(0, String::len), MAX_CURSOR_BYTES)
+            }
+            Command::Signed(signed) => signed.parse().map(|_| ()),
+            Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
+            Command::Webhook { name, change } => change.check(name),
+            Command::UpdateTimeZones(zones) => zones.check(),
+            Command::Configure(_) => Ok(()),
+        }
+    }
+
+    /// The instance that the command creates, if that is all it does.
+    pub(super) fn new_instance(&self) -> Option<NewInstance<'_>> {
+        if let Command::Create { machine, id, context } = self {
+            let context = context.as_deref();
+            return Some(NewInstance { machine, id, context, state: None, original_time_ms: None });
+        }
+        let Command::Import(ImportCommand::Instance {
+            machine,
+            id,
+            context,
+            state,
+            original_time_ms,
+        }) = self
+        else {
+            return None;
+        };
+        Some(NewInstance {
+            machine,
+            id,
+            context: context.as_deref(),
+            state: state.as_deref(),
+            original_time_ms: *original_time_ms,
+        })
+    }
+}
+
+fn check_steps(steps: &[Command]) -> Result<(), CheckError> {
+    if steps.is_empty() || steps.len() > MAX_TRANSACTION_STEPS {
+        let detail = format!(
+            "a transaction must have 1 to {MAX_TRANSACTION_STEPS} steps, found {}",
+            steps.len()
+        );
+        return Err(CheckError::Malformed { detail });
+    }
+    let mut bytes = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        let in_step = |error| match error {
+            CheckError::Malformed { detail } => {
+                CheckError::Malformed { detail: format!("step {index}: {detail}") }
+            }
+            too_large @ CheckError::TooLarge { .. } => too_large,
+        };
+        step.check().map_err(in_step)?;
+        if !matches!(step, Command::Create { .. } | Command::Propose(_) | Command::Import(_))
+            && !matches!(step, Command::Task(command) if command.is_step())
+        {
+            let detail =
+                format!("step {index} must be a creation, a proposal or the completion of a task");
+            return Err(CheckError::Malformed { detail });
+        }
+        step.encode(&mut bytes);
+    }
+    at_most("transaction", bytes.len(), MAX_DEFINITION_BYTES)
+}

@@ -1,0 +1,243 @@
+//! Passes each command to the feature that carries it out.
+//!
+//! Every node runs this code and must store the same reply. Replies therefore hold data, never
+//! message text or suggestions.
+
+use std::sync::Arc;
+
+use quorate_definition::Hash;
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+
+use super::command::Command;
+use super::registry::Registry;
+use super::reply::{Reply, TableChanged, Transacted};
+use super::view::View;
+use crate::access::{AccessChange, Authenticated, SignedProposal, principal_of};
+use crate::catalog::{DefineOutcome, Defined, verify_and_parse};
+use crate::error::{Applied, CheckError, Reason, Rejected, TableOutcome};
+use crate::events::Signature;
+use crate::instance::{Accepted, ImportCommand, ProposeCommand, Source};
+
+impl Registry {
+    /// Validates and applies a command.
+    pub(super) fn dispatch(&mut self, entry: &Context, command: Command, meter: &Meter) -> Reply {
+        // Callers validate commands before proposing them, but the log may contain anything. A
+        // signed proposal is validated when it is parsed.
+        if !matches!(command, Command::Signed(_))
+            && let Err(error) = command.check()
+        {
+            return reject_invalid(entry, &command, &error);
+        }
+        match command {
+            Command::Propose(proposal) => {
+                self.propose(entry, &proposal, Source::Caller, meter).into()
+            }
+            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
+                self.propose(entry, &proposal, Source::Import(original_time_ms), meter).into()
+            }
+            Command::Signed(signed) => self.propose_signed(entry, &signed, meter).into(),
+            Command::Create { .. }
+            | Command::Import(ImportCommand::Instance { .. })
+            | Command::Task(_) => self.apply_step(entry, command, meter),
+            Command::Transact(steps) => Reply::Transacted(self.transact(entry, steps, meter)),
+            Command::Delete { machine, id, force, etag } => {
+                self.writer(entry, meter).delete(machine, id, force, etag).into()
+            }
+            Command::Bulk(bulk) => self.writer(entry, meter).bulk(&bulk).into(),
+            Command::Migrate { machine, after, version } => {
+                self.writer(entry, meter).migrate(&machine, after.as_deref(), version).into()
+            }
+            Command::Define { canonical_json, hash } => self.define(entry, &canonical_json, hash),
+            Command::Drop { machine } => self.drop_machine(entry, &machine).into(),
+            Command::Access(change) => table_reply(entry, self.change_access(change)),
+            Command::AccessBy { change, requester } => {
+                let denied = self.access.principals.authorize(&change, &requester);
+                table_reply(entry, denied.unwrap_or_else(|| self.change_access(change)))
+            }
+            Command::Webhook { name, change } => {
+                let View { webhooks, db, .. } = &mut self.view;
+                table_reply(entry, webhooks.apply(db, entry, name, change))
+            }
+            Command::UpdateTimeZones(zones) => {
+                let db = &mut self.view.db;
+                db.zones.update(&mut db.storage, &zones, entry.timestamp_ms);
+                table_reply(entry, TableOutcome::Done)
+            }
+            Command::Configure(change) => {
+                self.view.db.quota.configure(change);
+                table_reply(entry, TableOutcome::Done)
+            }
+        }
+    }
+
+    /// Applies a proposal outside a transaction. A rejected one leaves no new instance behind.
+    fn propose(
+        &mut self,
+        entry: &Context,
+        proposal: &ProposeCommand,
+        source: Source<'_>,
+        meter: &Meter,
+    ) -> Applied<Accepted> {
+        let mut writer = self.writer(entry, meter);
+        if !writer.must_create(proposal) {
+            return writer.propose(proposal, source);
+        }
+        self.atomically(|registry| {
+            registry.writer(entry, meter).create_and_propose(proposal, source)
+        })
+    }
+
+    fn propose_signed(
+        &mut self,
+        entry: &Context,
+        signed: &SignedProposal,
+        meter: &Meter,
+    ) -> Applied<Accepted> {
+        let Authenticated { proposal, signer, public_key } =
+            self.view.access.authenticate(&mut self.view.db, entry, signed)?;
+        let signature =
+            Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
+        let entry = entry.clone().with_actor(Some(signer));
+        self.propose(&entry, &proposal, Source::Signed(signature), meter)
+    }
+
+    /// Applies the steps in order. If a step is rejected, all earlier steps are rolled back.
+    fn transact(&mut self, entry: &Context, steps: Vec<Command>, meter: &Meter) -> Transacted {
+        let mut replies = Vec::new();
+        let result = self.atomically(|registry| {
+            for step in steps {
+                if meter.is_exhausted() {
+                    return Err(Rejected::new(entry, "", Reason::OverBudget));
+                }
+                let reply = registry.apply_step(entry, step, meter);
+                if let Reply::Rejected(rejected) = reply {
+                    return Err(Box::new(rejected));
+                }
+                replies.push(reply);
+            }
+            Ok(())
+        });
+        let mut failed = None;
+        if let Err(rejected) = result {
+            failed = Some(replies.len() as u64);
+            replies = vec![Reply::Rejected(*rejected)];
+        }
+        Transacted { replies, failed, index: entry.entry.index.0, term: entry.entry.term.0 }
+    }
+
+    /// Applies a command that can be a step of a transaction. If a proposal is rejected, the caller
+    /// must roll back.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`Command::check` refuses other steps")]
+    fn apply_step(&mut self, entry: &Context, step: Command, meter: &Meter) -> Reply {
+        let mut writer = self.writer(entry, meter);
+        let (proposal, source) = match step {
+            Command::Propose(proposal) => (proposal, Source::Caller),
+            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
+                (proposal, Source::Import(original_time_ms))
+            }
+            Command::Task(command) => {
+                return self.with_tasks(|tasks| tasks.apply(entry, command, meter)).into();
+            }
+            other => {
+                let malformed = || Rejected::new(entry, "", Reason::Malformed);
+                let new = other.new_instance().ok_or_else(malformed);
+                return new.and_then(|new| writer.create(new)).into();
+            }
+        };
+        if writer.must_create(&proposal) {
+            return writer.create_and_propose(&proposal, source).into();
+        }
+        writer.propose(&proposal, source).into()
+    }
+
+    /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
+    fn atomically<T>(&mut self, change: impl FnOnce(&mut Registry) -> Applied<T>) -> Applied<T> {
+        let savepoint = self.view.db.savepoint();
+        let tasks = self.tasks.clone();
+        let result = change(self);
+        if result.is_ok() {
+            self.view.db.commit();
+        } else {
+            self.view.db.roll_back(savepoint);
+            self.view.tasks = tasks;
+        }
+        result
+    }
+
+    fn define(&mut self, entry: &Context, canonical_json: &str, hash: Hash) -> Reply {
+        let definition = match verify_and_parse(canonical_json, hash) {
+            Ok(definition) => Arc::new(definition),
+            Err(outcome) => return not_defined(entry, hash, outcome),
+        };
+        let author = entry.actor.as_deref().map(principal_of);
+        let outcome = self.view.db.define(entry, &definition, author);
+        if outcome == DefineOutcome::New {
+            self.view.tasks.define(&definition);
+        }
+        Reply::Defined(Defined {
+            outcome,
+            machine: definition.name().to_owned(),
+            version: definition.version(),
+            hash,
+            index: entry.entry.index.0,
+            term: entry.entry.term.0,
+        })
+    }
+
+    fn drop_machine(&mut self, entry: &Context, name: &str) -> Applied<Reply> {
+        let machine = self.view.db.drop_machine(entry, name)?;
+        self.view.tasks.drop_machine(name);
+        self.dropped.extend(machine.versions().map(|version| Arc::clone(&version.definition)));
+        Ok(Reply::Dropped { index: entry.entry.index.0, term: entry.entry.term.0 })
+    }
+
+    fn change_access(&mut self, change: AccessChange) -> TableOutcome {
+        let max_principals = self.db.limits().max_principals;
+        let outcome = self.view.access.principals.apply(change, max_principals);
+        if outcome == TableOutcome::Done {
+            self.notify_principals();
+        }
+        outcome
+    }
+}
+
+/// Builds the reply to a command that fails [`Command::check`].
+fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Reply {
+    match command {
+        Command::Define { hash, .. } => not_defined(entry, *hash, DefineOutcome::Invalid),
+        Command::Access(_)
+        | Command::AccessBy { .. }
+        | Command::Webhook { .. }
+        | Command::Configure(_)
+        | Command::UpdateTimeZones(_) => table_reply(entry, TableOutcome::Invalid),
+        Command::Create { .. }
+        | Command::Propose(_)
+        | Command::Signed(_)
+        | Command::Import(_)
+        | Command::Task(_)
+        | Command::Transact(_)
+        | Command::Delete { .. }
+        | Command::Bulk(_)
+        | Command::Drop { .. }
+        | Command::Migrate { .. } => {
+            Reply::Rejected(*Rejected::new(entry, "", Reason::invalid(error)))
+        }
+    }
+}
+
+/// Builds the reply to a `Define` whose definition could not be read.
+fn not_defined(entry: &Context, hash: Hash, outcome: DefineOutcome) -> Reply {
+    Reply::Defined(Defined {
+        outcome,
+        machine: String::new(),
+        version: 0,
+        hash,
+        index: entry.entry.index.0,
+        term: entry.entry.term.0,
+    })
+}
+
+fn table_reply(entry: &Context, outcome: TableOutcome) -> Reply {
+    Reply::Table(TableChanged { outcome, index: entry.entry.index.0, term: entry.entry.term.0 })
+}

@@ -1,0 +1,359 @@
+//! The registry, and its implementation of `StateMachine`.
+
+use std::io;
+use std::ops::Deref;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_definition::Definition;
+use quorate_definition::meter::Meter;
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Checkpoint, Context, OnDisk, Snapshot, StateMachine};
+use quorate_store::{Store, Table, Tuning};
+
+use super::checkpoint::restore_table;
+use super::command::Command;
+use super::reply::Reply;
+use super::view::View;
+use crate::access::{Access, Principals};
+use crate::catalog::Machine;
+use crate::instance::{Database, Writer};
+use crate::limits::Limits;
+use crate::storage::Storage;
+use crate::task::{TaskStep, TaskWriter, Tasks};
+use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
+use crate::webhook::Webhooks;
+
+/// The highest feature level that this release of the registry supports.
+///
+/// It stays 1 until the first release. After that, a release that adds a command or changes the
+/// effect of one must raise it, and must keep the old behavior while the cluster's level is lower.
+pub const MAX_FEATURE_LEVEL: u16 = 1;
+
+/// The replicated state: all machines and their instances, the change feed, principals and
+/// webhooks.
+///
+/// The built-in machine `lifecycle` always exists. Commands arrive through [`StateMachine::apply`].
+/// Queries are methods of [`View`], to which a registry dereferences.
+///
+/// ```
+/// let registry = quorate_machine::Registry::new();
+/// assert_eq!(registry.count("lifecycle")?.states["Init"], 0);
+/// # Ok::<(), quorate_machine::QueryError>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Registry {
+    pub(super) view: View,
+    /// The store migrations that this binary knows.
+    migrations: &'static [StoreMigration],
+    /// The definitions of deleted machines. Freeing thousands of large ones at once would take
+    /// seconds, so each command frees one.
+    pub(super) dropped: Vec<Arc<Definition>>,
+    entry_work: EntryWork,
+    observers: Observers,
+}
+
+/// The work that the commands of one log entry have done so far. It is not saved, because
+/// checkpoints and snapshots are taken between entries.
+#[derive(Copy, Clone, Debug)]
+struct EntryWork {
+    entry: EntryId,
+    units: usize,
+}
+
+impl EntryWork {
+    fn add(&mut self, entry: EntryId, units: usize) {
+        let before = if self.entry == entry { self.units } else { 0 };
+        *self = EntryWork { entry, units: before.saturating_add(units) };
+    }
+}
+
+/// Sees each command being applied, for example to time it. It must not block.
+pub trait ApplyObserver: Send + Sync {
+    /// Called before a command is applied.
+    fn before(&mut self);
+    /// Called after the command has been applied.
+    fn after(&mut self, entry: &Context);
+}
+
+/// Sees the state after each change, for example to wake the requests that wait for tasks. It runs
+/// on the thread that applies commands, so it must be quick.
+pub trait StateObserver: Send + Sync {
+    /// Called after a command has been applied, before its reply is sent.
+    fn applied(&self, view: &View, entry: &Context, reply: &Reply);
+    /// Called after timers have fired, and after the state was replaced.
+    fn changed(&self);
+    /// Called for each step that an entry takes on tasks of its own choice.
+    fn task_step(&self, _step: TaskStep<'_>) {}
+}
+
+/// Observers belong to one node and are not replicated, so a clone does not inherit them.
+#[derive(Default)]
+struct Observers {
+    principals: Option<Box<ObserverFn>>,
+    apply: Option<Box<dyn ApplyObserver>>,
+    state: Option<Arc<dyn StateObserver>>,
+}
+
+type ObserverFn = dyn Fn(&Principals) + Send + Sync;
+
+impl Clone for Observers {
+    fn clone(&self) -> Observers {
+        Observers::default()
+    }
+}
+
+impl std::fmt::Debug for Observers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Observers").finish_non_exhaustive()
+    }
+}
+
+impl Default for Registry {
+    fn default() -> Registry {
+        Registry::new()
+    }
+}
+
+impl Deref for Registry {
+    type Target = View;
+
+    fn deref(&self) -> &View {
+        &self.view
+    }
+}
+
+impl Registry {
+    /// Creates a registry that keeps its state in memory, with the default [`Limits`].
+    pub fn new() -> Registry {
+        Registry::with_limits(Limits::default())
+    }
+
+    /// Creates a registry that keeps its state in memory. The limits must be the same on every
+    /// node.
+    pub fn with_limits(limits: Limits) -> Registry {
+        Registry::with_table(Table::in_memory(), limits)
+    }
+
+    /// Creates a registry that keeps its state in `store`, which the node opens when it starts.
+    ///
+    /// Instances that changed recently stay in memory, up to `cache_bytes`. That may differ between
+    /// nodes, but the limits must not.
+    pub fn with_store(store: impl Store, cache_bytes: u64, limits: Limits) -> Registry {
+        Registry::with_table(Table::new(store, cache_bytes), limits)
+    }
+
+    fn with_table(table: Table, limits: Limits) -> Registry {
+        Registry {
+            view: View {
+                db: Database::new(Storage::new(table, limits)),
+                tasks: Tasks::default(),
+                access: Access::default(),
+                webhooks: Webhooks::default(),
+                upgrade: Upgrade::default(),
+            },
+            migrations: MIGRATIONS,
+            dropped: Vec::new(),
+            entry_work: EntryWork { entry: EntryId::ZERO, units: 0 },
+            observers: Observers::default(),
+        }
+    }
+
+    /// Sets the sizes of the table's caches. Unlike the [`Limits`], they affect no outcome, and may
+    /// differ between nodes.
+    pub fn set_tuning(&mut self, tuning: Tuning) {
+        self.table_mut().set_tuning(tuning);
+    }
+
+    /// Returns the current state, for queries on another thread. This is cheap.
+    pub fn view(&self) -> View {
+        self.view.clone()
+    }
+
+    /// Registers a callback that receives the principals after each successful change to them, and
+    /// after each `restore`.
+    ///
+    /// It runs inside `apply`, before the reply is sent, so it must not block. It replaces any
+    /// earlier callback, and clones of the registry do not inherit it.
+    pub fn observe_principals(&mut self, observer: impl Fn(&Principals) + Send + Sync + 'static) {
+        self.observers.principals = Some(Box::new(observer));
+    }
+
+    /// Registers an observer of all commands. It replaces any earlier one, and clones of the
+    /// registry do not inherit it.
+    pub fn observe_apply(&mut self, observer: impl ApplyObserver + 'static) {
+        self.observers.apply = Some(Box::new(observer));
+    }
+
+    /// Registers an observer of the state. It replaces any earlier one, and clones of the registry
+    /// do not inherit it.
+    pub fn observe_state(&mut self, observer: Arc<dyn StateObserver>) {
+        self.observers.state = Some(observer);
+    }
+
+    fn table_mut(&mut self) -> &mut Table {
+        &mut self.view.db.storage.table
+    }
+
+    pub(super) fn writer<'a>(&'a mut self, entry: &'a Context, meter: &'a Meter) -> Writer<'a> {
+        Writer { db: &mut self.view.db, invoker: &mut self.view.tasks, entry, meter }
+    }
+
+    pub(super) fn with_tasks<T>(&mut self, work: impl FnOnce(&mut TaskWriter<'_>) -> T) -> T {
+        let observer = self.observers.state.as_ref();
+        let on_step = &|step: TaskStep<'_>| observer.iter().for_each(|it| it.task_step(step));
+        work(&mut TaskWriter { tasks: &mut self.view.tasks, db: &mut self.view.db, on_step })
+    }
+
+    fn notify_changed(&self) {
+        if let Some(observer) = &self.observers.state {
+            observer.changed();
+        }
+    }
+
+    pub(super) fn notify_principals(&self) {
+        if let Some(observer) = &self.observers.principals {
+            observer(&self.access.principals);
+        }
+    }
+
+    /// Continues from what the table holds, after its contents were replaced.
+    fn reload(&mut self) -> io::Result<()> {
+        self.view.load_metadata(self.migrations)?;
+        self.notify_principals();
+        self.notify_changed();
+        Ok(())
+    }
+
+    fn begin(&mut self, entry: &Context) {
+        self.view.db.events.begin(entry);
+        self.view.tasks.advance(entry.timestamp_ms);
+        self.view.upgrade.begin(entry);
+    }
+
+    /// Counts from the reply, because a rollback would also undo the count of its own rejection.
+    fn count_rejection(&mut self, reply: &Reply) {
+        let first = if let Reply::Transacted(all) = reply { all.replies.first() } else { None };
+        if let Reply::Rejected(rejected) = first.unwrap_or(reply) {
+            let machine = self.db.catalog.get(&rejected.machine).map(Machine::id);
+            self.view.db.statistics.count_rejection(machine, rejected.reason.code());
+        }
+    }
+
+    fn finish(&mut self, meter: &Meter) {
+        self.view.db.clean_up(meter);
+        self.view.access.expire_signatures(&mut self.view.db, meter);
+    }
+}
+
+/// Whether a command charges all its work to its meter. The others have separate budgets or are
+/// bounded by their size, so each of them counts as a whole entry.
+fn is_fully_metered(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Create { .. }
+            | Command::Propose(_)
+            | Command::Signed(_)
+            | Command::Import(_)
+            | Command::Transact(_)
+            | Command::Delete { .. }
+    )
+}
+
+impl StateMachine for Registry {
+    type Command = Command;
+    type Reply = Reply;
+
+    fn max_feature_level(&self) -> u16 {
+        MAX_FEATURE_LEVEL
+    }
+
+    fn apply(&mut self, entry: &Context, command: Command) -> Reply {
+        // First, so that the observer does not attribute this work to the command.
+        self.dropped.pop();
+        if let Some(observer) = &mut self.observers.apply {
+            observer.before();
+        }
+        self.begin(entry);
+        // Each command has a meter of its own, so its reply does not depend on its place in a group.
+        let meter = Meter::default();
+        let is_fully_metered = is_fully_metered(&command);
+        let reply = self.dispatch(entry, command, &meter);
+        self.count_rejection(&reply);
+        self.with_tasks(|tasks| tasks.deliver_newly_stopped(entry, &meter));
+        if let Some(observer) = &self.observers.state {
+            observer.applied(&self.view, entry, &reply);
+        }
+        if let Some(observer) = &mut self.observers.apply {
+            observer.after(entry);
+        }
+        self.finish(&meter);
+        let units = if is_fully_metered { meter.spent() } else { usize::MAX };
+        self.entry_work.add(entry.entry, units);
+        reply
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.entry_work.units >= self.db.limits().max_units_per_group
+    }
+
+    fn wake_at_ms(&self) -> Option<u64> {
+        let upgrade_ms = self.upgrade.pending(self.migrations).map(|_| self.db.now_ms());
+        [self.db.wake_at_ms(), self.tasks.wake_at_ms(), upgrade_ms].into_iter().flatten().min()
+    }
+
+    fn wake(&mut self, entry: &Context) {
+        // Each kind of work has a budget of its own, so that none can starve another.
+        self.begin(entry);
+        self.writer(entry, &Meter::default()).fire_due_timers();
+        self.with_tasks(|tasks| {
+            tasks.wake_tasks(entry);
+            tasks.deliver_newly_stopped(entry, &Meter::default());
+        });
+        self.finish(&Meter::default());
+        self.view.db.maintain();
+        self.view.upgrade.step(&mut self.view.db.storage, self.migrations);
+        self.notify_changed();
+    }
+
+    fn snapshot(&self, _level: u16) -> Snapshot {
+        self.view().into_snapshot()
+    }
+
+    fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+        restore_table(self.table_mut(), source)?;
+        self.reload()
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        if self.db.storage.table.is_on_disk() { Some(self) } else { None }
+    }
+}
+
+impl OnDisk for Registry {
+    fn open(&mut self, directory: &Path) -> io::Result<EntryId> {
+        let last = self.table_mut().open(directory)?;
+        self.reload().map(|()| last)
+    }
+
+    fn clear(&mut self) -> io::Result<()> {
+        self.table_mut().clear()?;
+        self.reload()
+    }
+
+    fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
+        self.view.save_metadata();
+        self.table_mut().checkpoint(last)
+    }
+
+    fn unsaved_bytes(&self) -> u64 {
+        self.db.storage.table.unsaved_bytes()
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.db.storage.table.is_damaged()
+    }
+}
+
+#[cfg(test)]
+mod tests;

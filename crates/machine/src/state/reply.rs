@@ -1,0 +1,120 @@
+//! Replies to commands. They are cached for retries as part of the replicated state, so they stay
+//! small.
+
+use serde::{Deserialize, Serialize};
+
+use crate::bulk::BulkReply;
+use crate::catalog::Defined;
+use crate::error::{Applied, Rejected, TableOutcome};
+use crate::instance::{Accepted, Committed, Created, Deleted, Ignored};
+use crate::migration::Migrated;
+use crate::task::{TaskApplied, TaskReply};
+
+/// The reply to a command.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Reply {
+    /// The reply to `Define`.
+    Defined(Defined),
+    /// Reply to `Create`: the instance was created.
+    Created(Created),
+    /// Reply to `Propose`: the instance has made a transition.
+    Committed(Committed),
+    /// Reply to `Propose`: the current state ignores the event.
+    Ignored(Ignored),
+    /// The command was rejected.
+    Rejected(Rejected),
+    /// The reply to `Access`, `AccessBy` and `Webhook`.
+    Table(TableChanged),
+    /// The reply to `Transact`.
+    Transacted(Transacted),
+    /// Reply to `Delete`: the instance was deleted.
+    Deleted(Deleted),
+    /// Reply to `Drop`: the machine was deleted.
+    Dropped {
+        /// The log index of the command.
+        index: u64,
+        /// The term of the log entry at `index`.
+        term: u64,
+    },
+    /// The reply to `Migrate`.
+    Migrated(Migrated),
+    /// The reply to `Bulk`.
+    Bulk(BulkReply),
+    /// The reply to `Task`.
+    Task(TaskReply),
+}
+
+/// The reply to a transaction.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Transacted {
+    /// The reply to each step of the transaction. If a step was rejected, the list holds only that
+    /// rejection.
+    #[serde(with = "super::codec::steps")]
+    pub replies: Vec<Reply>,
+    /// The position of the rejected step, from 0. If it is set, the whole transaction was rolled
+    /// back.
+    pub failed: Option<u64>,
+    /// The log index of the command.
+    pub index: u64,
+    /// The term of the log entry at `index`.
+    pub term: u64,
+}
+
+/// The reply to `Access` and `Webhook`, which change the principals and the table of webhooks.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TableChanged {
+    /// Whether the change was made, or why not.
+    pub outcome: TableOutcome,
+    /// The log index of the command.
+    pub index: u64,
+    /// The term of the log entry at `index`.
+    pub term: u64,
+}
+
+impl<T: Into<Reply>> From<Applied<T>> for Reply {
+    fn from(result: Applied<T>) -> Reply {
+        result.map_or_else(|rejected| Reply::Rejected(*rejected), T::into)
+    }
+}
+
+impl From<Accepted> for Reply {
+    fn from(accepted: Accepted) -> Reply {
+        match accepted {
+            Accepted::Committed(committed) => Reply::Committed(committed),
+            Accepted::Ignored(ignored) => Reply::Ignored(ignored),
+        }
+    }
+}
+
+impl From<TaskApplied> for Reply {
+    fn from(applied: TaskApplied) -> Reply {
+        match applied {
+            TaskApplied::Reply(reply) => Reply::Task(reply),
+            TaskApplied::Committed(committed) => Reply::Committed(committed),
+        }
+    }
+}
+
+impl From<Created> for Reply {
+    fn from(reply: Created) -> Reply {
+        Reply::Created(reply)
+    }
+}
+
+impl From<Deleted> for Reply {
+    fn from(reply: Deleted) -> Reply {
+        Reply::Deleted(reply)
+    }
+}
+
+impl From<Migrated> for Reply {
+    fn from(reply: Migrated) -> Reply {
+        Reply::Migrated(reply)
+    }
+}
+
+impl From<BulkReply> for Reply {
+    fn from(reply: BulkReply) -> Reply {
+        Reply::Bulk(reply)
+    }
+}

@@ -1,0 +1,108 @@
+//! Queries about the feed.
+
+use quorate_api::feed::{EventFilter, LogPosition, Position};
+
+use super::View;
+use crate::error::{QueryError, reading};
+use crate::events::{FeedEvent, FeedPage};
+
+impl View {
+    /// The position of the newest event. `None` until the first command is applied.
+    pub fn feed_end(&self) -> Option<Position> {
+        self.db.feed().end()
+    }
+
+    /// The oldest position from which a reader with this filter can continue. `None` until the
+    /// first command is applied.
+    pub fn feed_start(&self, filter: &EventFilter) -> Option<Position> {
+        self.feed_end().map(|_| self.position(self.db.feed().start(filter)))
+    }
+
+    /// Adds the epoch to a position that this view has reached.
+    pub fn position(&self, log: LogPosition) -> Position {
+        self.db.events.position(log)
+    }
+
+    /// Checks that a position from a client belongs to the history of this view.
+    ///
+    /// # Errors
+    /// [`QueryError::UnknownPosition`]. That is final only if the view comes from a linearizable
+    /// read, because a view that lags behind does not know the newest positions.
+    pub fn check_position(&self, Position { epoch, log }: Position) -> Result<(), QueryError> {
+        let is_known = log <= self.db.events.end() && self.db.events.has_entry(epoch, log.index);
+        if is_known { Ok(()) } else { Err(QueryError::UnknownPosition) }
+    }
+
+    /// Checks that the machine and the state in a feed filter exist. For a state without a machine,
+    /// only machines whose name satisfies `is_visible` count.
+    ///
+    /// # Errors
+    /// If the machine or the state does not exist.
+    pub fn check_filter(
+        &self,
+        filter: &EventFilter,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<(), QueryError> {
+        self.db.check_filter(filter, is_visible)
+    }
+
+    /// Returns at most `limit` events that come after `after` and match the filter. A page may be
+    /// shorter, because one call scans a limited part of the feed, and ends before an event that
+    /// the store cannot read.
+    ///
+    /// # Errors
+    /// [`QueryError::Gone`] if the feed has evicted a later event that may match the filter, and
+    /// [`QueryError::Storage`].
+    pub fn feed_after(
+        &self,
+        after: LogPosition,
+        filter: &EventFilter,
+        limit: usize,
+    ) -> Result<FeedPage, QueryError> {
+        self.db.feed().page(after, filter, limit)
+    }
+
+    /// Returns the newest `limit` events that match the filter and of which the machine
+    /// `is_visible`, oldest first. There may be fewer, because only the end of the feed is scanned.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn feed_tail(
+        &self,
+        filter: &EventFilter,
+        limit: usize,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> Result<Vec<FeedEvent>, QueryError> {
+        let mut events = reading(|| Ok(self.db.feed().newest(filter, limit, is_visible)))?;
+        events.reverse();
+        Ok(events)
+    }
+
+    /// Returns the position from which a reader with this filter gets the events at or after
+    /// `time_ms` (Unix time). `None` until the first command is applied.
+    ///
+    /// # Errors
+    /// [`QueryError::Gone`] if the feed has evicted such an event, and [`QueryError::Storage`].
+    pub fn feed_position_at(
+        &self,
+        time_ms: u64,
+        filter: &EventFilter,
+    ) -> Result<Option<Position>, QueryError> {
+        let position =
+            reading(|| self.db.feed().position_at(time_ms, filter).ok_or(QueryError::Gone))?;
+        Ok(self.feed_end().map(|_| self.position(position)))
+    }
+
+    /// Returns the number of events in the feed after `after`. If the filter names a machine, only
+    /// its events count; the rest of the filter is ignored.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn feed_len_after(
+        &self,
+        after: LogPosition,
+        filter: &EventFilter,
+    ) -> Result<u64, QueryError> {
+        reading(|| Ok(self.db.feed().len_after(after, filter)))
+    }
+}

@@ -1,0 +1,129 @@
+//! Queries about instances.
+
+use quorate_api::history::HistoryPage;
+use quorate_api::instance::{Count, Instance, InstanceSummary};
+
+use super::View;
+use crate::error::{QueryError, reading};
+use crate::instance::{Filter, Tally};
+
+impl View {
+    /// Returns the number of instances of all machines.
+    pub fn instances(&self) -> u64 {
+        self.db.instance_count()
+    }
+
+    /// Returns the current state and context of an instance.
+    ///
+    /// # Errors
+    /// If the machine or the instance does not exist, or the store fails.
+    pub fn instance(&self, machine: &str, id: &str) -> Result<Instance, QueryError> {
+        reading(|| {
+            let instance = self.db.find(machine, id)?;
+            let mut described = self.db.describe_instance(&instance);
+            described.tasks = self.task_reader().tasks_of_instance(&instance.record);
+            Ok(described)
+        })
+    }
+
+    /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if
+    /// `Filter::before_ms` is set. If more instances may follow, also returns the value of `after`
+    /// for the next page. A page may be shorter than `limit`, because one call scans at most
+    /// [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they are large, the condition is expensive or the
+    /// order is by age. In id order, an equality on an indexed field limits the scan to the
+    /// instances that satisfy it. So does a prefix, in age order only if few ids have it.
+    ///
+    /// # Errors
+    /// If the machine or the state does not exist, the condition is not valid, or the store fails.
+    pub fn list(
+        &self,
+        machine: &str,
+        filter: &Filter,
+        limit: usize,
+        after: Option<&str>,
+    ) -> Result<(Vec<InstanceSummary>, Option<String>), QueryError> {
+        reading(|| self.db.list(machine, filter, limit, after))
+    }
+
+    /// Returns one page of an instance's history, by default from the oldest revision. The records
+    /// of one revision are never split across pages, so a page may have more than `limit` records.
+    ///
+    /// # Errors
+    /// If the machine or the instance does not exist, the history no longer has the revision, or
+    /// the store fails.
+    pub fn history(
+        &self,
+        machine: &str,
+        id: &str,
+        from_revision: Option<u64>,
+        limit: usize,
+    ) -> Result<HistoryPage<String>, QueryError> {
+        reading(|| self.db.history(machine, id, from_revision, limit))
+    }
+
+    /// Returns the first page of the history of each instance that matches the state and the
+    /// condition of `filter`, sorted by id. The list ends once it has `limit` records or 4 MiB of
+    /// data, or like that of [`View::list`]. If more instances may follow, also returns the value
+    /// of `after` for the next call.
+    ///
+    /// # Errors
+    /// If the machine or the state does not exist, the condition is not valid, or the store fails.
+    pub fn histories(
+        &self,
+        machine: &str,
+        filter: &Filter,
+        limit: usize,
+        after: Option<&str>,
+    ) -> Result<(Vec<HistoryPage<String>>, Option<String>), QueryError> {
+        reading(|| self.db.histories(machine, filter, limit, after))
+    }
+
+    /// Returns the number of instances in each state, from counters rather than by a scan.
+    ///
+    /// # Errors
+    /// If the machine does not exist.
+    pub fn count(&self, machine: &str) -> Result<Count, QueryError> {
+        self.db.count(machine, None)
+    }
+
+    /// The number of instances in each state, for one version of the machine.
+    ///
+    /// # Errors
+    /// If the machine or the version does not exist.
+    pub fn count_version(&self, machine: &str, version: u64) -> Result<Count, QueryError> {
+        self.db.count(machine, Some(version))
+    }
+
+    /// Starts to count the instances that satisfy `condition`, an expression such as
+    /// `ctx.customer == "c7"`. `now_ms` is the value of `now` in it.
+    ///
+    /// # Errors
+    /// If the machine does not exist.
+    pub fn tally(
+        &self,
+        machine: &str,
+        condition: String,
+        now_ms: u64,
+    ) -> Result<Tally, QueryError> {
+        self.db.tally(machine, condition, now_ms)
+    }
+
+    /// Continues a count, with as much work as one page of [`View::list`] may take. The result is
+    /// exact if all steps run on the view that started it.
+    ///
+    /// ```
+    /// let view = quorate_machine::Registry::new().view();
+    /// let mut tally = view.tally("lifecycle", "id.startsWith('a')".into(), 0)?;
+    /// while !tally.is_complete {
+    ///     view.count_step(&mut tally)?;
+    /// }
+    /// assert_eq!(tally.count.total, 0);
+    /// # Ok::<(), quorate_machine::QueryError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// If the machine does not exist, the condition is not valid, or the store fails.
+    pub fn count_step(&self, tally: &mut Tally) -> Result<(), QueryError> {
+        reading(|| self.db.count_step(tally))
+    }
+}

@@ -1,0 +1,209 @@
+//! The read-only queries of the registry. Each is implemented by the feature that owns its data.
+
+mod feed;
+mod instances;
+mod tasks;
+
+use std::sync::Arc;
+
+use quorate_api::definition::MachineSummary;
+use quorate_api::feed::LogPosition;
+use quorate_api::migration::MigrationPlan;
+use quorate_api::outcome::Rejection;
+use quorate_api::statistics::Statistics;
+use quorate_api::storage::StorageUsage;
+use quorate_definition::Definition;
+
+use crate::access::{Access, Principals};
+use crate::error::{QueryError, Rejected, reading};
+use crate::instance::{Database, StateUsage};
+use crate::statistics::{Activity, Series};
+use crate::task::Tasks;
+use crate::upgrade::Upgrade;
+use crate::webhook::{Parked, Webhook, Webhooks};
+
+/// The state of a [`Registry`](crate::Registry) after one log entry, for queries.
+///
+/// A view does not change, and can be sent to another thread. Queries that return
+/// [`QueryError::Storage`](crate::QueryError::Storage) may read the disk, so run them there rather
+/// than on the thread that applies commands. Drop a view soon: it keeps the files and the memory of
+/// its state from being freed.
+///
+/// ```
+/// let view = quorate_machine::Registry::new().view();
+/// let counts = std::thread::spawn(move || view.count("lifecycle")).join().unwrap()?;
+/// assert_eq!(counts.total, 0);
+/// # Ok::<(), quorate_machine::QueryError>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct View {
+    pub(crate) db: Database,
+    pub(super) tasks: Tasks,
+    pub(super) access: Access,
+    pub(super) webhooks: Webhooks,
+    pub(super) upgrade: Upgrade,
+}
+
+impl View {
+    /// Returns a view of the same state that never reads the disk. A query that would have to fails
+    /// with a [`QueryError::Storage`] of the kind [`WouldBlock`](std::io::ErrorKind::WouldBlock).
+    ///
+    /// Recently changed instances are in memory. With this, an async task can try to read one without
+    /// the detour through another thread.
+    ///
+    /// ```
+    /// let view = quorate_machine::Registry::new().view();
+    /// assert_eq!(view.nonblocking().count("lifecycle")?.total, 0);
+    /// # Ok::<(), quorate_machine::QueryError>(())
+    /// ```
+    #[must_use]
+    pub fn nonblocking(&self) -> View {
+        let mut view = self.clone();
+        view.db.storage.table.set_nonblocking();
+        view
+    }
+
+    /// All machines in byte order of their names.
+    pub fn machines(&self) -> Vec<MachineSummary> {
+        self.machines_page(usize::MAX, None).0
+    }
+
+    /// Returns at most `limit` machines after the name `after`, sorted by name. If more machines
+    /// follow, also returns the last name as a cursor.
+    pub fn machines_page(
+        &self,
+        limit: usize,
+        after: Option<&str>,
+    ) -> (Vec<MachineSummary>, Option<String>) {
+        let mut rest = self.db.catalog.machines_after(after.unwrap_or_default());
+        let page =
+            rest.by_ref().take(limit.max(1)).map(|machine| self.db.describe_machine(machine));
+        let page: Vec<_> = page.collect();
+        let next = rest.next().and_then(|_| page.last()).map(|last| last.machine.clone());
+        (page, next)
+    }
+
+    /// Returns a definition of the machine, by default the newest version.
+    ///
+    /// # Errors
+    /// If the machine or the version does not exist.
+    pub fn definition(
+        &self,
+        machine: &str,
+        version: Option<u64>,
+    ) -> Result<Arc<Definition>, QueryError> {
+        self.db.catalog.find_definition(machine, version).cloned()
+    }
+
+    /// Returns whether the `indexes` of the machine's newest version are still being built.
+    /// False if the machine does not exist.
+    pub fn is_building_indexes(&self, machine: &str) -> bool {
+        self.db.is_building_indexes(machine)
+    }
+
+    /// A dry run of a migration: the target state for each older version and state. It also
+    /// computes the new context of the oldest instances, and reports the first instance that cannot
+    /// migrate.
+    ///
+    /// If the plan is too expensive for one call, it has a cursor. Pass that as `from` to get more
+    /// rows.
+    ///
+    /// # Errors
+    /// If the machine does not exist, or the store fails.
+    pub fn migration(
+        &self,
+        machine: &str,
+        now_ms: u64,
+        from: Option<&str>,
+    ) -> Result<MigrationPlan, QueryError> {
+        reading(|| self.db.plan_migration(machine, now_ms, from))
+    }
+
+    /// Returns the instances in each state, and the counts and durations of the transitions.
+    /// `now_ms` is returned as `time_ms`.
+    ///
+    /// Reads one instance for each state that has some and is not final.
+    ///
+    /// ```
+    /// let statistics = quorate_machine::Registry::new().statistics("lifecycle", 0)?;
+    /// assert_eq!((statistics.states.len(), statistics.edges.len()), (3, 0));
+    /// # Ok::<(), quorate_machine::QueryError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// If the machine does not exist, or the store fails.
+    pub fn statistics(&self, machine: &str, now_ms: u64) -> Result<Statistics, QueryError> {
+        reading(|| self.db.machine_statistics(machine, now_ms))
+    }
+
+    /// Returns the totals from which rates are computed.
+    pub fn activity(&self) -> Activity {
+        self.db.statistics.activity()
+    }
+
+    /// Returns the counts of transitions, timer failures and rejections, for metrics. At most
+    /// [`MAX_SERIES`](crate::MAX_SERIES) have all their names, and the others are summed up.
+    pub fn counters(&self) -> Vec<(Series, u64)> {
+        self.db.statistics.series(&self.db.catalog)
+    }
+
+    /// Returns the instances per state, starting with the machine that was defined first. States
+    /// beyond [`MAX_SERIES_PER_MACHINE`](crate::MAX_SERIES_PER_MACHINE) and
+    /// [`MAX_SERIES`](crate::MAX_SERIES) are summed up.
+    ///
+    /// Reads one instance for each state that has some and is not final.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn state_usage(&self) -> Result<Vec<StateUsage>, QueryError> {
+        reading(|| Ok(self.db.state_usage()))
+    }
+
+    /// Converts a rejection for a client, adding a "did you mean" hint, the error in a `where`
+    /// expression, and any missing list of allowed events.
+    ///
+    /// Needed only if [`Rejected::needs_lookup`]. A stale registry will do: what it does not know
+    /// is left out.
+    pub fn describe(&self, rejected: Rejected) -> Rejection {
+        self.db.describe(rejected)
+    }
+
+    /// Returns the storage settings, and how much is stored.
+    pub fn storage(&self) -> StorageUsage {
+        self.db.storage_usage()
+    }
+
+    /// Returns the size of the event log's full blocks before compression, in bytes. It includes
+    /// events that neither the feed nor a history needs, until they are removed.
+    pub fn event_log_bytes(&self) -> u64 {
+        self.db.events.stored_bytes()
+    }
+
+    /// The release of the time zone database that timers use, such as `2026f`, if there is one.
+    pub fn time_zone_version(&self) -> Option<&str> {
+        self.db.zones.release()
+    }
+
+    /// Returns a cheap copy of the principals.
+    pub fn principals(&self) -> Principals {
+        self.access.principals.clone()
+    }
+
+    /// Returns a cheap copy of the webhooks.
+    pub fn webhooks(&self) -> Webhooks {
+        self.webhooks.clone()
+    }
+
+    /// Reads the events that a webhook of this view has parked at `positions`, and skips other
+    /// positions. Stops early, but not before the first event, if they are large.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn parked(
+        &self,
+        webhook: &Webhook,
+        positions: impl IntoIterator<Item = LogPosition>,
+    ) -> Result<Vec<Parked>, QueryError> {
+        reading(|| Ok(webhook.read_parked(&self.db.storage, positions)))
+    }
+}

@@ -1,0 +1,113 @@
+//! Queries about tasks.
+
+use quorate_api::task::{self as api, Lease, LeasedTask, TaskId, TaskList, TaskQueue, TaskStatus};
+
+use super::View;
+use crate::error::QueryError;
+use crate::task::{LeaseRequest, TaskChanges, TaskReader, Turn};
+
+impl View {
+    pub(super) fn task_reader(&self) -> TaskReader<'_> {
+        TaskReader { tasks: &self.tasks, db: &self.db }
+    }
+
+    /// Returns the [cluster](crate::task::TaskCommand::cluster) that new queues get.
+    pub fn task_cluster(&self) -> u32 {
+        self.tasks.cluster()
+    }
+
+    /// Returns the names of the machines of which any version has a task, sorted.
+    pub fn machines_with_tasks(&self) -> impl Iterator<Item = &str> {
+        self.tasks.machines()
+    }
+
+    /// Returns a value that changes with the tasks of a machine, without reading the disk. Time
+    /// changes tasks only through timer entries, so a waiting request needs no clock.
+    pub fn task_changes(&self, machine: &str) -> TaskChanges {
+        self.task_reader().task_changes(machine)
+    }
+
+    /// Returns the turn of a poll for one key, if it could start a task now and would take a place
+    /// under a limit that all keys share. With several such queues, it is the earliest turn.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn turn(
+        &self,
+        machine: &str,
+        request: &LeaseRequest,
+        cluster: u32,
+    ) -> Result<Option<Turn>, QueryError> {
+        self.task_reader().turn(machine, request, cluster)
+    }
+
+    /// Returns how many tasks a poll could start now, up to its `max`.
+    ///
+    /// # Errors
+    /// If the machine or one of the tasks does not exist, or the store fails.
+    pub fn startable_tasks(
+        &self,
+        machine: &str,
+        request: &LeaseRequest,
+        cluster: u32,
+    ) -> Result<u32, QueryError> {
+        self.task_reader().startable_tasks(machine, request, cluster)
+    }
+
+    /// Returns what a worker needs to run the tasks of a poll's reply, in the same order. Those
+    /// whose lease no longer holds at the log time `now_ms` are left out.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn leased_tasks(
+        &self,
+        machine: &str,
+        leases: &[Lease],
+        cluster: u32,
+        now_ms: u64,
+    ) -> Result<Vec<LeasedTask>, QueryError> {
+        self.task_reader().leased_tasks(machine, leases, cluster, now_ms)
+    }
+
+    /// Returns the leases of a worker whose tasks were cancelled, at most [`api::MAX_RENEWALS`].
+    ///
+    /// # Errors
+    /// If the machine does not exist, or the store fails.
+    pub fn cancelled_leases(&self, machine: &str, worker: &str) -> Result<Vec<Lease>, QueryError> {
+        self.task_reader().cancelled_leases(machine, worker)
+    }
+
+    /// Returns an open task with its input.
+    ///
+    /// # Errors
+    /// If the machine does not exist, it has no such open task, or the store fails.
+    pub fn task(&self, machine: &str, id: TaskId) -> Result<api::Task, QueryError> {
+        self.task_reader().task(machine, id)
+    }
+
+    /// Returns a page of open tasks, without their inputs: the failed ones first, and then those
+    /// that are cancelling, running, scheduled and ready. A page of large tasks may be shorter than
+    /// `limit`. A task that changes between two pages can be missed or repeated.
+    ///
+    /// # Errors
+    /// If the machine or the task does not exist, the cursor is invalid, or the store fails.
+    pub fn list_tasks(
+        &self,
+        machine: &str,
+        task: Option<&str>,
+        status: Option<TaskStatus>,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<TaskList, QueryError> {
+        self.task_reader().list_tasks(machine, task, status, limit, cursor)
+    }
+
+    /// Returns the queues of a machine, sorted by name. `workers` is 0, because workers are not part
+    /// of the replicated state. Empty queues that no instance can use any more are left out.
+    ///
+    /// # Errors
+    /// If the machine does not exist, or the store fails.
+    pub fn task_queues(&self, machine: &str, cluster: u32) -> Result<Vec<TaskQueue>, QueryError> {
+        self.task_reader().task_queues(machine, cluster)
+    }
+}

@@ -1,0 +1,139 @@
+//! Which counts get a series of their own in the metrics.
+//!
+//! Users choose the names of machines, states and events, so the number of series must be bounded.
+//! A count gets its labels when it is first used and keeps them, because Prometheus expects that a
+//! counter never moves to another series.
+
+use std::sync::Arc;
+
+use quorate_api::outcome::RejectionCode;
+use serde::{Deserialize, Serialize};
+
+/// The label value that stands for all names without a series of their own. No name can equal it.
+pub const OVERFLOW_LABEL: &str = "(other)";
+
+/// The most counters with names, and likewise the most states with gauges.
+pub const MAX_SERIES: usize = 1_000;
+
+/// The most of those that one machine gets.
+pub const MAX_SERIES_PER_MACHINE: usize = 200;
+
+/// One counter of a machine. All versions of the machine share it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Series {
+    /// The machine's name, or [`OVERFLOW_LABEL`], which also stands for unknown machines.
+    pub machine: Arc<str>,
+    /// What is counted.
+    pub counted: Counted,
+}
+
+/// What a [`Series`] counts. Each name may be [`OVERFLOW_LABEL`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Counted {
+    /// The transitions along one edge.
+    Transitions {
+        /// The state that they leave.
+        from: Arc<str>,
+        /// The event, `(timeout)`, `(after NAME)`, `(done TASK)`, `(error TASK)` or `(force)`. An
+        /// event that the definition does not name counts under the wildcard that has matched it.
+        event: Arc<str>,
+        /// The state that they enter.
+        to: Arc<str>,
+    },
+    /// The expirations of a timer in which a transition has failed.
+    TimerFailures {
+        /// The state that declares the timer, or an empty string for the top level.
+        state: Arc<str>,
+        /// The key of the timer under `after`, or `timeout`.
+        timer: Arc<str>,
+    },
+    /// The commands that were rejected with this code.
+    Rejections(RejectionCode),
+}
+
+/// How many of the names of a count appear in its series.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Labels {
+    All,
+    /// The machine had no room for another series.
+    OnlyMachine,
+    /// The registry had no room for another series.
+    None,
+}
+
+/// A count that appears in the metrics.
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Counter {
+    pub(super) value: u64,
+    pub(super) labels: Labels,
+}
+
+/// The number of counters with all their labels, in one machine and in all.
+pub(super) struct SeriesCounts<'a> {
+    pub(super) in_machine: &'a mut usize,
+    pub(super) in_registry: &'a mut usize,
+}
+
+impl SeriesCounts<'_> {
+    /// Creates a counter at 0, with as many labels as there is room for.
+    pub(super) fn new_counter(&mut self) -> Counter {
+        let labels = if *self.in_machine >= MAX_SERIES_PER_MACHINE {
+            Labels::OnlyMachine
+        } else if *self.in_registry >= MAX_SERIES {
+            Labels::None
+        } else {
+            *self.in_machine += 1;
+            *self.in_registry += 1;
+            Labels::All
+        };
+        Counter { value: 0, labels }
+    }
+}
+
+impl Counted {
+    /// Replaces all names that users have chosen.
+    pub(super) fn without_names(&self) -> Counted {
+        let other = || Arc::from(OVERFLOW_LABEL);
+        match self {
+            Counted::Transitions { .. } => {
+                Counted::Transitions { from: other(), event: other(), to: other() }
+            }
+            Counted::TimerFailures { .. } => {
+                Counted::TimerFailures { state: other(), timer: other() }
+            }
+            Counted::Rejections(code) => Counted::Rejections(*code),
+        }
+    }
+}
+
+/// Sums counters into series.
+#[derive(Default)]
+pub(super) struct SeriesList {
+    named: Vec<(Series, u64)>,
+    /// There are few of these, so they are searched one by one.
+    overflow: Vec<(Series, u64)>,
+}
+
+impl SeriesList {
+    pub(super) fn add(&mut self, machine: &Arc<str>, counted: Counted, counter: Counter) {
+        let machine = match counter.labels {
+            Labels::All | Labels::OnlyMachine => Arc::clone(machine),
+            Labels::None => OVERFLOW_LABEL.into(),
+        };
+        let unnamed = counted.without_names();
+        let is_unique = counted != unnamed || matches!(counted, Counted::Rejections(_));
+        if counter.labels == Labels::All && is_unique {
+            return self.named.push((Series { machine, counted }, counter.value));
+        }
+        let series = Series { machine, counted: unnamed };
+        match self.overflow.iter_mut().find(|(other, _)| *other == series) {
+            Some((_, value)) => *value += counter.value,
+            None => self.overflow.push((series, counter.value)),
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Vec<(Series, u64)> {
+        self.named.append(&mut self.overflow);
+        self.named
+    }
+}

@@ -1,0 +1,127 @@
+//! Builds and reads the keys of the table. Numbers are big-endian, so that keys sort by them.
+
+use quorate_store::Slice;
+use smallvec::SmallVec;
+
+use super::broken_invariant;
+
+/// The first byte of each key. The module that owns a kind documents the rest of its keys.
+pub(crate) mod kind {
+    /// Alone, the format of the table. With a [`Feature`](super::Feature), that feature's metadata.
+    pub(crate) const METADATA: u8 = 1;
+
+    // catalog
+    pub(crate) const DEFINITION: u8 = 2;
+
+    // instance
+    pub(crate) const INSTANCE: u8 = 3;
+    pub(crate) const AGE: u8 = 4;
+    pub(crate) const DEADLINE: u8 = 5;
+    pub(crate) const PARTITION: u8 = 6;
+    pub(crate) const INDEX: u8 = 7;
+
+    // events
+    pub(crate) const BLOCK: u8 = 16;
+    pub(crate) const SEGMENT: u8 = 17;
+    pub(crate) const SKIP_POINTER: u8 = 18;
+    pub(crate) const REJECTION: u8 = 19;
+    pub(crate) const BASE_CONTEXT: u8 = 20;
+
+    // statistics, access, webhook and time_zone
+    pub(crate) const STATISTICS: u8 = 32;
+    pub(crate) const SIGNATURE: u8 = 34;
+    pub(crate) const PARKED: u8 = 36;
+    pub(crate) const TIME_ZONES: u8 = 40;
+
+    /// The first of 16 kinds that belong to tasks.
+    pub(crate) const TASKS: u8 = 48;
+}
+
+/// The features that save metadata. The numbers are stored.
+#[derive(Copy, Clone, Debug)]
+pub(crate) enum Feature {
+    Catalog = 1,
+    Events = 2,
+    Statistics = 3,
+    Instances = 4,
+    Quota = 5,
+    Access = 6,
+    Tasks = 7,
+    Webhooks = 8,
+    Upgrade = 9,
+}
+
+impl Feature {
+    pub(crate) fn key(self) -> Key {
+        Key::new(kind::METADATA).bytes(&[self as u8])
+    }
+}
+
+/// Ends a text within a key. UTF-8 never has this byte, whereas a text may contain zeros.
+const END_OF_TEXT: u8 = 0xfe;
+
+/// A key of the table, or the start of some.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Key(SmallVec<[u8; 48]>);
+
+impl Key {
+    #[inline]
+    pub(crate) fn new(kind: u8) -> Key {
+        let mut bytes = SmallVec::new();
+        bytes.push(kind);
+        Key(bytes)
+    }
+
+    #[inline]
+    pub(crate) fn bytes(mut self, bytes: &[u8]) -> Key {
+        self.0.extend_from_slice(bytes);
+        self
+    }
+
+    #[inline]
+    pub(crate) fn number(self, number: u64) -> Key {
+        self.bytes(&number.to_be_bytes())
+    }
+
+    /// Appends a text, such that no other text has it as a prefix.
+    pub(crate) fn text(self, text: &str) -> Key {
+        self.bytes(text.as_bytes()).bytes(&[END_OF_TEXT])
+    }
+
+    /// The least key after all that start with this one.
+    pub(crate) fn end(&self) -> Key {
+        let last = self.0.iter().rposition(|byte| *byte < u8::MAX).expect("no kind is 255");
+        Key(SmallVec::from_slice(&self.0[..last])).bytes(&[self.0[last] + 1])
+    }
+}
+
+impl std::ops::Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl From<Key> for Slice {
+    #[inline]
+    fn from(key: Key) -> Slice {
+        Slice::new(&key)
+    }
+}
+
+/// Returns the number that a key ends with.
+pub(crate) fn last_number(key: &[u8]) -> u64 {
+    u64::from_be_bytes(*key.last_chunk().unwrap_or_else(|| broken_invariant("short key")))
+}
+
+/// Returns the number before the one that a key ends with.
+pub(crate) fn second_last_number(key: &[u8]) -> u64 {
+    last_number(&key[..key.len().saturating_sub(size_of::<u64>())])
+}
+
+/// Reads a value that is a text, or the text at the end of a key.
+pub(crate) fn text_of(bytes: &[u8]) -> &str {
+    let bytes = bytes.strip_suffix(&[END_OF_TEXT]).unwrap_or(bytes);
+    str::from_utf8(bytes).unwrap_or_else(|_| broken_invariant("a stored text is not UTF-8"))
+}

@@ -1,0 +1,102 @@
+//! The table that holds the state, and how keys and records are encoded.
+//!
+//! Everything that grows with use is in one ordered key-value table. Each feature also keeps some
+//! *metadata* in memory, which a checkpoint saves into the table.
+//!
+//! A failed read unwinds with [`storage_failed`]. That stops the node in `apply`, and becomes a
+//! [`QueryError::Storage`](crate::QueryError::Storage) in a query. A record that contradicts the
+//! rest of the state is a bug, and panics with [`broken_invariant`].
+
+pub(crate) mod key;
+pub(crate) mod record;
+
+use std::{fmt, io};
+
+use quorate_replica::state_machine::storage_failed;
+use quorate_store::{Slice, Table};
+use serde::de::DeserializeOwned;
+
+use self::key::Key;
+use crate::limits::Limits;
+
+/// An ordered map for metadata. A clone takes constant time, and a later change copies only the path
+/// to one entry. So views and savepoints cost the same however many machines there are.
+pub(crate) type SharedMap<K, V> = rpds::RedBlackTreeMapSync<K, V>;
+
+/// The set that corresponds to [`SharedMap`].
+pub(crate) type SharedSet<T> = rpds::RedBlackTreeSetSync<T>;
+
+/// The table, with the limits on what may be stored in it.
+#[derive(Clone, Debug)]
+pub(crate) struct Storage {
+    pub(crate) table: Table,
+    pub(crate) limits: Limits,
+}
+
+impl Storage {
+    pub(crate) fn new(table: Table, limits: Limits) -> Storage {
+        // Every command looks up an instance, so the table keeps them in a hash table.
+        Storage { table: table.with_hashed_prefix(key::kind::INSTANCE), limits }
+    }
+
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Slice> {
+        self.table.get(key).unwrap_or_else(|error| storage_failed(error))
+    }
+
+    /// Iterates over the entries with `from <= key < to`.
+    pub(crate) fn range(
+        &self,
+        from: &[u8],
+        to: &[u8],
+    ) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
+        self.table.range(from, to).map(|entry| entry.unwrap_or_else(|error| storage_failed(error)))
+    }
+
+    /// Iterates over the entries under `prefix`.
+    pub(crate) fn scan(&self, prefix: &Key) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
+        self.scan_from(prefix, prefix)
+    }
+
+    /// Iterates over the entries under `prefix`, from the key `from`.
+    pub(crate) fn scan_from(
+        &self,
+        prefix: &Key,
+        from: &[u8],
+    ) -> impl Iterator<Item = (Slice, Slice)> + use<'_> {
+        self.range(from.max(prefix), &prefix.end())
+    }
+
+    pub(crate) fn put(&mut self, key: impl Into<Slice>, value: Slice) {
+        self.table.put(key.into(), value);
+    }
+
+    /// Like [`put`](Self::put), for a key that is known to be absent. See [`Table::insert`].
+    pub(crate) fn insert(&mut self, key: impl Into<Slice>, value: Slice) {
+        self.table.insert(key.into(), value);
+    }
+
+    pub(crate) fn delete(&mut self, key: impl Into<Slice>) {
+        self.table.delete(key.into());
+    }
+
+    /// Reads the metadata that was saved under `key`, or returns that of an empty registry.
+    pub(crate) fn load_metadata<T: DeserializeOwned + Default>(&self, key: &[u8]) -> io::Result<T> {
+        let Some(bytes) = self.table.get(key)? else { return Ok(T::default()) };
+        record::try_decode(&bytes).map_err(inconsistent)
+    }
+}
+
+/// Panics because the table holds something that this crate should not have written.
+///
+/// The store has verified the checksum of whatever it returns, so this is a bug and not damage. The
+/// other nodes probably have the same data, and replacing the store would not help.
+#[track_caller]
+pub(crate) fn broken_invariant(what: &str) -> ! {
+    panic!("the stored state breaks an invariant, which is a bug: {what}")
+}
+
+/// Like [`broken_invariant`], while metadata is loaded. The kind is not `InvalidData`, because the
+/// node would take that for damage.
+pub(crate) fn inconsistent(what: impl fmt::Display) -> io::Error {
+    io::Error::other(format!("the stored state breaks an invariant, which is a bug: {what}"))
+}

@@ -1,0 +1,156 @@
+//! The bounds that SECURITY.md promises: what one machine or tenant does cannot starve the others.
+//!
+//! Work is measured in allocated bytes and in log entries, which do not depend on the host.
+
+use quorate_machine::{Command, DefineOutcome, Limits, ProposeCommand, Reply, StorageChange};
+use quorate_replica::state_machine::StateMachine;
+
+use crate::support::{Driver, definition, propose};
+
+fn machine(name: &str, body: &str) -> String {
+    format!("format = 1\nmachine = '{name}'\nversion = 1\ninitial = 'A'\n{body}")
+}
+
+fn allocated_bytes(work: impl FnOnce()) -> u64 {
+    allocation_counter::measure(work).bytes_total
+}
+
+#[test]
+fn the_cost_of_a_command_does_not_depend_on_other_machines() {
+    let body = "states.A = { on.go = 'A', invoke.task = 'work', timeout = '1d', onTimeout = 'A' }";
+    let cost_with = |other_machines: usize| {
+        let mut driver = Driver::new(Limits::default());
+        for number in 0..=other_machines {
+            driver.define(&machine(&format!("m{number}"), body));
+            driver.line(&format!("create m{number}/first"));
+        }
+        // Beyond this index, the driver takes hardly any checkpoints.
+        driver.index = 10_000;
+        driver.line("propose m0/first go");
+        allocated_bytes(|| {
+            for id in 0..200 {
+                let Command::Propose(proposal) = propose(&format!("m0/{id} go")) else { panic!() };
+                let create =
+                    Command::Propose(ProposeCommand { create: Some("{}".into()), ..proposal });
+                assert!(matches!(driver.apply(&create), Reply::Committed(_)));
+                // A view makes the next write copy whatever it changes.
+                let _view = driver.registry.view();
+                driver.line(&format!("propose m0/{id} go"));
+            }
+        })
+    };
+    let alone = cost_with(0);
+    let crowded = cost_with(3_000);
+    assert!(crowded < 2 * alone, "{crowded} bytes, against {alone} without other machines");
+}
+
+/// A definition of 100 KB whose expressions take about 50 times as much memory.
+fn large_machine(name: &str) -> String {
+    let guard = format!("[{}].size() > 0", vec!["!!!!!!!!!!!!!!!!true"; 180].join(","));
+    let events: String =
+        (0..26).map(|event| format!("on.e{event} = {{ guard = '{guard}' }}\n")).collect();
+    machine(name, &format!("[states.A]\n{events}"))
+}
+
+/// Applies large definitions until one is refused, and returns how many were added.
+fn define_large_machines(driver: &mut Driver, prefix: &str) -> usize {
+    let is_added = |number: &usize| {
+        let large = definition(&large_machine(&format!("{prefix}{number}")));
+        let define =
+            Command::Define { canonical_json: large.canonical_json().into(), hash: large.hash() };
+        matches!(driver.apply(&define), Reply::Defined(it) if it.outcome == DefineOutcome::New)
+    };
+    (0..).take_while(is_added).take(40).count()
+}
+
+#[test]
+fn the_limit_on_definitions_bounds_their_memory() {
+    const LIMIT: u64 = 32 << 20;
+    let mut driver = Driver::new(Limits { max_definitions_bytes: LIMIT, ..Limits::default() });
+    let memory =
+        allocation_counter::measure(|| assert!(define_large_machines(&mut driver, "m") > 2));
+    assert!(memory.bytes_current < LIMIT.cast_signed(), "{} bytes", memory.bytes_current);
+}
+
+#[test]
+fn one_principal_cannot_use_all_memory_for_definitions() {
+    let mut driver = Driver::new(Limits { max_definitions_bytes: 1 << 20, ..Limits::default() });
+    let described = format!("[states.A]\ndescription = '{}'", "x".repeat(4_000));
+    let mut define_all = |principal: &str| {
+        driver.actor = Some(principal.to_owned());
+        let defined =
+            (0..).map(|n| driver.define(&machine(&format!("{principal}{n}"), &described)));
+        defined.take_while(|reply| !reply.contains("share") && !reply.contains("limit")).count()
+    };
+    let first = define_all("ann");
+    let second = define_all("bob");
+    assert!(first > 10 && second >= first / 2 - 1, "{first} and then {second}");
+}
+
+#[test]
+fn a_backlog_of_timers_in_one_machine_does_not_delay_another() {
+    let mut driver = Driver::new(Limits { max_instances_per_timer_step: 10, ..Limits::default() });
+    driver.tick_ms = 1;
+    driver.define(&machine("busy", "states.A = { timeout = '1ms', onTimeout = 'A' }"));
+    driver.define(&machine(
+        "quiet",
+        "states.A = { timeout = '5ms', onTimeout = 'B' }\nstates.B = {}",
+    ));
+    for id in 0..500 {
+        driver.line(&format!("create busy/{id}"));
+    }
+    driver.line("create quiet/1");
+    (0..5).for_each(|_| driver.wake());
+    assert_eq!(driver.registry.instance("quiet", "1").unwrap().state, "B");
+}
+
+const FEED_BYTES: u64 = 1 << 20;
+
+/// Creates 20 instances that keep one event each. Every transition rewrites their context of 16 KB.
+fn churning_instances(state: &str) -> Driver {
+    let mut driver =
+        Driver::new(Limits { max_evictions: 4, sweep_budget: 200, ..Limits::default() });
+    let change = StorageChange { feed_max_bytes: Some(FEED_BYTES), ..StorageChange::default() };
+    driver.apply(&Command::Configure(change));
+    let filler = "x".repeat(16_000);
+    let body = format!(
+        "history = 1\ncontext.filler = {{ type = 'string' }}\n[states.A]\n{state}\n\
+         entry.filler = \"(ctx.filler.startsWith('x') ? 'y' : 'x') + ctx.filler.substring(1)\""
+    );
+    driver.define(&machine("churn", &body));
+    for id in 0..20 {
+        let context = Some(format!(r#"{{"filler":"{filler}"}}"#));
+        let create = Command::Create { machine: "churn".into(), id: id.to_string(), context };
+        assert!(matches!(driver.apply(&create), Reply::Created(_)));
+    }
+    driver
+}
+
+fn assert_log_is_bounded(driver: &Driver) {
+    assert!(driver.registry.instance("churn", "0").unwrap().revision > 50);
+    let bytes = driver.registry.event_log_bytes();
+    assert!(bytes < 4 * FEED_BYTES, "the event log has {bytes} bytes");
+}
+
+#[test]
+fn cleaning_keeps_pace_with_timers() {
+    let mut driver = churning_instances("timeout = '1ms'\nonTimeout = 'A'");
+    for _ in 0..60 {
+        assert!(driver.registry.wake_at_ms().is_some());
+        driver.wake();
+    }
+    assert_log_is_bounded(&driver);
+}
+
+/// Timer entries are rare while a caller keeps the log full.
+#[test]
+fn cleaning_keeps_pace_with_callers() {
+    let mut driver = churning_instances("on.go = { target = 'A', reenter = true }");
+    for _ in 0..60 {
+        for id in 0..20 {
+            driver.line(&format!("propose churn/{id} go"));
+        }
+        driver.wake();
+    }
+    assert_log_is_bounded(&driver);
+}

@@ -1,0 +1,102 @@
+//! Events store a large context as its difference from an earlier one, and readers still get all of it.
+
+use quorate_machine::{Command, EventFilter, Limits, Reply, StorageChange};
+use serde_json::{Map, Value, json};
+
+use crate::support::Driver;
+
+const DOCUMENT: &str = r#"
+    format = 1
+    machine = "doc"
+    version = 1
+    initial = "A"
+    context.body = { type = "string" }
+    context.count = { type = "int", default = 0 }
+    context.note = { type = "string", optional = true }
+    context.zero = { type = "double", default = 0.0 }
+    events.write.payload.body = { type = "string" }
+    events.annotate.payload.note = { type = "string", optional = true }
+    [states.A.on]
+    count.assign.count = "ctx.count + 1"
+    write.assign.body = "event.body"
+    annotate.assign.note = "event.note"
+    negate.assign.zero = "-ctx.zero"
+"#;
+
+fn create(driver: &mut Driver) {
+    let context = Some(json!({ "body": "x".repeat(16_000) }).to_string());
+    let create = Command::Create { machine: "doc".into(), id: "1".into(), context };
+    assert!(matches!(driver.apply(&create), Reply::Created(_)));
+}
+
+/// As text, because `0.0` and `-0.0` are equal values.
+fn text(context: Option<Map<String, Value>>) -> String {
+    Value::Object(context.unwrap_or_default()).to_string()
+}
+
+#[test]
+fn a_small_change_to_a_large_context_adds_little_to_the_log() {
+    let mut driver = Driver::new(Limits::default());
+    driver.define(DOCUMENT);
+    create(&mut driver);
+    let before = driver.registry.storage().feed_bytes;
+    for _ in 0..3_000 {
+        driver.line("propose doc/1 count");
+    }
+    let average = (driver.registry.storage().feed_bytes - before) / 3_000;
+    println!("{average} bytes for each transition");
+    assert!(average < 160, "{average} bytes for each transition");
+}
+
+/// Retention runs all the time, so a base that is deleted too early fails a read, and one that is
+/// never deleted remains at the end.
+#[test]
+fn the_history_and_the_feed_have_whole_contexts_while_retention_removes_old_ones() {
+    for (seed, history) in [(1, 1), (2, 5), (3, 100)] {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let mut driver = Driver::new(Limits { event_block_bytes: 300, ..Limits::default() });
+        let feed_of = |bytes| StorageChange { feed_max_bytes: Some(bytes), ..Default::default() };
+        driver.apply(&Command::Configure(feed_of(20_000)));
+        driver.define(&format!("history = {history}\n{DOCUMENT}"));
+        create(&mut driver);
+        let current =
+            |driver: &Driver| text(Some(driver.registry.instance("doc", "1").unwrap().context));
+        let mut contexts = vec![String::new(), current(&driver)];
+        for _ in 0..300 {
+            let body =
+                random.alphabetic().to_string().repeat([10, 1_100, 3_000][random.usize(..3)]);
+            let event = match random.u8(..10) {
+                0 => format!(r#"write data={{"body":"{body}"}}"#),
+                1 | 2 => {
+                    format!(r#"annotate data={{"note":"{}"}}"#, "n".repeat(random.usize(..200)))
+                }
+                3 => "annotate".to_owned(),
+                4 => "negate".to_owned(),
+                _ => "count".to_owned(),
+            };
+            assert!(driver.line(&format!("propose doc/1 {event}")).starts_with("A -"));
+            contexts.push(current(&driver));
+            driver.fire_timeouts();
+
+            let filter = EventFilter { id: Some("1".into()), ..EventFilter::default() };
+            let start = driver.registry.feed_start(&filter).unwrap();
+            let feed = driver.registry.feed_after(start.log, &filter, 1_000).unwrap().events;
+            let history = driver.registry.history("doc", "1", None, 1_000).unwrap().records;
+            for record in feed.iter().map(|event| event.record()).chain(history) {
+                let expected = &contexts[usize::try_from(record.revision).unwrap()];
+                assert!(text(record.context) == *expected, "revision {}", record.revision);
+            }
+        }
+
+        driver.apply(&Command::Delete {
+            machine: "doc".into(),
+            id: "1".into(),
+            force: true,
+            etag: None,
+        });
+        driver.clock_offset_ms += 1 << 40;
+        driver.apply(&Command::Configure(feed_of(0)));
+        driver.fire_timeouts();
+        assert_eq!(driver.registry.event_log_bytes(), 0);
+    }
+}

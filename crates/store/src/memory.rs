@@ -148,7 +148,8 @@ struct View {
 
 impl View {
     fn into_range(self, from: &[u8], to: &[u8]) -> Records<'static> {
-        let (mut next, to) = (Some(Bound::Included(Slice::new(from))), Slice::new(to));
+        let mut next = Some(Bound::Included(Slice::new(from)));
+        let to = Slice::new(to);
         Box::new(std::iter::from_fn(move || {
             let from = next.take()?;
             if let Err(error) = self.store.check_read() {

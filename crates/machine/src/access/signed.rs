@@ -127,8 +127,8 @@ impl SignedProposal {
             (None, Some(state), None) => Trigger::State(state),
             _ => return Err(malformed(WHAT)("exactly one of `event` and `to` is required")),
         };
-        let (data, expect) =
-            (proposal.data.map(|data| data.get().to_owned()), proposal.expect.unwrap_or_default());
+        let data = proposal.data.map(|data| data.get().to_owned());
+        let expect = proposal.expect.unwrap_or_default();
         if proposal.context.is_some() && !proposal.create {
             return Err(malformed(WHAT)("`context` requires `create`"));
         }

@@ -236,7 +236,8 @@ impl Database {
         condition: &Condition<'_>,
         meter: &Meter,
     ) -> Option<Vec<(EventId, String)>> {
-        let (latest, limit) = (population.latest(), bulk.limit as usize);
+        let latest = population.latest();
+        let limit = bulk.limit as usize;
         let equalities = condition.parsed(latest.version())?.equalities(latest.context());
         let found = self.find_equal(population, &equalities, bulk.state.as_deref(), None)?;
         let ids: Vec<String> = found.take(limit + 1).map(|(id, _)| id).collect();

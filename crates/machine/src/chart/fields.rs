@@ -71,7 +71,8 @@ pub(crate) fn migrated_context(
     rules: Option<&Migration>,
     scope: &Scope<'_>,
 ) -> Result<Box<[Data]>, Reason> {
-    let (meter, source) = (scope.meter, FieldSource::Migration);
+    let meter = scope.meter;
+    let source = FieldSource::Migration;
     let invalid = |error| Reason::InvalidField { source: FieldSource::Migration, error };
     let inherited = |field: &Field| {
         meter.charge(FIELD_COST);

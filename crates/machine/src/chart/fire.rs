@@ -154,7 +154,8 @@ fn choose(
     data: &Payload<'_>,
     filter: impl Fn(&Transition) -> bool,
 ) -> Result<Decision, Reason> {
-    let (mut failure, max_spent) = (None, eval.meter.spent().saturating_add(MACROSTEP_BUDGET));
+    let mut failure = None;
+    let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
     for (key, handler) in definition.matching(eval.state, name) {
         let wildcard_fields = definition.wildcard_fields(key);
         let number = wildcard_fields.and_then(|_| definition.event(name)).unwrap_or(key);

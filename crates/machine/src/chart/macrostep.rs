@@ -120,7 +120,8 @@ impl<'a> Macrostep<'a> {
 
     /// Takes `always` and `onDone` transitions until none is enabled (`mainEventLoop`).
     fn finish(mut self) -> Result<StateChange, Reason> {
-        let (mut steps, mut has_changed) = (0, true);
+        let mut steps = 0;
+        let mut has_changed = true;
         while self.mode != Mode::Forced && !self.definition.is_final(self.change.to) {
             let always = if has_changed { self.select_always()? } else { None };
             let transition = match always {
@@ -248,7 +249,8 @@ impl<'a> Macrostep<'a> {
         if Some(state) == domain {
             return Ok(());
         }
-        let (definition, node) = (self.definition, self.definition.node(state));
+        let definition = self.definition;
+        let node = self.definition.node(state);
         if let Some(parent) = node.parent {
             self.enter_down_to(parent, domain, event)?;
         }
@@ -287,8 +289,8 @@ impl<'a> Macrostep<'a> {
         }
         for table in tables {
             let eval = self.current();
-            let (scope, mut context) =
-                (scope(self.definition, &eval, event), eval.context.to_vec());
+            let scope = scope(self.definition, &eval, event);
+            let mut context = eval.context.to_vec();
             // The size of the context is checked once, at the end.
             let size_cost = if self.tables == 0 { field::size_cost(&context) } else { 0 };
             self.charge(context.len() / ITEMS_PER_UNIT + size_cost)?;
@@ -318,7 +320,8 @@ impl<'a> Macrostep<'a> {
 
     /// Enters the root and the states down to `target`, and checks their limits (`interpret`).
     fn start(mut self, target: StateId) -> Result<StateChange, Reason> {
-        let (definition, eval) = (self.definition, self.eval);
+        let definition = self.definition;
+        let eval = self.eval;
         self.change.to = definition.initial_leaf(target);
         self.assign(&definition.root().entry, &[])?;
         self.start_timers(definition.root())?;
@@ -360,7 +363,8 @@ pub(super) fn force_into(
     } else {
         Ok(())
     };
-    let (source, target) = (Some(eval.state), Some(target));
+    let source = Some(eval.state);
+    let target = Some(target);
     let transition = Transition { source, target, reenter: true, ..Transition::default() };
     revived.and_then(|()| step.expire(&transition)).expect("a forced macrostep cannot fail")
 }

@@ -23,7 +23,8 @@ pub(crate) fn start(
     eval: &EvalContext<'_>,
     id: TimerId,
 ) -> Result<RunningTimer, Reason> {
-    let (Timer { kind, schedule, .. }, now_ms) = (definition.timer(id), eval.now_ms);
+    let Timer { kind, schedule, .. } = definition.timer(id);
+    let now_ms = eval.now_ms;
     let running = |at_ms| Ok(RunningTimer { at_ms, id, started_ms: now_ms });
     let expression = match schedule {
         Schedule::Fixed(delay_ms) => return running(now_ms.saturating_add(*delay_ms)),
@@ -31,7 +32,8 @@ pub(crate) fn start(
         // It gets its deadline at the end of the macrostep.
         Schedule::Repeat(_) => return running(RunningTimer::NEVER),
     };
-    let (scope, is_after) = (scope(definition, eval, &[]), *kind == TimerKind::After);
+    let scope = scope(definition, eval, &[]);
+    let is_after = *kind == TimerKind::After;
     let value = if is_after { expression.eval_optional(&scope) } else { expression.eval(&scope) };
     let value = value.map_err(|error| Reason::eval_failed(expression, error))?;
     if value == Data::Null {
@@ -96,7 +98,8 @@ fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Time
         let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition)?;
         check_capacity(definition, eval, &change).map(|()| change)
     };
-    let (mut failure, max_spent) = (None, eval.meter.spent().saturating_add(MACROSTEP_BUDGET));
+    let mut failure = None;
+    let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
     for transition in timer.transitions.iter().filter(is_enabled) {
         if eval.meter.spent() > max_spent {
             failure = failure.or(Some(RejectionCode::CostExceeded));
@@ -151,7 +154,8 @@ pub(crate) fn migrate<'a>(
         before.name == after.name
             && match (before.state, after.state) {
                 (Some(from), Some(to)) => {
-                    let (from, to) = (old.definition.state_name(from), new.state_name(to));
+                    let from = old.definition.state_name(from);
+                    let to = new.state_name(to);
                     from == to || rename(from) == to
                 }
                 (from, to) => from == to,

@@ -71,10 +71,13 @@ impl From<Rejected> for Rejection {
     fn from(rejected: Rejected) -> Rejection {
         let Rejected { machine: _, reason, instance, index, term } = rejected;
         let mut rejection = Rejection::new(reason.code(), reason.to_string());
-        (rejection.index, rejection.term) = (Some(index), Some(term));
+        rejection.index = Some(index);
+        rejection.term = Some(term);
         if let Some(InstanceState { state, revision, version, allowed }) = instance {
-            (rejection.state, rejection.allowed) = (Some(state), allowed);
-            (rejection.revision, rejection.version) = (Some(revision), Some(version));
+            rejection.state = Some(state);
+            rejection.allowed = allowed;
+            rejection.revision = Some(revision);
+            rejection.version = Some(version);
         }
         rejection
     }

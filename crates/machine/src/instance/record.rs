@@ -151,6 +151,14 @@ impl<'a> Instance<'a> {
         let items: usize = record.context.iter().map(Data::parts).sum();
         meter.charge(bytes.len() / COPY_BYTES_PER_UNIT + items / DECODED_ITEMS_PER_UNIT);
         let version = machine.known_version(record.version);
+        // The types of the values were checked when they were written, and are not checked again.
+        let definition = &version.definition;
+        if usize::from(record.state.0) >= definition.state_count()
+            || record.timers.iter().any(|timer| usize::from(timer.id.0) >= definition.timer_count())
+            || record.context.len() != definition.context().len()
+        {
+            broken_invariant("an instance does not fit its definition");
+        }
         Instance {
             id,
             definition: Arc::clone(&version.definition),

@@ -52,7 +52,8 @@ impl Simulation {
         if definition.uses_time_zones() {
             simulation.apply(Command::UpdateTimeZones(TimeZones::bundled()), None);
         }
-        let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+        let canonical_json = definition.canonical_json().to_owned();
+        let hash = definition.hash();
         simulation.apply(Command::Define { canonical_json, hash }, None);
         simulation
     }
@@ -71,7 +72,8 @@ impl Simulation {
         let command = match event.map(Trigger::Event).or(to.map(Trigger::State)) {
             None => Command::creation(machine, id, context, state, original_time_ms),
             Some(trigger) => {
-                let (expect, create) = (Default::default(), None);
+                let expect = Default::default();
+                let create = None;
                 let proposal = ProposeCommand { machine, id, trigger, data, expect, roles, create };
                 Command::proposal(proposal, original_time_ms)
             }

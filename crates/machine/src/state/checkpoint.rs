@@ -62,7 +62,8 @@ impl View {
 
 /// Replaces the contents of the table with a snapshot. Does not read past its end.
 pub(super) fn restore_table(table: &mut Table, source: &mut dyn io::Read) -> io::Result<()> {
-    let (mut header, mut trailer) = ([0; MAGIC.len() + 1], [0; TRAILER_BYTES]);
+    let mut header = [0; MAGIC.len() + 1];
+    let mut trailer = [0; TRAILER_BYTES];
     source.read_exact(&mut header)?;
     let [magic @ .., format] = header;
     if magic != MAGIC {

@@ -28,7 +28,8 @@ impl Histogram {
     /// method). `None` if the histogram is empty.
     pub(crate) fn percentile(&self, percent: u8) -> Option<u64> {
         let total: u128 = self.buckets.iter().map(|(_, count)| u128::from(*count)).sum();
-        let (rank, mut seen) = ((total * u128::from(percent)).div_ceil(100), 0);
+        let rank = (total * u128::from(percent)).div_ceil(100);
+        let mut seen = 0;
         self.buckets.iter().find_map(|(bucket, count)| {
             seen += u128::from(*count);
             (seen >= rank).then(|| middle_of(*bucket))

@@ -71,7 +71,8 @@ impl Webhooks {
                     webhook.position = position;
                     webhook.retry.take_if(|retry| retry.event <= position);
                     if has_delivered && webhook.retry.is_none() {
-                        (webhook.consecutive_failures, webhook.next_attempt_ms) = (0, 0);
+                        webhook.consecutive_failures = 0;
+                        webhook.next_attempt_ms = 0;
                     }
                     TableOutcome::Done
                 })

@@ -4,6 +4,7 @@
 
 use quorate_machine::{Command, DefineOutcome, Limits, ProposeCommand, Reply, StorageChange};
 use quorate_replica::state_machine::StateMachine;
+use serde_json::json;
 
 use crate::support::{Driver, definition, propose};
 
@@ -112,14 +113,13 @@ fn churning_instances(state: &str) -> Driver {
         Driver::new(Limits { max_evictions: 4, sweep_budget: 200, ..Limits::default() });
     let change = StorageChange { feed_max_bytes: Some(FEED_BYTES), ..StorageChange::default() };
     driver.apply(&Command::Configure(change));
-    let filler = "x".repeat(16_000);
     let body = format!(
-        "history = 1\ncontext.filler = {{ type = 'string' }}\n[states.A]\n{state}\n\
-         entry.filler = \"(ctx.filler.startsWith('x') ? 'y' : 'x') + ctx.filler.substring(1)\""
+        "history = 1\ncontext = {{ a.type = 'string', b.type = 'string' }}\n\
+         [states.A]\nentry = {{ a = 'ctx.b', b = 'ctx.a' }}\n{state}"
     );
     driver.define(&machine("churn", &body));
     for id in 0..20 {
-        let context = Some(format!(r#"{{"filler":"{filler}"}}"#));
+        let context = Some(json!({ "a": "a".repeat(8_000), "b": "b".repeat(8_000) }).to_string());
         let create = Command::Create { machine: "churn".into(), id: id.to_string(), context };
         assert!(matches!(driver.apply(&create), Reply::Created(_)));
     }

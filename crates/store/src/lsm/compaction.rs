@@ -62,12 +62,14 @@ impl Schedule {
     }
 
     pub(super) fn on_commit(&mut self, garbage_bytes: u64) {
-        (self.has_work, self.not_before) = (true, None);
+        self.has_work = true;
+        self.not_before = None;
         self.garbage_bytes = self.garbage_bytes.saturating_add(garbage_bytes);
     }
 
     pub(super) fn on_full_disk(&mut self) {
-        (self.has_work, self.is_space_short) = (true, true);
+        self.has_work = true;
+        self.is_space_short = true;
     }
 
     fn is_due(&self) -> bool {
@@ -190,7 +192,8 @@ impl Tree {
 
     /// Runs a major compaction if there is enough garbage, and space for the result.
     fn reclaim(&self) -> io::Result<bool> {
-        let (table_bytes, blob_bytes) = (self.latest().table_bytes, self.latest().blob_bytes);
+        let table_bytes = self.latest().table_bytes;
+        let blob_bytes = self.latest().blob_bytes;
         let (garbage_bytes, is_space_short) = {
             let schedule = lock(&self.schedule);
             (schedule.garbage_bytes, schedule.is_space_short)

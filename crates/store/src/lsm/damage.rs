@@ -181,7 +181,8 @@ fn invalid(message: String) -> io::Error {
 /// Returns the id of the manifest that is current on disk, and its checksum.
 pub(super) fn read_current(directory: &Path) -> io::Result<(u64, [u8; 16])> {
     let mut file = File::open(directory.join(CURRENT_VERSION_FILE))?;
-    let (mut id, mut checksum) = ([0; 8], [0; 16]);
+    let mut id = [0; 8];
+    let mut checksum = [0; 16];
     file.read_exact(&mut id)?;
     file.read_exact(&mut checksum)?;
     Ok((u64::from_le_bytes(id), checksum))

@@ -58,7 +58,8 @@ impl Tree {
     fn recover(health: &Arc<Health>, cache_bytes: u64) -> lsm_tree::Result<Tree> {
         let directory = &health.directory;
         damage::check_before_open(directory)?;
-        let (hooks, seqno) = (Hooks::new(health), SequenceNumberCounter::default());
+        let hooks = Hooks::new(health);
+        let seqno = SequenceNumberCounter::default();
         let descriptors = Arc::new(DescriptorTable::new(MAX_OPEN_FILES));
         let blobs = KvSeparationOptions::default()
             .compression(CompressionType::Lz4)
@@ -221,7 +222,8 @@ impl Tree {
 
     /// Removes the files that no version refers to.
     pub(super) fn sweep(&self, _files: &RwLockWriteGuard<'_, ()>) -> io::Result<()> {
-        let (directory, latest) = (&self.health.directory, self.latest());
+        let directory = &self.health.directory;
+        let latest = self.latest();
         if damage::read_current(directory)?.0 != latest.id {
             return Err(io::Error::other("the new manifest of the store could not be synced"));
         }

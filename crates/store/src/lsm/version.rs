@@ -78,7 +78,8 @@ impl Version {
         let runs = self.runs.iter().filter(|_| from < to).map(|run| {
             let start = run.partition_point(|table| **table.metadata.key_range.max() < *from);
             let end = run.partition_point(|table| **table.metadata.key_range.min() < *to);
-            let (run, bounds) = (Arc::clone(run), bounds.clone());
+            let run = Arc::clone(run);
+            let bounds = bounds.clone();
             let health = Arc::clone(&self.health);
             (start..end).flat_map(move |at| {
                 let health = Arc::clone(&health);

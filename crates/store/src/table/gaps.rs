@@ -46,7 +46,8 @@ impl Gaps {
             let old = old.clone();
             self.0.remove(&old.start);
             new.tombstones = new.tombstones.saturating_add(old.tombstones);
-            (new.start, new.end) = (new.start.min(old.start), new.end.max(old.end));
+            new.start = new.start.min(old.start);
+            new.end = new.end.max(old.end);
         }
         self.insert(new, max_gaps);
     }
@@ -108,7 +109,8 @@ impl GapCache {
 
     /// Stops exchanging gaps with existing views, or with the table that this one is a view of.
     pub(super) fn disconnect(&mut self) {
-        (self.reports, self.is_reporter) = Default::default();
+        self.reports = Arc::default();
+        self.is_reporter = false;
     }
 
     /// Returns the cache for a new view of the table whose live layer is `live`.
@@ -178,7 +180,8 @@ impl<'a> Range<'a> {
         from: &[u8],
         to: &[u8],
     ) -> Range<'a> {
-        let (from, to) = (Slice::new(from), Slice::new(to));
+        let from = Slice::new(from);
+        let to = Slice::new(to);
         Range { table, cache, from, to, last: None, source: Source::NotOpen }
     }
 
@@ -199,7 +202,9 @@ impl Iterator for Range<'_> {
     type Item = io::Result<(Slice, Slice)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut tombstones, mut jumps, mut last_tombstone) = (0, 0, None);
+        let mut tombstones = 0;
+        let mut jumps = 0;
+        let mut last_tombstone = None;
         if matches!(self.source, Source::NotOpen) {
             let end = self.end_of_gap(&self.from);
             jumps += u32::from(end.is_some());

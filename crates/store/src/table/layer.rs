@@ -153,7 +153,7 @@ impl Hashed {
         }
     }
 
-    fn at(&self, &(_, shard, bucket): &Place) -> &Entry {
+    fn at(&self, &(_, shard, bucket): &Location) -> &Entry {
         let entry = self.shards[shard].as_ref().and_then(|shard| shard.get_bucket(bucket));
         entry.expect("a shared layer does not change")
     }
@@ -167,8 +167,8 @@ impl Drop for Hashed {
     }
 }
 
-/// The head of a hashed entry's key, its shard and its bucket.
-type Place = (Head, usize, usize);
+/// The prefix of a hashed entry's key, its shard and its bucket.
+type Location = (KeyPrefix, usize, usize);
 
 /// Iterates in key order over the hashed entries of `layer` that `filter` accepts.
 pub(super) fn hashed_sorted<F: Fn(&[u8]) -> bool>(
@@ -178,36 +178,39 @@ pub(super) fn hashed_sorted<F: Fn(&[u8]) -> bool>(
     // Most readers want one page, and selecting it is cheaper than sorting everything.
     const PAGE_LEN: usize = 1024;
     const PREFETCH_LEN: usize = 32;
-    let mut places: Vec<Place> = Vec::new();
+    let mut locations: Vec<Location> = Vec::new();
     for (number, shard) in layer.hashed.shards.iter().enumerate() {
         let Some(shard) = shard else { continue };
-        places.extend(shard.iter_buckets().filter_map(|bucket| {
+        locations.extend(shard.iter_buckets().filter_map(|bucket| {
             let key = &*shard.get_bucket(bucket)?.key;
-            filter(key).then(|| (head(key), number, bucket))
+            filter(key).then(|| (prefix(key), number, bucket))
         }));
     }
-    (0..places.len()).map(move |at| {
+    (0..locations.len()).map(move |at| {
         let hashed = &layer.hashed;
-        let order = |a: &Place, b: &Place| {
+        let order = |a: &Location, b: &Location| {
             a.0.cmp(&b.0).then_with(|| hashed.at(a).key.cmp(&hashed.at(b).key))
         };
-        if at == 0 && places.len() > PAGE_LEN {
-            places.select_nth_unstable_by(PAGE_LEN, order).0.sort_unstable_by(order);
+        if at == 0 && locations.len() > PAGE_LEN {
+            locations.select_nth_unstable_by(PAGE_LEN, order).0.sort_unstable_by(order);
         } else if at == 0 || at == PAGE_LEN {
-            places[at..].sort_unstable_by(order);
+            locations[at..].sort_unstable_by(order);
         }
         if at % PREFETCH_LEN == 0 {
-            places[at..].iter().take(PREFETCH_LEN).for_each(|place| hashed.at(place).prefetch());
+            locations[at..]
+                .iter()
+                .take(PREFETCH_LEN)
+                .for_each(|location| hashed.at(location).prefetch());
         }
-        hashed.at(&places[at]).clone()
+        hashed.at(&locations[at]).clone()
     })
 }
 
 /// The first 16 bytes of a key as numbers, which decide most comparisons.
-type Head = (u64, u64);
+type KeyPrefix = (u64, u64);
 
 #[expect(clippy::cast_possible_truncation, reason = "takes the two halves")]
-fn head(key: &[u8]) -> Head {
+fn prefix(key: &[u8]) -> KeyPrefix {
     // Two overlapping reads are faster than a copy of variable length.
     let number = match (key.first_chunk(), key.first_chunk(), key.last_chunk()) {
         (Some(all), ..) => u128::from_be_bytes(*all),
@@ -215,7 +218,7 @@ fn head(key: &[u8]) -> Head {
             u128::from(u64::from_be_bytes(*first)) << 64
                 | u128::from(u64::from_be_bytes(*last)) << (8 * (16 - key.len()))
         }
-        _ => (0..16).rev().zip(key).map(|(place, byte)| u128::from(*byte) << (8 * place)).sum(),
+        _ => (0..16).rev().zip(key).map(|(digit, byte)| u128::from(*byte) << (8 * digit)).sum(),
     };
     ((number >> 64) as u64, number as u64)
 }
@@ -223,17 +226,17 @@ fn head(key: &[u8]) -> Head {
 /// An entry that is ordered by its key.
 #[derive(Clone)]
 struct Sorted {
-    head: Head,
+    prefix: KeyPrefix,
     entry: Entry,
 }
 
 impl Sorted {
     fn new(entry: Entry) -> Sorted {
-        Sorted { head: head(&entry.key), entry }
+        Sorted { prefix: prefix(&entry.key), entry }
     }
 
-    fn compare(&self, head: Head, key: &[u8]) -> Ordering {
-        self.head.cmp(&head).then_with(|| (*self.entry.key).cmp(key))
+    fn compare(&self, prefix: KeyPrefix, key: &[u8]) -> Ordering {
+        self.prefix.cmp(&prefix).then_with(|| (*self.entry.key).cmp(key))
     }
 }
 
@@ -247,7 +250,7 @@ pub(super) struct Ordered {
 #[derive(Clone, Default)]
 struct Chunk {
     /// Above all keys of earlier chunks, and not above any of this one. Unused in the first chunk.
-    bound: (Head, Slice),
+    bound: (KeyPrefix, Slice),
     /// Never empty. A deque, because queues delete at the front.
     entries: Arc<VecDeque<Sorted>>,
 }
@@ -256,15 +259,15 @@ impl Ordered {
     /// Returns the chunk for `key`, and where in it the key is or belongs.
     fn find(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
         let Some(later) = self.chunks.get(1..) else { return (0, Err(0)) };
-        let head = head(key);
+        let prefix = prefix(key);
         let chunk = later.partition_point(|Chunk { bound, .. }| {
-            bound.0.cmp(&head).then_with(|| (*bound.1).cmp(key)).is_le()
+            bound.0.cmp(&prefix).then_with(|| (*bound.1).cmp(key)).is_le()
         });
         let entries = &self.chunks[chunk].entries;
         let at = match (entries.front(), entries.back()) {
-            (_, Some(last)) if last.compare(head, key).is_lt() => Err(entries.len()),
-            (Some(first), _) if first.compare(head, key).is_eq() => Ok(0),
-            _ => entries.binary_search_by(|sorted| sorted.compare(head, key)),
+            (_, Some(last)) if last.compare(prefix, key).is_lt() => Err(entries.len()),
+            (Some(first), _) if first.compare(prefix, key).is_eq() => Ok(0),
+            _ => entries.binary_search_by(|sorted| sorted.compare(prefix, key)),
         };
         (chunk, at)
     }
@@ -313,7 +316,7 @@ impl Ordered {
         } else {
             entries.insert(at, new);
         }
-        let bound = (upper[0].head, upper[0].entry.key.clone());
+        let bound = (upper[0].prefix, upper[0].entry.key.clone());
         self.chunks.insert(chunk + 1, Chunk { bound, entries: Arc::new(upper) });
     }
 }
@@ -327,7 +330,8 @@ pub(super) fn ordered_from(layer: Arc<Layer>, from: &[u8]) -> impl Iterator<Item
                 at += 1;
                 return Some(sorted.entry.clone());
             }
-            (chunk, at) = (chunk + 1, 0);
+            chunk = chunk + 1;
+            at = 0;
         }
     })
 }
@@ -335,10 +339,10 @@ pub(super) fn ordered_from(layer: Arc<Layer>, from: &[u8]) -> impl Iterator<Item
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_head_is_the_start_of_the_key_padded_with_zeros() {
+    fn the_prefix_is_the_start_of_the_key_padded_with_zeros() {
         let key: Vec<u8> = (0xe0..0xf4).collect();
         for len in 0..=key.len() {
-            let (high, low) = super::head(&key[..len]);
+            let (high, low) = super::prefix(&key[..len]);
             let expected = [&key[..len], &[0; 16]].concat();
             assert_eq!([high.to_be_bytes(), low.to_be_bytes()].concat(), expected[..16], "{len}");
         }

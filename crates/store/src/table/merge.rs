@@ -38,7 +38,8 @@ impl Merged {
         for layer in layers {
             add(Box::new(ordered_from(Arc::clone(layer), from)));
             if has_hashed {
-                let (from, to) = (from.to_vec(), to.map(<[u8]>::to_vec));
+                let from = from.to_vec();
+                let to = to.map(<[u8]>::to_vec);
                 let is_inside =
                     move |key: &[u8]| *from <= *key && to.as_deref().is_none_or(|to| key < to);
                 add(Box::new(hashed_sorted(Arc::clone(layer), is_inside)));

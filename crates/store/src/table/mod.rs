@@ -378,7 +378,9 @@ impl Table {
     }
 
     fn forget_memory(&mut self) {
-        (self.live, self.frozen, self.gaps) = Default::default();
+        self.live = Arc::default();
+        self.frozen = Arc::default();
+        self.gaps = GapCache::default();
         self.release();
     }
 }
@@ -428,7 +430,8 @@ impl OnDisk for Table {
         }
         let layers = self.frozen().unsaved.clone();
         let frozen = Arc::clone(&self.frozen);
-        let (hashed_prefix, cache_bytes) = (self.hashed_prefix, self.cache_bytes);
+        let hashed_prefix = self.hashed_prefix;
+        let cache_bytes = self.cache_bytes;
         let max_layers = self.tuning.max_cached_layers;
         Box::new(move || {
             let id = [last.term.0.to_le_bytes(), last.index.0.to_le_bytes()];

@@ -57,14 +57,15 @@ impl<'a> Selection<'a> {
         filter: &'a Filter,
         meter: &'a Meter,
     ) -> Result<Selection<'a>, QueryError> {
-        let (state, text) = (filter.state.as_deref(), filter.condition.as_deref());
+        let state = filter.state.as_deref();
+        let text = filter.condition.as_deref();
         state.map_or(Ok(()), |state| population.check_state(state))?;
         let condition = Condition::new(text, population, filter.now_ms, &Meter::default())
             .map_err(|error| QueryError::Condition {
                 what: error.describe(text.unwrap_or_default(), population),
             })?;
-        let (latest, parsed) =
-            (population.latest(), condition.parsed(population.latest().version()));
+        let latest = population.latest();
+        let parsed = condition.parsed(population.latest().version());
         let equalities = parsed.map(|it| it.equalities(latest.context())).unwrap_or_default();
         let is_equality = parsed.is_some_and(Expression::is_equality);
         Ok(Selection { prefix: &filter.prefix, state, condition, equalities, is_equality, meter })
@@ -135,7 +136,8 @@ impl Database {
         after: Option<&str>,
         mut accept: impl FnMut(&Instance<'_>) -> bool,
     ) -> Option<String> {
-        let (meter, prefix) = (selection.meter, selection.prefix);
+        let meter = selection.meter;
+        let prefix = selection.prefix;
         let start = just_before(prefix);
         let start = after.max(start.as_deref());
         if let Some(found) =
@@ -169,7 +171,8 @@ impl Database {
         let leaves = population.occupied(selection.state);
         let after = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
         // Opening the indexes does not count, or a page might end before its first instance.
-        let (seeks, mut next) = (Meter::default(), None);
+        let seeks = Meter::default();
+        let mut next = None;
         let few = self.few_by_age(population, selection.prefix);
         let all = few.is_none().then(|| self.by_age(population, &leaves, after, &seeks));
         let few = few.into_iter().flatten().filter(|(entered, _)| Some(*entered) > after);

@@ -11,7 +11,8 @@ use crate::{Command, Format, Limits, ProposeCommand, Registry, Reply, Trigger, p
 
 /// Applies a command, and returns its reply and its cost.
 fn apply(registry: &mut Registry, command: Command) -> (Reply, usize) {
-    let (context, meter) = (Context::new(EntryId::new(1, 1), 1_000), Meter::default());
+    let context = Context::new(EntryId::new(1, 1), 1_000);
+    let meter = Meter::default();
     registry.begin(&context);
     (registry.dispatch(&context, command, &meter), meter.spent())
 }
@@ -66,7 +67,8 @@ fn the_cost_of_a_chart_that_never_rests_is_bounded() {
          [states.A]\non.go = 'Deep'\n{after}"
     );
     let definition = parse(&text, Format::Toml).definition.unwrap();
-    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+    let canonical_json = definition.canonical_json().to_owned();
+    let hash = definition.hash();
     let registry = &mut Registry::new();
     apply(registry, Command::Define { canonical_json, hash });
     apply(registry, Command::Create { machine: "m".into(), id: "1".into(), context: None });

@@ -1,11 +1,11 @@
 //! Tests of the limits on the memory and CPU time that commands can use.
 
-use quorate_machine::{BulkCommand, Command, Limits, Reply};
+use quorate_machine::{BulkCommand, Command, Definition, Limits, Reply};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, driver};
 use crate::store::snapshot::snapshot_bytes;
-use crate::support::Driver;
+use crate::support::{Driver, definition};
 
 /// A thousand instances with expensive guards must not block all other commands.
 #[test]
@@ -116,9 +116,12 @@ fn each_principal_gets_half_of_the_definitions_that_are_left() {
 #[test]
 fn definitions_have_a_total_size() {
     let mut driver = Driver::new(Limits { max_definitions_bytes: 1_000, ..Limits::default() });
+    assert_eq!(driver.define(ORDER), "order 1: limit of 1000 bytes reached");
+    let bytes = Definition::lifecycle().footprint() + definition(ORDER).footprint();
+    let mut driver = Driver::new(Limits { max_definitions_bytes: bytes, ..Limits::default() });
     assert_eq!(driver.define(ORDER), "order 1: new");
     let second = ORDER.replace("version = 1", "version = 2");
-    assert_eq!(driver.define(&second), "order 2: limit of 1000 bytes reached");
+    assert_eq!(driver.define(&second), format!("order 2: limit of {bytes} bytes reached"));
     driver.apply(&Command::Drop { machine: "order".to_owned() });
     assert_eq!(driver.define(&second), "order 2: new");
 }

@@ -264,8 +264,10 @@ fn a_changed_schedule_counts_from_the_migration_and_an_unchanged_one_goes_on() {
 fn beyond_the_quota_a_timer_fires_once_a_minute() {
     let mut chart = Chart::in_2027(&counting("every = '10s'"));
     chart.driver.set_quota(1);
+    // The first run is within the steps that any instance may take.
     assert_eq!(chart.runs_by("01-01 00:01"), 1);
-    assert_eq!(chart.next_ms(), Some(ms("01-01 00:02")));
+    assert_eq!(chart.runs_by("01-01 00:02"), 2);
+    assert_eq!(chart.next_ms(), Some(ms("01-01 00:03")));
 }
 
 #[test]

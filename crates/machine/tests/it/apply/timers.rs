@@ -244,7 +244,7 @@ fn beyond_the_quota_a_loop_of_timers_fires_once_a_minute() {
     chart.driver.set_quota(1);
     chart.driver.wake();
     let deadline_ms = Some(chart.driver.now_ms() + MINUTE_MS);
-    assert_eq!((chart.get().revision, chart.get().deadline_ms), (2, deadline_ms));
+    assert_eq!((chart.get().revision, chart.get().deadline_ms), (3, deadline_ms));
 }
 
 #[test]

@@ -302,7 +302,7 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
         world.driver.fire_timeouts();
         world.driver.apply(&Command::Drop { machine: "m".into() });
         world.checkpoint();
-        assert_eq!(world.store.range(&[16], &[17]).count(), 0);
+        assert_eq!(world.store.range(&[7], &[8]).count(), 0);
         assert_eq!(
             world.driver.registry.storage().used_bytes,
             Registry::new().storage().used_bytes

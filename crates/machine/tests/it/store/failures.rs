@@ -44,7 +44,7 @@ fn a_failed_read_fails_queries_and_stops_apply() {
 
 /// The first byte of the keys of instances, and of the keys of full blocks of events.
 const INSTANCE: u8 = 3;
-const BLOCK: u8 = 7;
+const BLOCK: u8 = 16;
 
 /// Returns a driver whose store holds the instances `a` to `e`, with a block for each event.
 fn saved_instances() -> (Driver, MemoryStore) {
@@ -90,9 +90,8 @@ fn a_broken_invariant_is_a_bug_and_not_damage() {
         assert!(panic.downcast::<String>().unwrap().contains("breaks an invariant"));
     }
 
-    // The head keeps its first byte, which is the format.
-    let head = store.get(&[1]).unwrap().unwrap();
-    store.commit(&mut [(Slice::from([1]), Some(Slice::new(&head[..2])))].into_iter()).unwrap();
+    let metadata_of_events = Slice::from([1, 2]);
+    store.commit(&mut [(metadata_of_events, Some(Slice::from([0xff; 16])))].into_iter()).unwrap();
     let error = Registry::with_store(store, 0, Limits::default()).open(Path::new("")).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Other, "{error}");
 }

@@ -58,8 +58,9 @@ fn each_edge_has_one_counter_for_all_versions() {
         ]
     );
     let snapshot = snapshot_bytes(&driver.registry);
+    let before = counters(&driver);
     driver.registry.restore(&mut &*snapshot).unwrap();
-    assert_eq!(counters(&driver), [""; 0], "counters are not replicated");
+    assert_eq!(counters(&driver), before, "counters are replicated");
 }
 
 #[test]
@@ -78,7 +79,7 @@ fn names_that_callers_make_up_do_not_become_labels() {
         driver.line(&format!("create {name}/a"));
         driver.line(&format!("propose job/a {name}"));
     }
-    assert_eq!(counters(&driver), ["(other) machine_not_found 2", "job unknown_event 2"]);
+    assert_eq!(counters(&driver), ["job unknown_event 2", "(other) machine_not_found 2"]);
     driver.line("propose job/a >Nowhere");
     assert!(!counters(&driver).concat().contains("Nowhere"));
 }
@@ -132,7 +133,8 @@ fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
         (0..states + 99).for_each(|_| drop(driver.line(&format!("propose m{machine}/a go"))));
     }
     let values: Vec<_> = driver.registry.counters().into_iter().map(|(_, value)| value).collect();
-    assert_eq!(values.len(), MAX_SERIES + 1);
+    // One sum for each machine that has reached its limit, and one for all other machines.
+    assert_eq!(values.len(), MAX_SERIES + MAX_SERIES / MAX_SERIES_PER_MACHINE + 1);
     assert_eq!(values.iter().sum::<u64>(), (machines * (states + 99)) as u64);
     assert!(counters(&driver).contains(&"m0 (other) (other) (other) 10".to_owned()));
 

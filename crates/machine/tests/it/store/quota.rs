@@ -53,7 +53,8 @@ fn above_the_quota_instances_can_finish_in_several_steps() {
     assert!(driver.line("propose order/0 ship").starts_with("no_transition"));
     assert_eq!(driver.registry.storage().used_bytes, used, "rejections are not recorded");
     assert!(driver.line(r#"propose order/0 pay data={"amount":9}"#).starts_with("New -pay->"));
-    assert!(driver.line("propose order/0 ship").starts_with("Paid -ship->"));
+    assert!(driver.line("propose order/0 pack").starts_with("Paid -pack->"));
+    assert!(driver.line("propose order/0 ship").starts_with("Packing -ship->"));
     assert!(driver.line("create lifecycle/0").starts_with("quota_exceeded"), "in any machine");
     driver.clock_offset_ms += 60 * MINUTE_MS;
     driver.fire_timeouts();

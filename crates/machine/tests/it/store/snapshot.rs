@@ -1,10 +1,12 @@
 //! A snapshot contains the whole state, and a damaged snapshot is refused.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
 
 use quorate_machine::{Command, Filter, Limits, Registry, StorageChange, snapshot_totals};
 use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::{Context, StateMachine};
+use quorate_replica::state_machine::{Context, OnDisk, StateMachine};
+use quorate_store::{MemoryStore, Reader, Slice};
 
 use crate::support::{Driver, EPOCH};
 
@@ -44,13 +46,20 @@ pub(crate) fn snapshot_bytes(registry: &Registry) -> Vec<u8> {
     bytes
 }
 
-/// A snapshot that does not depend on the index and the time of the last entry.
-pub(crate) fn contents(registry: &Registry) -> Vec<u8> {
-    let mut copy = registry.clone();
+/// Returns all entries of the table except for the statistics, which count rejected commands too.
+/// The time and the index of the last entry do not show.
+pub(crate) fn contents(registry: &Registry) -> Vec<(Slice, Slice)> {
+    const STATISTICS: [&[u8]; 2] = [&[1, 3], &[32]];
+    let store = MemoryStore::new();
+    let mut copy = Registry::with_store(store.clone(), 0, Limits::default());
+    copy.open(Path::new("")).unwrap();
+    copy.restore(&mut &*snapshot_bytes(registry)).unwrap();
     // This is later than the entries of the tests, because the state remembers if time goes back.
     let context = Context::new(EntryId::new(1, u64::MAX), 3_600_000);
     copy.apply(&context.with_epoch(EPOCH), Command::Configure(StorageChange::default()));
-    snapshot_bytes(&copy)
+    copy.checkpoint(EntryId::new(1, 1))().unwrap();
+    let entries = store.range(&[1], &[u8::MAX]).map(Result::unwrap);
+    entries.filter(|(key, _)| !STATISTICS.iter().any(|prefix| key.starts_with(prefix))).collect()
 }
 
 /// Dumps all machines, definitions, counts, instances and histories as text, so that tests can
@@ -136,7 +145,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "458be382bcddcb0ab021c9a6cc892f0e43d96b2e05415ada1cfe8ae4662d5d38",
+        "f841e21346e2964ee05026b85bccb84f8a002aae2873bd73dab66e09309056f4",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

@@ -138,8 +138,7 @@ fn triggers_beyond_the_limit_are_summed_up() {
 #[test]
 fn deleted_machines_and_instances_leave_no_statistics_behind() {
     /// The first bytes of the keys; see `store/key.rs`.
-    const STATISTICS: u8 = 21;
-    const START: u8 = 22;
+    const STATISTICS: u8 = 32;
 
     let store = MemoryStore::new();
     let mut driver = Driver::new(Limits::default());
@@ -147,7 +146,7 @@ fn deleted_machines_and_instances_leave_no_statistics_behind() {
     driver.registry.open(Path::new("")).unwrap();
     let stored_keys = |driver: &mut Driver| {
         driver.registry.checkpoint(EntryId::new(1, driver.index))().unwrap();
-        [STATISTICS, START].map(|kind| store.range(&[kind], &[kind + 1]).count())
+        store.range(&[STATISTICS], &[STATISTICS + 1]).count()
     };
 
     driver.define(&door("door", 1));
@@ -156,9 +155,9 @@ fn deleted_machines_and_instances_leave_no_statistics_behind() {
     driver.line("create door/b");
     driver.define(&door("door", 2));
     driver.apply(&Command::Migrate { machine: "door".into(), after: None, version: None });
-    assert_eq!(stored_keys(&mut driver), [1, 2]);
+    assert_eq!(stored_keys(&mut driver), 1);
 
     ["a", "b"].into_iter().for_each(|id| delete(&mut driver, "door", id));
     assert_eq!(summary(&driver.apply(&Command::Drop { machine: "door".into() })), "dropped");
-    assert_eq!(stored_keys(&mut driver), [0, 0]);
+    assert_eq!(stored_keys(&mut driver), 0);
 }

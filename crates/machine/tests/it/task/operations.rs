@@ -253,7 +253,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "d0e4fb27c1639c7dedfe7f518fd541a6132f9f580af403bfa2bf771374b28b1c",
+        "aec7914171e887529669f1bd29e06baf6ec4037f276e3974e350a3ac3e4802cd",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

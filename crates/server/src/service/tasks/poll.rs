@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::observer::Handoff;
-use super::waiters::{Place, Want};
+use super::waiters::{QueuedPoll, Want};
 use super::{Failure, parse_wait, respond};
 use crate::error::{ApiError, Result};
 use crate::query;
@@ -36,7 +36,7 @@ const MAX_JSON_DEPTH: usize = 124;
 /// How the wait of a poll has ended.
 enum Waited<'a> {
     /// The poll should propose. If it has a place among the waiters, it must keep it until then.
-    Ready(Option<Place<'a>>),
+    Ready(Option<QueuedPoll<'a>>),
     TimedOut,
 }
 

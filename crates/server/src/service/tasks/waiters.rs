@@ -59,7 +59,7 @@ struct Waiter {
 }
 
 /// A request's place among the waiters. Dropping it ends the wait and the claim.
-pub(super) struct Place<'a> {
+pub(super) struct QueuedPoll<'a> {
     tasks: &'a Tasks,
     machine: String,
     ticket: u64,
@@ -101,7 +101,7 @@ impl Want {
 
 impl Tasks {
     /// Adds a waiter. The next round looks at it, so it misses nothing that happened before.
-    pub(super) fn join(&self, machine: &str, want: Want) -> Place<'_> {
+    pub(super) fn join(&self, machine: &str, want: Want) -> QueuedPoll<'_> {
         let (wake, woken) = oneshot::channel();
         let waiter = Waiter { want: Arc::new(want), wake: Some(wake), empty_at: None };
         let mut lines = self.waiters.lock();
@@ -109,7 +109,7 @@ impl Tasks {
         lines.next_ticket += 1;
         lines.by_machine.entry(machine.to_owned()).or_default().insert(ticket, waiter);
         self.observer.changed.notify_one();
-        Place { tasks: self, machine: machine.to_owned(), ticket, woken }
+        QueuedPoll { tasks: self, machine: machine.to_owned(), ticket, woken }
     }
 
     /// The number of waiters for which a round has found nothing.
@@ -121,7 +121,7 @@ impl Tasks {
     }
 }
 
-impl Place<'_> {
+impl QueuedPoll<'_> {
     /// Waits until there is something for this request, and returns how long it should yield to the
     /// waiters of other nodes. Fails if there can never be, as after the deletion of the machine.
     pub(super) async fn woken(&mut self) -> Result<Duration> {
@@ -129,7 +129,7 @@ impl Place<'_> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueuedPoll<'_> {
     fn drop(&mut self) {
         let mut lines = self.tasks.waiters.lock();
         if let Some(line) = lines.by_machine.get_mut(&self.machine) {

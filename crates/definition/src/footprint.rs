@@ -6,7 +6,7 @@
 //! a fixed price, which a test compares with the allocator. Changing a price changes what `apply`
 //! does.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::expr::{Data, Expression, Type};
@@ -25,7 +25,7 @@ const PART_BYTES: usize = 384;
 const ITEM_BYTES: usize = 64;
 
 pub(crate) fn footprint(definition: &Definition) -> u64 {
-    let mut sum = Sum { bytes: DEFINITION_BYTES, shared: HashSet::new() };
+    let mut sum = Sum { bytes: DEFINITION_BYTES, shared: BTreeSet::new() };
     sum.text(&definition.canonical_json);
     sum.state(&definition.tree.root);
     definition.tree.states.iter().for_each(|state| sum.state(state));
@@ -54,7 +54,7 @@ struct Sum {
     bytes: usize,
     /// The addresses of the shared parts that were counted. For example, a transition that `from`
     /// gives to many states has its guard only once.
-    shared: HashSet<usize>,
+    shared: BTreeSet<usize>,
 }
 
 impl Sum {

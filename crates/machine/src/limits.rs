@@ -25,6 +25,9 @@ pub struct Limits {
     /// The size at which a block of the event log is full, in bytes. Blocks are the unit of
     /// reading, compression and eviction.
     pub event_block_bytes: usize,
+    /// An event stores a context up to this logical size whole, in bytes, and a larger one as its
+    /// difference from an earlier one. Small contexts compress well, and then need no further lookup.
+    pub max_whole_context_bytes: usize,
     /// The maximum number of instances that one log entry adds to a new index. At least 1.
     pub max_instances_per_build_step: usize,
     /// The work after which no further command of a group is applied in the same log entry, in
@@ -71,6 +74,7 @@ impl Default for Limits {
             max_rejections_per_instance: 100,
             max_rejection_bytes_per_instance: 1 << 20,
             event_block_bytes: 16 << 10,
+            max_whole_context_bytes: 1 << 10,
             max_instances_per_build_step: 1_000,
             max_units_per_group: 100_000,
             max_edges_per_machine: 1_000,

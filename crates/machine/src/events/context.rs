@@ -23,8 +23,8 @@ use super::blocks::EventId;
 use crate::storage::key::{Key, kind, text_of};
 use crate::storage::{Storage, broken_invariant};
 
-/// A context up to this logical size is stored whole. It compresses well, and needs no lookup.
-const MAX_WHOLE_BYTES: usize = 1 << 10;
+/// Enough for the JSON of most contexts, so that it is not copied while it grows.
+const TYPICAL_JSON_BYTES: usize = 512;
 
 /// The context after a change, as an event stores it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -132,8 +132,8 @@ impl EventLog {
         if new.fields.is_empty() {
             return StoredContext::None;
         }
-        json.reserve(MAX_WHOLE_BYTES);
-        let is_large = field::bytes(new.values) > MAX_WHOLE_BYTES;
+        json.reserve(TYPICAL_JSON_BYTES);
+        let is_large = field::bytes(new.values) > storage.limits.max_whole_context_bytes;
         if is_large && let Some((mut current, previous)) = current.zip(new.previous) {
             let unset = write_difference(&mut current.changed, previous, new, json);
             meter.charge(json.len() / JSON_BYTES_PER_UNIT);

@@ -18,7 +18,7 @@ pub struct ProposeCommand {
     pub id: String,
     /// The requested change of the instance: either an event or a target state.
     pub trigger: Trigger,
-    /// A JSON object of at most [`MAX_DATA_BYTES`] bytes, kept in the history.
+    /// A JSON object of at most [`MAX_DATA_BYTES`](crate::MAX_DATA_BYTES) bytes, kept in the history.
     pub data: Option<String>,
     /// A precondition. If it does not hold, the proposal is rejected with `conflict`.
     #[serde(with = "ExpectDef")]
@@ -27,7 +27,7 @@ pub struct ProposeCommand {
     /// then every caller has every role.
     pub roles: Option<Vec<String>>,
     /// If set, a missing instance is first created with these context values, as in
-    /// [`Command::Create`]. A rejected proposal creates nothing.
+    /// [`Command::Create`](crate::Command::Create). A rejected proposal creates nothing.
     pub create: Option<String>,
 }
 
@@ -43,7 +43,7 @@ struct ExpectDef {
 impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a
     /// target state, or neither, if it combines `force` with an event or with data, or if it has a
-    /// `context` without `create`. The original time is for [`Command::proposal`].
+    /// `context` without `create`. The original time is for [`Command::proposal`](crate::Command::proposal).
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
         let Propose { event, to, force, data, expect, create, context, original_time_ms: _ } =
             propose;
@@ -105,7 +105,7 @@ impl ProposeCommand {
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ImportCommand {
-    /// Like [`Command::Create`].
+    /// Like [`Command::Create`](crate::Command::Create).
     Instance {
         /// The machine's name.
         machine: String,
@@ -119,7 +119,7 @@ pub enum ImportCommand {
         /// When the instance was created.
         original_time_ms: Option<u64>,
     },
-    /// Like [`Command::Propose`].
+    /// Like [`Command::Propose`](crate::Command::Propose).
     Event {
         /// The proposal. An instance that it creates has the same original time.
         proposal: ProposeCommand,

@@ -7,6 +7,7 @@ use quorate_replica::state_machine::Context;
 
 use super::Database;
 use super::command::ProposeCommand;
+use super::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 use super::record::Instance;
 use super::reply::{Accepted, Committed, Created, Ignored};
 use super::write::Writer;
@@ -211,7 +212,9 @@ impl Writer<'_> {
         details: Details<'_>,
     ) -> Result<Committed, Reason> {
         let definition = &instance.definition;
-        if event.is_some() && !definition.is_final(change.to) {
+        let idle_ms = self.entry.timestamp_ms.saturating_sub(instance.record.changed_ms);
+        if event.is_some() && !definition.is_final(change.to) && idle_ms < LOOP_PAUSE_MS_OVER_QUOTA
+        {
             self.db.check_quota_for(instance)?;
         }
         let name = event.map_or(FORCED, |event| change.event_name(definition, event)).to_owned();

@@ -42,7 +42,7 @@ pub enum Command {
         /// The instance's id.
         id: String,
         /// The context values that differ from the defaults: a JSON object of at most
-        /// [`MAX_DATA_BYTES`] bytes.
+        /// [`MAX_DATA_BYTES`](crate::MAX_DATA_BYTES) bytes.
         context: Option<String>,
     },
     /// Proposes a transition.

@@ -36,9 +36,9 @@ const LISTED_STATUSES: [TaskStatus; 5] = [
 /// Tells a waiting request whether it is worth looking again. Only equality has a meaning.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 pub struct TaskChanges {
-    /// Changes whenever the result of [`View::startable_tasks`] may.
+    /// Changes whenever the result of [`View::startable_tasks`](crate::View::startable_tasks) may.
     pub queues: u64,
-    /// Changes whenever the result of [`View::cancelled_leases`] may.
+    /// Changes whenever the result of [`View::cancelled_leases`](crate::View::cancelled_leases) may.
     pub cancellations: u64,
 }
 

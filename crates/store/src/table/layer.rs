@@ -330,7 +330,7 @@ pub(super) fn ordered_from(layer: Arc<Layer>, from: &[u8]) -> impl Iterator<Item
                 at += 1;
                 return Some(sorted.entry.clone());
             }
-            chunk = chunk + 1;
+            chunk += 1;
             at = 0;
         }
     })

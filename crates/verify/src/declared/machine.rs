@@ -48,6 +48,7 @@ impl Settings {
             max_evictions: draw_limit(rng, 3, ordinary.max_evictions),
             max_units_per_group: draw_limit(rng, 100, 200),
             sweep_budget: draw_limit(rng, 1_000, ordinary.sweep_budget),
+            max_whole_context_bytes: draw_limit(rng, 32, ordinary.max_whole_context_bytes),
             skip_pointer_interval: draw_limit(rng, 8, ordinary.skip_pointer_interval),
             // A key has a few tasks, which would never outgrow the ordinary limit.
             max_tasks_in_key_record: draw_limit(rng, 4, 2),

@@ -93,8 +93,8 @@ impl Database {
         let is_active = has_fields(&indexes.active);
         let pending = indexes.pending.take();
         let unwanted = indexes.active.take_if(|_| fields.is_empty());
-        self.retire(pending);
-        self.retire(unwanted);
+        self.retire(pending.as_ref());
+        self.retire(unwanted.as_ref());
         if fields.is_empty() || is_active {
             return;
         }
@@ -166,12 +166,12 @@ impl Database {
         }
         let indexes = self.indexes_mut(name);
         let replaced = std::mem::replace(&mut indexes.active, indexes.pending.take());
-        self.retire(replaced);
+        self.retire(replaced.as_ref());
     }
 
     /// Leaves the entries of a set to later timer entries. They no longer count towards the quota.
-    fn retire(&mut self, set: Option<IndexSet>) {
-        if let Some(IndexSet { generation, bytes: bytes @ 1.., .. }) = set {
+    fn retire(&mut self, set: Option<&IndexSet>) {
+        if let Some(&IndexSet { generation, bytes: bytes @ 1.., .. }) = set {
             self.quota.resize(bytes, 0);
             self.index_work_mut().obsolete.push_back(generation);
         }

@@ -5,6 +5,11 @@
 //! marks its bound as inexact, and the seek follows when the answer depends on it. The cache is local
 //! to a node, and changes no result.
 
+#![expect(
+    clippy::disallowed_types,
+    reason = "only the thread that applies commands uses the cache"
+)]
+
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_store::Slice;
@@ -17,6 +22,9 @@ use crate::storage::key::{Key, kind, second_last_number};
 use crate::storage::{SharedMap, SharedSet, Storage};
 
 /// Lower bounds for the deadlines of all machines that may have one.
+///
+/// Queries through `&self` tighten them. The lock is never contended; unlike a `RefCell`, it lets threads
+/// share a view.
 #[derive(Debug, Default)]
 pub(in crate::instance) struct DeadlineCache(Mutex<Bounds>);
 

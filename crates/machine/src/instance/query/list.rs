@@ -12,7 +12,7 @@ use crate::instance::condition::Condition;
 use crate::instance::population::Population;
 use crate::instance::record::{Instance, id_of};
 
-/// The maximum number of instances that one call of [`View::list`] looks at.
+/// The maximum number of instances that one call of [`View::list`](crate::View::list) looks at.
 pub const MAX_LIST_SCAN: usize = 100_000;
 
 /// What it costs to read an instance that an index refers to, rather than the next one by id.

@@ -53,7 +53,7 @@ fn a_snapshot_has_the_principals() {
     revoke(&mut driver, "nobody"); // The first command starts the feed.
     let old = contents(&driver.registry);
     let mut restored = Registry::new();
-    restored.restore(&mut &old[..]).unwrap();
+    restored.restore(&mut &*snapshot_bytes(&driver.registry)).unwrap();
     assert!(restored.principals().is_empty());
     add(&mut driver, "ann", 1, "proposer:do*");
     add(&mut driver, "bob", 0, "support");

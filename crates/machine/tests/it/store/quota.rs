@@ -62,7 +62,7 @@ fn above_the_quota_instances_can_finish_in_several_steps() {
 }
 
 #[test]
-fn above_the_quota_a_caller_cannot_keep_an_instance_in_a_loop() {
+fn above_the_quota_a_loop_of_proposals_takes_one_step_a_minute() {
     let mut driver = Driver::new(Limits::default());
     driver.define(&LOOP.replace("1ms", "1d"));
     driver.line("create loop/1");
@@ -76,6 +76,9 @@ fn above_the_quota_a_caller_cannot_keep_an_instance_in_a_loop() {
         assert_eq!(laps(&mut driver), expected, "as many as there are states");
     }
     assert!(driver.line("propose loop/1 again").starts_with("quota_exceeded"));
+    // A loop that counts, such as one that collects approvals, must still be able to end.
+    driver.clock_offset_ms += MINUTE_MS;
+    assert_eq!(laps(&mut driver), 1);
     assert!(driver.line("propose loop/1 !A").starts_with("A -(force)->"));
     assert!(driver.line("propose loop/1 end").starts_with("A -end->"));
 }

@@ -53,7 +53,7 @@ async fn with_saved_instances() -> (TestServer, MemoryStore) {
     (server, store)
 }
 
-/// Returns the first key that starts with `first_byte`: 3 for instances, and 7 for events.
+/// Returns the first key that starts with `first_byte`: 3 for instances, and 16 for events.
 fn first_key(store: &MemoryStore, first_byte: u8) -> Slice {
     store.range(&[first_byte], &[first_byte + 1]).next().unwrap().unwrap().0
 }
@@ -95,7 +95,7 @@ async fn a_webhook_waits_for_an_event_that_the_store_cannot_read() {
         axum::Router::new().fallback(async move |body: String| sender.send(body).unwrap());
     tokio::spawn(axum::serve(listener, receiver).into_future());
 
-    store.set_damaged_key(Some(first_key(&store, 7)));
+    store.set_damaged_key(Some(first_key(&store, 16)));
     let node = &server.service.node;
     let cluster = server.service.feed.cluster();
     let settings = WebhookSettings { url, cluster, ..WebhookSettings::default() };

@@ -41,9 +41,8 @@ max by (machine, state) (quorate_state_instances)
 max by (machine, from, event, to) (rate(quorate_transitions_total[5m]))
 ```
 
-- The counters of machines start at zero when a node starts or installs a snapshot. The node then
-  counts the entries that it replays or catches up on, so its rate has a brief peak; `min` hides it.
-  `quorate_webhook_failures_total` is replicated, and does not start again.
+- The counters of machines and webhooks are replicated, and do not start again with a node. One that
+  catches up counts the entries that it has missed, so its rate has a brief peak; `min` hides it.
 - Steps of a transaction that is rolled back do not count, nor do retries that get a cached reply.
   Requests that are refused before they reach the log are not in `quorate_rejections_total`.
 - The event is `(timeout)` for a timeout, `(after NAME)` for another timer, and `(force)` for a

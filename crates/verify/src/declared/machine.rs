@@ -24,7 +24,7 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn draw(rng: &mut Rng) -> Settings {
         let ordinary = Limits::default();
-        let limits = Limits {
+        let mut limits = Limits {
             max_rejections_per_instance: draw_limit(rng, 4, ordinary.max_rejections_per_instance),
             max_rejection_bytes_per_instance: draw_limit(
                 rng,
@@ -48,12 +48,13 @@ impl Settings {
             max_evictions: draw_limit(rng, 3, ordinary.max_evictions),
             max_units_per_group: draw_limit(rng, 100, 200),
             sweep_budget: draw_limit(rng, 1_000, ordinary.sweep_budget),
-            max_whole_context_bytes: draw_limit(rng, 32, ordinary.max_whole_context_bytes),
             skip_pointer_interval: draw_limit(rng, 8, ordinary.skip_pointer_interval),
             // A key has a few tasks, which would never outgrow the ordinary limit.
             max_tasks_in_key_record: draw_limit(rng, 4, 2),
             ..ordinary
         };
+        // The ordinary proportion. With small blocks, even the generated contexts count as large.
+        limits.max_whole_context_bytes = limits.event_block_bytes / 16;
         // Even the largest feed is so small that most runs evict events and sweep the event log.
         Settings { limits, feed_max_bytes: draw_limit(rng, 3_000, 6_000) }
     }

@@ -209,9 +209,9 @@ fn fill(cluster: &Cluster) {
 /// Flips one bit in the record of a document, or in the event of its creation. Returns the name of
 /// the file.
 fn flip_bit(cluster: &Cluster, node: usize, id: usize, is_event: bool) -> String {
-    // The first byte of a blob's key tells a block of events from an instance.
+    // The first byte of a blob's key tells the large context of an event from an instance.
     const HEADER_BYTES: usize = 38;
-    let kind = if is_event { 7 } else { 3 };
+    let kind = if is_event { 20 } else { 3 };
     let text = body_of(id);
     for path in files(&cluster.data_dir(node).join("state/blobs")) {
         // A compaction may just have removed it.
@@ -248,7 +248,6 @@ fn expect(cluster: &Cluster, node: usize, path: &str, expected: u16) -> String {
 fn a_flipped_bit_in_an_old_event_on_each_node_stops_nobody() {
     let mut cluster = start(3);
     fill(&cluster);
-    // These are in different blocks of events.
     let ids = [1, 9, 17];
     let history = |node: usize| format!("{DOCUMENTS}/{}/history", ids[node]);
     let names: Vec<String> = (0..3).map(|node| flip_bit(&cluster, node, ids[node], true)).collect();

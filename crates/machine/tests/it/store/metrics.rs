@@ -160,5 +160,8 @@ fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
     driver.line("propose m6/a go");
     let after = counters(&driver);
     assert!(after.iter().all(|line| !line.starts_with("m0")));
-    assert_eq!(after.last().unwrap(), "m6 s99 go s100 1");
+    // A count keeps its labels, so the room goes to one that is new.
+    assert!(after.iter().all(|line| !line.starts_with("m6")));
+    driver.line("propose m6/a !s0");
+    assert!(counters(&driver).contains(&"m6 s100 (force) s0 1".to_owned()));
 }

@@ -60,7 +60,7 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
     let source = format!(
         "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\nstates.A.on.go = 'A'\n\
          context.text = {{ type = 'list', items = 'string', default = ['{}'] }}",
-        "x".repeat(40_000)
+        "x".repeat(200_000)
     );
     assert_eq!(cluster.check(put_toml("/v1/machines/m", &source)).await.0, 201);
     // More lines than a group holds, so that some are waiting when others are left out.

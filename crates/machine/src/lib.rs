@@ -5,8 +5,8 @@
 //! yields a [`Reply`]. The crate is deterministic: its only clock is the timestamp of the log
 //! entry, and it reaches the disk only through a [`Store`](quorate_store::Store).
 //!
-//! Each feature is one module, which owns its keys, records, commands and queries. A module uses only
-//! those above it in this table, and `cargo xtask tidy` checks that.
+//! Each feature is one module, which owns its keys, records, commands and queries. A module uses
+//! only those above it in this table, and `cargo xtask tidy` checks that.
 //!
 //! | module | contents |
 //! |---|---|

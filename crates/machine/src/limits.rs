@@ -12,8 +12,8 @@ pub struct Limits {
     /// principal may add one only if at least as many as it already holds stay free.
     pub max_definitions: usize,
     /// The maximum memory of all compiled definitions, in bytes, as
-    /// [`Definition::footprint`](crate::Definition::footprint) counts it. Principals share it by the
-    /// same rule as the number of definitions.
+    /// [`Definition::footprint`](crate::Definition::footprint) counts it. Principals share it by
+    /// the same rule as the number of definitions.
     pub max_definitions_bytes: u64,
     /// The maximum number of principals. Further principals are refused.
     pub max_principals: usize,
@@ -26,7 +26,8 @@ pub struct Limits {
     /// reading, compression and eviction.
     pub event_block_bytes: usize,
     /// An event stores a context up to this logical size whole, in bytes, and a larger one as its
-    /// difference from an earlier one. Small contexts compress well, and then need no further lookup.
+    /// difference from an earlier one. Small contexts compress well, and then need no further
+    /// lookup.
     pub max_whole_context_bytes: usize,
     /// The maximum number of instances that one log entry adds to a new index. At least 1.
     pub max_instances_per_build_step: usize,
@@ -43,19 +44,21 @@ pub struct Limits {
     pub max_instances_per_timer_step: usize,
     /// The maximum number of instances that one command migrates. At least 1.
     pub max_instances_per_migration_step: usize,
-    /// The maximum number of failed tasks that one command resolves. It is also the most of each kind
-    /// of background work that one log entry does for a task queue, such as ending leases. At least 1.
+    /// The maximum number of failed tasks that one command resolves. It is also the most of each
+    /// kind of background work that one log entry does for a task queue, such as ending leases. At
+    /// least 1.
     pub max_tasks_per_step: usize,
     /// The work that one log entry may spend on ending attempts of tasks, and again on starting
     /// them, in the units of a [`Meter`](crate::Meter). A small task costs about 150. At least 1.
     pub task_budget: usize,
-    /// The maximum number of ready tasks that the record of their key lists. More of them save seeks,
-    /// but are copied with every change to a task of the key. At least 1.
+    /// The maximum number of ready tasks that the record of their key lists. More of them save
+    /// seeks, but are copied with every change to a task of the key. At least 1.
     pub max_tasks_in_key_record: usize,
     /// The maximum number of outcomes that an instance keeps for `invoke.stopped`. At least 1.
     pub max_stopped_tasks: usize,
     /// The number of segments that are evicted from the feed after one command, or in one timer
-    /// entry. One that has filled blocks of the event log evicts more, to make up for them. At least 1.
+    /// entry. One that has filled blocks of the event log evicts more, to make up for them. At
+    /// least 1.
     pub max_evictions: usize,
     /// The work that one timer entry spends on removing garbage from the event log, in the units
     /// of a [`Meter`](crate::Meter). An event costs about 10. At least 1.

@@ -3,9 +3,10 @@
 //! migration of instances between versions of a machine.
 //!
 //! A migration must not run when a new binary starts: the nodes of a cluster would then store
-//! different things at the same log index, and an old node could not read the snapshot of a new one.
-//! So it runs in timer entries, in bounded steps, once the cluster has reached its feature level.
-//! Commands are applied between those steps, so the release must read both forms of an entry.
+//! different things at the same log index, and an old node could not read the snapshot of a new
+//! one. So it runs in timer entries, in bounded steps, once the cluster has reached its feature
+//! level. Commands are applied between those steps, so the release must read both forms of an
+//! entry.
 
 use std::io;
 

@@ -53,8 +53,8 @@ impl MemoryStore {
         self.state().commit_error = error;
     }
 
-    /// Makes the reads of `key` fail with [`io::ErrorKind::InvalidData`] until the store is cleared,
-    /// as a flipped bit does. `None` undoes the damage.
+    /// Makes the reads of `key` fail with [`io::ErrorKind::InvalidData`] until the store is
+    /// cleared, as a flipped bit does. `None` undoes the damage.
     pub fn set_damaged_key(&self, key: Option<Slice>) {
         let mut state = self.state();
         state.damaged_key = key;

@@ -183,7 +183,8 @@ impl Database {
     /// began. Gives the reply a cursor if the budget ends first.
     ///
     /// This goes on to the newest instance, because one that changes again moves there. Only the
-    /// budget limits a step, so that the walk is faster than the writers that it has to catch up to.
+    /// budget limits a step, so that the walk is faster than the writers that it has to catch up
+    /// to.
     fn count_skipped(
         &self,
         bulk: &BulkCommand,

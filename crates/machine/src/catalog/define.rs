@@ -126,8 +126,8 @@ impl Catalog {
         self.check_room(definition, author, limits)
     }
 
-    /// A principal may not come to hold more than is free now, so whatever it does, about as much as
-    /// it holds remains for the others.
+    /// A principal may not come to hold more than is free now, so whatever it does, about as much
+    /// as it holds remains for the others.
     fn check_room(
         &self,
         definition: &Definition,

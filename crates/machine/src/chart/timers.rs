@@ -138,8 +138,8 @@ pub(crate) struct Migrating<'a> {
     pub(crate) assigns: bool,
 }
 
-/// Returns the timers of an instance that migrates to `eval.state` of `new`. `rename` translates the
-/// path of an old state.
+/// Returns the timers of an instance that migrates to `eval.state` of `new`. `rename` translates
+/// the path of an old state.
 ///
 /// A timer continues the old one with the same name in the corresponding state: it keeps its start,
 /// or stays spent, but the new version decides how long it lasts. Other timers start now, and so

@@ -10,7 +10,8 @@ use super::reason::{FieldSource, Reason};
 /// An error that a handler raised.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HandlerError {
-    /// What the guards of `onError` tell errors apart by. At most [`MAX_CODE_BYTES`](crate::task::MAX_CODE_BYTES).
+    /// What the guards of `onError` tell errors apart by. At most
+    /// [`MAX_CODE_BYTES`](crate::task::MAX_CODE_BYTES).
     pub code: String,
     /// At most [`MAX_MESSAGE_BYTES`](crate::task::MAX_MESSAGE_BYTES).
     pub message: String,

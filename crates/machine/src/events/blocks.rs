@@ -1,7 +1,7 @@
 //! Packs events into numbered blocks.
 //!
-//! Events are appended to the open block, which is part of the metadata. A full block becomes one value
-//! in the table, so the store writes it once and compresses it as a whole.
+//! Events are appended to the open block, which is part of the metadata. A full block becomes one
+//! value in the table, so the store writes it once and compresses it as a whole.
 //!
 //! ```text
 //! block = (ordinal:u16 length:u32 event)*

@@ -5,8 +5,8 @@
 //! it. Each event refers to the base directly, so reading one takes a single further lookup.
 //!
 //! The differences grow as more fields change. Once those since a base add up to its size, the next
-//! event gets a new base. That event also *releases* the old base: when retention removes the event,
-//! no earlier one of the instance is needed any more, so the old base is deleted with it.
+//! event gets a new base. That event also *releases* the old base: when retention removes the
+//! event, no earlier one of the instance is needed any more, so the old base is deleted with it.
 
 use std::sync::Arc;
 

@@ -122,8 +122,8 @@ impl History {
         Key::new(kind::REJECTION).number(self.created.0).number(number)
     }
 
-    /// Accounts for a new event of this size, and drops the oldest ones beyond `limit`. Returns about
-    /// how many bytes those had.
+    /// Accounts for a new event of this size, and drops the oldest ones beyond `limit`. Returns
+    /// about how many bytes those had.
     fn push(&mut self, revision: u64, bytes: u64, limit: Option<u64>) -> u64 {
         let kept = revision - self.oldest_revision;
         let excess = limit.map_or(0, |limit| (kept + 1).saturating_sub(limit));
@@ -192,8 +192,8 @@ impl EventLog {
         }
     }
 
-    /// Fills a page with the records of a history, and returns the size of their data. The range must
-    /// not start before the oldest revision.
+    /// Fills a page with the records of a history, and returns the size of their data. The range
+    /// must not start before the oldest revision.
     pub(crate) fn read_history(
         &self,
         storage: &Storage,
@@ -234,7 +234,8 @@ impl EventLog {
         bytes
     }
 
-    /// Reads the encoded events from the next skip pointer back to the revision `from`, newest first.
+    /// Reads the encoded events from the next skip pointer back to the revision `from`, newest
+    /// first.
     fn read_run(&self, storage: &Storage, history: &History, from: u64, last: u64) -> Vec<Slice> {
         let through = from.next_multiple_of(storage.limits.skip_pointer_interval).min(last);
         let mut id = history.last;

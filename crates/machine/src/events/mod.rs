@@ -14,8 +14,8 @@
 //! | `retention` | evicts from the feed, and removes garbage from the log | |
 //! | `epochs`, `time_resets` | keep positions and times meaningful after a restore | |
 //!
-//! In keys, an instance is given by the event that created it, which tells it from earlier instances
-//! with the same id.
+//! In keys, an instance is given by the event that created it, which tells it from earlier
+//! instances with the same id.
 
 mod blocks;
 mod context;

@@ -15,7 +15,8 @@ use crate::storage::Storage;
 
 /// The most bytes of the event log that one query looks at.
 const MAX_FEED_SCAN_BYTES: usize = 8 << 20;
-/// The most blocks that a query for the newest events looks at. Retention can leave them almost empty.
+/// The most blocks that a query for the newest events looks at. Retention can leave them almost
+/// empty.
 const MAX_TAIL_BLOCKS: usize = 1_024;
 /// The memory of an event without its id, data and context.
 const EVENT_BYTES: usize = 400;
@@ -133,8 +134,8 @@ impl<'a> FeedReader<'a> {
         Ok(FeedPage { events, through })
     }
 
-    /// Returns the newest `limit` events that match the filter and whose machine `is_visible`, newest
-    /// first.
+    /// Returns the newest `limit` events that match the filter and whose machine `is_visible`,
+    /// newest first.
     pub(crate) fn newest(
         self,
         filter: &EventFilter,

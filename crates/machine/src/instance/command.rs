@@ -18,7 +18,8 @@ pub struct ProposeCommand {
     pub id: String,
     /// The requested change of the instance: either an event or a target state.
     pub trigger: Trigger,
-    /// A JSON object of at most [`MAX_DATA_BYTES`](crate::MAX_DATA_BYTES) bytes, kept in the history.
+    /// A JSON object of at most [`MAX_DATA_BYTES`](crate::MAX_DATA_BYTES) bytes, kept in the
+    /// history.
     pub data: Option<String>,
     /// A precondition. If it does not hold, the proposal is rejected with `conflict`.
     #[serde(with = "ExpectDef")]
@@ -31,7 +32,8 @@ pub struct ProposeCommand {
     pub create: Option<String>,
 }
 
-/// The stored form of a precondition. Its JSON leaves out fields, which a format without names cannot.
+/// The stored form of a precondition. Its JSON leaves out fields, which a format without names
+/// cannot.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Expect")]
 struct ExpectDef {
@@ -43,7 +45,8 @@ struct ExpectDef {
 impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a
     /// target state, or neither, if it combines `force` with an event or with data, or if it has a
-    /// `context` without `create`. The original time is for [`Command::proposal`](crate::Command::proposal).
+    /// `context` without `create`. The original time is for
+    /// [`Command::proposal`](crate::Command::proposal).
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
         let Propose { event, to, force, data, expect, create, context, original_time_ms: _ } =
             propose;

@@ -43,8 +43,8 @@ struct VersionCounts {
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Occupants {
     pub(crate) count: u64,
-    /// For a leaf: none of them entered it before this event. A search across many versions need not
-    /// read their index before it gets there.
+    /// For a leaf: none of them entered it before this event. A search across many versions need
+    /// not read their index before it gets there.
     pub(super) oldest: EventId,
 }
 

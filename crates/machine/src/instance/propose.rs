@@ -73,7 +73,8 @@ impl Writer<'_> {
         })
     }
 
-    /// Computes the state, context and timers of a new instance, and checks that there is room for it.
+    /// Computes the state, context and timers of a new instance, and checks that there is room for
+    /// it.
     fn initialize(
         &self,
         definition: &Definition,

@@ -4,9 +4,9 @@
 //! files, which depend on compression and on when a node compacts.
 //!
 //! Above the quota, nothing new may begin, but what exists may end. Callers cannot create instances
-//! or definitions. An instance can still take as many steps as its definition has states. After that
-//! it must be going round in a loop, which is slowed down: callers, timers and tasks each take one
-//! step a minute. A step into a final state never waits.
+//! or definitions. An instance can still take as many steps as its definition has states. After
+//! that it must be going round in a loop, which is slowed down: callers, timers and tasks each take
+//! one step a minute. A step into a final state never waits.
 
 use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
 use serde::{Deserialize, Serialize};

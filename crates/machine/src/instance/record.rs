@@ -1,7 +1,7 @@
 //! What is stored for one instance, and how it is read.
 //!
-//! A record is decoded on every access, whether it comes from memory or from disk. So what a node has
-//! cached cannot influence a result or a metered cost.
+//! A record is decoded on every access, whether it comes from memory or from disk. So what a node
+//! has cached cannot influence a result or a metered cost.
 
 use std::sync::Arc;
 
@@ -53,8 +53,9 @@ pub(crate) struct InstanceRecord {
     /// The timestamp and the position of the last revision.
     pub(crate) changed_ms: u64,
     pub(super) position: LogPosition,
-    /// When the instance was created or took its last transition, if that differs from `changed_ms`:
-    /// because it was imported with its original time, or because a migration has followed.
+    /// When the instance was created or took its last transition, if that differs from
+    /// `changed_ms`: because it was imported with its original time, or because a migration has
+    /// followed.
     pub(super) traversed_ms: Option<u64>,
     /// The last bulk operation that has changed the instance, as the log index of its first step.
     pub(crate) bulk_operation: Option<u64>,
@@ -69,7 +70,8 @@ pub(crate) struct InstanceRecord {
     pub(crate) context: Box<[Data]>,
 }
 
-/// What the record of an instance holds for the [`Invoker`](super::Invoker). Attempts never change it.
+/// What the record of an instance holds for the [`Invoker`](super::Invoker). Attempts never change
+/// it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct InstanceTasks {
     /// The open tasks of its active states.
@@ -195,7 +197,8 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// The logical size of the instance with its history, in bytes. Open tasks count for themselves.
+    /// The logical size of the instance with its history, in bytes. Open tasks count for
+    /// themselves.
     pub(super) fn size(&self) -> u64 {
         let InstanceRecord { context, history, timers, tasks, .. } = &self.record;
         let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);

@@ -1,8 +1,8 @@
 //! The replies to commands that change one instance.
 //!
 //! They are cached for retries and hashed to compare nodes, so their encoding is part of the
-//! replicated state. That is why they are not the types of the HTTP API, which may gain fields in any
-//! release. Convert them with `From`.
+//! replicated state. That is why they are not the types of the HTTP API, which may gain fields in
+//! any release. Convert them with `From`.
 
 use quorate_api::token::Etag;
 use quorate_api::{deletion, outcome};

@@ -94,8 +94,8 @@ impl Writer<'_> {
         self.write_transition(instance, Cause::Timer(id), change, Details::default());
     }
 
-    /// Fires expired timers until the limit or the budget of an entry is reached. Later entries fire
-    /// the rest.
+    /// Fires expired timers until the limit or the budget of an entry is reached. Later entries
+    /// fire the rest.
     ///
     /// The machines take turns in the order of their names, and each gets an equal part of what is
     /// left of the entry. So a backlog in one machine delays the others by one entry at most.

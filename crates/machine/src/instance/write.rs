@@ -24,7 +24,8 @@ use crate::storage::record::to_slice;
 /// Tasks are built on instances, so this module cannot know them. The write path calls this trait
 /// instead, after each macrostep. A state that an instance only passes through starts nothing.
 pub(crate) trait Invoker {
-    /// Starts and cancels tasks after an instance has moved, and returns those that it has cancelled.
+    /// Starts and cancels tasks after an instance has moved, and returns those that it has
+    /// cancelled.
     fn follow(
         &mut self,
         db: &mut Database,
@@ -83,7 +84,8 @@ pub(crate) struct MigratingInstance {
     pub(crate) context: Box<[Data]>,
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
-    /// The outermost of the states to which the migration led that an eventless transition has left.
+    /// The outermost of the states to which the migration led that an eventless transition has
+    /// left.
     pub(crate) exited: Option<StateId>,
 }
 
@@ -163,7 +165,8 @@ impl Writer<'_> {
         let now_ms = self.entry.timestamp_ms;
         let record = &mut instance.record;
 
-        // An import can claim any time. If that is before the previous one, the duration is unknown.
+        // An import can claim any time. If that is before the previous one, the duration is
+        // unknown.
         let previous_ms = record.traversed_ms.unwrap_or(record.changed_ms);
         let traversal = Traversal {
             definition: &definition,
@@ -226,7 +229,8 @@ impl Writer<'_> {
         self.revise(instance, movement, kind, Details::default());
     }
 
-    /// Deletes an instance. That hides its history; the events stay until the feed has evicted them.
+    /// Deletes an instance. That hides its history; the events stay until the feed has evicted
+    /// them.
     pub(crate) fn write_deletion(&mut self, mut instance: Instance<'_>, mut details: Details<'_>) {
         self.meter.charge(WRITE_COST + instance.index_cost());
         details.tasks = self.invoker.cancel_all(self.db, &mut instance, self.meter);
@@ -247,7 +251,8 @@ impl Writer<'_> {
         self.db.statistics.count_traversal(machine, traversal, &self.db.storage.limits);
     }
 
-    /// Gives a changed instance its next revision: updates its tasks, appends the event, and saves it.
+    /// Gives a changed instance its next revision: updates its tasks, appends the event, and saves
+    /// it.
     fn revise(
         &mut self,
         instance: &mut Instance<'_>,

@@ -43,8 +43,8 @@ impl<'a> Chain<'a> {
     }
 
     /// Returns the definitions through which an instance migrates from `version` to the newest
-    /// version. From a version `v`, the chain jumps to the newest definition with `migrate.from = v`.
-    /// If there is none, it continues with the next higher version.
+    /// version. From a version `v`, the chain jumps to the newest definition with `migrate.from =
+    /// v`. If there is none, it continues with the next higher version.
     fn after(&self, mut version: u64) -> impl Iterator<Item = &'a Definition> {
         std::iter::from_fn(move || {
             let lowest = self.shortcuts.get(&version).copied().or(version.checked_add(1))?;
@@ -87,8 +87,8 @@ impl<'a> Chain<'a> {
         meter: &Meter,
     ) -> Result<MigratingInstance, Reason> {
         let record = &instance.record;
-        // The chain has a budget of its own, so that an instance does not fail because of its position
-        // in the batch.
+        // The chain has a budget of its own, so that an instance does not fail because of its
+        // position in the batch.
         let own = Meter::default();
         let fixed = Circumstances {
             id: instance.id,
@@ -175,8 +175,8 @@ impl Circumstances<'_> {
         Ok(MigratingInstance { state, context, ended_ms, timers, exited: None })
     }
 
-    /// Takes the `always` and `onDone` transitions that are enabled after a migration. Without them,
-    /// an instance could be left in a state that only chooses the next one.
+    /// Takes the `always` and `onDone` transitions that are enabled after a migration. Without
+    /// them, an instance could be left in a state that only chooses the next one.
     fn settle(
         &self,
         definition: &Definition,

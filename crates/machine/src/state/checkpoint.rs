@@ -1,4 +1,5 @@
-//! Saves the metadata of all features into the table for checkpoints and snapshots, and loads it again.
+//! Saves the metadata of all features into the table for checkpoints and snapshots, and loads it
+//! again.
 //!
 //! ```text
 //! snapshot = "QREG" format:u8 table definitions:u64 instances:u64 "QREG"

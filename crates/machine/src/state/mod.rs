@@ -1,5 +1,5 @@
-//! The whole replicated state, and the [`StateMachine`](quorate_replica::state_machine::StateMachine)
-//! that changes it.
+//! The whole replicated state, and the
+//! [`StateMachine`](quorate_replica::state_machine::StateMachine) that changes it.
 //!
 //! | file | contents |
 //! |---|---|

@@ -275,7 +275,8 @@ impl StateMachine for Registry {
             observer.before();
         }
         self.begin(entry);
-        // Each command has a meter of its own, so its reply does not depend on its place in a group.
+        // Each command has a meter of its own, so its reply does not depend on its place in a
+        // group.
         let meter = Meter::default();
         let is_fully_metered = is_fully_metered(&command);
         let reply = self.dispatch(entry, command, &meter);

@@ -1,8 +1,8 @@
 //! A histogram of durations with a bounded relative error.
 //!
-//! The buckets are those of [HdrHistogram](https://hdrhistogram.github.io/HdrHistogram/): each power
-//! of two is divided into 32 equal parts. Its libraries allocate every bucket and use floating
-//! point, whereas this is replicated, stored, and mostly empty.
+//! The buckets are those of [HdrHistogram](https://hdrhistogram.github.io/HdrHistogram/): each
+//! power of two is divided into 32 equal parts. Its libraries allocate every bucket and use
+//! floating point, whereas this is replicated, stored, and mostly empty.
 
 use serde::{Deserialize, Serialize};
 

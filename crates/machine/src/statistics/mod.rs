@@ -1,13 +1,13 @@
-//! What has happened in each machine: how often each edge was taken and after how long (ADR 64), and
-//! how often commands were rejected and timers have failed. Both the statistics of a machine and the
-//! metrics of a node are read from here.
+//! What has happened in each machine: how often each edge was taken and after how long (ADR 64),
+//! and how often commands were rejected and timers have failed. Both the statistics of a machine
+//! and the metrics of a node are read from here.
 //!
 //! | key | value |
 //! |---|---|
 //! | `STATISTICS` machine | the statistics of that machine |
 //!
-//! Statistics are replicated, but never influence a reply, a metered cost or the quota. They stay in
-//! memory, and a checkpoint saves those of the machines that have changed.
+//! Statistics are replicated, but never influence a reply, a metered cost or the quota. They stay
+//! in memory, and a checkpoint saves those of the machines that have changed.
 
 mod histogram;
 mod machine;

@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 use self::key::Key;
 use crate::limits::Limits;
 
-/// An ordered map for metadata. A clone takes constant time, and a later change copies only the path
-/// to one entry. So views and savepoints cost the same however many machines there are.
+/// An ordered map for metadata. A clone takes constant time, and a later change copies only the
+/// path to one entry. So views and savepoints cost the same however many machines there are.
 pub(crate) type SharedMap<K, V> = rpds::RedBlackTreeMapSync<K, V>;
 
 /// The set that corresponds to [`SharedMap`].

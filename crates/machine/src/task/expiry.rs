@@ -1,8 +1,8 @@
-//! The background work of a queue: leases end, delays pass, starts leave the window of the rate, and
-//! keys are checked against changed limits.
+//! The background work of a queue: leases end, delays pass, starts leave the window of the rate,
+//! and keys are checked against changed limits.
 //!
-//! Timer entries do it in bounded steps. A poll does a step for its own queues first, so that a busy
-//! worker does not depend on how punctual they are.
+//! Timer entries do it in bounded steps. A poll does a step for its own queues first, so that a
+//! busy worker does not depend on how punctual they are.
 
 use quorate_api::task::TaskStatus;
 use quorate_definition::meter::Meter;

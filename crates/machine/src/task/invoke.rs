@@ -217,8 +217,8 @@ impl Invoker for Tasks {
 }
 
 impl TaskWriter<'_> {
-    /// Makes the tasks of an instance match the states that it has just come to rest in, and returns
-    /// those that it cancels. The caller must then write the instance.
+    /// Makes the tasks of an instance match the states that it has just come to rest in, and
+    /// returns those that it cancels. The caller must then write the instance.
     fn update_tasks(
         &mut self,
         entry: &Context,

@@ -87,7 +87,8 @@ use crate::error::{Applied, Rejected};
 pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
 use crate::instance::{Committed, Database, Writer};
 
-/// A piece of work that the registry picks by itself, for a [`StateObserver`](crate::StateObserver).
+/// A piece of work that the registry picks by itself, for a
+/// [`StateObserver`](crate::StateObserver).
 ///
 /// The rules of tasks leave open how many of these an entry does, and partly in which order. The
 /// simulator's model follows the steps, and checks that each is allowed and that none is starved.

@@ -63,8 +63,9 @@ impl TaskWriter<'_> {
         let queues = names.map(|name| self.tasks.find(target.machine, name));
         let queues = queues.collect::<Result<BTreeSet<QueueId>, Reason>>()?;
 
-        // A poll for one key bypasses the rotation, and one with reports also bypasses the polls that
-        // wait. It must leave them a place, and those that it frees, or their keys would starve.
+        // A poll for one key bypasses the rotation, and one with reports also bypasses the polls
+        // that wait. It must leave them a place, and those that it frees, or their keys would
+        // starve.
         let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
         let allowance = |id: QueueId| {
             let free_places = self.tasks.queue(id).free_places();

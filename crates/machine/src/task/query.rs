@@ -38,7 +38,8 @@ const LISTED_STATUSES: [TaskStatus; 5] = [
 pub struct TaskChanges {
     /// Changes whenever the result of [`View::startable_tasks`](crate::View::startable_tasks) may.
     pub queues: u64,
-    /// Changes whenever the result of [`View::cancelled_leases`](crate::View::cancelled_leases) may.
+    /// Changes whenever the result of [`View::cancelled_leases`](crate::View::cancelled_leases)
+    /// may.
     pub cancellations: u64,
 }
 

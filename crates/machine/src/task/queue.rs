@@ -37,8 +37,8 @@ pub(crate) struct Tasks {
     now_ms: u64,
     /// How far `now_ms` is ahead of log time.
     offset_ms: u64,
-    /// The machines and ids of the instances for which the current command has made `invoke.stopped`
-    /// due. It is empty between commands.
+    /// The machines and ids of the instances for which the current command has made
+    /// `invoke.stopped` due. It is empty between commands.
     #[serde(skip)]
     pub(super) newly_stopped: Vec<(Arc<str>, String)>,
 }

@@ -33,7 +33,8 @@ impl<'a> Ending<'a> {
     fn effect(self) -> Effect {
         match self {
             Ending::Completed(_) => Effect::Completed,
-            // With this code, a client says that the handler succeeded but its output cannot be sent.
+            // With this code, a client says that the handler succeeded but its output cannot be
+            // sent.
             Ending::Failed { failure, .. } if failure.code() == error_code::OUTPUT_INVALID => {
                 Effect::Completed
             }

@@ -1,9 +1,9 @@
 //! Decides which task starts next: round robin over the keys, within each priority.
 //!
-//! Each key has its own sorted list of ready tasks. The *rotation* of a queue has one entry for each
-//! key that may start a task now, sorted by the priority of that task and then by the key's turn.
-//! A start moves the key to the back. A key that a limit holds up is not in the rotation, so a poll
-//! reads only the front of it, however many keys and tasks wait.
+//! Each key has its own sorted list of ready tasks. The *rotation* of a queue has one entry for
+//! each key that may start a task now, sorted by the priority of that task and then by the key's
+//! turn. A start moves the key to the back. A key that a limit holds up is not in the rotation, so
+//! a poll reads only the front of it, however many keys and tasks wait.
 //!
 //! A seek in the table costs more than all else in a start, and with many keys every start would
 //! need one. So the record of a key holds the front of its list, and only the rest has `READY`

@@ -1,8 +1,8 @@
 //! The event `invoke.stopped`, which tells an instance what became of its cancelled tasks.
 //!
-//! Once it can be delivered, it is due like a timer of the instance, and is in the same index. So it
-//! survives any crash, precedes any later command, and a loop through it is slowed like one through
-//! timers. The entry that makes it due also delivers it, as far as its budget goes.
+//! Once it can be delivered, it is due like a timer of the instance, and is in the same index. So
+//! it survives any crash, precedes any later command, and a loop through it is slowed like one
+//! through timers. The entry that makes it due also delivers it, as far as its budget goes.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The only functions that write a task. They keep its indexes, the counts of its queue and its key,
-//! and the quota consistent.
+//! The only functions that write a task. They keep its indexes, the counts of its queue and its
+//! key, and the quota consistent.
 
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;

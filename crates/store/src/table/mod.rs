@@ -144,8 +144,8 @@ impl Table {
         self.tuning = tuning;
     }
 
-    /// Cuts the table off from its store. A read that needs more than what is in memory then fails with
-    /// [`io::ErrorKind::WouldBlock`]. Use this on a [view](Self::view).
+    /// Cuts the table off from its store. A read that needs more than what is in memory then fails
+    /// with [`io::ErrorKind::WouldBlock`]. Use this on a [view](Self::view).
     pub fn set_nonblocking(&mut self) {
         if !matches!(self.base, Base::Nothing) {
             self.base = Base::Pinned(Arc::new(WouldBlock));

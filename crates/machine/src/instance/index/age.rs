@@ -45,8 +45,8 @@ pub(super) fn update(storage: &mut Storage, counts: &mut Counts, change: &Reinde
 }
 
 impl Database {
-    /// Iterates over the instances in `leaves`, starting with the one that has been in its state for
-    /// the longest time. With `after`, starts after the instance that entered with that event.
+    /// Iterates over the instances in `leaves`, starting with the one that has been in its state
+    /// for the longest time. With `after`, starts after the instance that entered with that event.
     pub(crate) fn by_age<'a>(
         &'a self,
         population: Population<'a>,

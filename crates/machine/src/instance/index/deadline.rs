@@ -1,9 +1,9 @@
 //! The instances of each machine, in the order in which their timers are due.
 //!
-//! The node asks for the earliest deadline after every batch of entries. To answer without a seek for
-//! each machine, a cache has a lower bound for each. Deleting the earliest deadline of a machine only
-//! marks its bound as inexact, and the seek follows when the answer depends on it. The cache is local
-//! to a node, and changes no result.
+//! The node asks for the earliest deadline after every batch of entries. To answer without a seek
+//! for each machine, a cache has a lower bound for each. Deleting the earliest deadline of a
+//! machine only marks its bound as inexact, and the seek follows when the answer depends on it. The
+//! cache is local to a node, and changes no result.
 
 #![expect(
     clippy::disallowed_types,
@@ -23,8 +23,8 @@ use crate::storage::{SharedMap, SharedSet, Storage};
 
 /// Lower bounds for the deadlines of all machines that may have one.
 ///
-/// Queries through `&self` tighten them. The lock is never contended; unlike a `RefCell`, it lets threads
-/// share a view.
+/// Queries through `&self` tighten them. The lock is never contended; unlike a `RefCell`, it lets
+/// threads share a view.
 #[derive(Debug, Default)]
 pub(in crate::instance) struct DeadlineCache(Mutex<Bounds>);
 

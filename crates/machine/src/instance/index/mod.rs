@@ -53,7 +53,8 @@ impl<'a> Indexed<'a> {
     }
 }
 
-/// A change to the index entries of one instance. `None` stands for an instance that does not exist.
+/// A change to the index entries of one instance. `None` stands for an instance that does not
+/// exist.
 #[derive(Copy, Clone)]
 struct Reindexing<'a> {
     machine: MachineId,

@@ -1,5 +1,5 @@
-//! The entries for one list of `indexes`: how a change to an instance changes them, and how they are
-//! searched.
+//! The entries for one list of `indexes`: how a change to an instance changes them, and how they
+//! are searched.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

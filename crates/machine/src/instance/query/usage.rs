@@ -1,5 +1,5 @@
-//! The instances in each state and the age of the oldest, for metrics and statistics. The work of these
-//! queries is bounded, whatever users define.
+//! The instances in each state and the age of the oldest, for metrics and statistics. The work of
+//! these queries is bounded, whatever users define.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -29,9 +29,10 @@ impl View {
     /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if
     /// `Filter::before_ms` is set. If more instances may follow, also returns the value of `after`
     /// for the next page. A page may be shorter than `limit`, because one call scans at most
-    /// [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they are large, the condition is expensive or the
-    /// order is by age. In id order, an equality on an indexed field limits the scan to the
-    /// instances that satisfy it. So does a prefix, in age order only if few ids have it.
+    /// [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they are large, the
+    /// condition is expensive or the order is by age. In id order, an equality on an indexed field
+    /// limits the scan to the instances that satisfy it. So does a prefix, in age order only if few
+    /// ids have it.
     ///
     /// # Errors
     /// If the machine or the state does not exist, the condition is not valid, or the store fails.

@@ -48,8 +48,8 @@ impl View {
     /// Returns a view of the same state that never reads the disk. A query that would have to fails
     /// with a [`QueryError::Storage`] of the kind [`WouldBlock`](std::io::ErrorKind::WouldBlock).
     ///
-    /// Recently changed instances are in memory. With this, an async task can try to read one without
-    /// the detour through another thread.
+    /// Recently changed instances are in memory. With this, an async task can try to read one
+    /// without the detour through another thread.
     ///
     /// ```
     /// let view = quorate_machine::Registry::new().view();

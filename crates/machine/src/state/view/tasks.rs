@@ -102,8 +102,8 @@ impl View {
         self.task_reader().list_tasks(machine, task, status, limit, cursor)
     }
 
-    /// Returns the queues of a machine, sorted by name. `workers` is 0, because workers are not part
-    /// of the replicated state. Empty queues that no instance can use any more are left out.
+    /// Returns the queues of a machine, sorted by name. `workers` is 0, because workers are not
+    /// part of the replicated state. Empty queues that no instance can use any more are left out.
     ///
     /// # Errors
     /// If the machine does not exist, or the store fails.

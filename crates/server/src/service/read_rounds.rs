@@ -1,9 +1,9 @@
 //! Lets concurrent linearizable reads share one view of the state.
 //!
 //! Each read through the node costs a message to its event loop, one to the thread that applies
-//! commands, and a view. The requests that arrive while one such *round* is under way therefore wait,
-//! and share the next. A request never joins a round that has begun, because that could miss a write
-//! that was acknowledged before the request arrived (Raft thesis, section 6.4).
+//! commands, and a view. The requests that arrive while one such *round* is under way therefore
+//! wait, and share the next. A request never joins a round that has begun, because that could miss
+//! a write that was acknowledged before the request arrived (Raft thesis, section 6.4).
 
 use std::sync::Arc;
 use std::time::Duration;

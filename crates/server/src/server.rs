@@ -18,7 +18,7 @@ use crate::auth::observed_registry;
 use crate::config::{ConfigError, ServerConfig};
 use crate::discovery;
 use crate::feed::WebhookSender;
-use crate::middleware::{self, AllowedHosts};
+use crate::middleware::{AllowedHosts, App};
 use crate::net::accept::Acceptor;
 use crate::net::connection_limit::connection_capacity;
 use crate::service::{ApplyTime, Service, TaskObserver};
@@ -143,9 +143,9 @@ pub(crate) fn start(
 
         let service = Service::start(node, principals, apply_time, task_observer, &config);
         spawn_background_tasks(&service, &config, tls.as_ref());
-        let router = middleware::router(&service, AllowedHosts::new(&config)).await;
+        let app = App::new(&service, AllowedHosts::new(&config)).await;
         let connections = TaskTracker::new();
-        let acceptor = tokio::spawn(Acceptor::new(service.clone(), router, tls).run(
+        let acceptor = tokio::spawn(Acceptor::new(service.clone(), app, tls).run(
             api,
             max_connections,
             connections.clone(),

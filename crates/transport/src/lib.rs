@@ -4,7 +4,7 @@
 //! a reconnect. A frame that arrives is intact and comes from the node identified in the handshake.
 //! Raft needs no more.
 //!
-//! Each node opens two connections to each peer, one per [`Lane`]. It sends only on connections it
+//! Each node opens two connections to each peer, one per [`ConnectionClass`]. It sends only on connections it
 //! opened and receives only on connections it accepted, so simultaneous connects never conflict.
 //!
 //! The crate treats frame bodies as opaque. The caller supplies peer addresses and decides which
@@ -28,7 +28,7 @@ pub use error::{
 pub use frame::{FRAME_HEADER_BYTES, Frame, FrameReader, MAX_WIRE_VERSION, MIN_WIRE_VERSION};
 pub use handshake::bootstrap::SharedBootstrap;
 pub use handshake::endpoint::{Direction, Endpoint, Identity, PeerError, StorageIdentity};
-pub use handshake::message::{HandshakeAck, HandshakeResponse, Hello, Lane};
+pub use handshake::message::{ConnectionClass, HandshakeAck, HandshakeResponse, Hello};
 pub use link::{Link, LinkEvent, LinkStatus};
 pub use listener::{Inbound, InboundStatus, InboxPermit, Listener, ListenerHandle};
 pub use socket::bind_listener;

@@ -108,7 +108,13 @@ impl std::error::Error for PositionError {}
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Position { epoch, log: LogPosition { index, sub } } = self;
-        write!(f, "{epoch:016x}-{index}.{sub}")
+        // Every response has a position in its etag, and `write!` takes three times as long.
+        let mut digits = [b'-'; 17];
+        hex::encode_to_slice(epoch.to_be_bytes(), &mut digits[..16]).map_err(|_| fmt::Error)?;
+        f.write_str(str::from_utf8(&digits).map_err(|_| fmt::Error)?)?;
+        f.write_str(itoa::Buffer::new().format(*index))?;
+        f.write_str(".")?;
+        f.write_str(itoa::Buffer::new().format(*sub))
     }
 }
 

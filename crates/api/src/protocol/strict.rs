@@ -3,7 +3,6 @@
 //! data, so such JSON is refused.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::fmt;
 
 /// serde_json gives object keys with this prefix a special meaning when its feature `raw_value` or
@@ -45,42 +44,51 @@ pub fn json_error_message(error: &serde_json::Error) -> String {
 /// depth.
 ///
 /// # Errors
-/// The first duplicate key or the first such number.
+/// The first such number or duplicate key. Duplicates are found at the end of their object.
 pub fn check_json(text: &str) -> Result<(), JsonError> {
-    let mut open: Vec<Level<'_>> = Vec::new();
+    let mut open: Vec<Level<'_>> = Vec::with_capacity(8);
+    // The keys of all open objects, outermost first.
+    let mut keys: Vec<Cow<'_, str>> = Vec::with_capacity(16);
     let mut at = 0;
     while let Some(byte) = text.as_bytes().get(at) {
         match byte {
             b'{' | b'[' => {
-                open.push(Level { is_object: *byte == b'{', ..Level::default() });
+                let is_object = *byte == b'{';
+                open.push(Level { is_object, key: None, first_key: keys.len(), position: 0 });
                 at += 1;
             }
             b'}' | b']' => {
+                if let Some(level) = open.last_mut() {
+                    level.key = find_duplicate(&mut keys[level.first_key..]);
+                    if level.key.is_some() {
+                        let message = "duplicate key; send each key only once".to_owned();
+                        return Err(JsonError { path: path(&open), message });
+                    }
+                    keys.truncate(level.first_key);
+                }
                 open.pop();
                 at += 1;
             }
             b',' => {
                 if let Some(level) = open.last_mut() {
-                    (level.place, level.has_key) = (level.place + 1, false);
+                    level.position += 1;
+                    level.key = None;
                 }
                 at += 1;
             }
             b'"' => {
-                let end = at + string_len(&text[at..]);
+                let (len, has_escapes) = scan_string(&text[at..]);
+                let end = at + len;
                 if let Some(level) =
-                    open.last_mut().filter(|level| level.is_object && !level.has_key)
+                    open.last_mut().filter(|level| level.is_object && level.key.is_none())
                 {
-                    let key = unquoted(&text[at..end]);
-                    level.has_key = true;
-                    level.key.clone_from(&key);
+                    let key = unquoted(&text[at..end], has_escapes);
+                    level.key = Some(key.clone());
                     if key.starts_with(RESERVED_KEY_PREFIX) {
                         let message = "this key is reserved".to_owned();
                         return Err(JsonError { path: path(&open), message });
                     }
-                    if !level.keys.insert(key) {
-                        let message = "duplicate key; send each key only once".to_owned();
-                        return Err(JsonError { path: path(&open), message });
-                    }
+                    keys.push(key);
                 }
                 at = end;
             }
@@ -103,50 +111,58 @@ pub fn check_json(text: &str) -> Result<(), JsonError> {
 }
 
 /// A JSON object or array whose closing bracket the scan has not reached yet.
-#[derive(Default)]
 struct Level<'a> {
     is_object: bool,
-    /// In a JSON object: true after a key was read, until the next comma. While it is true, a
-    /// string is a value and not a key.
-    has_key: bool,
-    key: Cow<'a, str>,
-    keys: BTreeSet<Cow<'a, str>>,
-    /// The position of the current element in the JSON array or object, from 0.
-    place: usize,
+    /// The key of the current member of an object. If there is none yet, the next string is it.
+    key: Option<Cow<'a, str>>,
+    /// Where the keys of this object start in the list of all keys.
+    first_key: usize,
+    /// The position of the current element, from 0.
+    position: usize,
+}
+
+fn find_duplicate<'a>(keys: &mut [Cow<'a, str>]) -> Option<Cow<'a, str>> {
+    // Any order puts equal keys next to each other, and lengths are the cheapest to compare.
+    keys.sort_unstable_by(|a, b| a.len().cmp(&b.len()).then_with(|| a.cmp(b)));
+    keys.windows(2).find(|pair| pair[0] == pair[1]).map(|pair| pair[0].clone())
 }
 
 /// The content of a JSON string. It is copied only if it has escape sequences.
-fn unquoted(string: &str) -> Cow<'_, str> {
-    match string.bytes().any(|byte| byte == b'\\') {
-        true => Cow::Owned(serde_json::from_str(string).unwrap_or_default()),
-        false => Cow::Borrowed(string.trim_matches('"')),
+fn unquoted(string: &str, has_escapes: bool) -> Cow<'_, str> {
+    if has_escapes {
+        return Cow::Owned(serde_json::from_str(string).unwrap_or_default());
     }
+    Cow::Borrowed(string.get(1..string.len() - 1).unwrap_or_default())
 }
 
-/// The length of the string at the start of the text, with its quotes.
-fn string_len(text: &str) -> usize {
-    let (bytes, mut at) = (text.as_bytes(), 1);
+/// Returns the length of the string at the start of the text, with its quotes, and whether it has
+/// escape sequences.
+fn scan_string(text: &str) -> (usize, bool) {
+    let bytes = text.as_bytes();
+    let mut at = 1;
+    let mut has_escapes = false;
     while let Some(offset) = bytes.get(at..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
         at += offset;
         if bytes[at] == b'"' {
-            return at + 1;
+            return (at + 1, has_escapes);
         }
+        has_escapes = true;
         at += 2;
     }
-    text.len()
+    (text.len(), has_escapes)
 }
 
 fn path(open: &[Level<'_>]) -> String {
     let mut path = String::new();
     for level in open {
         if !level.is_object {
-            path.push_str(&format!("[{}]", level.place));
+            path.push_str(&format!("[{}]", level.position));
             continue;
         }
         if !path.is_empty() {
             path.push('.');
         }
-        path.push_str(&level.key);
+        path.push_str(level.key.as_deref().unwrap_or_default());
     }
     if path.is_empty() { "the document".to_owned() } else { path }
 }

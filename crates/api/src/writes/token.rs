@@ -139,7 +139,8 @@ pub struct Etag(pub Position);
 
 impl fmt::Display for Etag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "e-{}", self.0)
+        f.write_str("e-")?;
+        self.0.fmt(f)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::chart::{Cause, StateChange, Timers, Trigger};
 use crate::cost::WRITE_COST;
 use crate::events::{Details, EndedTask, Event, EventKind, History, NewContext};
 use crate::statistics::Traversal;
-use crate::storage::record::to_slice;
+use crate::storage::record::to_entry;
 
 /// Keeps the tasks of an instance in step with its states.
 ///
@@ -332,7 +332,7 @@ impl Database {
         self.quota.resize(std::mem::replace(&mut instance.record.bytes, bytes), bytes);
 
         let key = instance_key(instance.machine_id, instance.id);
-        let record = to_slice(&instance.record);
+        let (key, record) = to_entry(&key, &instance.record);
         meter.charge(record.len() / COPY_BYTES_PER_UNIT);
         if is_new {
             self.storage.insert(key, record);

@@ -25,6 +25,18 @@ pub(crate) fn to_slice(record: &impl Serialize) -> Slice {
     Slice::new(&bytes)
 }
 
+/// Encodes a record for the table, and returns its key and its value.
+///
+/// The two share one allocation. A lookup compares the key and then reads the value, so this also
+/// saves it a cache miss.
+pub(crate) fn to_entry(key: &[u8], record: &impl Serialize) -> (Slice, Slice) {
+    let mut bytes = Vec::with_capacity(256);
+    bytes.extend_from_slice(key);
+    encode(record, &mut bytes);
+    let entry = Slice::new(&bytes);
+    (entry.slice(..key.len()), entry.slice(key.len()..))
+}
+
 /// Decodes a record, or its first fields.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> T {
     try_decode(bytes).unwrap_or_else(|error| broken_invariant(&error.to_string()))
@@ -35,7 +47,7 @@ pub(crate) fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> postcard::R
     T::deserialize(&mut postcard::Deserializer::from_flavor(source))
 }
 
-/// Writes the short varints, which most fields are, without a call to `memcpy` for each.
+/// Writes the varints of one byte, which most fields are, without a call to `memcpy` for each.
 struct Append<'a>(&'a mut Vec<u8>);
 
 impl ser_flavors::Flavor for Append<'_> {
@@ -49,10 +61,9 @@ impl ser_flavors::Flavor for Append<'_> {
 
     #[inline]
     fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        if bytes.len() <= size_of::<u64>() {
-            bytes.iter().for_each(|byte| self.0.push(*byte));
-        } else {
-            self.0.extend_from_slice(bytes);
+        match bytes {
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
         }
         Ok(())
     }

@@ -314,11 +314,14 @@ impl TaskReader<'_> {
     /// Describes the tasks of an instance's active states, and then its cancelling ones.
     pub(crate) fn tasks_of_instance(&self, record: &InstanceRecord) -> Vec<api::Task> {
         let meter = &Meter::default();
+        let mut numbers: Vec<u64> = record.tasks.numbers().collect();
         let len = record.tasks.stopping.cancelling.min(MAX_CANCELLING_SHOWN);
-        let cancelling =
-            self.db.storage.scan(&keys::by_instance(record.history.created())).take(len);
-        let numbers = record.tasks.numbers().chain(cancelling.map(|(it, _)| last_number(&it)));
-        numbers.map(|number| self.describe_task(&self.indexed_task(number, meter), meter)).collect()
+        if len > 0 {
+            let cancelling = self.db.storage.scan(&keys::by_instance(record.history.created()));
+            numbers.extend(cancelling.take(len).map(|(key, _)| last_number(&key)));
+        }
+        let describe = |number| self.describe_task(&self.indexed_task(number, meter), meter);
+        numbers.into_iter().map(describe).collect()
     }
 
     fn describe_task(&self, task: &Task, meter: &Meter) -> api::Task {

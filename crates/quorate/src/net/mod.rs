@@ -13,7 +13,7 @@ use quorate_raft::types::{ClusterId, GroupId};
 use quorate_replica::input::Input;
 use quorate_replica::wire;
 use quorate_transport::{
-    Endpoint, Inbound, Lane, Link, LinkEvent, Listener, ListenerHandle, SharedBootstrap,
+    ConnectionClass, Endpoint, Inbound, Link, LinkEvent, Listener, ListenerHandle, SharedBootstrap,
     TransportConfig,
 };
 use tokio::runtime::Handle;
@@ -56,13 +56,13 @@ impl Network {
         let connect: Box<Connect> = {
             let (endpoint, inbox, tasks, links) =
                 (Arc::clone(&endpoint), inbox.clone(), tasks.clone(), links.clone());
-            Box::new(move |peer, lane, address, stop| {
+            Box::new(move |peer, class, address, stop| {
                 let _runtime = links.enter();
-                let to_event = move |event| link_event(lane, &event, incarnation);
+                let to_event = move |event| link_event(class, &event, incarnation);
                 Link::start(
                     Arc::clone(&endpoint),
                     peer,
-                    lane,
+                    class,
                     address,
                     inbox.clone(),
                     to_event,
@@ -135,12 +135,12 @@ fn endpoint(
 }
 
 /// Converts a link event for the event loop. Connecting or disconnecting may lose messages, so the
-/// Raft core must probe the peer. The bulk lane needs no such care: lost chunks are requested again
+/// Raft core must probe the peer. The bulk connection needs no such care: lost chunks are requested again
 /// anyway.
-fn link_event(lane: Lane, event: &LinkEvent, mac_key: u128) -> Event {
+fn link_event(class: ConnectionClass, event: &LinkEvent, mac_key: u128) -> Event {
     match *event {
         LinkEvent::Up { .. } | LinkEvent::Down { .. } | LinkEvent::Unreachable { .. }
-            if lane == Lane::Bulk =>
+            if class == ConnectionClass::Bulk =>
         {
             Event::Ignored
         }

@@ -11,14 +11,15 @@ use quorate_raft::entry::Membership;
 use quorate_raft::types::NodeId;
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
-use quorate_transport::{Frame, Lane, Link, LinkStatus, SendError};
+use quorate_transport::{ConnectionClass, Frame, Link, LinkStatus, SendError};
 use tokio_util::sync::CancellationToken;
 
 /// How long the link to a removed node stays open, so that the node can learn of its removal.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Starts a link that keeps reconnecting until its token is cancelled.
-pub(super) type Connect = dyn Fn(NodeId, Lane, String, CancellationToken) -> Link + Send + Sync;
+pub(super) type Connect =
+    dyn Fn(NodeId, ConnectionClass, String, CancellationToken) -> Link + Send + Sync;
 
 pub(crate) struct Peers {
     links: RwLock<BTreeMap<NodeId, PeerLinks>>,
@@ -122,8 +123,8 @@ impl Peers {
 
     fn open(&self, node: NodeId, address: &str, is_member: bool) -> PeerLinks {
         let stop = self.stop.child_token();
-        let connect = |lane| (self.connect)(node, lane, address.to_owned(), stop.clone());
-        let (messages, bulk) = (connect(Lane::Messages), connect(Lane::Bulk));
+        let connect = |class| (self.connect)(node, class, address.to_owned(), stop.clone());
+        let (messages, bulk) = (connect(ConnectionClass::Messages), connect(ConnectionClass::Bulk));
         PeerLinks {
             messages,
             bulk,
@@ -138,7 +139,12 @@ impl Peers {
     pub(crate) fn reconnect_bulk(&self) {
         for (node, peer) in self.write().iter_mut() {
             // Dropping the old link ends its task.
-            peer.bulk = (self.connect)(*node, Lane::Bulk, peer.address.clone(), peer.stop.clone());
+            peer.bulk = (self.connect)(
+                *node,
+                ConnectionClass::Bulk,
+                peer.address.clone(),
+                peer.stop.clone(),
+            );
         }
     }
 

@@ -320,8 +320,10 @@ impl<S: StateMachine> Applier<S> {
             if kind == CommandKind::Group {
                 let shared = CommandEnvelope { principal, actor, age_ms, ..Default::default() };
                 applier.apply_group(&body, &shared)
+            } else if applier.apply_once(&body, actor, request_id) {
+                CachedReply::Reply(applier.reply.as_slice().into())
             } else {
-                applier.apply_once(&body, actor, request_id)
+                CachedReply::Malformed
             }
         };
         let Some(request) = request_id else {
@@ -386,8 +388,13 @@ impl<S: StateMachine> Applier<S> {
                 group::put_result(&mut results, Err(ProposeError::EntryFull));
                 continue;
             }
-            let result =
-                self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() });
+            // A command without an id has nothing to do with the session table.
+            let result = if request_id.is_none() {
+                let applied = self.apply_once(&body, shared.actor.clone(), None);
+                if applied { Ok(()) } else { result::<S>(&CachedReply::Malformed, &body) }
+            } else {
+                self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() })
+            };
             group::put_result(&mut results, result.map(|()| &self.reply[..]));
             self.reply.clear();
         }
@@ -439,24 +446,24 @@ impl<S: StateMachine> Applier<S> {
         self.reply.extend_from_slice(&next_ms.to_le_bytes());
     }
 
-    /// Decodes and applies a command, unless its entry is skipped. A panic is re-raised with the
-    /// entry's name added.
+    /// Decodes and applies a command, and leaves its reply in `self.reply`. Returns false if it is
+    /// malformed or its entry is skipped. A panic is re-raised with the entry's name added.
     fn apply_once(
         &mut self,
         body: &Bytes,
         actor: Option<String>,
         request_id: Option<RequestId>,
-    ) -> CachedReply {
+    ) -> bool {
         let id = self.applied;
         if self.skipped.iter().any(|skipped| skipped.is(id, body)) {
-            return CachedReply::Malformed;
+            return false;
         }
         let applied = catch_unwind(AssertUnwindSafe(|| {
-            let Ok(command) = S::Command::decode(body) else { return CachedReply::Malformed };
+            let Ok(command) = S::Command::decode(body) else { return false };
             let context = self.context(actor, request_id);
             self.machine.apply(&context, command).encode(&mut self.reply);
             self.is_entry_full = self.machine.is_entry_full();
-            CachedReply::Reply(self.reply.as_slice().into())
+            true
         }));
         applied.unwrap_or_else(|panic| {
             let panic = unless_storage_failed(panic);

@@ -20,8 +20,8 @@ const NO_REPLY: u32 = u32::MAX;
 /// The keys of all principals.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Keys {
-    pub(crate) shares: BTreeMap<PrincipalId, Share>,
-    /// [`Share::since_ms`] for the principals that have no share.
+    pub(crate) shares: BTreeMap<PrincipalId, PrincipalKeys>,
+    /// [`PrincipalKeys::since_ms`] for the principals that have no share.
     pub(crate) since_ms: u64,
     len: usize,
     /// The bytes charged for all records.
@@ -31,7 +31,7 @@ pub(crate) struct Keys {
 
 /// The keys of one principal: a queue of records.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Share {
+pub(crate) struct PrincipalKeys {
     /// Every key that the principal logged at or after this cluster uptime is still stored.
     pub(crate) since_ms: u64,
     pub(crate) len: usize,
@@ -90,10 +90,12 @@ impl Keys {
     }
 
     /// Returns the share of a principal, and creates it if necessary.
-    pub(crate) fn share(&mut self, principal: PrincipalId) -> &mut Share {
+    pub(crate) fn share(&mut self, principal: PrincipalId) -> &mut PrincipalKeys {
         // The principal may have had a share before, which was dropped with its keys.
         let since_ms = self.since_ms;
-        self.shares.entry(principal).or_insert_with(|| Share { since_ms, ..Share::default() })
+        self.shares
+            .entry(principal)
+            .or_insert_with(|| PrincipalKeys { since_ms, ..PrincipalKeys::default() })
     }
 
     /// Appends a record. Returns false if it is older than the last one of its principal.
@@ -144,13 +146,14 @@ impl Keys {
             self.since_ms = self.since_ms.max(share.since_ms);
         }
         loop {
-            let (limit, size): (usize, fn(&Share) -> usize) = if self.len > limits.max_keys_len {
-                (limits.max_keys_len, |share| share.len)
-            } else if self.bytes > limits.max_keys_bytes && self.len > 1 {
-                (limits.max_keys_bytes, |share| share.bytes)
-            } else {
-                return;
-            };
+            let (limit, size): (usize, fn(&PrincipalKeys) -> usize) =
+                if self.len > limits.max_keys_len {
+                    (limits.max_keys_len, |share| share.len)
+                } else if self.bytes > limits.max_keys_bytes && self.len > 1 {
+                    (limits.max_keys_bytes, |share| share.bytes)
+                } else {
+                    return;
+                };
             let usages = self.shares.iter().filter_map(|(principal, share)| {
                 let oldest = (share.oldest()?.uptime_ms, principal.0);
                 Some(Usage { principal: *principal, size: size(share), oldest })
@@ -177,7 +180,7 @@ impl Keys {
     }
 }
 
-impl Share {
+impl PrincipalKeys {
     /// The encoded records, oldest first, in pieces.
     pub(crate) fn encoded(&self) -> impl Iterator<Item = &[u8]> {
         let mut offset = split(self.front).1;
@@ -258,18 +261,18 @@ fn split(position: u64) -> (u64, usize) {
 }
 
 /// Shares with equal records are equal, even if their chunks differ.
-impl PartialEq for Share {
-    fn eq(&self, other: &Share) -> bool {
+impl PartialEq for PrincipalKeys {
+    fn eq(&self, other: &PrincipalKeys) -> bool {
         self.since_ms == other.since_ms && self.encoded().flatten().eq(other.encoded().flatten())
     }
 }
 
-impl Eq for Share {}
+impl Eq for PrincipalKeys {}
 
 impl Index {
     fn entries(
         &mut self,
-        shares: &BTreeMap<PrincipalId, Share>,
+        shares: &BTreeMap<PrincipalId, PrincipalKeys>,
     ) -> &BTreeSet<(u64, PrincipalId, u64)> {
         let hasher = &self.hasher;
         self.entries.get_or_insert_with(|| {

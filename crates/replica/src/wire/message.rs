@@ -92,7 +92,7 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Whether this message uses the bulk lane, so that snapshot transfers never delay a heartbeat.
+    /// Whether this message uses the bulk connection, so that a transfer never delays a heartbeat.
     pub fn is_bulk(&self) -> bool {
         matches!(
             self,

@@ -104,11 +104,11 @@ impl Quorate for GrpcApi {
             } else {
                 Err(ApiError::out_of_memory())
             };
-            BatchLine { number, mutation, reservation }
+            BatchLine { number, mutation, reservation: Arc::new(reservation) }
         });
-        Ok(Response::new(
-            self.0.open_batch(context, BatchKind::Stream)?.run(lines).map_ok(Into::into).boxed(),
-        ))
+        let runs = self.0.open_batch(context, BatchKind::Stream)?.run(lines);
+        let runs = runs.map_ok(|run| futures_util::stream::iter(run).map(|line| Ok(line.into())));
+        Ok(Response::new(runs.try_flatten().boxed()))
     }
 
     async fn transact(&self, request: Request<pb::Transaction>) -> Reply<pb::Outcome> {

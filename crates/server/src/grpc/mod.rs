@@ -97,7 +97,7 @@ pub(crate) fn methods() -> &'static [GrpcMethod] {
     &METHODS
 }
 
-/// Routes each method separately, so that the middleware can tell them apart.
+/// Routes each method separately, so that only those which the middleware knows can be called.
 pub(crate) async fn router(service: Service) -> Router {
     // The middleware enforces the size limit.
     let api = route(

@@ -30,10 +30,8 @@ use crate::error::{ApiError, Result};
 use crate::net::connection::{Connection, Reservation};
 use crate::service::{BatchKind, BatchLine, RequestContext, Service, parse_json};
 
-/// A buffered body is kept in chunks of about this size, each released once it is parsed.
+/// A buffered body is kept in chunks of about this size, each released once its lines are done.
 const CHUNK_BYTES: usize = 64 << 10;
-/// The maximum number of response lines in one frame.
-const MAX_FRAME_LINES: usize = 256;
 /// Enough for most response lines, so that a frame is not copied while it grows.
 const TYPICAL_RESPONSE_BYTES: usize = 192;
 /// How long the unread rest of a request is discarded.
@@ -86,7 +84,7 @@ async fn propose_batch(
         service.auth.recheck(caller).await?;
     }
 
-    let lines = parse_lines(chunks, connection, service.limits.max_body_bytes);
+    let lines = parse_lines(chunks, service.limits.max_body_bytes);
     let mut frames = Box::pin(encode(batch.run(stream::iter(lines.map(Ok)))).peekable());
     // Caddy 2.11 and Traefik 3.7 sometimes abort a response whose head arrives right after the last
     // byte of the request, so send the head with the first result.
@@ -94,33 +92,34 @@ async fn propose_batch(
     Ok(response::streamed(NDJSON, Body::from_stream(frames)))
 }
 
-/// Encodes the responses and appends the end line. Responses that are ready together share a frame.
+/// Encodes each run of responses as one frame, and appends the end line.
 fn encode(
-    responses: impl Stream<Item = Result<LineResponse>> + Send + 'static,
+    runs: impl Stream<Item = Result<Vec<LineResponse>>> + Send + 'static,
 ) -> impl Stream<Item = Result<Vec<u8>, Infallible>> {
-    let lines = stream::unfold(Some((responses.boxed(), 0)), |state| async move {
-        let (mut responses, count) = state?;
-        let error = match responses.next().await.transpose() {
-            Ok(Some(response)) => {
-                return Some((BatchResponseLine::Response(response), Some((responses, count + 1))));
+    stream::unfold(Some((runs.boxed(), 0)), |state| async move {
+        let (mut runs, count) = state?;
+        let error = match runs.next().await.transpose() {
+            Ok(Some(run)) => {
+                let count = count + run.len() as u64;
+                let lines = run.into_iter().map(BatchResponseLine::Response);
+                return Some((Ok(encode_frame(lines)), Some((runs, count))));
             }
             Ok(None) => None,
             Err(error) => Some(error.into_problem()),
         };
-        Some((
-            BatchResponseLine::End(BatchEnd { complete: error.is_none(), responses: count, error }),
-            None,
-        ))
-    });
-    lines.ready_chunks(MAX_FRAME_LINES).map(|lines| {
-        let mut frame = Vec::with_capacity(lines.len() * TYPICAL_RESPONSE_BYTES);
-        for line in lines {
-            // These types always serialize, and writing to a vector cannot fail.
-            let _ = serde_json::to_writer(&mut frame, &line);
-            frame.push(b'\n');
-        }
-        Ok(frame)
+        let end = BatchEnd { complete: error.is_none(), responses: count, error };
+        Some((Ok(encode_frame([BatchResponseLine::End(end)].into_iter())), None))
     })
+}
+
+fn encode_frame(lines: impl ExactSizeIterator<Item = BatchResponseLine>) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(lines.len() * TYPICAL_RESPONSE_BYTES);
+    for line in lines {
+        // These types always serialize, and writing to a vector cannot fail.
+        let _ = serde_json::to_writer(&mut frame, &line);
+        frame.push(b'\n');
+    }
+    frame
 }
 
 /// The body of a batch request.
@@ -203,39 +202,34 @@ impl Chunk {
         Ok(())
     }
 
-    /// Returns the lines without their newlines. The iterator keeps the reservation.
-    fn into_lines(self) -> impl Iterator<Item = Bytes> {
-        let Chunk { bytes, reservation } = self;
-        let mut rest = Bytes::from(bytes);
+    /// Returns the lines without their newlines, each with the reservation that covers it.
+    fn into_lines(self) -> impl Iterator<Item = (Bytes, Arc<Reservation>)> {
+        let reservation = Arc::new(self.reservation);
+        let mut rest = Bytes::from(self.bytes);
         std::iter::from_fn(move || {
-            let _captured = &reservation;
-            let Some(newline) = memchr(b'\n', &rest) else {
-                return (!rest.is_empty()).then(|| std::mem::take(&mut rest));
-            };
-            let line = rest.split_to(newline);
-            rest.advance(1);
-            Some(line)
+            if rest.is_empty() {
+                return None;
+            }
+            let line = rest.split_to(memchr(b'\n', &rest).unwrap_or(rest.len()));
+            rest.advance(rest.len().min(1));
+            Some((line, Arc::clone(&reservation)))
         })
     }
 }
 
 /// Parses the lines that are not blank. Blank lines count in the numbering.
-fn parse_lines(
-    chunks: Vec<Chunk>,
-    connection: Arc<Connection>,
-    max_line_bytes: usize,
-) -> impl Iterator<Item = BatchLine> {
+fn parse_lines(chunks: Vec<Chunk>, max_line_bytes: usize) -> impl Iterator<Item = BatchLine> {
     let lines = (1..).zip(chunks.into_iter().flat_map(Chunk::into_lines));
-    lines.filter(|(_, line)| !line.trim_ascii().is_empty()).map(move |(number, line)| {
-        let mut reservation = connection.reserve();
-        let mutation = reserve_line(&mut reservation, line.len(), max_line_bytes)
-            .and_then(|()| parse_json("line", &line));
-        BatchLine { number, mutation, reservation }
+    let lines = lines.filter(|(_, (line, _))| !line.trim_ascii().is_empty());
+    lines.map(move |(number, (line, reservation))| BatchLine {
+        number,
+        mutation: parse_line(&line, max_line_bytes),
+        reservation,
     })
 }
 
-fn reserve_line(reservation: &mut Reservation, len: usize, max_bytes: usize) -> Result<()> {
-    if len > max_bytes {
+fn parse_line(line: &[u8], max_bytes: usize) -> Result<Mutation> {
+    if line.len() > max_bytes {
         let detail = format!("the line exceeds {max_bytes} bytes");
         return Err(ApiError::new(
             ProblemCode::TooLarge,
@@ -243,7 +237,7 @@ fn reserve_line(reservation: &mut Reservation, len: usize, max_bytes: usize) -> 
             "send less data, or raise limits.max_body_bytes",
         ));
     }
-    reservation.grow_to(len).then_some(()).ok_or_else(ApiError::out_of_memory)
+    parse_json("line", line)
 }
 
 fn batch_too_large(max_bytes: usize) -> ApiError {

@@ -12,6 +12,9 @@ use super::extract::Json;
 use crate::error::ApiError;
 use crate::service::Read;
 
+/// Enough for an outcome or a small instance, so that a body is not copied while it grows.
+const TYPICAL_BODY_BYTES: usize = 512;
+
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
         encode(200, "application/json", &self.0)
@@ -59,11 +62,17 @@ pub(super) fn streamed(media_type: &'static str, body: Body) -> Response {
 }
 
 fn encode(status: u16, media_type: &'static str, body: &impl Serialize) -> Response {
-    let (Ok(status), Ok(json)) = (StatusCode::from_u16(status), serde_json::to_string(body)) else {
+    let mut json = Vec::with_capacity(TYPICAL_BODY_BYTES);
+    let written = serde_json::to_writer(&mut json, body);
+    let (Ok(status), Ok(()), Ok(json)) =
+        (StatusCode::from_u16(status), written, String::from_utf8(json))
+    else {
         tracing::error!(status, "cannot encode a response");
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
     // The newline keeps the shell prompt off the output of `curl`.
-    let body = Body::from(escape_json(json) + "\n");
-    (status, [(header::CONTENT_TYPE, HeaderValue::from_static(media_type))], body).into_response()
+    let mut response = Response::new(Body::from(escape_json(json) + "\n"));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
+    response
 }

@@ -4,6 +4,7 @@
 //! (the attacker's host name first resolves to the attacker's server, then to this one) it could
 //! even read the responses.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -60,9 +61,13 @@ fn check_csrf(route: &Route, request: &Request) -> Result<()> {
 }
 
 /// The Content-Type in lower case and without parameters.
-pub(crate) fn media_type(headers: &HeaderMap) -> Option<String> {
-    let value = String::from_utf8_lossy(headers.get(header::CONTENT_TYPE)?.as_bytes());
-    Some(value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase())
+pub(crate) fn media_type(headers: &HeaderMap) -> Option<Cow<'_, str>> {
+    let value = headers.get(header::CONTENT_TYPE)?.as_bytes();
+    if value == b"application/json" {
+        return Some("application/json".into());
+    }
+    let value = String::from_utf8_lossy(value);
+    Some(value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase().into())
 }
 
 /// The host names under which this server may be addressed.
@@ -90,7 +95,7 @@ impl AllowedHosts {
         let headers = headers.map(|value| String::from_utf8_lossy(value.as_bytes()));
         let target = request.uri().authority().map(|authority| authority.as_str().into());
         for host in headers.chain(target).map(|authority| host_of(&authority)) {
-            if !is_ip_address(&host) && !self.0.contains(&host) {
+            if !self.0.contains(&host) && !is_ip_address(&host) {
                 return Err(ApiError::new(
                     ProblemCode::UnknownHost,
                     format!("this server does not serve the host {host:?}"),

@@ -154,9 +154,10 @@ fn write_metadata(headers: &HeaderMap) -> Result<WriteMetadata> {
     Ok(WriteMetadata { request_id, age: age.transpose()?, actor: actor.map(str::to_owned) })
 }
 
-/// Returns the value of a header that may occur at most once.
+/// Returns the value of a header that may occur at most once. `name` must be in lower case.
 pub(crate) fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>> {
-    let mut values = headers.get_all(name).iter();
+    // A request has few headers, and `get_all` would first have to parse and hash the name.
+    let mut values = headers.iter().filter(|(key, _)| key.as_str() == name).map(|(_, value)| value);
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
         return Err(ApiError::invalid_argument(format!("duplicate header {name}"), "send it once"));

@@ -6,8 +6,8 @@
 //! 4. `context`: authentication, the deadline, and the other options of a request
 //! 5. `body`: reads the request body within its limits
 //!
-//! `route` describes each route to these steps. They share one tower layer, because for every
-//! request each `from_fn` layer clones and boxes all layers inside it.
+//! `route` describes each route to these steps. They are plain function calls in front of the
+//! router, because for every request each tower layer clones and boxes all layers inside it.
 
 mod body;
 mod browser;
@@ -16,14 +16,17 @@ mod context;
 mod observe;
 mod route;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State};
-use axum::middleware::{Next, from_fn_with_state};
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::Method;
 use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt;
 use quorate_api::problem::WasApplied;
-use tower_http::catch_panic::CatchPanicLayer;
+use tower::Service as _;
 use tracing::Instrument;
 
 pub(crate) use self::browser::{AllowedHosts, media_type};
@@ -36,71 +39,77 @@ use crate::net::connection::Connection;
 use crate::service::Service;
 use crate::{grpc, http};
 
-struct Middleware {
+/// The routes of both interfaces, behind the middleware.
+pub(crate) struct App {
     service: Service,
     hosts: AllowedHosts,
+    router: Router,
 }
 
-/// Builds the router for both interfaces. Each request must carry its `Arc<Connection>` as an
-/// extension.
-pub(crate) async fn router(service: &Service, hosts: AllowedHosts) -> Router {
-    let middleware = Arc::new(Middleware { service: service.clone(), hosts });
-    let layers = (from_fn_with_state(middleware, handle), CatchPanicLayer::custom(panic_response));
-    http::router(service.clone()).merge(grpc::router(service.clone()).await).layer(layers)
+impl App {
+    pub(crate) async fn new(service: &Service, hosts: AllowedHosts) -> App {
+        let router = http::router(service.clone()).merge(grpc::router(service.clone()).await);
+        App { service: service.clone(), hosts, router }
+    }
+
+    /// Handles a request that has arrived on `connection`.
+    pub(crate) async fn handle(&self, connection: Arc<Connection>, request: Request) -> Response {
+        let App { service, hosts, router } = self;
+        let route = Route::find(&request);
+        let is_head = request.method() == Method::HEAD;
+        let observation = Observation::start(route, &request);
+        let mut exchange = connection.begin();
+
+        let result = async {
+            budget::charge_head(&mut exchange, &request)?;
+            browser::check(hosts, route, &request)?;
+            let (mut head, body) = request.into_parts();
+            let (mut context, _permit) = context::build(service, route, connection, &head).await?;
+            context.trace = observation.trace_context();
+            let (body, memory) = body::read(service, route, &mut context, body).await?;
+            head.extensions.insert(context);
+
+            let mut response = call(router, Request::from_parts(head, body)).await;
+            context::report_leadership(service, route, &mut response);
+            Ok::<_, ApiError>(memory.release_after(response))
+        };
+        let result: Result<Response> = result.instrument(observation.span.clone()).await;
+        let timeout = service.timeouts.response;
+        let response = budget::charge_response(route, result.into_response(), exchange, timeout);
+        let response = observation.finish(service, response.await.into_response());
+        // The router leaves out the bodies of its own responses, but not those of the middleware.
+        if is_head { response.map(|_| Body::empty()) } else { response }
+    }
 }
 
-async fn handle(
-    State(middleware): State<Arc<Middleware>>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response> {
-    let Middleware { service, hosts } = &*middleware;
-    let connection: Arc<Connection> =
-        request.extensions_mut().remove().ok_or_else(|| ApiError::internal("no connection"))?;
-    let route = Route::find(&request);
-    let observation = Observation::start(route, &request);
-    let mut exchange = connection.begin();
-
-    let result = async {
-        budget::charge_head(&mut exchange, &request)?;
-        browser::check(hosts, route, &request)?;
-        let (mut head, body) = request.into_parts();
-        let (mut context, _permit) = context::build(service, route, connection, &head).await?;
-        context.trace = observation.trace_context();
-        let (body, memory) = body::read(service, route, &mut context, body).await?;
-        head.extensions.insert(context);
-
-        let mut response = next.run(Request::from_parts(head, body)).await;
-        context::report_leadership(service, route, &mut response);
-        Ok::<_, ApiError>(memory.release_after(response))
-    };
-    let response = result.instrument(observation.span.clone()).await.into_response();
-    let response =
-        budget::charge_response(route, response, exchange, service.timeouts.response).await?;
-    Ok(observation.finish(service, response))
-}
-
+/// Passes a request to its handler, and turns a panic into an error.
+///
 /// Continuing after a panic is safe because handlers never modify the replicated state directly. A
 /// panic in the node itself stops the node.
-fn panic_response(_payload: Box<dyn std::any::Any + Send>) -> Response {
-    ApiError::internal("a handler panicked").with_applied(WasApplied::Unknown).into_response()
+fn call(router: &Router, request: Request) -> impl Future<Output = Response> + use<> {
+    // A router is always ready.
+    AssertUnwindSafe(router.clone().call(request)).catch_unwind().map(|result| match result {
+        Ok(Ok(response)) => response,
+        Err(_panic) => {
+            let error = ApiError::internal("a handler panicked");
+            error.with_applied(WasApplied::Unknown).into_response()
+        }
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use axum::body::{Body, to_bytes};
     use axum::http::Request;
-    use tower::ServiceExt;
 
-    use super::{CatchPanicLayer, Router, panic_response};
+    use super::{Router, call};
 
     #[tokio::test]
     async fn a_panic_becomes_an_internal_error_that_reveals_nothing() {
         async fn handler() {
             panic!("a secret")
         }
-        let router = Router::new().fallback(handler).layer(CatchPanicLayer::custom(panic_response));
-        let response = router.oneshot(Request::new(Body::empty())).await.unwrap();
+        let response = call(&Router::new().fallback(handler), Request::new(Body::empty())).await;
         assert_eq!(response.status(), 500);
         let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
         let text = String::from_utf8_lossy(&body);

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use axum::extract::{MatchedPath, Request};
+use axum::extract::Request;
 use axum::http::Method;
 use utoipa::openapi::path::{Operation, ParameterIn};
 use utoipa::openapi::security::SecurityRequirement;
@@ -53,7 +53,8 @@ struct PathRoutes {
     other_methods: Route,
 }
 
-static ROUTES: LazyLock<HashMap<&'static str, PathRoutes>> = LazyLock::new(|| {
+/// axum uses `matchit` too, and has the same patterns, so both select the same route.
+static ROUTES: LazyLock<matchit::Router<PathRoutes>> = LazyLock::new(|| {
     let http = openapi::operations()
         .map(|(method, path, operation)| (method, Route::http(path, operation)));
     let grpc = grpc::methods().iter().map(|method| (Method::POST, Route::grpc(method)));
@@ -64,16 +65,19 @@ static ROUTES: LazyLock<HashMap<&'static str, PathRoutes>> = LazyLock::new(|| {
             PathRoutes { by_method: Vec::new(), other_methods: Route::unmatched(route.path) };
         routes.entry(route.path).or_insert(empty).by_method.push((method, route));
     }
-    routes
+    let mut router = matchit::Router::new();
+    for (path, routes) in routes {
+        router.insert(path, routes).expect("axum has accepted the same patterns");
+    }
+    router
 });
 
 static UNMATCHED: Route = Route::unmatched("unmatched");
 
 impl Route {
-    /// Looks up the route that the router has matched.
+    /// Looks up the route to which the router will pass a request.
     pub(super) fn find(request: &Request) -> &'static Route {
-        let path = request.extensions().get::<MatchedPath>();
-        let Some(routes) = path.and_then(|path| ROUTES.get(path.as_str())) else {
+        let Ok(matchit::Match { value: routes, .. }) = ROUTES.at(request.uri().path()) else {
             return &UNMATCHED;
         };
         let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };

@@ -8,8 +8,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -22,12 +23,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tokio_util::task::TaskTracker;
-use tower::ServiceExt;
 
 use super::connection::{Access, Activity, Connection};
 use super::connection_limit::{ConnectionLimit, Occupant};
 use super::quota::{ClientId, Quota};
-use crate::middleware::head_bytes;
+use crate::middleware::{App, head_bytes};
 use crate::service::Service;
 
 const MAX_HEAD_BYTES: u32 = 64 << 10;
@@ -58,14 +58,14 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// What all connections of a listener share.
 pub(crate) struct Acceptor {
     service: Service,
-    router: Router,
+    app: Arc<App>,
     tls: Option<Tls>,
     protocol: auto::Builder<TokioExecutor>,
     unauthenticated: Arc<Quota>,
 }
 
 impl Acceptor {
-    pub(crate) fn new(service: Service, router: Router, tls: Option<Tls>) -> Self {
+    pub(crate) fn new(service: Service, app: App, tls: Option<Tls>) -> Self {
         let mut protocol = auto::Builder::new(TokioExecutor::new());
         protocol
             .http1()
@@ -83,7 +83,7 @@ impl Acceptor {
         // Anonymous clients count as one client, which gets half of a quota.
         Acceptor {
             service,
-            router,
+            app: Arc::new(app),
             tls,
             protocol,
             unauthenticated: Quota::new(2 * MAX_UNAUTHENTICATED_BYTES),
@@ -110,19 +110,18 @@ impl Acceptor {
                     }
                     None => return,
                 };
-            if let Some(slot) = limit.admit(number, address.ip()).await {
+            if let Some(permit) = limit.admit(number, address.ip()).await {
                 let this = Arc::clone(&this);
                 tasks.spawn(async move {
-                    let occupant = &slot.occupant;
-                    if occupant
-                        .evicted
-                        .run_until_cancelled(this.handle(stream, occupant))
-                        .await
-                        .is_none()
-                    {
-                        this.service.telemetry.connections_evicted.inc();
+                    let occupant = &permit.occupant;
+                    tokio::select! {
+                        biased;
+                        () = when_woken(occupant.evicted.cancelled()) => {
+                            this.service.telemetry.connections_evicted.inc();
+                        }
+                        () = this.handle(stream, occupant) => {}
                     }
-                    drop(slot);
+                    drop(permit);
                 });
                 continue;
             }
@@ -160,7 +159,7 @@ impl Acceptor {
         let _counted = GaugeGuard::new(&self.service.telemetry.connections);
         tokio::select! {
             () = self.serve(stream, connection, occupant) => {}
-            () = self.certificate_invalid(&access) => {}
+            () = when_woken(self.certificate_invalid(&access)) => {}
         }
     }
 
@@ -208,24 +207,22 @@ impl Acceptor {
             if matches!(connection.access, Access::Open) {
                 connection.identify(occupant.source.clone());
             }
-            let mut request = request.map(Body::new);
+            let request = request.map(Body::new);
             let arrival = connection
                 .on_arrival(&self.unauthenticated, || STREAM_BYTES + head_bytes(&request));
-            request.extensions_mut().insert(Arc::clone(&connection));
             let admitted =
                 arrival.map(|guard| (guard, request)).inspect_err(|_| occupant.evicted.cancel());
-            let router = self.router.clone();
+            let app = Arc::clone(&self.app);
+            let connection = Arc::clone(&connection);
             async move {
                 // The error resets the stream; the connection is about to be closed.
                 let (_guard, request) =
                     admitted.map_err(|_| io::Error::from(io::ErrorKind::ConnectionAborted))?;
-                let Ok(response) = router.oneshot(request).await;
-                Ok::<_, io::Error>(response)
+                Ok::<_, io::Error>(app.handle(connection, request).await)
             }
         });
         let mut driver = pin!(self.protocol.serve_connection(TokioIo::new(stream), service));
-        // A child token, because polling the parent would take a lock that all connections share.
-        let mut stopping = pin!(self.service.stopping.child_token().cancelled_owned());
+        let mut stopping = pin!(when_woken(self.service.stopping.cancelled()));
         // One timer per connection is cheaper than one per request. Incomplete request heads and
         // HTTP/2 pings do not count as activity.
         let timeouts = &self.service.timeouts;
@@ -263,6 +260,14 @@ impl Acceptor {
             }
         }
     }
+}
+
+/// Awaits `event`, but polls it only when it has been woken itself.
+///
+/// `select!` polls all its branches whenever one of them is woken, which on a connection happens
+/// several times for each request. Polling a cancellation token takes locks.
+async fn when_woken(event: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([event]).next().await;
 }
 
 /// Counts a connection in a gauge, however its task ends.

@@ -36,7 +36,7 @@ pub(crate) struct Occupant {
 
 /// The right to keep one socket open. Drop it only after the socket.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct ConnectionPermit {
     limit: Arc<ConnectionLimit>,
     number: u64,
     pub(crate) occupant: Arc<Occupant>,
@@ -55,7 +55,11 @@ impl ConnectionLimit {
 
     /// Admits the `number`th connection, which comes from `address`. At the limit, evicts another
     /// connection and waits until it is closed. Returns `None` if none may be evicted.
-    pub(crate) async fn admit(self: &Arc<Self>, number: u64, address: IpAddr) -> Option<Slot> {
+    pub(crate) async fn admit(
+        self: &Arc<Self>,
+        number: u64,
+        address: IpAddr,
+    ) -> Option<ConnectionPermit> {
         let source = ClientId::from_address(address);
         let permit = match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(permit) => permit,
@@ -70,7 +74,7 @@ impl ConnectionLimit {
             evicted: CancellationToken::new(),
         });
         self.open().insert(number, Arc::clone(&occupant));
-        Some(Slot { limit: Arc::clone(self), number, occupant, _permit: permit })
+        Some(ConnectionPermit { limit: Arc::clone(self), number, occupant, _permit: permit })
     }
 
     fn evict_for(&self, newcomer: &ClientId) -> Option<()> {
@@ -100,7 +104,7 @@ impl ConnectionLimit {
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.limit.open().remove(&self.number);
     }

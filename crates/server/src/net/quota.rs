@@ -1,10 +1,10 @@
 //! Fair shares of the resources that all clients use: memory, open requests, pending proposals, and
 //! permits for expensive work.
 
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use foldhash::HashMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The unit among which resources are shared.

@@ -17,7 +17,7 @@ use quorate_machine::{
     Registry, Reply, diagram,
 };
 
-use super::read::{decode_cursor, encode_cursor, page_len};
+use super::request::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
 

@@ -1,53 +1,19 @@
 //! The operations of the server: one typed method of [`Service`] for each, starting with its
 //! authorization check. The HTTP handlers and gRPC methods only convert types and call these.
 //!
-//! Operations:
-//!
 //! - `machines`: definitions, diagrams, simulations and migrations
-//! - `instances`: create, read, list and delete instances
-//! - `proposals`: single and signed proposals, transactions and sessions
-//! - `batch`: many independent proposals in one request
-//! - `bulk`: operations on all instances that match a filter
+//! - `instances`: creating, reading and changing instances
 //! - `tasks`: the calls of workers, and the administration of tasks
-//! - `wait`: waiting until an instance reaches a state
-//! - `watch`, `webhooks`: the change feed
-//! - `storage`: the storage quota and the retention of the feed
-//! - `time_zones`: the rules of time zones
-//! - `cluster`: status, membership and leadership
-//! - `monitoring`: elections, recent metrics and findings
-//! - `principals`: tokens, roles and signing keys
-//! - `admin`: backups, settings, log level and metrics
-//! - `health`: liveness and readiness
-//!
-//! What they share:
-//!
-//! - `context`: the caller and the options of a request, and the role checks
-//! - `read`, `write`: reading the state and proposing commands
-//! - `apply_time`: each principal's share of the thread that applies commands
-//! - `interrupt`: ending requests that wait or stream
+//! - `feed`: watches and webhooks
+//! - `admin`: the cluster and its settings
+//! - `request`: what all of these share
 
 mod admin;
-mod apply_time;
-mod batch;
-mod bulk;
-mod cluster;
-mod context;
-mod health;
+mod feed;
 mod instances;
-mod interrupt;
 mod machines;
-mod monitoring;
-mod principals;
-mod proposals;
-mod read;
-mod read_rounds;
-mod storage;
+mod request;
 mod tasks;
-mod time_zones;
-mod wait;
-mod watch;
-mod webhooks;
-mod write;
 
 use std::sync::Arc;
 
@@ -57,16 +23,20 @@ use quorate_api::cluster::SettingValue;
 use quorate_machine::{Principals, Registry};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::apply_time::ApplyTime;
-pub(crate) use self::batch::{BatchKind, BatchLine};
-pub(crate) use self::context::{RequestContext, WriteMetadata, parse_json, parse_request_id};
+use self::admin::monitoring;
+pub(crate) use self::feed::watch::WatchItem;
 pub(crate) use self::instances::InstanceFilter;
-pub(crate) use self::interrupt::Interrupt;
+pub(crate) use self::instances::batch::{BatchKind, BatchLine};
+pub(crate) use self::instances::wait::WaitOptions;
 pub(crate) use self::machines::DiagramFormat;
-pub(crate) use self::read::{Consistency, Page, Read, now_ms};
+pub(crate) use self::request::apply_time::ApplyTime;
+pub(crate) use self::request::context::{
+    RequestContext, WriteMetadata, parse_json, parse_request_id,
+};
+pub(crate) use self::request::interrupt::Interrupt;
+pub(crate) use self::request::read::{Consistency, Page, Read, now_ms};
+use self::request::{interrupt, read_rounds};
 pub(crate) use self::tasks::{TaskObserver, completion, parse_json_value};
-pub(crate) use self::wait::WaitOptions;
-pub(crate) use self::watch::WatchItem;
 use crate::auth::{AuditLog, Authenticator};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
 use crate::error::Result;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use axum::http::{HeaderMap, Method};
+use axum::http::{HeaderMap, HeaderName, Method};
 use opentelemetry::Context;
 use opentelemetry::propagation::TextMapPropagator;
 use opentelemetry::trace::{Status, TraceContextExt};
@@ -25,7 +25,7 @@ pub(crate) fn request_span(headers: &HeaderMap, method: &Method, route: &str) ->
     // Probes, metrics and the console never start a trace.
     let may_start_trace = EXPORT.get().is_some_and(|export| export.samples_roots)
         && (route.starts_with("/v1/") || route.starts_with("/quorate."));
-    if !may_start_trace && !headers.contains_key(TRACEPARENT) {
+    if !may_start_trace && !headers.contains_key(const { HeaderName::from_static(TRACEPARENT) }) {
         return Span::none();
     }
     let mut parent = TraceContextPropagator::new()
@@ -62,6 +62,9 @@ pub(crate) fn request_span(headers: &HeaderMap, method: &Method, route: &str) ->
 
 /// Records the response status on a span from [`request_span`].
 pub(crate) fn record_status(span: &Span, status: u16) {
+    if span.is_disabled() {
+        return;
+    }
     span.set_attribute("http.response.status_code", i64::from(status));
     if status >= 500 {
         span.set_status(Status::error(""));

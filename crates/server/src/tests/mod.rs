@@ -11,7 +11,6 @@ mod tasks;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::{Method, Uri};
@@ -19,11 +18,10 @@ use axum::response::Response;
 use quorate_api::access::Grant;
 use quorate_machine::{AccessChange, Command, Hash, Principal, Registry};
 use tempfile::TempDir;
-use tower::ServiceExt;
 
 use crate::auth::Caller;
 use crate::config::ServerConfig;
-use crate::middleware::{self, AllowedHosts};
+use crate::middleware::{AllowedHosts, App};
 use crate::net::connection::{Access, Connection};
 use crate::server::{self, Listeners, RunningServer};
 use crate::service::{RequestContext, Service};
@@ -31,7 +29,7 @@ use crate::service::{RequestContext, Service};
 /// A server whose clients must authenticate. The token of each principal is its name.
 pub(crate) struct TestServer {
     pub(crate) service: Service,
-    router: Router,
+    app: App,
     running: RunningServer,
     _directory: TempDir,
 }
@@ -69,8 +67,8 @@ impl TestServer {
         config.timeouts.proposal = Duration::from_secs(60);
         let running = server::start(config.clone(), listeners, registry).await.unwrap();
         let service = running.service.clone();
-        let router = middleware::router(&service, AllowedHosts::new(&config)).await;
-        TestServer { service, router, running, _directory: directory }
+        let app = App::new(&service, AllowedHosts::new(&config)).await;
+        TestServer { service, app, running, _directory: directory }
     }
 
     async fn change_access(&self, change: AccessChange) {
@@ -96,9 +94,8 @@ impl TestServer {
         RequestContext::new(self.connection(), Some(caller), Method::POST, Uri::default())
     }
 
-    async fn call(&self, mut request: Request) -> Response {
-        request.extensions_mut().insert(self.connection());
-        self.router.clone().oneshot(request).await.unwrap()
+    async fn call(&self, request: Request) -> Response {
+        self.app.handle(self.connection(), request).await
     }
 
     /// Sends a request, by default as JSON. Returns the status and the body.

@@ -35,7 +35,7 @@ pub struct Hello {
     /// The node the sender expects to reach.
     pub to: NodeId,
     /// What the connection will carry.
-    pub lane: Lane,
+    pub class: ConnectionClass,
     /// Whether the caller neither votes nor counts, because it has lost data.
     pub rolled_back: bool,
     /// Set if the sender has no cluster yet. The response is then [`HandshakeResponse::Probed`] or
@@ -46,7 +46,7 @@ pub struct Hello {
 /// The purpose of a connection. A node opens one connection of each kind to each peer, so that a
 /// large transfer never delays a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
+pub enum ConnectionClass {
     /// The connection for latency-sensitive messages, such as heartbeats and votes.
     Messages,
     /// The connection for large transfers that are not urgent, such as snapshots.
@@ -88,8 +88,8 @@ impl Hello {
         body.extend_from_slice(&self.to.get().to_le_bytes());
         body.extend_from_slice(&self.from.incarnation.to_le_bytes());
         put_start(&mut body, self.start);
-        if self.lane == Lane::Bulk {
-            put_optional(&mut body, TAG_LANE, &[LANE_BULK]);
+        if self.class == ConnectionClass::Bulk {
+            put_optional(&mut body, TAG_CLASS, &[CLASS_BULK]);
         }
         if self.rolled_back {
             put_optional(&mut body, TAG_ROLLED_BACK, &[]);
@@ -127,15 +127,15 @@ impl Hello {
             },
             start: StartId { number: 0, value: 0 },
             to: fields.node()?,
-            lane: Lane::Messages,
+            class: ConnectionClass::Messages,
             rolled_back: false,
             probe: None,
         };
         let incarnation = u128::from_le_bytes(fields.array()?);
         let start = fields.start()?;
-        let (mut lane, mut rolled_back, mut probe) = (Lane::Messages, false, None);
+        let (mut class, mut rolled_back, mut probe) = (ConnectionClass::Messages, false, None);
         fields.optional(|tag, value| match tag {
-            TAG_LANE if value == [LANE_BULK] => lane = Lane::Bulk,
+            TAG_CLASS if value == [CLASS_BULK] => class = ConnectionClass::Bulk,
             TAG_ROLLED_BACK => rolled_back = true,
             TAG_PROBE => probe = Some(HandshakeFields { rest: value }.probe()),
             _ => {}
@@ -149,7 +149,7 @@ impl Hello {
         Ok(Hello {
             from: Identity { incarnation, ..hello.from },
             start,
-            lane,
+            class,
             rolled_back,
             probe,
             ..hello
@@ -542,8 +542,8 @@ fn put_start(body: &mut Vec<u8>, start: StartId) {
 /// The tag of the optional field that carries `HandshakeRejection::known_start`.
 const TAG_KNOWN_START: u16 = 1;
 /// The optional field with the purpose of a connection, one byte.
-const TAG_LANE: u16 = 1;
-const LANE_BULK: u8 = 1;
+const TAG_CLASS: u16 = 1;
+const CLASS_BULK: u8 = 1;
 /// The empty optional field of a node that was rolled back.
 const TAG_ROLLED_BACK: u16 = 2;
 /// The optional field with a bootstrap probe.

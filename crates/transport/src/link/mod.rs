@@ -1,4 +1,4 @@
-//! Outbound connections. A [`Link`] keeps one lane to one peer connected, on a task of its own.
+//! Outbound connections. A [`Link`] keeps one connection to one peer open, on a task of its own.
 //!
 //! While disconnected, a link drops frames instead of queueing them: they would be stale after the
 //! reconnect, and Raft retransmits what matters.
@@ -30,7 +30,9 @@ use crate::frame::{Frame, MIN_WIRE_VERSION};
 use crate::handshake::endpoint::{
     Direction, Endpoint, certificate_invalidated, check_certificate, check_peer,
 };
-use crate::handshake::message::{HandshakeAck, HandshakeResponse, Hello, Lane, read_message};
+use crate::handshake::message::{
+    ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_message,
+};
 use crate::link::backoff::ReconnectBackoff;
 use crate::link::crash_detector::CrashDetector;
 use crate::socket;
@@ -120,7 +122,7 @@ impl Link {
     pub fn start<M: Send + 'static>(
         endpoint: Arc<Endpoint>,
         peer: NodeId,
-        lane: Lane,
+        class: ConnectionClass,
         address: String,
         inbox: mpsc::Sender<M>,
         wrap: impl Fn(LinkEvent) -> M + Send + Sync + 'static,
@@ -131,7 +133,7 @@ impl Link {
         let (queue, waiting) = mpsc::channel(config.max_peer_queue_len);
         let shared = Arc::new(LinkState {
             peer,
-            lane,
+            class,
             address,
             max_body_bytes: config.max_frame_body_bytes,
             max_queue_bytes: config.max_peer_queue_bytes,
@@ -229,7 +231,7 @@ impl Link {
 #[derive(Debug)]
 struct LinkState {
     peer: NodeId,
-    lane: Lane,
+    class: ConnectionClass,
     address: String,
     max_body_bytes: usize,
     max_queue_bytes: usize,
@@ -363,7 +365,8 @@ impl Worker {
     /// One attempt: resolve, connect, handshake.
     async fn connect(&self) -> Result<(Stream, Option<PeerCertificate>, LinkEvent), LinkError> {
         let config = &self.endpoint.config;
-        if self.shared.lane == Lane::Bulk && self.endpoint.bootstrap.cluster().is_none() {
+        if self.shared.class == ConnectionClass::Bulk && self.endpoint.bootstrap.cluster().is_none()
+        {
             return Err(LinkError::Bootstrapping(NO_CLUSTER));
         }
         let stream = self.open().await?;
@@ -439,7 +442,7 @@ impl Worker {
             from,
             start,
             to: peer,
-            lane: self.shared.lane,
+            class: self.shared.class,
             rolled_back: (self.endpoint.is_rolled_back)(),
             probe,
         };
@@ -583,7 +586,10 @@ impl Worker {
         );
         // The bulk link logs failures only at debug level: the message link to the same peer fails
         // too, and logs the warning.
-        if last.as_deref() == Some(reason.as_str()) || self.shared.lane == Lane::Bulk || is_early {
+        if last.as_deref() == Some(reason.as_str())
+            || self.shared.class == ConnectionClass::Bulk
+            || is_early
+        {
             tracing::debug!(address = %self.shared.address, %reason, "not connected");
         } else {
             tracing::warn!(address = %self.shared.address, %reason, "not connected, trying again");

@@ -22,7 +22,9 @@ use crate::frame::{Frame, FrameReader};
 use crate::handshake::endpoint::{
     Direction, Endpoint, StorageIdentity, certificate_invalidated, check_certificate, check_peer,
 };
-use crate::handshake::message::{HandshakeAck, HandshakeResponse, Hello, Lane, read_message};
+use crate::handshake::message::{
+    ConnectionClass, HandshakeAck, HandshakeResponse, Hello, read_message,
+};
 use crate::socket;
 use crate::task::{self, Task};
 
@@ -146,8 +148,8 @@ impl ListenerHandle {
     /// may connect again.
     pub fn close(&self, peer: NodeId) -> bool {
         let mut state = self.shared.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let lanes = [Lane::Messages, Lane::Bulk];
-        let closed = lanes.map(|lane| state.connections.remove(&(peer, lane)));
+        let classes = [ConnectionClass::Messages, ConnectionClass::Bulk];
+        let closed = classes.map(|class| state.connections.remove(&(peer, class)));
         closed.into_iter().flatten().map(|connection| connection.end.cancel()).count() > 0
     }
 
@@ -159,7 +161,7 @@ impl ListenerHandle {
             connected: state
                 .connections
                 .keys()
-                .filter(|(_, lane)| *lane == Lane::Messages)
+                .filter(|(_, class)| *class == ConnectionClass::Messages)
                 .map(|(peer, _)| *peer)
                 .collect(),
             frames_received: counts.frames_received.load(Ordering::Relaxed),
@@ -205,9 +207,9 @@ struct InboundConnection {
 /// The open connections.
 #[derive(Debug, Default)]
 struct ConnectionTable {
-    /// The accepted connections: at most one for each combination of peer and lane (messages or
+    /// The accepted connections: at most one for each combination of peer and class (messages or
     /// bulk transfers).
-    connections: BTreeMap<(NodeId, Lane), InboundConnection>,
+    connections: BTreeMap<(NodeId, ConnectionClass), InboundConnection>,
     /// The running handshakes by number, each with a token that ends it. Invariant: at most
     /// `max_handshakes`.
     handshakes: BTreeMap<u64, CancellationToken>,
@@ -264,7 +266,7 @@ struct Established {
     stream: Stream,
     certificate: Option<PeerCertificate>,
     peer: NodeId,
-    lane: Lane,
+    class: ConnectionClass,
 }
 
 struct AcceptContext<M, D> {
@@ -342,7 +344,7 @@ where
             established = handshake => established,
         };
         shared.end_handshake(number);
-        let Established { mut stream, certificate, peer, lane } = match established {
+        let Established { mut stream, certificate, peer, class } = match established {
             Ok(established) => established,
             Err(LinkError::Bootstrapping(_)) => return,
             Err(error) => return shared.record_failed_handshake(&error),
@@ -351,7 +353,7 @@ where
         let (end, ended) = (CancellationToken::new(), CancellationToken::new());
         let _ended = ended.clone().drop_guard();
         let connection = InboundConnection { number, end: end.clone(), ended, is_member };
-        let Ok(older) = shared.register(peer, lane, connection) else { return };
+        let Ok(older) = shared.register(peer, class, connection) else { return };
         let since = Instant::now();
         // Log only connections that last: a peer that rejects this node reconnects twice a second.
         let log_connected = async {
@@ -381,7 +383,7 @@ where
         if let Some(older) = older {
             older.cancelled().await;
         }
-        shared.unregister(peer, lane, number);
+        shared.unregister(peer, class, number);
         // A peer that is killed while it writes leaves half a frame. That is a normal end, not
         // damage.
         let cut = matches!(error, LinkError::Frame(FrameError::Truncated { .. }));
@@ -525,7 +527,7 @@ impl ListenerState {
         match result {
             Ok(HandshakeResponse::Probed(_)) => Err(LinkError::Bootstrapping("replied to a probe")),
             Ok(_) => {
-                Ok(Established { stream, certificate, peer: hello.from.node, lane: hello.lane })
+                Ok(Established { stream, certificate, peer: hello.from.node, class: hello.class })
             }
             Err((rejection, detail)) => {
                 // Closing a socket with unread data sends a TCP reset, which can discard the
@@ -597,7 +599,7 @@ impl ListenerState {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).handshakes.remove(&number);
     }
 
-    /// Registers an accepted connection. A peer uses only one connection for each purpose (`Lane`),
+    /// Registers an accepted connection. A peer uses only one connection for each purpose (`ConnectionClass`),
     /// so the peer's previous connection for that purpose is closed. If there are too many
     /// connections, the oldest connection is closed too.
     ///
@@ -609,18 +611,18 @@ impl ListenerState {
     fn register(
         &self,
         peer: NodeId,
-        lane: Lane,
+        class: ConnectionClass,
         connection: InboundConnection,
     ) -> Result<Option<CancellationToken>, LinkError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         if state
             .connections
-            .get(&(peer, lane))
+            .get(&(peer, class))
             .is_some_and(|current| current.number > connection.number)
         {
             return Err(LinkError::Replaced);
         }
-        let older = state.connections.insert((peer, lane), connection);
+        let older = state.connections.insert((peer, class), connection);
         if let Some(older) = &older {
             older.end.cancel();
         }
@@ -630,10 +632,10 @@ impl ListenerState {
         Ok(older.map(|older| older.ended))
     }
 
-    fn unregister(&self, peer: NodeId, lane: Lane, number: u64) {
+    fn unregister(&self, peer: NodeId, class: ConnectionClass, number: u64) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.connections.get(&(peer, lane)).is_some_and(|current| current.number == number) {
-            state.connections.remove(&(peer, lane));
+        if state.connections.get(&(peer, class)).is_some_and(|current| current.number == number) {
+            state.connections.remove(&(peer, class));
         }
     }
 

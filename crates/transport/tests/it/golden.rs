@@ -11,8 +11,8 @@ use bytes::Bytes;
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    HandshakeAck, HandshakeRejection, HandshakeResponse, Hello, Identity, Lane, RejectionCode,
-    StorageIdentity,
+    ConnectionClass, HandshakeAck, HandshakeRejection, HandshakeResponse, Hello, Identity,
+    RejectionCode, StorageIdentity,
 };
 
 use crate::support::{bytes_of, frame};
@@ -27,14 +27,14 @@ fn the_encoding_matches_the_golden_file() {
         incarnation: 0x0123_4567_89AB_CDEF,
     };
     let start = StartId { number: 3, value: 0x3333 };
-    let (to, lane) = (NodeId::new(2), Lane::Messages);
+    let (to, class) = (NodeId::new(2), ConnectionClass::Messages);
     let hello = Hello {
         min_version: 1,
         max_version: 1,
         from,
         start,
         to,
-        lane,
+        class,
         rolled_back: false,
         probe: None,
     };
@@ -58,7 +58,7 @@ fn the_encoding_matches_the_golden_file() {
     let probe = Some(Probe { token: 4, members: 5, round: 6, confirm: true });
     let storage = StorageIdentity { rolled_back: true, ..ack.storage };
     messages.extend([
-        ("bulk hello", Hello { lane: Lane::Bulk, ..hello }.encode()),
+        ("bulk hello", Hello { class: ConnectionClass::Bulk, ..hello }.encode()),
         ("rolled-back hello", Hello { rolled_back: true, ..hello }.encode()),
         ("probe", Hello { probe, ..hello }.encode()),
         ("rolled back", HandshakeResponse::Accepted(HandshakeAck { storage, ..ack }).encode()),

@@ -4,8 +4,8 @@
 use quorate_raft::bootstrap::{ClusterRecord, Probe, ProbeReply};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    HandshakeAck, HandshakeError, HandshakeRejection, HandshakeResponse, Hello, Identity, Lane,
-    MAX_WIRE_VERSION, RejectionCode, StorageIdentity,
+    ConnectionClass, HandshakeAck, HandshakeError, HandshakeRejection, HandshakeResponse, Hello,
+    Identity, MAX_WIRE_VERSION, RejectionCode, StorageIdentity,
 };
 
 use crate::support::START;
@@ -17,14 +17,14 @@ fn hello() -> Hello {
         node: NodeId::new(1),
         incarnation: 0xA1,
     };
-    let (to, lane) = (NodeId::new(2), Lane::Messages);
+    let (to, class) = (NodeId::new(2), ConnectionClass::Messages);
     Hello {
         min_version: 0,
         max_version: MAX_WIRE_VERSION + 2,
         from,
         start: START,
         to,
-        lane,
+        class,
         rolled_back: false,
         probe: None,
     }
@@ -48,11 +48,11 @@ fn responses() -> [HandshakeResponse; 3] {
     ]
 }
 
-/// The `lane` field of a `Hello` is optional, and defaults to `Lane::Messages`. A node that does
+/// The `class` field of a `Hello` is optional, and defaults to `ConnectionClass::Messages`. A node that does
 /// not know the field skips it.
 #[test]
-fn the_bulk_lane_is_an_optional_field() {
-    let bulk = Hello { lane: Lane::Bulk, ..hello() };
+fn the_connection_class_is_an_optional_field() {
+    let bulk = Hello { class: ConnectionClass::Bulk, ..hello() };
     assert_eq!(Hello::decode(&bulk.encode()), Ok(bulk));
     assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
     assert_eq!(bulk.encode(), extend(&hello().encode(), &[1, 0, 1, 0, 1]));

@@ -11,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use quorate_raft::bootstrap::{Bootstrap, ClusterRecord};
 use quorate_raft::types::{ClusterId, GroupId, NodeId, StartId};
 use quorate_transport::{
-    Endpoint, Frame, HandshakeAck, HandshakeResponse, Hello, Identity, Inbound, Lane, Link,
-    LinkEvent, LinkStatus, Listener, ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION, PeerError,
-    SharedBootstrap, StorageIdentity, TransportConfig,
+    ConnectionClass, Endpoint, Frame, HandshakeAck, HandshakeResponse, Hello, Identity, Inbound,
+    Link, LinkEvent, LinkStatus, Listener, ListenerHandle, MAX_WIRE_VERSION, MIN_WIRE_VERSION,
+    PeerError, SharedBootstrap, StorageIdentity, TransportConfig,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -142,7 +142,7 @@ impl Node {
         Link::start(
             endpoint,
             peer,
-            Lane::Messages,
+            ConnectionClass::Messages,
             address,
             self.to_inbox.clone(),
             Event::Link,
@@ -260,7 +260,7 @@ pub(crate) fn hello(from: Identity, to: u64) -> Hello {
         rolled_back: false,
         probe: None,
         to: NodeId::new(to),
-        lane: Lane::Messages,
+        class: ConnectionClass::Messages,
     }
 }
 

@@ -24,7 +24,9 @@ use quorate_replica::input::Ticket;
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::wire;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
-use quorate_transport::{Endpoint, Frame, Lane, Link, SendError, SharedBootstrap, TransportConfig};
+use quorate_transport::{
+    ConnectionClass, Endpoint, Frame, Link, SendError, SharedBootstrap, TransportConfig,
+};
 use quorate_wal::{DataDir, Identity, Owner, RealDisk};
 use rand::{RngExt, SeedableRng};
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -328,15 +330,28 @@ impl Attacker {
         });
         let (sender, inbox) = mpsc::channel(1_000);
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let link = |peer, lane, address: &String| {
+        let link = |peer, class, address: &String| {
             let (endpoint, stop) = (Arc::clone(&endpoint), stop.clone());
-            Link::start(endpoint, peer, lane, address.clone(), sender.clone(), |_| (), &tasks, stop)
+            Link::start(
+                endpoint,
+                peer,
+                class,
+                address.clone(),
+                sender.clone(),
+                |_| (),
+                &tasks,
+                stop,
+            )
         };
         let others = members.iter().filter(|(id, _)| *id != identity.node.get());
         let links = others
             .map(|(id, address)| {
                 let peer = NodeId::new(*id);
-                (peer, [Lane::Messages, Lane::Bulk].map(|lane| link(peer, lane, address)))
+                (
+                    peer,
+                    [ConnectionClass::Messages, ConnectionClass::Bulk]
+                        .map(|class| link(peer, class, address)),
+                )
             })
             .collect();
         Attacker { endpoint, links, inbox, stop, tasks }
@@ -365,8 +380,8 @@ impl Attacker {
                 let (term, last) = look(*to);
                 let target = Target { to: *to, term, last };
                 for _ in 0..20 {
-                    let lane = usize::from(entropy.below(10) == 0);
-                    match links[lane].try_send(frame(entropy, target)) {
+                    let class = usize::from(entropy.below(10) == 0);
+                    match links[class].try_send(frame(entropy, target)) {
                         Ok(()) => sent += 1,
                         Err(SendError::Down | SendError::Full | SendError::TooLarge) => break,
                     }

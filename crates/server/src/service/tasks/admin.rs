@@ -13,8 +13,8 @@ use quorate_machine::{QueryError, View};
 use super::respond;
 use crate::error::{ApiError, Result};
 use crate::query;
-use crate::service::cluster::status_timeout;
-use crate::service::read::page_len;
+use crate::service::admin::cluster::status_timeout;
+use crate::service::request::read::page_len;
 use crate::service::{Page, Read, RequestContext, Service};
 
 impl Service {

@@ -24,7 +24,7 @@ use super::waiters::{QueuedPoll, Want};
 use super::{Failure, parse_wait, respond};
 use crate::error::{ApiError, Result};
 use crate::query;
-use crate::service::write::validate;
+use crate::service::request::write::validate;
 use crate::service::{RequestContext, Service};
 
 /// A lease starts at some point during its proposal, so all of that time is deducted from it. After

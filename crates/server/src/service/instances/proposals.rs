@@ -13,9 +13,9 @@ use quorate_api::transaction::{Transaction, TransactionOutcome};
 use quorate_machine::{CheckError, Command, ProposeCommand, Reply, SignedProposal};
 use serde_json::Value;
 
-use super::write::{WriteOptions, accepted_outcome};
-use super::{RequestContext, Service, parse_json};
 use crate::error::{ApiError, Result};
+use crate::service::request::write::{WriteOptions, accepted_outcome};
+use crate::service::{RequestContext, Service, parse_json};
 
 const SIGNING_HINT: &str =
     "sign with `quorate propose --sign KEYFILE`, or see \"Signed proposals\" in docs/http.md";
@@ -155,7 +155,7 @@ impl Service {
     }
 
     /// Authorizes a creation or a proposal in a transaction or a batch, and converts it to a command.
-    pub(super) fn mutation_command(
+    pub(in crate::service) fn mutation_command(
         &self,
         context: &RequestContext,
         mutation: Mutation,
@@ -218,7 +218,7 @@ impl Service {
     }
 
     /// An import bypasses the definition or backdates the history, so it needs an operator.
-    pub(super) fn authorize_import(
+    pub(in crate::service) fn authorize_import(
         &self,
         context: &RequestContext,
         command: Command,
@@ -248,7 +248,7 @@ impl Service {
             }
             None => self.node.open_session_for(session, Default::default()),
         };
-        super::read::with_timeout(context.timeout, open)
+        crate::service::request::read::with_timeout(context.timeout, open)
             .await
             .unwrap_or(Err(ProposeError::TimedOut))?;
         Ok(SessionOpened { id: format_session(session) })

@@ -7,8 +7,8 @@ use quorate_api::cluster::{Health, HealthCheck};
 use quorate_api::diagnosis::{self, FindingCode};
 use quorate_api::problem::{HintCode, ProblemCode};
 
-use super::Service;
 use crate::error::{ApiError, Result};
+use crate::service::Service;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The node is not ready while more entries than this wait to be written.

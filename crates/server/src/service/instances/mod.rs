@@ -1,4 +1,14 @@
 //! Creating, reading, listing and deleting instances.
+//!
+//! - `proposals`: single and signed proposals, transactions and sessions
+//! - `batch`: many independent proposals in one request
+//! - `bulk`: operations on all instances that match a filter
+//! - `wait`: waiting until an instance reaches a state
+
+pub(super) mod batch;
+pub(super) mod bulk;
+pub(super) mod proposals;
+pub(super) mod wait;
 
 use std::sync::Arc;
 
@@ -14,12 +24,12 @@ use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::context::parse_duration;
-use super::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::feed::decode_record;
 use crate::query;
+use crate::service::request::context::parse_duration;
+use crate::service::request::read::{decode_cursor, encode_cursor, page_len};
 
 /// Selects instances for a list. An instance must match all fields that are set.
 pub(crate) struct InstanceFilter {

@@ -1,4 +1,18 @@
 //! Operations on this node: backups, settings, the log level and metrics.
+//!
+//! - `cluster`: status, membership and leadership
+//! - `monitoring`: elections, recent metrics and findings
+//! - `health`: liveness and readiness
+//! - `principals`: tokens, roles and signing keys
+//! - `storage`: the storage quota and the retention of the feed
+//! - `time_zones`: the rules of time zones
+
+pub(super) mod cluster;
+pub(super) mod health;
+pub(super) mod monitoring;
+pub(super) mod principals;
+pub(super) mod storage;
+pub(super) mod time_zones;
 
 use std::time::Duration;
 
@@ -60,7 +74,7 @@ impl Service {
     pub(crate) fn get_config(&self, context: &RequestContext) -> Result<NodeConfig> {
         self.authorize(context, Role::Operator)?;
         Ok(NodeConfig {
-            node: self.node.inspect(|status| super::cluster::api_id(status.node)),
+            node: self.node.inspect(|status| self::cluster::api_id(status.node)),
             settings: self.settings.clone(),
         })
     }

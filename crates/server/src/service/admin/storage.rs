@@ -7,8 +7,8 @@ use quorate_api::problem::WasApplied;
 use quorate_api::storage::{StorageChange, StorageUsage};
 use quorate_machine::{Command, Reply};
 
-use super::{Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
+use crate::service::{Read, RequestContext, Service};
 
 impl Service {
     pub(crate) async fn get_storage(&self, context: &RequestContext) -> Result<Read<StorageUsage>> {
@@ -38,7 +38,10 @@ impl Service {
 
     /// The number of instances and the storage usage in this node's state. Needs no leader. `None`
     /// if the node does not respond in time.
-    pub(super) async fn local_usage(&self, timeout: Duration) -> Option<(u64, StorageUsage)> {
+    pub(in crate::service) async fn local_usage(
+        &self,
+        timeout: Duration,
+    ) -> Option<(u64, StorageUsage)> {
         let read = self.node.read_stale(|registry| (registry.instances(), registry.storage()));
         Some(tokio::time::timeout(timeout, read).await.ok()?.ok()?.value)
     }

@@ -14,10 +14,10 @@ use quorate_api::wait::{Arrival, WaitOutcome};
 use quorate_machine::{FeedEvent, QueryError, View, is_within_path};
 use tokio::time::{Instant, timeout_at};
 
-use super::context::{MAX_TIMEOUT, parse_duration};
-use super::watch::parse_start;
-use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
+use crate::service::feed::watch::parse_start;
+use crate::service::request::context::{MAX_TIMEOUT, parse_duration};
+use crate::service::{RequestContext, Service};
 use crate::{feed, query};
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(30);

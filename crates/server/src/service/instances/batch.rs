@@ -10,11 +10,12 @@
 //! others wait again, and go into a new group (ADR 71).
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::BuildHasher;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use foldhash::fast::RandomState;
 use foldhash::{HashMap, HashSet};
 use futures_util::{Stream, StreamExt, stream};
 use quorate::{GroupCommand, MAX_GROUP_LEN, PendingGroup, ProposeError, Proposed};
@@ -27,10 +28,10 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::write::{Submitted, WriteOptions, validate};
-use super::{Interrupt, RequestContext, Service, parse_request_id};
 use crate::error::{ApiError, Result};
 use crate::net::connection::Reservation;
+use crate::service::request::write::{Submitted, WriteOptions, validate};
+use crate::service::{Interrupt, RequestContext, Service, parse_request_id};
 
 /// The server stops reading a batch while this many of its lines have no response.
 const MAX_OPEN_LINES: usize = 4_096;
@@ -48,8 +49,8 @@ pub(crate) struct BatchLine {
     pub(crate) number: u64,
     /// An error here affects only this line.
     pub(crate) mutation: Result<Mutation>,
-    /// Covers the size of the line until it has a response.
-    pub(crate) reservation: Reservation,
+    /// Covers the size of the line until it has a response. Several lines may share one.
+    pub(crate) reservation: Arc<Reservation>,
 }
 
 /// How the lines of a batch arrive.
@@ -113,7 +114,44 @@ struct OpenLine {
     number: u64,
     /// Set if the line was refused before it entered the pipeline.
     refusal: Option<Result<Box<Rejection>>>,
-    _reservation: Reservation,
+    _reservation: Arc<Reservation>,
+}
+
+/// Takes the open lines of a batch in order, and waits for their outcomes.
+struct Responder {
+    batch: Arc<Batch>,
+    open_lines: mpsc::Receiver<OpenLine>,
+    /// The line that has ended the last run, because it had no result yet.
+    next_line: Option<OpenLine>,
+    /// When an interrupted batch stops waiting.
+    cutoff: Option<Instant>,
+}
+
+impl Responder {
+    /// Waits for the next response, and adds those after it that are ready. Returns `None` once
+    /// reading has ended and all lines have a response.
+    async fn next_run(&mut self) -> Option<Vec<LineResponse>> {
+        let mut line = match self.next_line.take() {
+            Some(line) => line,
+            None => self.open_lines.recv().await?,
+        };
+        let mut responses = Vec::with_capacity(MAX_GROUP_LEN.min(1 + self.open_lines.len()));
+        loop {
+            let outcome = self.batch.outcome(line.number, line.refusal, &mut self.cutoff).await;
+            let result = match outcome {
+                Ok(outcome) => LineResult::Outcome(outcome),
+                Err(error) => LineResult::Problem(error.into_problem()),
+            };
+            responses.push(LineResponse { line: line.number, result });
+
+            let Ok(next) = self.open_lines.try_recv() else { return Some(responses) };
+            if responses.len() == MAX_GROUP_LEN || !self.batch.has_result(&next) {
+                self.next_line = Some(next);
+                return Some(responses);
+            }
+            line = next;
+        }
+    }
 }
 
 impl Service {
@@ -130,7 +168,7 @@ impl Service {
             options: context.write_options()?,
             interrupt: self.register_interrupt(&context)?,
             context,
-            hasher: RandomState::new(),
+            hasher: RandomState::default(),
             kind,
             pipeline: Mutex::default(),
         })
@@ -138,37 +176,29 @@ impl Service {
 }
 
 impl Batch {
-    /// Proposes the lines of `input` and returns their responses.
+    /// Proposes the lines of `input` and returns their responses, in runs of those that are ready
+    /// together.
     ///
     /// The output ends without an error only if `input` did and every line has a response.
     /// Otherwise its last item is the error, and no line without a response was proposed.
     pub(crate) fn run<E: From<ApiError> + Send + 'static>(
         self,
         input: impl Stream<Item = Result<BatchLine, E>> + Send + 'static,
-    ) -> impl Stream<Item = Result<LineResponse, E>> + Send {
-        let (batch, (sender, open_lines)) = (Arc::new(self), mpsc::channel(MAX_OPEN_LINES));
+    ) -> impl Stream<Item = Result<Vec<LineResponse>, E>> + Send {
+        let batch = Arc::new(self);
+        let (sender, open_lines) = mpsc::channel(MAX_OPEN_LINES);
         // Reading needs its own task, because a client may send many lines before it reads.
         let reader = AbortOnDropHandle::new(tokio::spawn({
             let batch = Arc::clone(&batch);
             async move { batch.interrupt.guard(batch.read(input, sender)).await? }
         }));
-        stream::try_unfold(
-            (batch, open_lines, reader, None),
-            |(batch, mut open_lines, reader, mut cutoff)| async move {
-                let Some(open_line) = open_lines.recv().await else {
-                    return reader.await.map_err(ApiError::internal)?.map(|()| None);
-                };
-                let result =
-                    match batch.outcome(open_line.number, open_line.refusal, &mut cutoff).await {
-                        Ok(outcome) => LineResult::Outcome(outcome),
-                        Err(error) => LineResult::Problem(error.into_problem()),
-                    };
-                Ok(Some((
-                    LineResponse { line: open_line.number, result },
-                    (batch, open_lines, reader, cutoff),
-                )))
-            },
-        )
+        let responder = Responder { batch, open_lines, next_line: None, cutoff: None };
+        stream::try_unfold((responder, reader), |(mut responder, reader)| async move {
+            match responder.next_run().await {
+                Some(responses) => Ok(Some((responses, (responder, reader)))),
+                None => reader.await.map_err(ApiError::internal)?.map(|()| None),
+            }
+        })
     }
 
     async fn read<E>(
@@ -258,6 +288,10 @@ impl Batch {
         let commands = group.iter().map(|line| line.command.clone()).collect();
         let submitted = self.service.submit_group(options, commands);
         pipeline.groups.push_back(Group { lines: group, submitted });
+    }
+
+    fn has_result(&self, line: &OpenLine) -> bool {
+        line.refusal.is_some() || self.pipeline().results.contains_key(&line.number)
     }
 
     /// Waits for the outcome of a line. `cutoff` is when an interrupted batch stops waiting.

@@ -10,9 +10,9 @@ use quorate_api::problem::ProblemCode;
 use quorate_machine::{CheckError, Command, Registry, Rejected, Reply};
 
 use super::read::with_timeout;
-use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::net::quota::{ClientId, Permit};
+use crate::service::{RequestContext, Service};
 use crate::telemetry::ProposalContext;
 
 /// The number of pending proposals that a node accepts (`docs/limits.md`).
@@ -24,14 +24,14 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How to propose one command.
 #[derive(Clone)]
-pub(super) struct WriteOptions {
+pub(in crate::service) struct WriteOptions {
     /// Already scoped to the caller.
-    pub(super) request_id: Option<RequestId>,
-    pub(super) age: Duration,
-    pub(super) actor: Option<String>,
+    pub(in crate::service) request_id: Option<RequestId>,
+    pub(in crate::service) age: Duration,
+    pub(in crate::service) actor: Option<String>,
     /// The estimated size of the command.
-    pub(super) bytes: usize,
-    pub(super) explain: bool,
+    pub(in crate::service) bytes: usize,
+    pub(in crate::service) explain: bool,
     principal: PrincipalId,
     client: ClientId,
     timeout: Option<Duration>,
@@ -39,13 +39,13 @@ pub(super) struct WriteOptions {
 }
 
 /// A proposal in flight. It counts against its client's share until it is dropped.
-pub(super) struct Submitted<P> {
-    pub(super) pending: P,
+pub(in crate::service) struct Submitted<P> {
+    pub(in crate::service) pending: P,
     _permit: Permit,
 }
 
 impl RequestContext {
-    pub(super) fn write_options(&self) -> Result<WriteOptions> {
+    pub(in crate::service) fn write_options(&self) -> Result<WriteOptions> {
         let (caller, write) = (self.caller.as_deref(), &self.write);
         Ok(WriteOptions {
             request_id: write.request_id.clone().map(|id| self.scope_request_id(id)),
@@ -63,7 +63,7 @@ impl RequestContext {
         })
     }
 
-    pub(super) fn scope_request_id(&self, id: RequestId) -> RequestId {
+    pub(in crate::service) fn scope_request_id(&self, id: RequestId) -> RequestId {
         match &self.caller {
             Some(caller) => caller.scope_request_id(id),
             None => id,
@@ -74,7 +74,7 @@ impl RequestContext {
 impl Service {
     /// Validates and proposes a command that the state machine may reject. The outer error is a
     /// failed request; the inner one is a rejection.
-    pub(super) async fn execute(
+    pub(in crate::service) async fn execute(
         &self,
         options: WriteOptions,
         command: Command,
@@ -86,7 +86,7 @@ impl Service {
     }
 
     /// Validates and proposes a command whose response has no place for a rejection.
-    pub(super) async fn execute_admin(
+    pub(in crate::service) async fn execute_admin(
         &self,
         context: &RequestContext,
         command: Command,
@@ -111,7 +111,7 @@ impl Service {
     }
 
     /// Hands a validated command to the node.
-    pub(super) fn submit(
+    pub(in crate::service) fn submit(
         &self,
         options: WriteOptions,
         command: Command,
@@ -121,7 +121,7 @@ impl Service {
     }
 
     /// Hands validated commands to the node, which applies them in order.
-    pub(super) fn submit_group(
+    pub(in crate::service) fn submit_group(
         &self,
         options: WriteOptions,
         commands: Vec<GroupCommand<Registry>>,
@@ -164,7 +164,7 @@ impl Service {
     }
 
     /// Separates rejections from other replies and from errors.
-    pub(super) async fn interpret(
+    pub(in crate::service) async fn interpret(
         &self,
         result: Result<Proposed<Reply>, ProposeError>,
     ) -> Result<Result<Proposed<Reply>, Rejection>> {
@@ -193,7 +193,7 @@ impl Service {
     }
 
     /// Converts a rejection for the client. Only misspelled names need a read, for the suggestion.
-    pub(super) async fn describe(&self, rejected: Rejected) -> Rejection {
+    pub(in crate::service) async fn describe(&self, rejected: Rejected) -> Rejection {
         if !rejected.needs_lookup() {
             return rejected.into();
         }
@@ -206,7 +206,7 @@ impl Service {
     }
 
     /// Converts the result of a creation or a proposal, and counts it in the metrics.
-    pub(super) fn record_outcome(
+    pub(in crate::service) fn record_outcome(
         &self,
         result: Result<Proposed<Reply>, Rejection>,
     ) -> Result<Outcome> {
@@ -221,7 +221,7 @@ impl Service {
 
 /// Converts the reply to a creation or a proposal that was not rejected.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other replies belong to other commands")]
-pub(super) fn accepted_outcome(reply: Reply) -> Result<Outcome> {
+pub(in crate::service) fn accepted_outcome(reply: Reply) -> Result<Outcome> {
     match reply {
         Reply::Created(created) => Ok(Outcome::Created(created.into())),
         Reply::Committed(committed) => Ok(Outcome::Committed(committed.into())),
@@ -231,7 +231,7 @@ pub(super) fn accepted_outcome(reply: Reply) -> Result<Outcome> {
 }
 
 /// Keeps invalid commands out of the log. An oversized command is rejected; a malformed one fails.
-pub(super) fn validate(command: &Command) -> Result<Option<Rejection>> {
+pub(in crate::service) fn validate(command: &Command) -> Result<Option<Rejection>> {
     match command.check() {
         Ok(()) => Ok(None),
         Err(error @ CheckError::TooLarge { .. }) => {

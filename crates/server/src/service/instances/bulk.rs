@@ -5,10 +5,10 @@ use quorate_api::bulk::{Bulk, BulkOutcome, BulkRejection, BulkStep, MAX_BULK_STE
 use quorate_api::proposal::Propose;
 use quorate_machine::{BulkAction, BulkCommand, BulkReply, Command, ProposeCommand, Reply};
 
-use super::context::parse_duration;
-use super::instances::check_prefix;
-use super::{RequestContext, Service};
+use super::check_prefix;
 use crate::error::{ApiError, Result};
+use crate::service::request::context::parse_duration;
+use crate::service::{RequestContext, Service};
 
 impl Service {
     /// Carries out one step. It needs the same roles as the proposals or deletions that it makes.

@@ -19,29 +19,32 @@ const MAX_WAIT: Duration = Duration::from_millis(2);
 type Waiter = oneshot::Sender<Result<Arc<Views>, ReadError>>;
 
 /// One state, in two forms.
-pub(super) struct Views {
-    pub(super) complete: View,
+pub(in crate::service) struct Views {
+    pub(in crate::service) complete: View,
     /// See [`View::nonblocking`].
-    pub(super) nonblocking: View,
+    pub(in crate::service) nonblocking: View,
 }
 
 impl Views {
-    pub(super) fn new(view: View) -> Arc<Views> {
+    pub(in crate::service) fn new(view: View) -> Arc<Views> {
         Arc::new(Views { nonblocking: view.nonblocking(), complete: view })
     }
 }
 
 /// A handle to the task that starts the rounds. The limit on requests bounds its queue.
-pub(super) struct ReadRounds(mpsc::UnboundedSender<Waiter>);
+pub(in crate::service) struct ReadRounds(mpsc::UnboundedSender<Waiter>);
 
 impl ReadRounds {
     /// Starts the task. It ends when the handle is dropped.
-    pub(super) fn start(node: Node<Registry>) -> ReadRounds {
+    pub(in crate::service) fn start(node: Node<Registry>) -> ReadRounds {
         let (sender, mut queue) = mpsc::unbounded_channel();
         tokio::spawn(async move {
-            let mut waiters = Vec::new();
-            while queue.recv_many(&mut waiters, usize::MAX).await > 0 {
-                let round = tokio::spawn(run_round(node.clone(), std::mem::take(&mut waiters)));
+            while let Some(first) = queue.recv().await {
+                // Let the other requests that have already arrived be parsed, so that they join.
+                tokio::task::yield_now().await;
+                let mut waiters = vec![first];
+                waiters.extend(std::iter::from_fn(|| queue.try_recv().ok()));
+                let round = tokio::spawn(run_round(node.clone(), waiters));
                 let _ = tokio::time::timeout(MAX_WAIT, round).await;
             }
         });
@@ -49,7 +52,7 @@ impl ReadRounds {
     }
 
     /// Returns a state that has every write which any node has acknowledged before this call.
-    pub(super) async fn views(&self) -> Result<Arc<Views>, ReadError> {
+    pub(in crate::service) async fn views(&self) -> Result<Arc<Views>, ReadError> {
         let (waiter, result) = oneshot::channel();
         self.0.send(waiter).map_err(|_| ReadError::Stopped)?;
         result.await.map_err(|_| ReadError::Stopped)?

@@ -23,10 +23,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{RequestContext, Service};
 use crate::auth::Caller;
 use crate::error::{ApiError, Result};
 use crate::net::quota::Permit;
+use crate::service::{RequestContext, Service};
 
 /// How long requests outlive the last confirmation by a leader. An ordinary election is much
 /// shorter.
@@ -58,7 +58,7 @@ struct Registration {
 
 /// The registered requests of a server.
 #[derive(Debug, Default)]
-pub(super) struct Interrupts(Mutex<Vec<Weak<Registration>>>);
+pub(in crate::service) struct Interrupts(Mutex<Vec<Weak<Registration>>>);
 
 impl Service {
     /// Registers a request that is about to wait or stream. Fails with `overloaded` if the client
@@ -90,7 +90,7 @@ impl Service {
 
 impl Interrupt {
     /// Fails with the reason if the request must end.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(in crate::service) fn check(&self) -> Result<()> {
         if self.0.fired.is_cancelled() { Err(self.reason()) } else { Ok(()) }
     }
 
@@ -139,7 +139,10 @@ impl Interrupts {
 }
 
 /// Fires the interrupts. Leaves the node alone while no request is registered.
-pub(super) async fn monitor(service: Service, mut principals: watch::Receiver<Principals>) {
+pub(in crate::service) async fn monitor(
+    service: Service,
+    mut principals: watch::Receiver<Principals>,
+) {
     let (mut confirmed, mut known) = (Instant::now(), Principals::default());
     loop {
         tokio::select! {

@@ -9,8 +9,8 @@ use quorate_machine::{
     AccessChange, Command, Hash, Principal, PublicKey, Reply, Requester, TableOutcome,
 };
 
-use super::{Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
+use crate::service::{Read, RequestContext, Service};
 
 impl Service {
     /// Returns the caller's own name and roles.

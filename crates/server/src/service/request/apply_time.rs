@@ -50,7 +50,7 @@ impl ApplyTime {
         accounts
     }
 
-    pub(super) fn is_over_share(&self, principal: &str) -> bool {
+    pub(in crate::service) fn is_over_share(&self, principal: &str) -> bool {
         self.paid_at().get(principal).is_some_and(|at| *at > Instant::now() + ALLOWED_DEBT)
     }
 

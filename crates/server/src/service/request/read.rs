@@ -12,10 +12,10 @@ use quorate_api::problem::ProblemCode;
 use quorate_machine::{QueryError, Registry, View};
 
 use super::read_rounds::Views;
-use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::net::quota::{FairPermit, FairSemaphore};
 use crate::query;
+use crate::service::{RequestContext, Service};
 
 const DEFAULT_PAGE_LEN: i64 = 100;
 const MAX_PAGE_LEN: i64 = 1_000;
@@ -56,7 +56,10 @@ impl<T> Read<T> {
         Read { value: convert(self.value), headers: self.headers }
     }
 
-    pub(super) fn try_map<U>(self, convert: impl FnOnce(T) -> Result<U>) -> Result<Read<U>> {
+    pub(in crate::service) fn try_map<U>(
+        self,
+        convert: impl FnOnce(T) -> Result<U>,
+    ) -> Result<Read<U>> {
         Ok(Read { value: convert(self.value)?, headers: self.headers })
     }
 }
@@ -72,7 +75,7 @@ impl Service {
     /// also gets the current time in milliseconds since the Unix epoch.
     ///
     /// It runs on the thread that applies commands, so it must be quick and not read the disk.
-    pub(super) async fn read<T: Send + 'static>(
+    pub(in crate::service) async fn read<T: Send + 'static>(
         &self,
         context: &RequestContext,
         query: impl FnOnce(&Registry, u64) -> Result<T, QueryError> + Send + 'static,
@@ -112,7 +115,7 @@ impl Service {
     }
 
     /// Like [`Service::read`], for a query that is quick but may read the disk.
-    pub(super) async fn look_up<T: Send + 'static>(
+    pub(in crate::service) async fn look_up<T: Send + 'static>(
         &self,
         context: &RequestContext,
         query: impl FnOnce(&View) -> Result<T, QueryError> + Send + 'static,
@@ -125,7 +128,7 @@ impl Service {
 
     /// Like [`Service::look_up`], for a query whose data is usually in memory. It first runs on this
     /// task, and moves to another thread only if it needs the disk.
-    pub(super) async fn look_up_recent<T: Send + 'static>(
+    pub(in crate::service) async fn look_up_recent<T: Send + 'static>(
         &self,
         context: &RequestContext,
         query: impl Fn(&View) -> Result<T, QueryError> + Send + 'static,
@@ -152,7 +155,7 @@ impl Service {
 
     /// Like [`Service::read`], for an expensive query. Only a few of these run at a time, so that
     /// they cannot starve writes and small reads.
-    pub(super) async fn scan<T: Send + 'static>(
+    pub(in crate::service) async fn scan<T: Send + 'static>(
         &self,
         context: &RequestContext,
         query: impl FnOnce(&View, u64) -> Result<T, QueryError> + Send + 'static,
@@ -165,7 +168,7 @@ impl Service {
     }
 
     /// Takes a permit. If that means waiting, the request counts as waiting and can be interrupted.
-    pub(super) async fn acquire(
+    pub(in crate::service) async fn acquire(
         &self,
         context: &RequestContext,
         semaphore: &FairSemaphore,
@@ -181,7 +184,7 @@ impl Service {
 }
 
 /// Validates the `limit` of a page.
-pub(super) fn page_len(limit: Option<i64>) -> Result<usize> {
+pub(in crate::service) fn page_len(limit: Option<i64>) -> Result<usize> {
     let limit = limit.unwrap_or(DEFAULT_PAGE_LEN);
     usize::try_from(limit).ok().filter(|_| (1..=MAX_PAGE_LEN).contains(&limit)).ok_or_else(|| {
         ApiError::invalid_argument(
@@ -194,11 +197,11 @@ pub(super) fn page_len(limit: Option<i64>) -> Result<usize> {
 }
 
 /// Cursors are hex-encoded so that clients do not build them from names.
-pub(super) fn encode_cursor(after: Option<String>) -> Option<String> {
+pub(in crate::service) fn encode_cursor(after: Option<String>) -> Option<String> {
     after.map(hex::encode)
 }
 
-pub(super) fn decode_cursor(cursor: Option<String>) -> Result<Option<String>> {
+pub(in crate::service) fn decode_cursor(cursor: Option<String>) -> Result<Option<String>> {
     let Some(cursor) = cursor else { return Ok(None) };
     let after = hex::decode(&cursor).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     after.filter(|after| !after.is_empty()).map(Some).ok_or_else(|| {
@@ -215,7 +218,7 @@ pub(crate) fn now_ms() -> u64 {
 }
 
 /// Returns `None` if `future` takes longer than `timeout`.
-pub(super) async fn with_timeout<T>(
+pub(in crate::service) async fn with_timeout<T>(
     timeout: Option<Duration>,
     future: impl Future<Output = T>,
 ) -> Option<T> {

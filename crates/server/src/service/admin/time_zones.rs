@@ -13,8 +13,8 @@ use quorate_api::time_zones::{TimeZoneRules, is_newer};
 use quorate_machine::{Command, Registry, TimeZones};
 use tokio::task::spawn_blocking;
 
-use super::{Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
+use crate::service::{Read, RequestContext, Service};
 
 /// The source of a time zone database in compact form. It names the release and all zones.
 const SOURCE_FILE: &str = "tzdata.zi";
@@ -43,7 +43,10 @@ impl Service {
     }
 
     /// Gives a cluster without rules those of this binary, with which definitions are checked.
-    pub(super) async fn ensure_time_zones(&self, context: &RequestContext) -> Result<()> {
+    pub(in crate::service) async fn ensure_time_zones(
+        &self,
+        context: &RequestContext,
+    ) -> Result<()> {
         if self.read(context, |registry, _| Ok(version_in(registry))).await?.value.is_some() {
             return Ok(());
         }
@@ -53,7 +56,10 @@ impl Service {
 
     /// The releases for the cluster status. Needs no leader. `None` if the cluster has no rules, or
     /// if the node does not respond in time.
-    pub(super) async fn local_time_zones(&self, timeout: Duration) -> Option<TimeZoneRules> {
+    pub(in crate::service) async fn local_time_zones(
+        &self,
+        timeout: Duration,
+    ) -> Option<TimeZoneRules> {
         let read = async {
             let version = self.node.read_stale(version_in).await.ok()?.value?;
             let available = available_version().await.ok()?;

@@ -15,9 +15,9 @@ use quorate_machine::Activity;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use super::cluster::{api_id, status_timeout};
-use super::{RequestContext, Service, now_ms};
 use crate::error::{ApiError, Result};
 use crate::grpc::name_of;
+use crate::service::{RequestContext, Service, now_ms};
 
 const INTERVAL_MS: u64 = 2_000;
 const MAX_SAMPLE_AGE_MS: u64 = 3_600_000;
@@ -28,7 +28,7 @@ const MAX_RATE_INTERVAL: Duration = Duration::from_millis(2 * INTERVAL_MS);
 
 /// The samples of the last hour, oldest first.
 #[derive(Default)]
-pub(super) struct Samples(Mutex<VecDeque<MetricsSample>>);
+pub(in crate::service) struct Samples(Mutex<VecDeque<MetricsSample>>);
 
 /// The counters of this node at an instant at which it was up to date.
 #[derive(Copy, Clone)]
@@ -118,7 +118,7 @@ impl Service {
 }
 
 /// Takes a sample at the end of each interval.
-pub(super) async fn sample(service: Service) {
+pub(in crate::service) async fn sample(service: Service) {
     let mut ticks = tokio::time::interval(Duration::from_millis(INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.reset();

@@ -8,10 +8,10 @@ use quorate_api::feed::{Event, EventFilter, Position, RecentEvents, Start};
 use quorate_machine::View;
 use tokio::time::{Interval, MissedTickBehavior};
 
-use super::read::page_len;
-use super::{RequestContext, Service, Subscription};
 use crate::error::{ApiError, Result};
 use crate::feed::{Reader, decode_event};
+use crate::service::request::read::page_len;
+use crate::service::{RequestContext, Service, Subscription};
 
 /// Shorter than the idle timeouts of common proxies.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
@@ -121,7 +121,7 @@ impl Watcher {
     }
 }
 
-pub(super) fn parse_start(text: &str) -> Result<Start> {
+pub(in crate::service) fn parse_start(text: &str) -> Result<Start> {
     text.parse().map_err(|error| {
         ApiError::invalid_argument(
             format!("invalid `from`: {error}"),

@@ -14,11 +14,11 @@ use quorate_api::cluster::{
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
-use super::read::with_timeout;
-use super::{RequestContext, Service, now_ms};
 use crate::config::host_and_port;
 use crate::error::{ApiError, Result};
 use crate::feed::failing_webhooks;
+use crate::service::request::read::with_timeout;
+use crate::service::{RequestContext, Service, now_ms};
 
 const DEFAULT_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_STATUS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -253,12 +253,12 @@ impl Service {
     }
 
     /// The cluster id in hex. Fails until the cluster is bootstrapped.
-    pub(super) fn cluster_id(&self) -> Result<String> {
+    pub(in crate::service) fn cluster_id(&self) -> Result<String> {
         Ok(self.node.cluster_id().ok_or(ProposeError::NoLeader { leader: None })?.to_string())
     }
 
     /// Converts the status of a node. `commit` is the highest commit index in the cluster.
-    pub(super) fn member(&self, status: &NodeStatus, commit: u64) -> Member {
+    pub(in crate::service) fn member(&self, status: &NodeStatus, commit: u64) -> Member {
         let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         Member {
             id: api_id(status.node),
@@ -309,7 +309,7 @@ impl Service {
 }
 
 /// How long to wait for members that do not respond.
-pub(super) fn status_timeout(requested: Option<Duration>) -> Duration {
+pub(in crate::service) fn status_timeout(requested: Option<Duration>) -> Duration {
     requested.unwrap_or(DEFAULT_STATUS_TIMEOUT).min(MAX_STATUS_TIMEOUT)
 }
 
@@ -333,7 +333,7 @@ fn seconds_until(time: SystemTime) -> i64 {
     seconds(time).wrapping_sub(seconds(SystemTime::now())).cast_signed()
 }
 
-pub(super) fn api_id(id: NodeId) -> api::NodeId {
+pub(in crate::service) fn api_id(id: NodeId) -> api::NodeId {
     api::NodeId::new(id.get())
 }
 

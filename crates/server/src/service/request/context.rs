@@ -12,15 +12,15 @@ use quorate_api::header::{SessionRequest, check_key};
 use quorate_api::strict::check_json;
 use serde::de::DeserializeOwned;
 
-use super::{Consistency, Service};
 use crate::auth::{AuditEntry, Caller};
 use crate::error::{ApiError, Result};
 use crate::net::connection::Connection;
 use crate::net::quota::ClientId;
+use crate::service::{Consistency, Service};
 use crate::telemetry::ProposalContext;
 
 /// Longer timeouts and waits are shortened to this.
-pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub(in crate::service) const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Everything about a request that does not depend on the operation or the interface.
 #[derive(Clone)]
@@ -88,22 +88,22 @@ impl RequestContext {
             limit.map(|limit| limit.min(self.timeout.unwrap_or(MAX_TIMEOUT))).or(self.timeout);
     }
 
-    pub(super) fn has_role(&self, role: Role, machine: &str) -> bool {
+    pub(in crate::service) fn has_role(&self, role: Role, machine: &str) -> bool {
         self.caller.as_ref().is_none_or(|caller| caller.has_role(role, Some(machine)))
     }
 
     /// Whether the metrics and the cluster status may tell the caller about `machine`.
-    pub(super) fn may_monitor(&self, machine: &str) -> bool {
+    pub(in crate::service) fn may_monitor(&self, machine: &str) -> bool {
         self.has_unknown_roles() || self.has_role(Role::Reader, machine)
     }
 
     /// Whether the caller has a valid certificate, but the node cannot look up its roles.
-    pub(super) fn has_unknown_roles(&self) -> bool {
+    pub(in crate::service) fn has_unknown_roles(&self) -> bool {
         self.caller.as_ref().is_some_and(|caller| caller.lookup_error.is_some())
     }
 
     /// The caller's roles for `machine`, against which the definition's transitions are checked.
-    pub(super) fn roles_for(&self, machine: &str) -> Option<Vec<String>> {
+    pub(in crate::service) fn roles_for(&self, machine: &str) -> Option<Vec<String>> {
         self.caller.as_ref().map(|caller| roles_for(&caller.grants, machine))
     }
 }
@@ -115,7 +115,7 @@ impl Service {
     }
 
     /// Requires `role` for `machine`.
-    pub(super) fn authorize_machine(
+    pub(in crate::service) fn authorize_machine(
         &self,
         context: &RequestContext,
         role: Role,
@@ -125,7 +125,7 @@ impl Service {
     }
 
     /// Requires the operator role. `resource` names the target in the audit log.
-    pub(super) fn authorize_operator(
+    pub(in crate::service) fn authorize_operator(
         &self,
         context: &RequestContext,
         resource: &str,
@@ -135,14 +135,14 @@ impl Service {
 
     /// Requires the reader role, but admits any valid certificate while roles cannot be looked up,
     /// so that operators can diagnose a cluster without a leader.
-    pub(super) fn authorize_diagnosis(&self, context: &RequestContext) -> Result<()> {
+    pub(in crate::service) fn authorize_diagnosis(&self, context: &RequestContext) -> Result<()> {
         if context.has_unknown_roles() { Ok(()) } else { self.authorize(context, Role::Reader) }
     }
 
     /// Requires an operator that this node knows without its cluster: a node certificate, or one in
     /// `access.operators`. An empty node may have lost its disk, and with it the roles that restrict
     /// all other certificates.
-    pub(super) fn authorize_init(&self, context: &RequestContext) -> Result<()> {
+    pub(in crate::service) fn authorize_init(&self, context: &RequestContext) -> Result<()> {
         if self.node.cluster_id().is_none()
             && let Some(caller) = &context.caller
             && self.auth.is_in_table(caller)
@@ -235,7 +235,7 @@ pub(crate) fn parse_request_id(
 }
 
 /// Parses the positive duration in the parameter `name`.
-pub(super) fn parse_duration(name: &str, text: &str) -> Result<Duration> {
+pub(in crate::service) fn parse_duration(name: &str, text: &str) -> Result<Duration> {
     humantime::parse_duration(text).ok().filter(|duration| !duration.is_zero()).ok_or_else(|| {
         ApiError::invalid_argument(
             format!("invalid value {text:?} for the parameter {name}"),

@@ -14,12 +14,12 @@ use quorate_machine::{
     WebhookSettings,
 };
 
-use super::read::page_len;
-use super::{Page, Read, RequestContext, Service};
 use crate::error::{ApiError, Result};
 use crate::feed::{decode_event, has_lost_events, resolve, webhook_statuses};
 use crate::net::url::parse_http_url;
 use crate::query;
+use crate::service::request::read::page_len;
+use crate::service::{Page, Read, RequestContext, Service};
 
 impl Service {
     pub(crate) async fn list_webhooks(

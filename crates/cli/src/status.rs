@@ -105,6 +105,7 @@ fn can_stall(code: FindingCode) -> bool {
         FindingCode::TasksFailed
             | FindingCode::TasksPaused
             | FindingCode::TasksUnpolled
+            | FindingCode::FanOutBlocked
             | FindingCode::WebhookFailing
             | FindingCode::StorageQuota
             | FindingCode::TimeZonesOutdated

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::expr::{Data, Expression};
+use crate::fan_out::{FanOutId, FinalResult};
 use crate::field::Field;
+use crate::message::SendAction;
 use crate::task::Invoke;
 
 /// The index of a state in its definition, where all states, including parents, are sorted by the
@@ -42,10 +44,15 @@ pub struct State {
     pub handlers: Vec<(u16, Handler)>,
     /// The transitions that need no event.
     pub always: Vec<Transition>,
-    /// The transitions that are tried when a final child has been entered.
+    /// The transitions that are tried when a final child has been entered, or in a leaf, when all
+    /// its `fan_outs` have ended.
     pub on_done: Vec<Transition>,
     /// The task that runs while the state is active. The root and final states have none.
     pub invoke: Option<Invoke>,
+    /// The invocations of the state if it has more than a single task. `invoke` is then `None`.
+    pub fan_outs: Vec<FanOutId>,
+    /// The `output` or the `error` of a final state at the top level.
+    pub result: Option<FinalResult>,
     /// The tables that are applied in turn when the state is entered.
     pub entry: Vec<Assignments>,
     /// The fields of `event` that `entry` was parsed with.
@@ -84,14 +91,16 @@ pub enum Handler {
     Transitions(Vec<Transition>),
     /// The state ignores the event: nothing changes.
     Ignore,
+    /// The instance keeps the event, and gets it again after each change of state.
+    Defer,
 }
 
 impl Handler {
-    /// Returns the transitions, of which [`Handler::Ignore`] has none.
+    /// Returns the transitions, of which [`Handler::Ignore`] and [`Handler::Defer`] have none.
     pub fn transitions(&self) -> &[Transition] {
         match self {
             Handler::Transitions(all) => all,
-            Handler::Ignore => &[],
+            Handler::Ignore | Handler::Defer => &[],
         }
     }
 }
@@ -107,6 +116,8 @@ pub struct Transition {
     pub guard: Option<Arc<Expression>>,
     /// The tables that are applied in turn, after `exit` and before `entry`.
     pub assign: Arc<[Assignments]>,
+    /// The messages that are sent. Their expressions read the context after `assign`.
+    pub send: Arc<[SendAction]>,
     /// The caller needs one of these roles. If the list is empty, no role is needed.
     pub roles: Arc<[String]>,
     /// Whether the source is exited and entered again even if it contains the target. Always true

@@ -1,7 +1,7 @@
 //! A validated, immutable machine definition.
 //!
-//! States and events are identified by their index in the order of their names. A version never changes, so the
-//! indexes are the same on every node.
+//! States and events are identified by their index in the order of their names. A version never
+//! changes, so the indexes are the same on every node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +14,10 @@ use crate::check::build::build;
 use crate::check::document;
 use crate::diagnostic::Report;
 use crate::expr::data::Data;
+use crate::fan_out::{FanOut, FanOutId};
 use crate::field::Field;
 use crate::hash::Hash;
-use crate::names::{is_wildcard, matches_wildcard};
+use crate::names::{is_built_in_event, is_wildcard, matches_wildcard};
 use crate::syntax::format::Format;
 use crate::syntax::json;
 use crate::task::{Invoke, STOPPED_EVENT, Task};
@@ -83,6 +84,11 @@ pub struct Definition {
     pub(crate) indexes: Vec<usize>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
+    /// Indexed by [`FanOutId`].
+    pub(crate) fan_outs: Vec<FanOut>,
+    pub(crate) send_roles: Vec<String>,
+    /// Sorted.
+    pub(crate) reached_machines: Vec<Arc<str>>,
     /// The declared payload fields of each event, by event number.
     pub(crate) payloads: BTreeMap<u16, Vec<Field>>,
     pub(crate) migration: Option<Migration>,
@@ -180,6 +186,24 @@ impl Definition {
     /// Returns the [`ancestors`](Self::ancestors) of `state` that invoke a task, innermost first.
     pub fn invocations(&self, state: StateId) -> impl Iterator<Item = (StateId, &Invoke)> + Clone {
         self.ancestors(state).filter_map(|state| Some((state, self.invoke(state)?)))
+    }
+
+    /// Returns all fan-outs, in the order of their ids.
+    pub fn fan_outs(&self) -> &[FanOut] {
+        &self.fan_outs
+    }
+
+    /// Returns the declaration of a fan-out.
+    pub fn fan_out(&self, id: FanOutId) -> &FanOut {
+        &self.fan_outs[usize::from(id.0)]
+    }
+
+    /// Returns the fan-outs of `state` and its [`ancestors`](Self::ancestors), outermost first.
+    pub fn active_fan_outs(&self, state: StateId) -> Vec<FanOutId> {
+        let all = self.ancestors(state).flat_map(|state| &self.get(state).fan_outs);
+        let mut ids: Vec<FanOutId> = all.copied().collect();
+        ids.sort_unstable();
+        ids
     }
 
     /// Returns whether `state` has [`transitions`](Self::transitions) for [`STOPPED_EVENT`], of its
@@ -449,7 +473,7 @@ impl Definition {
     }
 
     /// Returns the transitions of the [matching](Self::matching) handlers, up to the first one that
-    /// ignores the event.
+    /// ignores or defers the event.
     pub fn transitions<'a>(
         &'a self,
         state: StateId,
@@ -460,7 +484,7 @@ impl Definition {
     }
 
     /// Returns the events and wildcards that have a transition in `state`, sorted by name. Guards
-    /// and roles are not considered. [`STOPPED_EVENT`] is left out, because nobody can propose it.
+    /// and roles are not considered. Built-in events are left out, because nobody can propose them.
     pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
         let mut handlers: Vec<_> = self.handlers(state).collect();
         // The sort is stable, so the innermost handler of each event remains.
@@ -473,16 +497,25 @@ impl Definition {
             } else {
                 self.transitions(state, name).next().is_some()
             };
-            (is_allowed && name != STOPPED_EVENT).then_some(name)
+            (is_allowed && !is_built_in_event(name)).then_some(name)
         })
     }
 
     /// Returns whether callers can propose this event: the definition names it or has a wildcard
-    /// that matches it, and it is not [`STOPPED_EVENT`].
+    /// that matches it, and it is not built in.
     pub fn knows_event(&self, name: &str) -> bool {
         !is_wildcard(name)
-            && name != STOPPED_EVENT
+            && !is_built_in_event(name)
             && (self.event(name).is_some() || self.wildcards_of(name) != 0)
+    }
+
+    /// Returns the number of `event` if the definition names it, and then those of the wildcards that
+    /// match it, longest first.
+    pub(crate) fn keys_for(&self, event: &str) -> impl Iterator<Item = u16> + use<'_> {
+        let matching = self.wildcards_of(event);
+        let all = self.wildcards.iter().enumerate();
+        let wildcards = all.filter(move |(index, _)| matching & (1 << index) != 0);
+        self.event(event).into_iter().chain(wildcards.map(|(_, (number, _))| *number))
     }
 
     /// The wildcards that match an event, as a set of bits that index `wildcards`.

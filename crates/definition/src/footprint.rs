@@ -10,12 +10,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::expr::{Data, Expression, Type};
+use crate::fan_out::{FanOut, FinalResult};
 use crate::field::Field;
-use crate::task::Task;
+use crate::task::{Input, Task};
 use crate::{Assignments, Definition, Handler, Repeat, Schedule, Setting, State, Transition};
 
 const DEFINITION_BYTES: usize = 1_024;
-const STATE_BYTES: usize = 512;
+const STATE_BYTES: usize = 576;
+/// A task or a fan-out.
 const TASK_BYTES: usize = 1_024;
 const FIELD_BYTES: usize = 256;
 const TRANSITION_BYTES: usize = 192;
@@ -31,6 +33,9 @@ pub(crate) fn footprint(definition: &Definition) -> u64 {
     definition.tree.states.iter().for_each(|state| sum.state(state));
     definition.events.iter().for_each(|event| sum.text(event));
     definition.tasks.iter().for_each(|task| sum.task(task));
+    definition.fan_outs.iter().for_each(|fan_out| sum.fan_out(fan_out));
+    definition.reached_machines.iter().for_each(|name| sum.text(name));
+    definition.send_roles.iter().for_each(|role| sum.text(role));
     sum.fields(&definition.context);
     for fields in definition.payloads.values().chain(definition.wildcards.iter().map(|it| &it.1)) {
         sum.bytes += ITEM_BYTES;
@@ -88,13 +93,36 @@ impl Sum {
         self.assignments(&state.exit);
         self.fields(&state.entry_event);
         if let Some(invoke) = &state.invoke {
-            for (name, value) in invoke.input.iter().flatten() {
-                self.text(name);
-                self.expression(value);
-            }
+            invoke.input.iter().for_each(|input| self.input(input));
             self.transitions(&invoke.on_done);
             self.transitions(&invoke.on_error);
         }
+        match &state.result {
+            Some(FinalResult::Output(output)) => self.input(output),
+            Some(FinalResult::Error { code, message }) => {
+                self.text(code);
+                message.iter().for_each(|message| self.expression(message));
+            }
+            None => {}
+        }
+    }
+
+    fn input(&mut self, input: &Input) {
+        for (name, value) in input {
+            self.text(name);
+            self.expression(value);
+        }
+    }
+
+    fn fan_out(&mut self, fan_out: &FanOut) {
+        self.bytes += TASK_BYTES;
+        let id = fan_out.work.child().and_then(|child| child.id.as_ref());
+        fan_out.for_each.iter().chain(id).for_each(|expression| self.expression(expression));
+        fan_out.input.iter().for_each(|input| self.input(input));
+        self.fields(std::slice::from_ref(&fan_out.output));
+        self.fields(&fan_out.done_fields);
+        self.transitions(&fan_out.on_done);
+        self.transitions(&fan_out.on_error);
     }
 
     fn transitions(&mut self, transitions: &[Transition]) {
@@ -105,6 +133,13 @@ impl Sum {
             texts.for_each(|text| self.shared_text(text));
             if self.is_new(&transition.assign) {
                 self.assignments(&transition.assign);
+            }
+            if self.is_new(&transition.send) {
+                for action in transition.send.iter() {
+                    self.bytes += PART_BYTES;
+                    self.expression(&action.id);
+                    action.create.iter().chain([&action.data]).for_each(|input| self.input(input));
+                }
             }
             if self.is_new(&transition.roles) {
                 transition.roles.iter().for_each(|role| self.text(role));

@@ -33,9 +33,12 @@ mod definition;
 mod diagnostic;
 pub mod diagram;
 pub mod expr;
+pub mod fan_out;
 pub mod field;
 mod footprint;
 mod hash;
+pub mod link;
+pub mod message;
 pub mod meter;
 mod names;
 pub mod object;
@@ -63,7 +66,7 @@ pub use diagnostic::{Diagnostic, Severity, Span};
 pub use hash::Hash;
 pub use names::{
     MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PATH_BYTES, NameError, check_event, check_id, check_name,
-    check_path, is_wildcard, is_within_path,
+    check_path, is_built_in_event, is_wildcard, is_within_path,
 };
 pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
 pub use paths::ancestor_paths;

@@ -71,6 +71,11 @@ impl Meter {
         self.spent.get()
     }
 
+    /// Returns the budget with which the meter was created.
+    pub fn budget(&self) -> usize {
+        self.budget
+    }
+
     /// Returns whether the budget is used up.
     pub fn is_exhausted(&self) -> bool {
         self.spent.get() >= self.budget

@@ -1,5 +1,6 @@
 //! Validation of names and instance ids.
 
+use crate::message::SEND_REJECTED_EVENT;
 use crate::task::STOPPED_EVENT;
 
 /// The maximum length of a machine, state or event name, in bytes.
@@ -101,8 +102,13 @@ pub fn is_wildcard(key: &str) -> bool {
 /// `job.*` matches `job` and `job.done`, but not `jobs` (SCXML, section 3.12.1). Wildcards are
 /// meant for what callers propose, so none matches `invoke.stopped`.
 pub(crate) fn matches_wildcard(event: &str, wildcard: &str) -> bool {
-    event != STOPPED_EVENT
+    !is_built_in_event(event)
         && wildcard.strip_suffix(".*").is_none_or(|prefix| is_within_path(event, prefix))
+}
+
+/// Whether only the cluster raises this event. Nobody can propose or send it.
+pub fn is_built_in_event(event: &str) -> bool {
+    event == STOPPED_EVENT || event == SEND_REJECTED_EVENT
 }
 
 fn check_part(text: &str) -> Result<(), NameError> {

@@ -6,9 +6,12 @@ use std::sync::Arc;
 use crate::check::build::build;
 use crate::check::document;
 use crate::check::lint::lint;
+use crate::check::wording::join;
 use crate::definition::Definition;
 use crate::diagnostic::{Diagnostic, Report, Severity, Span};
+use crate::link::LinkError;
 use crate::syntax::format::Format;
+use crate::syntax::tree::Item;
 use crate::syntax::{json, toml};
 
 /// The maximum size of the source of a definition, in bytes.
@@ -38,6 +41,40 @@ impl Checked {
         }
         self
     }
+
+    /// Adds the results of [`link`](crate::link) as errors. `source` is the text that was parsed.
+    pub fn add_link_errors(&mut self, source: &str, format: Format, errors: Vec<LinkError>) {
+        if errors.is_empty() {
+            return;
+        }
+        let root = read(source, format, &mut Report::new(format));
+        let mut report = Report::new(format);
+        for LinkError { path, message, hint } in errors {
+            let span = root.as_ref().and_then(|root| find_key(root, "", &path));
+            report.error(span.unwrap_or_default(), &path, message, Some(hint));
+        }
+        self.errors.extend(report.finish(source).0);
+        self.definition = None;
+    }
+}
+
+fn read(text: &str, format: Format, report: &mut Report) -> Option<Item> {
+    match format {
+        Format::Toml => toml::read(text, report),
+        Format::Json => json::read(text, report),
+    }
+}
+
+/// Finds the position of the key with the path `wanted`, below the `item` at `path`.
+fn find_key(item: &Item, path: &str, wanted: &str) -> Option<Span> {
+    item.value.members()?.iter().find_map(|member| {
+        let path = join(path, &member.key);
+        match wanted.strip_prefix(&path)? {
+            "" => Some(member.key_span),
+            rest if rest.starts_with('.') => find_key(&member.item, &path, wanted),
+            _ => None,
+        }
+    })
 }
 
 /// Parses and checks a definition of at most [`MAX_SOURCE_BYTES`]. Never panics, whatever the
@@ -50,10 +87,7 @@ pub fn parse(text: &str, format: Format) -> Checked {
         report.error(Span::default(), "", message, None);
         return finish(None, report, text);
     }
-    let root = match format {
-        Format::Toml => toml::read(text, &mut report),
-        Format::Json => json::read(text, &mut report),
-    };
+    let root = read(text, format, &mut report);
     let draft = root.as_ref().and_then(|root| document::draft(root, &mut report));
     let definition = match (draft, root) {
         (Some(draft), Some(root)) if !report.has_faults() => {

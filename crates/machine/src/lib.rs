@@ -18,8 +18,11 @@
 //! | `catalog` | definitions and their versions |
 //! | `events` | the event log: histories, the feed and retention |
 //! | `statistics` | counts and durations of transitions |
+//! | `outbox` | the queues of messages between instances |
 //! | `instance` | records, indexes, timers, the quota and the write path |
 //! | [`task`] | the work that states invoke |
+//! | `fan_out` | children, and several tasks at once |
+//! | `messaging` | delivers the messages in the outbox |
 //! | `migration`, `bulk` | commands that change many instances |
 //! | `webhook`, `access` | webhooks; principals and signed proposals |
 //! | `upgrade` | numbered migrations of the table |
@@ -35,9 +38,12 @@ mod chart;
 mod cost;
 mod error;
 mod events;
+mod fan_out;
 mod instance;
 mod limits;
+mod messaging;
 mod migration;
+mod outbox;
 pub mod simulation;
 mod state;
 mod statistics;
@@ -60,8 +66,8 @@ pub use error::{
 };
 pub use events::{FeedEvent, FeedPage};
 pub use instance::{
-    Committed, Created, Deleted, Filter, Ignored, ImportCommand, MAX_LIST_SCAN, ProposeCommand,
-    StateUsage, Tally,
+    Committed, Created, Deferred, Deleted, Filter, Ignored, ImportCommand, MAX_LIST_SCAN,
+    ProposeCommand, StateUsage, Tally,
 };
 pub use limits::{Limits, MAX_STATES_IN_USE};
 pub use migration::Migrated;
@@ -78,8 +84,8 @@ pub use quorate_definition::task::{STOPPED_EVENT, Task as TaskDefinition};
 pub use quorate_definition::{
     BUILT_IN, Checked, Definition, Diagnostic, Format, Hash, JSON_SCHEMA, MAX_ID_BYTES,
     MAX_NAME_BYTES, MAX_SOURCE_BYTES, NameError, Severity, Span, StateId, check_event, check_id,
-    check_name, check_path, diagram, did_you_mean, is_wildcard, is_within_path, parse, parse_bytes,
-    xstate,
+    check_name, check_path, diagram, did_you_mean, is_built_in_event, is_wildcard, is_within_path,
+    link, parse, parse_bytes, xstate,
 };
 pub use quorate_store::Tuning;
 pub use state::{

@@ -56,6 +56,15 @@ pub struct Limits {
     pub max_tasks_in_key_record: usize,
     /// The maximum number of outcomes that an instance keeps for `invoke.stopped`. At least 1.
     pub max_stopped_tasks: usize,
+    /// The work that one timer entry spends on messages and fan-outs, in the units of a
+    /// [`Meter`](crate::Meter). A message or a small child costs about 100. At least 1.
+    pub message_budget: usize,
+    /// The maximum number of items that one fan-out starts in one log entry. At least 1.
+    pub max_items_per_step: usize,
+    /// The number of ended fan-outs whose items an instance keeps for listing. At least 1.
+    pub max_ended_fan_outs: usize,
+    /// The maximum number of deferred events of an instance. Further ones are rejected.
+    pub max_deferred_events: usize,
     /// The number of segments that are evicted from the feed after one command, or in one timer
     /// entry. One that has filled blocks of the event log evicts more, to make up for them. At
     /// least 1.
@@ -88,6 +97,10 @@ impl Default for Limits {
             task_budget: 200_000,
             max_tasks_in_key_record: 16,
             max_stopped_tasks: 64,
+            message_budget: 200_000,
+            max_items_per_step: 1_000,
+            max_ended_fan_outs: 16,
+            max_deferred_events: 32,
             max_evictions: 64,
             sweep_budget: 20_000,
             skip_pointer_interval: 32,

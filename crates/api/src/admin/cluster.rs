@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::relations::BlockedFanOut;
 use crate::storage::StorageUsage;
 use crate::task::TaskQueueProblems;
 use crate::time_zones::TimeZoneRules;
@@ -75,6 +76,9 @@ pub struct ClusterStatus {
     /// The task queues that need an operator, sorted by machine and task; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub task_problems: Vec<TaskQueueProblems>,
+    /// Some of the fan-outs that cannot go on, a few for each machine; absent if none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub blocked_fan_outs: Vec<BlockedFanOut>,
     /// How much the cluster stores, as far as the reporting node has applied the log. Absent if its
     /// state machine did not respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
 use crate::monitoring::FindingSeverity;
+use crate::relations::BlockedFanOut;
 use crate::storage::StorageUsage;
 use crate::task::TaskQueueProblems;
 use crate::webhooks::WebhookState;
@@ -68,6 +69,8 @@ pub enum FindingCode {
     TasksFailed,
     /// Tasks are ready, but no worker polls for them.
     TasksUnpolled,
+    /// An instance waits for children or tasks, and cannot go on by itself.
+    FanOutBlocked,
     /// A node has newer rules of time zones than those that the cluster uses.
     TimeZonesOutdated,
     /// The cluster has two voters, so it survives the loss of neither.
@@ -110,6 +113,7 @@ impl FindingCode {
             | FindingCode::TasksPaused
             | FindingCode::TasksFailed
             | FindingCode::TasksUnpolled
+            | FindingCode::FanOutBlocked
             | FindingCode::TimeZonesOutdated
             | FindingCode::TwoVoters
             | FindingCode::Removed => FindingSeverity::Warning,
@@ -162,6 +166,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(best.log_time_offset_ms.and_then(log_time));
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(best.task_problems.iter().flat_map(task_problems));
+    findings.extend(best.blocked_fan_outs.iter().map(blocked_fan_out));
     findings.extend(best.storage.as_ref().and_then(storage_quota));
     findings.extend(outdated_time_zones(&views));
     findings.extend(tokens_ignored(best));
@@ -398,6 +403,10 @@ fn task_problems(problems: &TaskQueueProblems) -> Vec<Finding> {
         ));
     }
     findings
+}
+
+fn blocked_fan_out(BlockedFanOut { machine, id, problem, action }: &BlockedFanOut) -> Finding {
+    finding(FindingCode::FanOutBlocked, None, format!("{machine}/{id} waits: {problem}"), action)
 }
 
 /// One status speaks for all nodes, because those with and without TLS cannot connect to each other.

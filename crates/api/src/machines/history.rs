@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::outcome::RejectionCode;
+use crate::relations::EventCause;
 use crate::signed::Proof;
 use crate::task::EndedTask;
 
@@ -97,6 +98,12 @@ pub struct HistoryRecord<D = Map<String, Value>> {
     /// The tasks that this change has ended or cancelled; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<EndedTask>,
+    /// The change to another instance that has led to this record; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<EventCause>,
+    /// If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred_ms: Option<u64>,
 }
 
 /// The kind of a record in the history of an instance.
@@ -207,6 +214,8 @@ impl<D> HistoryRecord<D> {
             context,
             signed,
             tasks,
+            cause,
+            deferred_ms,
         } = self;
         let data = data.map(convert).transpose()?;
         Ok(HistoryRecord {
@@ -223,6 +232,8 @@ impl<D> HistoryRecord<D> {
             context,
             signed,
             tasks,
+            cause,
+            deferred_ms,
         })
     }
 }

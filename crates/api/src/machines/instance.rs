@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::feed::Position;
+use crate::relations::{DeferredEvent, FanOut, Parent};
 use crate::task::Task;
 use crate::token::Etag;
 
@@ -66,6 +67,15 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     /// The open tasks, without their inputs; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<Task>,
+    /// The instance that has invoked this one; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Parent>,
+    /// The fan-outs that are running or have ended recently, oldest first; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fan_outs: Vec<FanOut>,
+    /// The deferred events, oldest first; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deferred: Vec<DeferredEvent>,
     /// The creation time, in milliseconds since the Unix epoch. An import can set it.
     pub created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0

@@ -5,6 +5,7 @@ pub mod feed;
 pub mod history;
 pub mod instance;
 pub mod migration;
+pub mod relations;
 pub mod simulation;
 pub mod statistics;
 pub mod wait;

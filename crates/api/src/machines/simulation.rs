@@ -10,7 +10,8 @@ use crate::outcome::RejectionCode;
 /// The most steps in one simulation.
 pub const MAX_SIMULATION_STEPS: usize = 1_000;
 
-/// A simulation of one instance, which is created now and is alone in its machine.
+/// A simulation of one instance, which is created now. The machines that it invokes or sends
+/// messages to take part with their latest versions, and start without instances.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -29,6 +30,12 @@ pub struct Simulate {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SimulationStep {
+    /// The machine of the instance that the step acts on; by default, the simulated one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// The id of that instance; by default, `simulated`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// The event to propose, as a caller with every role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<String>,
@@ -74,6 +81,9 @@ pub struct Simulated {
     /// deleted it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<Instance>,
+    /// Its children, and all other instances that have come to exist: at most 100 of each machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<Instance>,
     /// The simulated time after the last step, in milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// Everything that happened to the instance, oldest first.

@@ -17,7 +17,7 @@ use crate::token::Etag;
 #[serde(try_from = "ResponseFields")]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ProposalResponse {
-    /// Whether the proposal was committed, ignored or rejected.
+    /// Whether the proposal was committed, ignored, deferred or rejected.
     #[serde(flatten)]
     pub outcome: Outcome,
     /// A trace of the proposal through the cluster (accepted, appended, committed and so on); only
@@ -62,6 +62,7 @@ pub(crate) enum OutcomeKind {
     Created,
     Committed,
     Ignored,
+    Deferred,
     Rejected,
 }
 
@@ -105,6 +106,16 @@ impl ResponseFields {
                 term: term?,
                 etag: etag?,
             }),
+            OutcomeKind::Deferred => Outcome::Deferred(Deferred {
+                event: event?,
+                state: state?,
+                created: self.created,
+                revision: revision?,
+                version: version?,
+                index: index?,
+                term: term?,
+                etag: etag?,
+            }),
             OutcomeKind::Rejected => {
                 let (code, detail) = (RejectionCode::from_word(&self.code?), self.detail?);
                 Outcome::Rejected(Rejection {
@@ -136,7 +147,8 @@ impl TryFrom<ResponseFields> for ProposalResponse {
 /// The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
 /// transaction.
 ///
-/// A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored` or `Rejected`.
+/// A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored`, `Deferred` or
+/// `Rejected`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]
@@ -147,6 +159,8 @@ pub enum Outcome {
     Committed(Committed),
     /// The definition says that the current state ignores the event: nothing has changed.
     Ignored(Ignored),
+    /// The current state defers the event: the instance keeps it for a later state.
+    Deferred(Deferred),
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
 }
@@ -186,6 +200,30 @@ pub struct Committed {
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct Ignored {
     /// The name of the ignored event.
+    pub event: String,
+    /// The instance's state, unchanged.
+    pub state: String,
+    /// The instance's revision, unchanged.
+    pub revision: u64,
+    /// Whether the proposal had `create`, and has created the instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub created: bool,
+    /// The definition version that was used.
+    pub version: u64,
+    /// The log index of the proposal.
+    pub index: u64,
+    /// The term of the entry at `index`.
+    pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
+}
+
+/// An event that the current state defers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Deferred {
+    /// The name of the deferred event.
     pub event: String,
     /// The instance's state, unchanged.
     pub state: String,
@@ -355,18 +393,19 @@ impl Outcome {
     pub const fn status_codes(&self) -> StatusCodes {
         match self {
             Outcome::Created(_) => of(201, Exit::Ok),
-            Outcome::Committed(_) | Outcome::Ignored(_) => of(200, Exit::Ok),
+            Outcome::Committed(_) | Outcome::Ignored(_) | Outcome::Deferred(_) => of(200, Exit::Ok),
             Outcome::Rejected(rejection) => rejection.code.status_codes(),
         }
     }
 
-    /// Returns `created`, `committed`, `ignored`, or the code of a rejection, for use as a metric
-    /// label.
+    /// Returns `created`, `committed`, `ignored`, `deferred`, or the code of a rejection, for use
+    /// as a metric label.
     pub const fn label(&self) -> &'static str {
         match self {
             Outcome::Created(_) => "created",
             Outcome::Committed(_) => "committed",
             Outcome::Ignored(_) => "ignored",
+            Outcome::Deferred(_) => "deferred",
             Outcome::Rejected(rejection) => rejection.code.as_str(),
         }
     }

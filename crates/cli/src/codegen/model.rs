@@ -3,7 +3,7 @@
 //! They describe JSON, which differs by [`Direction`]. An object has one type for both directions
 //! if it can, and two otherwise.
 
-use quorate_machine::{Definition, Field, Kind, STOPPED_EVENT, TaskDefinition, is_wildcard};
+use quorate_machine::{Definition, Field, Kind, TaskDefinition, is_built_in_event, is_wildcard};
 
 use crate::codegen::MARKER;
 use crate::codegen::names::{Scope, camel, camel_identifier};
@@ -117,7 +117,8 @@ impl Model {
         let doc = "The context of a new instance. Fields with a default may be left out.";
         types.declare(INPUT, doc.to_owned(), Body::Object(inputs));
 
-        let proposable = definition.events().zip(0..).filter(|(event, _)| *event != STOPPED_EVENT);
+        let proposable =
+            definition.events().zip(0..).filter(|(event, _)| !is_built_in_event(event));
         let events = proposable.map(|(event, number)| Event {
             name: event.to_owned(),
             payload: definition.payload(number).map(|fields| types.payload(event, fields)),

@@ -134,6 +134,12 @@ pub(crate) enum Command {
     Wait(instance::wait::WaitArgs),
     /// Show an instance
     Get(instance::get::GetArgs),
+    /// List the children of an instance, with their outcomes
+    Children(instance::children::ChildrenArgs),
+    /// Draw an instance with its children and their children
+    Tree(instance::children::TreeArgs),
+    /// Let a child run on without its parent, which takes it as failed (operators only)
+    Abandon(instance::children::AbandonArgs),
     /// List the instances of a machine
     List(instance::list::ListArgs),
     /// Count the instances of a machine by state
@@ -215,6 +221,9 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Bulk(command) => instance::bulk::run(&mut context()?, command).await,
         Command::Wait(args) => instance::wait::run(&mut context()?, args).await,
         Command::Get(args) => instance::get::run(&mut context()?, args).await,
+        Command::Children(args) => instance::children::list(&mut context()?, args).await,
+        Command::Tree(args) => instance::children::tree(&mut context()?, args).await,
+        Command::Abandon(args) => instance::children::abandon(&mut context()?, args).await,
         Command::List(args) => instance::list::run(&mut context()?, args).await,
         Command::Statistics(args) => machine::statistics::run(&mut context()?, args).await,
         Command::Count(args) => instance::count::run(&mut context()?, args).await,

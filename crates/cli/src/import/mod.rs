@@ -103,7 +103,7 @@ pub(crate) async fn run(
         id: found.session,
         watchdog: Watchdog::new(timeout),
     });
-    let definition = match session.definition().await {
+    let definition = match session.definition(machine).await {
         Ok(definition) => parse_definition(&definition)?,
         Err(failure) => {
             progress.finish();

@@ -82,6 +82,8 @@ impl Counts {
                 (&mut self.committed, Some(committed.index), None)
             }
             Some(Outcome::Ignored(ignored)) => (&mut self.ignored, Some(ignored.index), None),
+            // The instance has taken the event, and keeps it for a later state.
+            Some(Outcome::Deferred(deferred)) => (&mut self.committed, Some(deferred.index), None),
             Some(Outcome::Rejected(rejection)) => {
                 let code = rejection.code.as_str();
                 *self.rejected_by_code.entry(code.to_owned()).or_default() += 1;

@@ -177,11 +177,10 @@ impl Session {
         }
     }
 
-    /// The newest definition of the machine.
-    pub(crate) async fn definition(&self) -> Result<MachineDefinition, CliError> {
-        let requests = self
-            .send_with_retry(|client| async move { client.machine(&self.machine).await })
-            .await?;
+    /// The newest definition of a machine.
+    pub(crate) async fn definition(&self, machine: &str) -> Result<MachineDefinition, CliError> {
+        let requests =
+            self.send_with_retry(|client| async move { client.machine(machine).await }).await?;
         self.watchdog.reset();
         requests.ok_or_else(|| {
             CliError::new(
@@ -191,10 +190,10 @@ impl Session {
         })
     }
 
-    /// The names of the machine's tasks. They include those of older versions, which a log can
+    /// The names of a machine's tasks. They include those of older versions, which a log can
     /// start in existing instances.
-    pub(crate) async fn task_names(&self) -> Result<Vec<String>, CliError> {
-        let read = |client: Client| async move { client.task_queues(Some(&self.machine)).await };
+    pub(crate) async fn task_names(&self, machine: &str) -> Result<Vec<String>, CliError> {
+        let read = |client: Client| async move { client.task_queues(Some(machine)).await };
         let list = self.send_with_retry(read).await?;
         let list = list.ok_or_else(|| {
             CliError::new(Exit::Error, "unexpected response when reading the task queues")

@@ -1,8 +1,11 @@
 //! Keeps an import from starting outside work by surprise. An instance that is imported into an
 //! invoking state gets its task, although the old system may have done that work long ago.
 
+use std::collections::BTreeSet;
+
 use quorate_api::task::UpdateTaskQueue;
 
+use super::parse_definition;
 use crate::error::CliError;
 use crate::import::session::Session;
 use crate::output::stderr::note;
@@ -12,14 +15,33 @@ use crate::output::stderr::note;
 pub(super) enum TaskChoice {
     /// Let workers run the tasks of the imported instances
     Start,
-    /// First pause all tasks of the machine, until `quorate task resume`
+    /// First pause all tasks of the machine and its children, until `quorate task resume`
     Pause,
 }
 
-/// Carries out the user's choice, or fails if the machine has tasks and there is no choice.
+/// Carries out the user's choice for the machine and for those of its children, at any depth.
 pub(super) async fn prepare(session: &Session, choice: Option<TaskChoice>) -> Result<(), CliError> {
-    let machine = &session.machine;
-    let names = session.task_names().await?;
+    let mut left = vec![session.machine.clone()];
+    let mut seen = BTreeSet::new();
+    while let Some(machine) = left.pop() {
+        if !seen.insert(machine.clone()) {
+            continue;
+        }
+        prepare_machine(session, &machine, choice).await?;
+        let definition = parse_definition(&session.definition(&machine).await?)?;
+        let children = definition.fan_outs().iter().filter_map(|fan_out| fan_out.work.child());
+        left.extend(children.map(|child| child.machine.to_string()));
+    }
+    Ok(())
+}
+
+/// Fails if the machine has tasks and there is no choice.
+async fn prepare_machine(
+    session: &Session,
+    machine: &str,
+    choice: Option<TaskChoice>,
+) -> Result<(), CliError> {
+    let names = session.task_names(machine).await?;
     if names.is_empty() {
         return Ok(());
     }

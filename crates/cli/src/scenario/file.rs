@@ -31,6 +31,9 @@ impl Fault {
 pub(super) struct File {
     /// The path of the definition, relative to this file.
     pub(super) definition: Option<String>,
+    /// The paths of the machines that it invokes or sends messages to.
+    #[serde(default)]
+    pub(super) with: Vec<String>,
     pub(super) start: Option<Time>,
     #[serde(default, rename = "scenario")]
     pub(super) scenarios: Vec<Scenario>,
@@ -47,6 +50,7 @@ pub(super) struct Scenario {
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Step {
+    pub(super) machine: Option<String>,
     pub(super) id: Option<String>,
     pub(super) create: Option<Object>,
     pub(super) start_in: Option<String>,
@@ -73,6 +77,7 @@ pub(super) struct Step {
 pub(super) struct Expect {
     pub(super) rejected: Option<Spanned<String>>,
     pub(super) ignored: Option<Spanned<bool>>,
+    pub(super) deferred: Option<Spanned<bool>>,
     pub(super) exists: Option<Spanned<bool>>,
     pub(super) state: Option<Spanned<String>>,
     pub(super) revision: Option<Spanned<u64>>,

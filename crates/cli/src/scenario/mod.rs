@@ -13,7 +13,7 @@ use quorate_machine::{Definition, Diagnostic, Severity, Span};
 use serde::Serialize;
 
 use self::file::{Fault, File};
-use crate::commands::machine::file::DefinitionFile;
+use crate::commands::machine::file::{DefinitionFile, link_files};
 use crate::error::CliError;
 use crate::output::stderr::note;
 use crate::output::{Output, OutputFormat};
@@ -109,11 +109,11 @@ fn run_file(path: &Path, filter: &str, reports: &mut Vec<Report>) -> Result<(), 
         note(&diagnostic(fault, "", &text).render(&name, &text));
         CliError::usage(format!("{name} is not a valid scenario file"))
     })?;
-    let definition = read_definition(path, &file)?;
+    let definitions = read_definitions(path, &file)?;
     for scenario in file.scenarios.iter().filter(|it| it.name.get_ref().contains(filter)) {
         let start_ms = scenario.start.or(file.start).map_or(START_MS, |time| time.0);
         let title = scenario.name.get_ref();
-        let fault = run::run(&definition, scenario, start_ms).err();
+        let fault = run::run(&definitions, scenario, start_ms).err();
         let failure = fault.map(|fault| diagnostic(fault, title, &text).to_api(&name, &text));
         let (file, scenario) = (name.to_string(), title.clone());
         reports.push(Report { file, scenario, ok: failure.is_none(), failure });
@@ -121,9 +121,10 @@ fn run_file(path: &Path, filter: &str, reports: &mut Vec<Report>) -> Result<(), 
     Ok(())
 }
 
-fn read_definition(path: &Path, file: &File) -> Result<Arc<Definition>, CliError> {
+/// Reads the definition under test, followed by those in `with`.
+fn read_definitions(path: &Path, file: &File) -> Result<Vec<Arc<Definition>>, CliError> {
     let name = path.to_string_lossy();
-    let path = match (&file.definition, name.strip_suffix(SUFFIX)) {
+    let tested = match (&file.definition, name.strip_suffix(SUFFIX)) {
         (Some(definition), _) => path.with_file_name(definition),
         (None, Some(stem)) => format!("{stem}.toml").into(),
         (None, None) => {
@@ -131,11 +132,22 @@ fn read_definition(path: &Path, file: &File) -> Result<Arc<Definition>, CliError
             return Err(CliError::usage(format!("{name} names no definition")).hint(hint));
         }
     };
-    let source = DefinitionFile::read(&path)?;
-    source.checked.definition.clone().ok_or_else(|| {
-        source.print_diagnostics();
-        CliError::usage(format!("{} is invalid", path.display()))
-    })
+    let paths = std::iter::once(tested).chain(file.with.iter().map(|it| path.with_file_name(it)));
+    let sources = paths.map(|path| DefinitionFile::read(&path));
+    let mut sources = sources.collect::<Result<Vec<_>, _>>()?;
+    let unknown = link_files(&mut sources);
+    let valid = |source: &DefinitionFile| {
+        source.checked.definition.clone().ok_or_else(|| {
+            source.print_diagnostics();
+            CliError::usage(format!("{} is invalid", source.path.display()))
+        })
+    };
+    let definitions = sources.iter().map(valid).collect::<Result<_, _>>()?;
+    match unknown.first() {
+        Some(machine) => Err(CliError::usage(format!("{name} needs the machine {machine:?}"))
+            .hint(format!("name its file, as in `with = [\"{machine}.toml\"]`"))),
+        None => Ok(definitions),
+    }
 }
 
 fn diagnostic(Fault { span, message, hint }: Fault, label: &str, text: &str) -> Diagnostic {

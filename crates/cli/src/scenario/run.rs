@@ -1,5 +1,7 @@
 //! Plays the steps of a scenario, and checks their expectations.
 
+use std::sync::Arc;
+
 use quorate_api::batch::Mutation;
 use quorate_api::history::{HistoryKind, MAX_ORIGINAL_TIME_MS};
 use quorate_api::instance::{Instance, Timer};
@@ -18,16 +20,25 @@ const DEFAULT_ID: &str = "1";
 /// Ends a step in which timers keep starting each other.
 const MAX_TIMERS_PER_STEP: usize = 100_000;
 
-/// Runs a scenario in an empty registry, up to its first failure.
+/// Runs a scenario in an empty registry, up to its first failure. The first definition is the one
+/// under test.
 pub(super) fn run(
-    definition: &Definition,
+    definitions: &[Arc<Definition>],
     scenario: &Scenario,
     start_ms: u64,
 ) -> Result<(), Fault> {
-    let mut simulation = Simulation::new(definition, start_ms);
+    let mut simulation = Simulation::new(&definitions[0], start_ms);
+    for other in &definitions[1..] {
+        simulation.define(other);
+    }
     for step in &scenario.steps {
+        let machine = step.get_ref().machine.as_deref().unwrap_or(definitions[0].name());
+        let definition = simulation.registry.definition(machine, None).map_err(|_| {
+            Fault::at(step, format!("no file in `with` defines the machine {machine:?}"))
+        })?;
+        machine.clone_into(&mut simulation.machine);
         let id = step.get_ref().id.as_deref().unwrap_or(DEFAULT_ID);
-        play(&mut simulation, definition, id, step).map_err(|fault| {
+        play(&mut simulation, &definition, id, step).map_err(|fault| {
             let now = timestamp(simulation.now_ms);
             let hint = match simulation.instance(id) {
                 Some(Instance { state, context, .. }) => {
@@ -101,6 +112,8 @@ fn play(
         "ignored =",
         &matches!(outcome, Some(Outcome::Ignored(_))),
     )?;
+    let is_deferred = matches!(outcome, Some(Outcome::Deferred(_)));
+    equal(step.expect.deferred.as_ref(), "deferred =", &is_deferred)?;
     equal(step.expect.exists.as_ref(), "exists =", &instance.is_some())?;
     let Expect { state, revision, context, condition, timers, .. } = &step.expect;
     let reads = state.is_some() || revision.is_some() || condition.is_some() || timers.is_some();

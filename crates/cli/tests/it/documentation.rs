@@ -289,6 +289,42 @@ fn the_lost_quorum_guide_works() {
     assert_eq!(members[0]["last"], last + 2, "LAST is what the survey said, and two more");
 }
 
+#[test]
+fn the_guides_to_children_and_messages_work() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    for name in ["children.md", "messages.md"] {
+        let examples = examples(name, dir.path());
+        assert!(examples.len() > 4, "{name} lost its examples");
+        run(examples, dir.path(), &dev.endpoints);
+    }
+    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
+    sh("quorate children order/7").check(0, &["out:parcel/7.1.1", "out:completed"]);
+    write(
+        dir.path(),
+        "orders.jsonl",
+        r#"{"id":"8","state":"Shipping","context":{"skus":["mug"]}}"#,
+    );
+    sh("quorate import orders.jsonl --machine order")
+        .check(2, &["err:could start tasks of parcel"]);
+    sh("quorate abandon order/7").check(4, &["err:not a child"]);
+
+    // Machines that name each other can only be applied together.
+    for (machine, other) in [("ping", "pong"), ("pong", "ping")] {
+        let send = format!("{{ machine = '{other}', id = 'id', event = 'go' }}");
+        let header = format!("format = 1\nmachine = '{machine}'\nversion = 1\ninitial = 'A'");
+        write(
+            dir.path(),
+            &format!("{machine}.toml"),
+            format!("{header}\nstates.A.on.go.send = {send}"),
+        );
+    }
+    sh("quorate apply ping.toml").check(1, &[r#"err:machine "pong" does not exist"#]);
+    sh("quorate apply ping.toml pong.toml").check(0, &[]);
+    sh("sed 's/version = 1/version = 2/; s/on.go/on.other/' pong.toml > new.toml && quorate apply new.toml")
+        .check(0, &[r#"err:of "ping" will fail"#]);
+}
+
 /// The transaction in `docs/machines.md` uses the queue of the guide, so it is tested here too.
 #[test]
 fn the_queue_guide_works() {

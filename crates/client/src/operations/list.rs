@@ -12,6 +12,7 @@ use quorate_api::definition::{MachineList, MachineSummary};
 use quorate_api::feed::Start;
 use quorate_api::history::{HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::instance::ListPage;
+use quorate_api::relations::{ChildList, FanOutItem};
 use quorate_api::task::{Task, TaskList};
 use quorate_api::token::Etag;
 use quorate_api::webhooks::{ParkedEvent, ParkedPage};
@@ -112,6 +113,18 @@ impl Client {
     /// if the revision is no longer retained. See also [`List::page`].
     pub fn history(&self, machine: impl Machine, id: &str) -> List<HistoryPage> {
         let path = ["v1", "machines", machine.name(), "instances", id, "history"];
+        List::new(Draft::new(self, ""), Operation::get(&path))
+    }
+
+    /// Lists the children and tasks that the fan-outs of an instance have started, with their
+    /// outcomes, in the order of the items.
+    ///
+    /// # Errors
+    ///
+    /// Reading the list is refused with `machine_not_found` or `instance_not_found`. See also
+    /// [`List::page`].
+    pub fn children(&self, machine: impl Machine, id: &str) -> List<ChildList> {
+        let path = ["v1", "machines", machine.name(), "instances", id, "children"];
         List::new(Draft::new(self, ""), Operation::get(&path))
     }
 }
@@ -259,6 +272,7 @@ page!(ListPage<T>, instances: T, cursor: String, "cursor");
 page!(HistoryPage, records: HistoryRecord, next: u64, "from");
 page!(HistoryList, histories: HistoryPage, cursor: String, "cursor");
 page!(MachineList, machines: MachineSummary, cursor: String, "cursor");
+page!(ChildList, items: FanOutItem, cursor: String, "cursor");
 page!(TaskList, tasks: Task, cursor: String, "cursor");
 page!(ParkedPage, parked: ParkedEvent, cursor: String, "cursor");
 

@@ -47,10 +47,27 @@ impl Client {
         machine: impl Machine,
         definition: &str,
     ) -> Result<DefinitionApplied, ClientError> {
+        self.apply_before(machine, definition, &[]).await
+    }
+
+    /// Like [`apply`](Self::apply), but does not check the definition against the `pending`
+    /// machines, which you are about to apply. Machines that name each other need this.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`apply`](Self::apply).
+    pub async fn apply_before(
+        &self,
+        machine: impl Machine,
+        definition: &str,
+        pending: &[&str],
+    ) -> Result<DefinitionApplied, ClientError> {
         // No TOML document starts with a brace.
         let is_json = definition.trim_start_matches('\u{feff}').trim_start().starts_with('{');
         let content_type = if is_json { "application/json" } else { "application/toml" };
-        let operation = Operation::put(&["v1", "machines", machine.name()]);
+        let pending = (!pending.is_empty()).then(|| pending.join(","));
+        let operation =
+            Operation::put(&["v1", "machines", machine.name()]).query("pending", pending);
         self.call(&operation.body(content_type, definition.to_owned())).await
     }
 

@@ -6,9 +6,12 @@ use quorate_api::cluster::{OpenSession, SessionOpened};
 use quorate_api::deletion::{Deleted, Deletion};
 use quorate_api::header::{QUORATE_ACTOR, QUORATE_SIGNATURE, format_session};
 use quorate_api::instance::CreateInstance;
-use quorate_api::outcome::{Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse};
+use quorate_api::outcome::{
+    Committed, Created, Deferred, ExplainStep, Ignored, Outcome, ProposalResponse,
+};
 use quorate_api::problem::WasApplied;
 use quorate_api::proposal::{self, Expect};
+use quorate_api::relations::{Abandoned, Abandonment};
 use quorate_api::token::Etag;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -28,6 +31,8 @@ pub enum Accepted {
     Committed(Committed),
     /// The definition says to ignore the event in this state.
     Ignored(Ignored),
+    /// The state defers the event, so the instance keeps it for a later state.
+    Deferred(Deferred),
 }
 
 impl Accepted {
@@ -50,6 +55,7 @@ impl Accepted {
         match self {
             Accepted::Created(Created { state, revision, etag, .. })
             | Accepted::Committed(Committed { to: state, revision, etag, .. })
+            | Accepted::Deferred(Deferred { state, revision, etag, .. })
             | Accepted::Ignored(Ignored { state, revision, etag, .. }) => (state, *revision, *etag),
         }
     }
@@ -64,6 +70,7 @@ impl TryFrom<Outcome> for Accepted {
             Outcome::Created(created) => Ok(Accepted::Created(created)),
             Outcome::Committed(committed) => Ok(Accepted::Committed(committed)),
             Outcome::Ignored(ignored) => Ok(Accepted::Ignored(ignored)),
+            Outcome::Deferred(deferred) => Ok(Accepted::Deferred(deferred)),
             Outcome::Rejected(rejection) => Err(rejection.into()),
         }
     }
@@ -75,6 +82,7 @@ impl From<Accepted> for Outcome {
             Accepted::Created(created) => Outcome::Created(created),
             Accepted::Committed(committed) => Outcome::Committed(committed),
             Accepted::Ignored(ignored) => Outcome::Ignored(ignored),
+            Accepted::Deferred(deferred) => Outcome::Deferred(deferred),
         }
     }
 }
@@ -89,7 +97,7 @@ pub struct Proposed<S = String> {
     pub revision: u64,
     /// Identifies its last change, for [`Propose::etag`].
     pub etag: Etag,
-    /// The transition, or the fact that the event was ignored.
+    /// The transition, or the fact that the event was ignored or deferred.
     pub outcome: Accepted,
     /// With [`Propose::explain`], the steps of the proposal through the cluster.
     pub explain: Option<Vec<ExplainStep>>,
@@ -175,6 +183,21 @@ impl Client {
         Delete::new(self, &["v1", "machines", machine.name(), "instances", id])
     }
 
+    /// Lets a child run on without its parent, which takes that as the child's failure. Use it for
+    /// a child that rejects its cancellation. Abandoning it again has no effect.
+    ///
+    /// # Errors
+    ///
+    /// Rejected with `instance_not_found`, or with `conflict` if the instance has no parent. See
+    /// also the [common errors](Client#errors); it needs the role `operator`.
+    pub async fn abandon(&self, machine: impl Machine, id: &str) -> Result<Abandoned, ClientError> {
+        let path = ["v1", "machines", machine.name(), "instances", id, "abandon"];
+        match Draft::new(self, "").send(Operation::post(&path)).await? {
+            Abandonment::Abandoned(abandoned) => Ok(abandoned),
+            Abandonment::Rejected(rejection) => Err(rejection.into()),
+        }
+    }
+
     /// Opens a session for [`Propose::session`]. Opening it again has no effect.
     ///
     /// # Errors
@@ -229,7 +252,7 @@ impl IntoFuture for Create {
             match draft.send(operation.json(&body)?).await? {
                 Outcome::Created(created) => Ok(created),
                 Outcome::Rejected(rejection) => Err(rejection.into()),
-                other @ (Outcome::Committed(_) | Outcome::Ignored(_)) => {
+                other @ (Outcome::Committed(_) | Outcome::Ignored(_) | Outcome::Deferred(_)) => {
                     Err(ClientError::InvalidResponse {
                         endpoint: "the cluster".to_owned(),
                         detail: format!("a creation was {}", other.label()),

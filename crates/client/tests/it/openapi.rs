@@ -78,6 +78,8 @@ async fn call_everything(client: &Client) {
         client.list("m").all(),
         client.list("m").histories().all(),
         client.history("m", "1").all(),
+        client.children("m", "1").all(),
+        client.abandon("m", "1"),
         client.wait("m", "1"),
         client.watch_all(),
         client.principals(),

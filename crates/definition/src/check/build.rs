@@ -7,10 +7,12 @@ use crate::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16};
 use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
 use crate::check::events::with_type;
 use crate::definition::Definition;
+use crate::fan_out::{FanOut, FanOutId};
 use crate::hash::Hash;
+use crate::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
 use crate::names::is_wildcard;
 use crate::syntax::canonical::canonical;
-use crate::task::event::stopped_field;
+use crate::task::event::stopped_fields;
 use crate::task::{Invoke, STOPPED_EVENT};
 
 pub(crate) fn build(draft: &Draft) -> Definition {
@@ -25,6 +27,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
     };
 
     let (mut tree, mut timers) = (draft.tree.clone(), Vec::new());
+    let mut fan_outs = Vec::new();
     for (id, handlers) in handlers(draft, number) {
         tree.node_mut(id).handlers = handlers.into_iter().collect();
     }
@@ -40,6 +43,12 @@ pub(crate) fn build(draft: &Draft) -> Definition {
             on_done: plain(&invoke.on_done),
             on_error: plain(&invoke.on_error),
         });
+        for it in &declared.fan_outs {
+            state.fan_outs.push(FanOutId(index_u16(fan_outs.len())));
+            let (on_done, on_error) = (plain(&it.on_done), plain(&it.on_error));
+            fan_outs.push(FanOut { on_done, on_error, ..it.fan_out.clone() });
+        }
+        state.result = declared.result.clone();
         state.description = declared.description.as_deref().map(Arc::from);
         state.tags = declared.tags.clone();
         state.meta = declared.meta.as_ref().map(|meta| canonical(meta).into());
@@ -64,7 +73,10 @@ pub(crate) fn build(draft: &Draft) -> Definition {
     let mut payloads: BTreeMap<_, _> =
         draft.payloads.iter().map(|(event, fields)| (number(event), fields.clone())).collect();
     if let Some(stopped) = events.iter().find(|event| **event == STOPPED_EVENT) {
-        payloads.insert(number(stopped), vec![stopped_field(&draft.tasks)]);
+        payloads.insert(number(stopped), stopped_fields(&draft.tasks, fan_outs.iter()));
+    }
+    if let Some(rejected) = events.iter().find(|event| **event == SEND_REJECTED_EVENT) {
+        payloads.insert(number(rejected), SEND_REJECTED_FIELDS.to_vec());
     }
     let mut definition = Definition {
         name: draft.machine.as_str().into(),
@@ -81,11 +93,15 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         context: draft.context.clone(),
         indexes: draft.indexes.clone(),
         tasks: draft.tasks.clone(),
+        fan_outs,
+        send_roles: draft.send_roles.clone(),
+        reached_machines: Vec::new(),
         payloads,
         migration: draft.migration.clone(),
         events: events.iter().map(|event| event.as_str().into()).collect(),
         tree,
     };
+    definition.reached_machines = definition.find_reached_machines();
     definition.footprint = crate::footprint::footprint(&definition);
     definition
 }
@@ -102,6 +118,8 @@ fn handlers(
             let event = number(event);
             if matches!(handler, DraftHandler::Ignore) {
                 all.entry(*id).or_default().insert(event, Handler::Ignore);
+            } else if matches!(handler, DraftHandler::Defer) {
+                all.entry(*id).or_default().insert(event, Handler::Defer);
             }
             for DraftTransition { transition, from, .. } in handler.transitions() {
                 for source in from.iter().copied().map(Some).chain(from.is_empty().then_some(*id)) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::chart::{StateId, Tree};
 use crate::check::draft::{Draft, DraftState};
+use crate::check::fan_out::is_fan_out;
 use crate::check::fields;
 use crate::check::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
@@ -14,11 +15,11 @@ use crate::check::wording::{assignment, join, quoted};
 use crate::diagnostic::{Report, Span};
 use crate::expr::parser::Declarations;
 use crate::field::Field;
-use crate::names::{MAX_NAME_BYTES, check_name, is_wildcard, matches_wildcard};
+use crate::names::{MAX_NAME_BYTES, check_name, is_built_in_event, is_wildcard, matches_wildcard};
 use crate::syntax::format::Format;
 use crate::syntax::tree::{Item, Member, Value, object_kind};
-use crate::task::event::stopped_field;
-use crate::task::{STOPPED_EVENT, Task};
+use crate::task::Task;
+use crate::task::event::stopped_fields;
 
 /// The maximum number of states of a machine, including parents.
 pub const MAX_STATES: usize = 1_024;
@@ -58,17 +59,23 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         payloads: &payloads,
         tasks: Vec::new(),
         stopped_fields: Arc::default(),
+        fan_out_fields: BTreeMap::new(),
+        item_variables: None,
         event_hint: None,
         report: &mut *report,
     };
     reader.tasks = reader.read_tasks(members, &sources);
-    reader.stopped_fields = [stopped_field(&reader.tasks)].into();
+    // Invocations come first, because the fields of `invoke.stopped` depend on all of them.
+    let mut states: Vec<_> =
+        tree.ids().zip(&sources).map(|(id, source)| reader.invoking_state(id, source)).collect();
+    let fan_outs = states.iter().flat_map(|state| &state.fan_outs).map(|it| &it.fan_out);
+    reader.stopped_fields = stopped_fields(&reader.tasks, fan_outs).into();
     reader.behavior(members, "", &mut top);
     if let Some(found) = find(members, "entry") {
         top.entry = reader.tables(found, "", Declarations { context: &context, event: None });
     }
-    let mut states: Vec<_> =
-        tree.ids().zip(&sources).map(|(id, source)| reader.state(id, source)).collect();
+    states.iter_mut().zip(&sources).for_each(|(state, source)| reader.finish_state(state, source));
+    let send_roles = find(members, "sendRoles").map(|found| reader.roles(found, ""));
     // The checks across states take time in proportion to these numbers.
     if reader.check_sizes(root, members, &top, &states) {
         reader.entries(&top, &mut states, &sources);
@@ -94,6 +101,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         context,
         indexes,
         tasks,
+        send_roles: send_roles.unwrap_or_default(),
         payloads,
         tree,
         root: top,
@@ -111,8 +119,8 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
     for event in declared {
         let path = join("events", &event.key);
         check_event_key(event, &path, report);
-        if event.key == STOPPED_EVENT {
-            let hint = Some("remove this; its payload is always `event.tasks`".to_owned());
+        if is_built_in_event(&event.key) {
+            let hint = Some("remove this; its payload is fixed".to_owned());
             report.error(event.key_span, &path, "a built-in event cannot be declared", hint);
             continue;
         }
@@ -218,14 +226,18 @@ pub(crate) struct StateReader<'a, 'r> {
     pub(crate) tasks: Vec<Arc<Task>>,
     /// The fields of the event `invoke.stopped`.
     pub(crate) stopped_fields: Arc<[Field]>,
+    /// The fields of `event` in the `onDone` of each fan-out, by its `done_cause`.
+    pub(crate) fan_out_fields: BTreeMap<String, Vec<Field>>,
+    /// The declarations of `index` and `item`, while expressions for an item are read.
+    pub(crate) item_variables: Option<[Field; 2]>,
     /// The hint for an expression that reads a field of `event` that does not exist here.
     pub(crate) event_hint: Option<&'static str>,
     pub(crate) report: &'r mut Report,
 }
 
 impl StateReader<'_, '_> {
-    /// Reads a state, except for its children and its `entry`.
-    fn state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
+    /// Starts the draft of a state with its annotations and its `invoke`.
+    fn invoking_state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
         let (members, path, node) = (source.members, source.key_path.as_str(), self.tree.get(id));
         check_keys(members, path, &STATE_KEYS, self.report);
         let mut draft = DraftState {
@@ -235,7 +247,15 @@ impl StateReader<'_, '_> {
             is_final: node.is_final,
             ..annotated(members, path, self.report)
         };
-        self.behavior(members, path, &mut draft);
+        self.invoke(members, &mut draft);
+        draft
+    }
+
+    /// Reads the rest of a state, except for its children and its `entry`.
+    fn finish_state(&mut self, draft: &mut DraftState, source: &Source<'_>) {
+        let (members, path) = (source.members, source.key_path.as_str());
+        let node = self.tree.node(draft.id);
+        self.behavior(members, path, draft);
         for (key, is_used, message) in [
             ("on", !draft.on.is_empty(), "a final state cannot handle events"),
             ("always", !draft.always.is_empty(), "a final state cannot have transitions"),
@@ -248,9 +268,10 @@ impl StateReader<'_, '_> {
         }
         if let Some(found) = find(members, "onDone") {
             let path = join(path, "onDone");
-            draft.on_done = self.eventless(found, &path, Some(id));
-            if node.children.is_empty() {
-                let hint = match find(members, "invoke") {
+            draft.on_done = self.eventless(found, &path, draft.id);
+            let invoke = find(members, "invoke");
+            if node.children.is_empty() && !invoke.is_some_and(|it| is_fan_out(&it.item)) {
+                let hint = match invoke {
                     Some(_) => "to react to the task, move it into `invoke`",
                     None => "it is taken when a final child of this state is entered",
                 };
@@ -258,11 +279,10 @@ impl StateReader<'_, '_> {
                 self.report.error(found.key_span, &path, "`onDone` requires child states", hint);
             }
         }
-        self.timeout(members, path, &mut draft);
-        self.retain(members, path, &mut draft);
-        self.limit(members, path, &mut draft);
-        draft.invoke = self.invoke(members, &draft);
-        draft
+        self.timeout(members, path, draft);
+        self.retain(members, path, draft);
+        self.limit(members, path, draft);
+        draft.result = self.final_result(members, draft);
     }
 
     /// Reads the keys that the top level has in common with states.

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::chart::{Assignments, Limit, Schedule, StateId, TimerKind, Transition, Tree};
-use crate::check::{fields, tasks};
+use crate::check::{fan_out, fields, send, tasks};
 use crate::definition::Migration;
 use crate::diagnostic::Span;
+use crate::fan_out::{FanOut, FinalResult};
 use crate::field::Field;
 use crate::syntax::tree::{Item, Member, Value, member};
 use crate::task::{Input, Task};
@@ -27,6 +28,7 @@ pub(crate) struct Draft {
     pub(crate) indexes: Vec<usize>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
+    pub(crate) send_roles: Vec<String>,
     /// The declared payload fields of each event, by event name.
     pub(crate) payloads: BTreeMap<String, Vec<Field>>,
     /// How the states are nested. Their other properties are not filled in.
@@ -43,6 +45,19 @@ pub(crate) struct DraftInvoke {
     pub(crate) key_span: Span,
     pub(crate) task: Arc<Task>,
     pub(crate) input: Option<Input>,
+    pub(crate) on_done: Vec<DraftTransition>,
+    pub(crate) on_error: Vec<DraftTransition>,
+}
+
+/// A parsed fan-out.
+#[derive(Clone, Debug)]
+pub(crate) struct DraftFanOut {
+    pub(crate) key_span: Span,
+    pub(crate) key_path: String,
+    /// Tells its done event from those of other fan-outs with the same work.
+    pub(crate) done_cause: String,
+    /// Without its transitions.
+    pub(crate) fan_out: FanOut,
     pub(crate) on_done: Vec<DraftTransition>,
     pub(crate) on_error: Vec<DraftTransition>,
 }
@@ -69,6 +84,8 @@ pub(crate) struct DraftState {
     pub(crate) exit: Vec<Assignments>,
     pub(crate) limit: Option<Limit>,
     pub(crate) invoke: Option<DraftInvoke>,
+    pub(crate) fan_outs: Vec<DraftFanOut>,
+    pub(crate) result: Option<FinalResult>,
     /// Those under `after` by key, and then `timeout` or `retain`.
     pub(crate) timers: Vec<DraftTimer>,
 }
@@ -77,6 +94,7 @@ pub(crate) struct DraftState {
 #[derive(Clone, Debug)]
 pub(crate) enum DraftHandler {
     Ignore,
+    Defer,
     /// The event causes a transition: the first in this list whose conditions hold. Invariant: the
     /// list is never empty.
     Transitions(Vec<DraftTransition>),
@@ -125,7 +143,7 @@ impl DraftHandler {
     pub(crate) fn transitions(&self) -> &[DraftTransition] {
         match self {
             DraftHandler::Transitions(all) => all,
-            DraftHandler::Ignore => &[],
+            DraftHandler::Ignore | DraftHandler::Defer => &[],
         }
     }
 }
@@ -164,6 +182,10 @@ impl Draft {
             members.push(member("indexes", Value::Array(fields.collect())));
         }
         members.extend(tasks::to_value(&self.tasks).map(|tasks| member("tasks", tasks)));
+        if !self.send_roles.is_empty() {
+            let roles = self.send_roles.iter().map(|role| Value::string(role).into()).collect();
+            members.push(member("sendRoles", Value::Array(roles)));
+        }
         if !self.payloads.is_empty() {
             let event = |(event, payload): (&String, &Vec<Field>)| {
                 member(event, Value::Object(vec![member("payload", fields::to_value(payload))]))
@@ -199,8 +221,9 @@ impl Draft {
         }
         if !state.on.is_empty() {
             let handler = |(event, handler): &(String, DraftHandler)| {
+                let word = if matches!(handler, DraftHandler::Defer) { "defer" } else { "ignore" };
                 self.transitions(event, handler.transitions())
-                    .unwrap_or_else(|| member(event, Value::string("ignore")))
+                    .unwrap_or_else(|| member(event, Value::string(word)))
             };
             members.push(member("on", Value::Object(state.on.iter().map(handler).collect())));
         }
@@ -217,18 +240,28 @@ impl Draft {
             members.push(member("limit", Value::Object(limit.collect())));
         }
         members.extend(state.invoke.as_ref().map(|invoke| member("invoke", self.invoke(invoke))));
+        if !state.fan_outs.is_empty() {
+            // Always an array, because a table with only a `task` is not a fan-out.
+            let fan_outs = state.fan_outs.iter().map(|it| self.fan_out(it).into());
+            members.push(member("invoke", Value::Array(fan_outs.collect())));
+        }
+        members.extend(state.result.as_ref().map(fan_out::result_member));
         members.extend(self.timers(&state.timers));
         members
     }
 
     fn invoke(&self, invoke: &DraftInvoke) -> Value {
         let mut members = vec![member("task", Value::string(&invoke.task.name))];
-        if let Some(input) = &invoke.input {
-            let fields = input.iter().map(|(name, it)| member(name, Value::string(it.text())));
-            members.push(member("input", Value::Object(fields.collect())));
-        }
+        members.extend(invoke.input.as_ref().map(|input| member("input", input_value(input))));
         members.extend(self.transitions("onDone", &invoke.on_done));
         members.extend(self.transitions("onError", &invoke.on_error));
+        Value::Object(members)
+    }
+
+    fn fan_out(&self, draft: &DraftFanOut) -> Value {
+        let mut members = fan_out::to_members(&draft.fan_out);
+        members.extend(self.transitions("onDone", &draft.on_done));
+        members.extend(self.transitions("onError", &draft.on_error));
         Value::Object(members)
     }
 
@@ -280,6 +313,7 @@ impl Draft {
             members.push(member("guard", Value::string(&guard.text)));
         }
         members.extend(self.tables("assign", &transition.assign));
+        members.extend(one_or_many("send", transition.send.iter().map(send::to_value).collect()));
         if !transition.roles.is_empty() {
             let roles = transition.roles.iter().map(|role| Value::string(role).into()).collect();
             members.push(member("roles", Value::Array(roles)));
@@ -289,6 +323,11 @@ impl Draft {
         }
         Value::Object(members)
     }
+}
+
+/// Returns the canonical form of a table of expressions.
+pub(crate) fn input_value(input: &Input) -> Value {
+    Value::Object(input.iter().map(|(name, it)| member(name, Value::string(it.text()))).collect())
 }
 
 fn table<'a>(assignments: &Assignments, name: &impl Fn(usize) -> &'a str) -> Value {

@@ -14,6 +14,7 @@ use crate::diagnostic::Span;
 use crate::expr::parser::Declarations;
 use crate::expr::{Data, Type};
 use crate::field::{self, Field};
+use crate::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
 use crate::names::{is_wildcard, matches_wildcard};
 use crate::syntax::tree::{Item, Value};
 use crate::task::STOPPED_EVENT;
@@ -80,7 +81,12 @@ impl StateReader<'_, '_> {
 
     /// Returns the fields of an event that a caller proposes or a task causes.
     fn event_fields(&self, event: &str) -> &[Field] {
-        if let Some(name) = event.strip_prefix("(done ").and_then(|it| it.strip_suffix(')')) {
+        if let Some(fields) = self.fan_out_fields.get(event) {
+            fields
+        } else if event == SEND_REJECTED_EVENT {
+            &*SEND_REJECTED_FIELDS
+        } else if let Some(name) = event.strip_prefix("(done ").and_then(|it| it.strip_suffix(')'))
+        {
             let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name));
             index.map_or(&[], |index| self.tasks[index].done_fields())
         } else if event.starts_with("(error ") {
@@ -133,7 +139,15 @@ fn causes<'d>(tree: &Tree, root: &'d DraftState, states: &'d [DraftState]) -> Ca
             let done = invoke.on_done.iter().map(|it| (it, Some(&*invoke.task.done_name), false));
             done.chain(invoke.on_error.iter().map(|it| (it, Some(&*invoke.task.error_name), false)))
         });
-        for (draft, cause, reenter) in on.chain(outcomes).chain(timers).chain(eventless) {
+        let fan_outs = state.fan_outs.iter().flat_map(|draft| {
+            let done = draft.on_done.iter().map(|it| (it, Some(&*draft.done_cause), false));
+            done.chain(
+                draft.on_error.iter().map(|it| (it, Some(draft.fan_out.error_name()), false)),
+            )
+        });
+        for (draft, cause, reenter) in
+            on.chain(outcomes).chain(fan_outs).chain(timers).chain(eventless)
+        {
             let DraftTransition { transition, from, .. } = draft;
             let Some(target) = transition.target else { continue };
             let own = from.is_empty().then_some(transition.source);

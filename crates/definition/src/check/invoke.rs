@@ -6,8 +6,9 @@ use std::sync::Arc;
 use crate::chart::StateId;
 use crate::check::document::StateReader;
 use crate::check::draft::{DraftInvoke, DraftState, DraftTransition};
+use crate::check::fan_out::is_fan_out;
 use crate::check::fields::check_field_name;
-use crate::check::keys::{INVOKE_KEYS, check_keys, unfinished};
+use crate::check::keys::unfinished;
 use crate::check::members::{find, string};
 use crate::check::transitions::Trigger;
 use crate::check::wording::{assignment, join, quoted};
@@ -23,23 +24,26 @@ use crate::task::{Input, Task};
 const MAX_STOPPED_PARTS: usize = 2 * MAX_TYPE_PARTS;
 
 impl StateReader<'_, '_> {
-    /// Reads the key `invoke` among the `members` of a state.
-    pub(crate) fn invoke(&mut self, members: &[Member], state: &DraftState) -> Option<DraftInvoke> {
-        let found = find(members, "invoke")?;
+    /// Reads the key `invoke` among the `members` of a state into its draft.
+    pub(crate) fn invoke(&mut self, members: &[Member], state: &mut DraftState) {
+        let Some(found) = find(members, "invoke") else { return };
         let path = join(&state.key_path, "invoke");
         if state.is_final {
             let hint = "invoke it in a state before this one, whose `onDone` leads here".to_owned();
             let message = "a final state cannot invoke a task";
             self.report.error(found.key_span, &path, message, Some(hint));
         }
-        if let Value::Array(_) = found.item.value {
-            let hint = "to run two at once, invoke one in a parent and the other in its child";
-            let message = "a state can invoke only one task";
-            self.report.error(found.key_span, &path, message, Some(hint.to_owned()));
-            return None;
+        if is_fan_out(&found.item) {
+            state.fan_outs = self.fan_outs(found, state);
+        } else {
+            state.invoke = self.single_task(found, state);
         }
+    }
+
+    fn single_task(&mut self, found: &Member, state: &DraftState) -> Option<DraftInvoke> {
+        let path = join(&state.key_path, "invoke");
         let parts = found.item.value.members().unwrap_or_default();
-        check_keys(parts, &path, &INVOKE_KEYS, self.report);
+        self.check_invoke_keys(parts, &path);
         let task = self.invoked_task(parts, found.key_span, &path)?;
 
         let input = find(parts, "input").map(|input| self.input(input, &path, &task));
@@ -64,7 +68,7 @@ impl StateReader<'_, '_> {
         source: Option<StateId>,
     ) -> Vec<DraftTransition> {
         let fields = Arc::clone(&self.stopped_fields);
-        if !fields[0].kind.is_within(usize::MAX, &mut { MAX_STOPPED_PARTS }) {
+        if !fields.iter().all(|it| it.kind.is_within(usize::MAX, &mut { MAX_STOPPED_PARTS })) {
             let message = format!(
                 "too many declarations in the outputs of all tasks (limit {MAX_STOPPED_PARTS})"
             );
@@ -75,7 +79,7 @@ impl StateReader<'_, '_> {
         let names = Declarations { context: self.context, event: Some(&fields) };
         self.event_hint =
             Some("this event has `event.tasks`, a list of `{id, task, outcome, output}`");
-        let transitions = self.transitions(found, path, source, names, Trigger::Stopped);
+        let transitions = self.transitions(found, path, source, names, Trigger::BuiltIn);
         self.event_hint = None;
         transitions
     }
@@ -88,11 +92,20 @@ impl StateReader<'_, '_> {
             return;
         }
         let mut agreed: BTreeMap<&str, InputTypes<'_>> = BTreeMap::new();
-        for state in states {
-            let invoke = state.invoke.as_ref().filter(|it| it.task.declared_input.is_none());
-            let Some(invoke) = invoke else { continue };
-            let name = &*invoke.task.name;
-            let types = input_types(invoke, self.context);
+        let invocations = states.iter().flat_map(|state| {
+            let single = state.invoke.iter().map(|it| (&it.task, &it.input, it.key_span));
+            let fan_outs = state
+                .fan_outs
+                .iter()
+                .filter_map(|it| Some((it.fan_out.work.task()?, &it.fan_out.input, it.key_span)));
+            single.chain(fan_outs).map(move |invocation| (state, invocation))
+        });
+        for (state, (task, input, key_span)) in invocations {
+            if task.declared_input.is_some() {
+                continue;
+            }
+            let name = &*task.name;
+            let types = input_types(input.as_ref(), self.context);
             let Some(others) = agreed.get_mut(name) else {
                 agreed.insert(name, types);
                 continue;
@@ -101,12 +114,17 @@ impl StateReader<'_, '_> {
                 let message = format!("the states that invoke {name:?} disagree: {problem}");
                 let hint = format!("pass the same fields, or declare `tasks.{name}.input`");
                 let path = join(&state.key_path, "invoke");
-                self.report.error(invoke.key_span, &path, message, Some(hint));
+                self.report.error(key_span, &path, message, Some(hint));
             }
         }
     }
 
-    fn invoked_task(&mut self, parts: &[Member], span: Span, path: &str) -> Option<Arc<Task>> {
+    pub(crate) fn invoked_task(
+        &mut self,
+        parts: &[Member],
+        span: Span,
+        path: &str,
+    ) -> Option<Arc<Task>> {
         let Some(found) = find(parts, "task") else {
             let example = assignment(self.report, "task", "\"charge\"");
             let hint = format!("`invoke` is a table that names a task, as in {example}");
@@ -124,7 +142,7 @@ impl StateReader<'_, '_> {
     }
 
     /// Reads `onDone` or `onError`, whose expressions see `fields` as `event`.
-    fn outcome(
+    pub(crate) fn outcome(
         &mut self,
         found: Option<&Member>,
         path: &str,
@@ -142,7 +160,7 @@ impl StateReader<'_, '_> {
         self.transitions(found, &path, source, names, Trigger::Internal)
     }
 
-    fn input(&mut self, found: &Member, path: &str, task: &Task) -> Input {
+    pub(crate) fn input(&mut self, found: &Member, path: &str, task: &Task) -> Input {
         let path = join(path, "input");
         let Some(members) = found.item.value.members().filter(|it| it.len() <= MAX_FIELDS) else {
             let message = format!("`input` must be a table of at most {MAX_FIELDS} expressions");
@@ -197,7 +215,7 @@ impl StateReader<'_, '_> {
     }
 
     /// Without `input`, each declared field gets the context field of the same name.
-    fn check_context_as_input(&mut self, task: &Task, span: Span, path: &str) {
+    pub(crate) fn check_context_as_input(&mut self, task: &Task, span: Span, path: &str) {
         for Field { name, kind, default, .. } in task.declared_input.iter().flatten() {
             let given = field::position(self.context, name).map(|index| &self.context[index].kind);
             let message = match given {
@@ -218,8 +236,8 @@ impl StateReader<'_, '_> {
 /// The type of each field that an invocation passes.
 type InputTypes<'a> = BTreeMap<&'a str, Type>;
 
-fn input_types<'a>(invoke: &'a DraftInvoke, context: &'a [Field]) -> InputTypes<'a> {
-    match &invoke.input {
+fn input_types<'a>(input: Option<&'a Input>, context: &'a [Field]) -> InputTypes<'a> {
+    match input {
         Some(input) => input.iter().map(|(name, it)| (name.as_str(), it.kind.clone())).collect(),
         None => context.iter().map(|field| (field.name.as_str(), field.kind.clone())).collect(),
     }

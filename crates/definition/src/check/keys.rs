@@ -37,6 +37,7 @@ pub(crate) const MACHINE_KEYS: Keys = Keys {
         "indexes",
         "events",
         "tasks",
+        "sendRoles",
         "on",
         "after",
         "always",
@@ -91,6 +92,8 @@ pub(crate) const STATE_KEYS: Keys = Keys {
         "retain",
         "limit",
         "invoke",
+        "output",
+        "error",
     ],
     unsupported: &[
         "actions",
@@ -104,7 +107,6 @@ pub(crate) const STATE_KEYS: Keys = Keys {
         "invariants",
         "onError",
         "order",
-        "output",
         "parallel",
         "retry",
         "roles",
@@ -159,9 +161,31 @@ pub(crate) const RATE_KEYS: Keys =
 /// The keys of a state's `invoke`. The settings of the task are easily put here by mistake.
 pub(crate) const INVOKE_KEYS: Keys = Keys {
     what: "`invoke`",
-    known: &["task", "input", "onDone", "onError"],
+    known: &[
+        "task",
+        "machine",
+        "input",
+        "onDone",
+        "onError",
+        "forEach",
+        "maxConcurrency",
+        "failFast",
+        "collect",
+        "id",
+        "output",
+        "cancelEvent",
+        "abandon",
+    ],
     unsupported: TASK_KEYS.known,
 };
+
+/// The keys of the `error` of a final state.
+pub(crate) const ERROR_KEYS: Keys =
+    Keys { what: "`error`", known: &["code", "message"], unsupported: &[] };
+
+/// The keys of a transition's `send`.
+pub(crate) const SEND_KEYS: Keys =
+    Keys { what: "`send`", known: &["machine", "id", "event", "data", "create"], unsupported: &[] };
 
 /// The keys of a field declaration in a context or a payload.
 pub(crate) const FIELD_KEYS: Keys = Keys {
@@ -199,7 +223,17 @@ pub(crate) const TIMER_KEYS: Keys = Keys {
 /// The keys of a transition.
 pub(crate) const TRANSITION_KEYS: Keys = Keys {
     what: "a transition",
-    known: &["target", "from", "description", "meta", "guard", "assign", "roles", "reenter"],
+    known: &[
+        "target",
+        "from",
+        "description",
+        "meta",
+        "guard",
+        "assign",
+        "send",
+        "roles",
+        "reenter",
+    ],
     unsupported: &[
         "actions", "context", "delay", "emit", "in", "internal", "limit", "payload", "propose",
         "spawn", "timeout",
@@ -228,7 +262,7 @@ fn alternative(key: &str, keys: &Keys) -> &'static str {
             "update the context with `assign`, `entry` or `exit`; to run code, `invoke` a task"
         }
         "invoke" => "only a state can invoke a task; put the states into a parent that does",
-        "actors" | "spawn" => "let a state `invoke` a task, which a worker runs",
+        "actors" | "spawn" => "let a state `invoke` a task, which a worker runs, or a `machine`",
         "onError" => "move it into the `invoke` of the state",
         "order" => "let the state `invoke` a task, and set `priority` under `tasks.NAME`",
         "sequence" => "let a state `invoke` a task, and set `key` and `ordered` under `tasks.NAME`",
@@ -307,6 +341,8 @@ mod tests {
             ("concurrency", CONCURRENCY_KEYS.known),
             ("rate", RATE_KEYS.known),
             ("invoke", INVOKE_KEYS.known),
+            ("error", ERROR_KEYS.known),
+            ("message", SEND_KEYS.known),
             ("field", FIELD_KEYS.known),
             ("item", ITEM_KEYS.known),
             ("transition", TRANSITION_KEYS.known),

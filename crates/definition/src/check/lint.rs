@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use crate::chart::{Handler, Repeat, Schedule, Setting, StateId, TimerKind, Transition};
-use crate::check::draft::{Draft, DraftState};
+use crate::check::draft::{Draft, DraftHandler, DraftState};
 use crate::check::members::find;
 use crate::check::wording::{assignment, join, quoted};
 use crate::definition::Definition;
 use crate::diagnostic::{Report, Span};
 use crate::expr::Data;
+use crate::names::{is_built_in_event, is_wildcard};
 use crate::syntax::tree::{Item, KeyPath, Value};
 use crate::task::{Invoke, STOPPED_EVENT};
 
@@ -30,7 +31,7 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
             warn(format!("state {name:?} is unreachable from {initial:?}"), None);
         }
         let has_final = node.children.iter().any(|child| definition.node(*child).is_final);
-        if !node.on_done.is_empty() && !has_final {
+        if !node.on_done.is_empty() && !has_final && !node.children.is_empty() {
             warn(format!("`onDone` is never taken, because {name:?} has no final child"), None);
         }
         if is_stranded_by_success(definition, id) {
@@ -62,6 +63,8 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         starved_timers(state, report);
         missing_reentries(definition, state, report);
         unknown_task_events(definition, state, report);
+        unhandled_deferrals(definition, state, report);
+        unhandled_fan_outs(definition, state, report);
     }
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
@@ -94,12 +97,19 @@ fn exits(
             add(&invoke.on_done);
             add(&invoke.on_error);
         }
+        for fan_out in node.fan_outs.iter().map(|id| definition.fan_out(*id)) {
+            add(&fan_out.on_done);
+            add(&fan_out.on_error);
+        }
+        if owner == Some(state) {
+            add(&node.on_done);
+        }
         node.timers.iter().for_each(|timer| add(&definition.timer(*timer).transitions));
         if definition.node(state).is_final && definition.parent(state) == owner {
             add(&node.on_done);
         }
         for (event, handler) in &node.handlers {
-            if consumes_all && definition.event_name(*event) != STOPPED_EVENT {
+            if consumes_all && !is_built_in_event(definition.event_name(*event)) {
                 continue;
             }
             if !consumed.contains(event) {
@@ -116,7 +126,8 @@ fn exits(
 }
 
 fn consumes(definition: &Definition, handler: &Handler) -> bool {
-    *handler == Handler::Ignore || handler.transitions().iter().any(|it| is_certain(definition, it))
+    let transitions = handler.transitions();
+    transitions.is_empty() || transitions.iter().any(|it| is_certain(definition, it))
 }
 
 /// Whether no guard, role or limit of its target can make an event try the next transition.
@@ -150,7 +161,10 @@ fn dead_transitions(
     let on = state.on.iter().flat_map(|(_, handler)| handler.transitions());
     let timers = state.timers.iter().flat_map(|timer| &timer.transitions);
     let outcomes = state.invoke.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
-    for draft in on.chain(timers).chain(outcomes).chain(&state.always).chain(&state.on_done) {
+    let fan_outs = state.fan_outs.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
+    for draft in
+        on.chain(timers).chain(outcomes).chain(fan_outs).chain(&state.always).chain(&state.on_done)
+    {
         if draft.transition.guard.as_ref().is_some_and(|guard| guard.is_always_false()) {
             let which = match draft.transition.target {
                 Some(target) => format!("the transition to {:?}", definition.state_name(target)),
@@ -199,12 +213,14 @@ fn is_stranded_by_success(definition: &Definition, state: StateId) -> bool {
     let Some(invoke) = definition.invoke(state) else { return false };
     let active = definition.active(state);
     let outer_tasks = active.clone().skip(1).filter_map(|node| node.invoke.as_ref());
+    let outer_fan_outs = active.clone().flat_map(|node| &node.fan_outs);
     let handlers = active.clone().flat_map(|node| &node.handlers);
     let timers = active.clone().flat_map(|node| &node.timers);
     let mut transitions = active
         .flat_map(|node| &node.always)
         .chain(&invoke.on_done)
         .chain(outer_tasks.flat_map(Invoke::transitions))
+        .chain(outer_fan_outs.flat_map(|id| definition.fan_out(*id).transitions()))
         .chain(handlers.flat_map(|(_, handler)| handler.transitions()))
         .chain(timers.flat_map(|timer| &definition.timer(*timer).transitions));
     definition.is_leaf(state) && transitions.all(|transition| transition.target.is_none())
@@ -228,7 +244,7 @@ fn missing_reentries(definition: &Definition, state: &DraftState, report: &mut R
 
 /// Warns of a handler such as `invoke.done`, which waits for an event that only looks built in.
 fn unknown_task_events(definition: &Definition, state: &DraftState, report: &mut Report) {
-    if definition.tasks().is_empty() {
+    if definition.tasks().is_empty() && definition.fan_outs().is_empty() {
         return;
     }
     for (event, _) in &state.on {
@@ -238,6 +254,35 @@ fn unknown_task_events(definition: &Definition, state: &DraftState, report: &mut
             let path = join(&join(&state.key_path, "on"), event);
             report.warning(state.key_span, &path, message, Some(hint.to_owned()));
         }
+    }
+}
+
+/// Warns of a deferred event for which no state has a transition.
+fn unhandled_deferrals(definition: &Definition, state: &DraftState, report: &mut Report) {
+    for (event, handler) in &state.on {
+        if matches!(handler, DraftHandler::Defer)
+            && !is_wildcard(event)
+            && definition.transitions_anywhere(event).next().is_none()
+        {
+            let message = format!("{event:?} is deferred, but no state has a transition for it");
+            let hint = "handle it in a later state, or use \"ignore\"".to_owned();
+            let path = join(&join(&state.key_path, "on"), event);
+            report.warning(state.key_span, &path, message, Some(hint));
+        }
+    }
+}
+
+/// Warns of a leaf that does nothing when its fan-outs succeed, and has no other way out.
+fn unhandled_fan_outs(definition: &Definition, state: &DraftState, report: &mut Report) {
+    let Some(first) = state.fan_outs.first() else { return };
+    let Some(leaf) = state.id.filter(|id| definition.is_leaf(*id)) else { return };
+    let errors = definition.node(leaf).fan_outs.iter().map(|id| &definition.fan_out(*id).on_error);
+    let on_error = errors.flatten().filter(|it| it.target.is_some()).count();
+    let all = definition.active(leaf).flat_map(|node| definition.transitions_of(node));
+    if on_error > 0 && all.filter(|it| it.target.is_some()).count() == on_error {
+        let message = format!("an instance never leaves {:?} once its work is done", state.name);
+        let hint = "add `onDone`, with the next state as the target".to_owned();
+        report.warning(first.key_span, &first.key_path, message, Some(hint));
     }
 }
 

@@ -2,8 +2,8 @@
 //! at the first.
 //!
 //! [`document`] is the entry point. [`outline`] finds the tree of states; [`fields`],
-//! [`transitions`], [`timers`], [`tasks`], [`invoke`], [`events`], [`indexes`] and [`migration`]
-//! read one part each.
+//! [`transitions`], [`timers`], [`tasks`], [`invoke`], [`fan_out`], [`send`], [`events`],
+//! [`indexes`] and [`migration`] read one part each.
 //! [`build`] makes the definition, and [`lint`] examines it. [`keys`], [`members`] and [`wording`]
 //! are their helpers.
 //!
@@ -14,6 +14,7 @@ pub(crate) mod build;
 pub(crate) mod document;
 pub(crate) mod draft;
 pub(crate) mod events;
+pub(crate) mod fan_out;
 pub(crate) mod fields;
 pub(crate) mod indexes;
 pub(crate) mod invoke;
@@ -22,6 +23,7 @@ pub(crate) mod lint;
 pub(crate) mod members;
 pub(crate) mod migration;
 pub(crate) mod outline;
+pub(crate) mod send;
 pub(crate) mod tasks;
 pub(crate) mod timers;
 pub(crate) mod transitions;

@@ -118,9 +118,10 @@ fn collect<'a>(
         if let Err(error) = check_state_name(key) {
             let hint = key.contains('.').then(|| "declare a child under `states`".to_owned());
             report.error(*key_span, &key_path, error.to_string(), hint);
-        } else if key == "ignore" {
-            let hint = Some("`ignore` marks an event as ignored; choose another name".to_owned());
-            report.error(*key_span, &key_path, "`ignore` is a reserved name", hint);
+        } else if key == "ignore" || key == "defer" {
+            let effect = if key == "ignore" { "ignored" } else { "deferred" };
+            let hint = Some(format!("`{key}` marks an event as {effect}; choose another name"));
+            report.error(*key_span, &key_path, format!("`{key}` is a reserved name"), hint);
         } else if path.len() > MAX_PATH_BYTES {
             report.error(
                 *key_span,

@@ -8,7 +8,7 @@ use crate::check::fields;
 use crate::check::keys::{CONCURRENCY_KEYS, Keys, RATE_KEYS, RETRY_KEYS, TASK_KEYS, check_keys};
 use crate::check::members::{boolean, find, object};
 use crate::check::outline::Source;
-use crate::check::transitions::{MAX_TIMEOUT_MS, duration_ms};
+use crate::check::transitions::{MAX_TIMEOUT_MS, duration_ms, one_or_many};
 use crate::check::wording::{assignment, format_duration, join};
 use crate::diagnostic::Report;
 use crate::expr::{Declarations, Expression, Type};
@@ -29,8 +29,9 @@ impl StateReader<'_, '_> {
     pub(crate) fn read_tasks(&mut self, top: &[Member], sources: &[Source<'_>]) -> Vec<Arc<Task>> {
         let mut invoked = BTreeSet::new();
         for source in sources {
-            let is_new = invoked_name(source).is_some_and(|name| invoked.insert(name));
-            if is_new && invoked.len() == MAX_TASKS + 1 {
+            let was_within_limit = invoked.len() <= MAX_TASKS;
+            invoked.extend(invoked_names(source));
+            if was_within_limit && invoked.len() > MAX_TASKS {
                 let message = format!("too many different tasks (limit {MAX_TASKS})");
                 let hint = "let several states invoke one task, with different `input`".to_owned();
                 self.report.error(source.key_span, &source.key_path, message, Some(hint));
@@ -99,11 +100,20 @@ impl StateReader<'_, '_> {
     }
 }
 
-/// Returns the task that a state invokes, if its name is valid.
-fn invoked_name<'a>(source: &Source<'a>) -> Option<&'a str> {
-    let invoke = find(source.members, "invoke")?.item.value.members()?;
-    let Value::String(name) = &find(invoke, "task")?.item.value else { return None };
-    check_name(name).is_ok().then_some(name)
+/// Returns the tasks that a state invokes, as far as their names are valid.
+fn invoked_names<'a>(source: &Source<'a>) -> impl Iterator<Item = &'a str> {
+    let invocations = find(source.members, "invoke").map_or(&[][..], |it| one_or_many(&it.item));
+    invocations.iter().filter_map(|invoke| {
+        let Value::String(name) = &find(invoke.value.members()?, "task")?.item.value else {
+            return None;
+        };
+        check_name(name).is_ok().then_some(name.as_str())
+    })
+}
+
+/// Reads the `output` among the `members` of a task or of an `invoke`.
+pub(crate) fn declared_output(members: &[Member], path: &str, report: &mut Report) -> Field {
+    Settings { members, path: path.to_owned() }.output(report)
 }
 
 /// The table of a task, or one inside it. A setting that is invalid is reported, and reads as absent.

@@ -15,7 +15,8 @@ use crate::expr::Type;
 use crate::expr::eval::Expression;
 use crate::expr::parser::{CompileError, Declarations};
 use crate::field::Field;
-use crate::names::{check_event, is_wildcard};
+use crate::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
+use crate::names::{check_event, is_built_in_event, is_wildcard};
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
 use crate::task::STOPPED_EVENT;
@@ -34,8 +35,8 @@ pub const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
 pub(crate) enum Trigger {
     /// An event that a caller proposes.
     Proposal,
-    /// `invoke.stopped`, which is handled under `on` too, but has no caller.
-    Stopped,
+    /// `invoke.stopped` or `send.rejected`, which are handled under `on` too, but have no caller.
+    BuiltIn,
     /// A timer, the outcome of a task, `always` or `onDone`.
     Internal,
 }
@@ -57,6 +58,14 @@ impl StateReader<'_, '_> {
                 handlers.push((member.key.clone(), DraftHandler::Ignore));
                 continue;
             }
+            if matches!(&member.item.value, Value::String(word) if word == "defer") {
+                if is_built_in_event(&member.key) {
+                    let message = "a built-in event cannot be deferred";
+                    self.report.error(member.item.span, &path, message, None);
+                }
+                handlers.push((member.key.clone(), DraftHandler::Defer));
+                continue;
+            }
             let payload = self.payloads.get(&member.key).map_or(&[][..], Vec::as_slice);
             let typed = is_wildcard(&member.key).then(|| with_type(payload));
             let event = Some(typed.as_deref().unwrap_or(payload));
@@ -64,11 +73,16 @@ impl StateReader<'_, '_> {
             let errors = self.report.error_count();
             let transitions = match member.key.as_str() {
                 STOPPED_EVENT => self.stopped_handler(member, &path, source),
+                SEND_REJECTED_EVENT => {
+                    let names = Declarations { event: Some(&*SEND_REJECTED_FIELDS), ..names };
+                    self.transitions(member, &path, source, names, Trigger::BuiltIn)
+                }
                 _ => self.transitions(member, &path, source, names, Trigger::Proposal),
             };
             if let [DraftTransition { transition: only, .. }] = &transitions[..]
                 && only.target.is_none()
                 && only.assign.is_empty()
+                && only.send.is_empty()
                 && only.is_unconditional()
                 && self.report.error_count() == errors
             {
@@ -177,14 +191,15 @@ impl StateReader<'_, '_> {
         });
         let assign =
             find(members, "assign").map_or_else(Vec::new, |found| self.tables(found, path, names));
+        let send = find(members, "send").map(|found| self.send_actions(found, path, names.event));
         let (mut roles, mut from) = (Vec::new(), Vec::new());
         for found in members.iter().filter(|it| it.key == "roles" || it.key == "from") {
             if trigger == Trigger::Internal {
                 let message = format!("only a transition under `on` can have `{}`", found.key);
                 let hint = Some("no caller proposes this transition".to_owned());
                 self.report.error(found.key_span, &join(path, &found.key), message, hint);
-            } else if found.key == "roles" && trigger == Trigger::Stopped {
-                let message = "a transition for `invoke.stopped` cannot have `roles`";
+            } else if found.key == "roles" && trigger == Trigger::BuiltIn {
+                let message = "a transition for a built-in event cannot have `roles`";
                 let hint = Some("no caller proposes this transition".to_owned());
                 self.report.error(found.key_span, &join(path, "roles"), message, hint);
             } else if found.key == "roles" {
@@ -206,6 +221,7 @@ impl StateReader<'_, '_> {
             target,
             guard,
             assign: assign.into(),
+            send: send.map(Arc::from).unwrap_or_default(),
             roles: roles.into(),
             reenter: reenter && target.is_some(),
             description: description.map(Arc::from),
@@ -242,8 +258,8 @@ impl StateReader<'_, '_> {
         states.into_iter().collect()
     }
 
-    fn roles(&mut self, found: &Member, path: &str) -> Vec<String> {
-        let path = join(path, "roles");
+    pub(crate) fn roles(&mut self, found: &Member, path: &str) -> Vec<String> {
+        let path = join(path, &found.key);
         let Value::Array(items) = &found.item.value else {
             type_mismatch(&found.item, &path, "an array of roles", self.report);
             return Vec::new();
@@ -365,7 +381,8 @@ impl StateReader<'_, '_> {
             unfinished(item.span, path, self.report);
             return None;
         }
-        match Expression::parse(text, names) {
+        let variables = self.item_variables.as_ref().map_or(&[][..], |fields| fields);
+        match Expression::parse_with(text, names, variables) {
             Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
                 // A migration also sees the states of an older version.
                 if !path.starts_with("migrate.") {
@@ -515,7 +532,7 @@ impl StateReader<'_, '_> {
     }
 }
 
-fn one_or_many(item: &Item) -> &[Item] {
+pub(crate) fn one_or_many(item: &Item) -> &[Item] {
     if let Value::Array(items) = &item.value { items } else { std::slice::from_ref(item) }
 }
 

@@ -93,9 +93,21 @@ impl Chart {
             all.push((format!("{} done", invoke.task.name), &invoke.on_done));
             all.push((format!("{} error", invoke.task.name), &invoke.on_error));
         }
+        for fan_out in state.fan_outs.iter().map(|id| definition.fan_out(*id)) {
+            let name = fan_out.work.name();
+            let items = fan_out.for_each.as_ref().map(|it| format!(" for each of {}", it.text));
+            self.nodes[from]
+                .notes
+                .push(label(&format!("invoke {name}{}", items.unwrap_or_default())));
+            all.push((format!("{name} done"), &fan_out.on_done));
+            all.push((format!("{name} error"), &fan_out.on_error));
+        }
         for (event, handler) in &state.handlers {
-            if let Handler::Transitions(transitions) = handler {
-                all.push((definition.event_name(*event).to_owned(), transitions));
+            let event = definition.event_name(*event);
+            match handler {
+                Handler::Transitions(transitions) => all.push((event.to_owned(), transitions)),
+                Handler::Defer => self.nodes[from].notes.push(label(&format!("{event} / defer"))),
+                Handler::Ignore => {}
             }
         }
         for timer in state.timers.iter().map(|timer| definition.timer(*timer)) {
@@ -127,6 +139,9 @@ impl Chart {
         text.extend(transition.guard.iter().map(|guard| format!(" if {}", guard.text)));
         if !transition.roles.is_empty() {
             text = format!("{text} for {}", transition.roles.join(" or "));
+        }
+        for action in transition.send.iter() {
+            text = format!("{text}, send {} to {}", action.event, action.machine);
         }
         let text = label(&text);
         let Some(to) = transition.target.map(index) else {

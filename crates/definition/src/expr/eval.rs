@@ -114,7 +114,17 @@ impl Expression {
     /// Returns the first syntax or type error, or an error if `text` exceeds 4 KiB or 32 levels of
     /// nesting.
     pub fn parse(text: &str, declarations: Declarations<'_>) -> Result<Expression, CompileError> {
-        let (root, kind) = super::parser::parse(text, declarations)?;
+        Expression::parse_with(text, declarations, &[])
+    }
+
+    /// Like [`parse`](Self::parse), with further `variables`. Their values are in [`Scope::event`],
+    /// so `declarations` must have no `event`.
+    pub(crate) fn parse_with<'a>(
+        text: &str,
+        declarations: Declarations<'a>,
+        variables: &'a [Field],
+    ) -> Result<Expression, CompileError> {
+        let (root, kind) = super::parser::parse(text, declarations, variables)?;
         Ok(Expression { text: text.into(), root, kind })
     }
 

@@ -72,15 +72,21 @@ impl CompileError {
     }
 }
 
-/// Parses an expression. Returns its operations and its type.
-pub(super) fn parse(text: &str, names: Declarations<'_>) -> Result<(Node, Type), CompileError> {
+/// Parses an expression. Returns its operations and its type. `variables` can be read by their bare
+/// names, and have their values where `event` has its own.
+pub(super) fn parse<'n>(
+    text: &str,
+    names: Declarations<'n>,
+    variables: &'n [Field],
+) -> Result<(Node, Type), CompileError> {
     if text.len() > MAX_EXPRESSION_BYTES {
         let what =
             format!("expression is too long: {} bytes (limit {MAX_EXPRESSION_BYTES})", text.len());
         return Err(CompileError::new(0..text.len(), what));
     }
     let (token, start, end) = lexer::next(text, 0)?;
-    let mut parser = Parser { text, names, locals: Vec::new(), start, end, token, nesting: 0 };
+    let mut parser =
+        Parser { text, names, variables, locals: Vec::new(), start, end, token, nesting: 0 };
     let whole = parser.conditional()?;
     if parser.token != Token::End {
         return Err(parser.unexpected("an operator"));
@@ -122,6 +128,7 @@ const MACROS: [(&str, Macro); 5] = [
 struct Parser<'a, 'n> {
     text: &'a str,
     names: Declarations<'n>,
+    variables: &'n [Field],
     /// The variables of the enclosing macros, innermost last.
     locals: Vec<(&'a str, Type, Option<&'n Field>)>,
     /// The byte offset at which the current token starts.
@@ -429,6 +436,13 @@ impl<'a, 'n> Parser<'a, 'n> {
         let mut locals = self.locals.iter().rev().enumerate();
         if let Some((depth, (_, kind, field))) = locals.find(|(_, local)| local.0 == name) {
             return Ok(Typed { field: *field, ..leaf(kind.clone(), Operation::Local(depth))? });
+        }
+        if let Some(index) = self.variables.iter().position(|field| field.name == name) {
+            let field = &self.variables[index];
+            return Ok(Typed {
+                field: Some(field),
+                ..leaf(field.kind.clone(), Operation::Event(index))?
+            });
         }
         match name {
             "state" => leaf(Type::String, Operation::State),

@@ -1,17 +1,20 @@
 //! What is computed when a task is created: its input, its key and its priority.
 
+use std::sync::Arc;
+
 use crate::check::wording::quoted;
 use crate::definition::Definition;
 use crate::expr::{Data, EvalError, Expression, Scope};
 use crate::field::{self, Field, FieldError};
 use crate::meter::{FIELD_COST, JSON_BYTES_PER_UNIT};
+use crate::names::check_id;
 use crate::object::Object;
 use crate::task::{Input, Invoke, Task};
 
 /// The maximum length of the key of a task, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;
 
-/// The input, the key or the priority of a task cannot be computed.
+/// A value that a task, a child or a message needs cannot be computed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InputError {
     /// An expression failed.
@@ -28,6 +31,20 @@ pub enum InputError {
     /// The key has this many bytes, which is more than [`MAX_KEY_BYTES`].
     #[error("key is too long: {0} bytes (limit {MAX_KEY_BYTES})")]
     KeyTooLong(usize),
+    /// The value of an expression is not a valid instance id.
+    #[error("{} is not a valid id", quoted(.expression))]
+    InvalidId {
+        /// Its text.
+        expression: String,
+    },
+    /// `forEach` has yielded a count that is negative, or too many items.
+    #[error("`forEach` has {count} items (limit {max})")]
+    ItemCount {
+        /// The number of items.
+        count: i64,
+        /// The most that the fan-out may have.
+        max: u32,
+    },
 }
 
 impl Task {
@@ -71,46 +88,58 @@ impl Invoke {
         definition: &Definition,
         scope: &Scope<'_>,
     ) -> Result<String, InputError> {
-        let text = match (&self.task.declared_input, &self.input) {
+        self.task.eval_input(self.input.as_ref(), definition.context(), scope)
+    }
+}
+
+impl Task {
+    /// Computes an input from the expressions of an invocation, or else from the context.
+    pub(crate) fn eval_input(
+        &self,
+        input: Option<&Input>,
+        context: &[Field],
+        scope: &Scope<'_>,
+    ) -> Result<String, InputError> {
+        let text = match (&self.declared_input, input) {
             (Some(declared), _) => {
-                let given = self.given(declared, definition, scope)?;
+                let given = given(declared, input, context, scope)?;
                 field::to_text(declared, &field::read_values(declared, &given, scope.meter)?)
             }
-            (None, Some(input)) => undeclared_input(input, scope)?,
-            (None, None) => field::to_text(definition.context(), scope.context),
+            (None, Some(input)) => return eval_fields(input, scope),
+            (None, None) => field::to_text(context, scope.context),
         };
         scope.meter.charge(text.len() / JSON_BYTES_PER_UNIT);
         Ok(text)
     }
+}
 
-    /// Returns the values that this invocation has for the `declared` fields.
-    fn given(
-        &self,
-        declared: &[Field],
-        definition: &Definition,
-        scope: &Scope<'_>,
-    ) -> Result<Object, InputError> {
-        let mut given = Object::new();
-        if let Some(input) = &self.input {
-            for (name, expression) in input {
-                given.insert(name.clone(), eval(expression, scope)?);
-            }
-        } else {
-            for Field { name, .. } in declared {
-                if let Some(index) = field::position(definition.context(), name) {
-                    given.insert(name.clone(), scope.context[index].clone());
-                }
+/// Returns the values that an invocation has for the `declared` fields.
+fn given(
+    declared: &[Field],
+    input: Option<&Input>,
+    context: &[Field],
+    scope: &Scope<'_>,
+) -> Result<Object, InputError> {
+    let mut given = Object::new();
+    if let Some(input) = input {
+        for (name, expression) in input {
+            given.insert(name.clone(), eval(expression, scope)?);
+        }
+    } else {
+        for Field { name, .. } in declared {
+            if let Some(index) = field::position(context, name) {
+                given.insert(name.clone(), scope.context[index].clone());
             }
         }
-        given.retain(|_, value| *value != Data::Null);
-        Ok(given)
     }
+    given.retain(|_, value| *value != Data::Null);
+    Ok(given)
+}
 
-    /// Describes what this invocation passes to a task that declares no input.
-    fn inferred_fields(&self, context: &[Field]) -> Vec<Field> {
-        let Some(input) = &self.input else { return context.to_vec() };
-        input.iter().map(|(name, expression)| expression.to_field(name, context)).collect()
-    }
+/// Describes what an invocation passes to a task that declares no input.
+fn inferred_fields(input: Option<&Input>, context: &[Field]) -> Vec<Field> {
+    let Some(input) = input else { return context.to_vec() };
+    input.iter().map(|(name, expression)| expression.to_field(name, context)).collect()
 }
 
 impl Definition {
@@ -123,17 +152,23 @@ impl Definition {
         if let Some(declared) = &task.declared_input {
             return declared.clone();
         }
-        self.states()
-            .filter_map(|state| self.invoke(state))
-            .filter(|invoke| invoke.task.name == task.name)
-            .map(|invoke| invoke.inferred_fields(self.context()))
+        let single = self.states().filter_map(|state| self.invoke(state));
+        let fan_outs = self.fan_outs().iter().filter_map(|it| Some((it.work.task()?, &it.input)));
+        (single.map(|invoke| (&invoke.task, &invoke.input)).chain(fan_outs))
+            .filter(|(invoked, _)| invoked.name == task.name)
+            .map(|(_, input)| inferred_fields(input.as_ref(), self.context()))
             // Validation has made sure that all invocations pass the same names and types.
             .reduce(|all, next| all.iter().zip(&next).map(|(one, other)| one.or(other)).collect())
             .unwrap_or_default()
     }
 }
 
-fn undeclared_input(input: &Input, scope: &Scope<'_>) -> Result<String, InputError> {
+/// Evaluates a table of expressions, and returns the text of a JSON object without the fields that
+/// are not set.
+pub(crate) fn eval_fields(
+    input: &[(String, Arc<Expression>)],
+    scope: &Scope<'_>,
+) -> Result<String, InputError> {
     let mut fields = Vec::with_capacity(input.len());
     let mut values = Vec::with_capacity(input.len());
     for (name, expression) in input {
@@ -145,10 +180,26 @@ fn undeclared_input(input: &Input, scope: &Scope<'_>) -> Result<String, InputErr
     }
     scope.meter.charge(field::size_cost(&values));
     field::check_size(&fields, &values)?;
-    Ok(field::to_text(&fields, &values))
+    let text = field::to_text(&fields, &values);
+    scope.meter.charge(text.len() / JSON_BYTES_PER_UNIT);
+    Ok(text)
 }
 
-fn eval(expression: &Expression, scope: &Scope<'_>) -> Result<Data, InputError> {
+/// Evaluates the id of an instance. An integer becomes its decimal digits.
+pub(crate) fn eval_id(expression: &Expression, scope: &Scope<'_>) -> Result<String, InputError> {
+    let value = eval(expression, scope)?;
+    if let Data::Int(number) = value {
+        return Ok(number.to_string());
+    }
+    if let Data::String(id) = value
+        && check_id(&id).is_ok()
+    {
+        return Ok(id.to_string());
+    }
+    Err(InputError::InvalidId { expression: expression.text().to_owned() })
+}
+
+pub(crate) fn eval(expression: &Expression, scope: &Scope<'_>) -> Result<Data, InputError> {
     let failed = |error| InputError::Eval { expression: expression.text().to_owned(), error };
     expression.eval_optional(scope).map_err(failed)
 }

@@ -26,7 +26,7 @@
 //! ```
 
 pub(crate) mod event;
-mod input;
+pub(crate) mod input;
 
 use std::sync::Arc;
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use crate::check::fan_out::is_fan_out;
 use crate::check::members::find;
 use crate::check::timers::SCHEDULE_KEYS;
 use crate::check::transitions::duration_ms;
 use crate::check::wording::{format_duration, join};
 use crate::diagnostic::{Report, Span};
+use crate::message::SEND_REJECTED_EVENT;
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
 use crate::task::STOPPED_EVENT;
@@ -56,7 +58,8 @@ const TRANSITION_KEYS: [&str; 12] = [
     "zone",
 ];
 /// Saved keys that change what an instance does, and how XState differs.
-const DIFFERENCES: [(&str, &str); 5] = [
+const DIFFERENCES: [(&str, &str); 6] = [
+    ("send", "XState does not send this message"),
     ("tasks", "XState does not retry, limit or time out an actor, and does not validate its data"),
     ("roles", "XState lets every caller take this transition"),
     ("limit", "XState does not enforce this limit"),
@@ -118,10 +121,17 @@ impl<'a> Exporter<'a, '_> {
         for key in ["entry", "exit"] {
             out.list(key, actions(members, key));
         }
-        if let Some(invoke) = get(members, "invoke") {
-            out.nest("invoke", self.invoke(index, invoke));
+        match find(members, "invoke") {
+            Some(found) if is_fan_out(&found.item) => {
+                let message = "left out of the chart: only a single task can be converted";
+                let hint = Some("it is kept under `meta.quorate`".to_owned());
+                self.report.warning(found.key_span, &join(place, "invoke"), message, hint);
+                saved.members.push(found.clone());
+            }
+            Some(found) => out.nest("invoke", self.invoke(index, &found.item)),
+            None => {}
         }
-        let on = self.handlers(index);
+        let on = self.handlers(index, &mut saved);
         out.nest("on", on);
         let after = self.timers(index, &mut saved);
         out.nest("after", after);
@@ -183,15 +193,24 @@ impl<'a> Exporter<'a, '_> {
         meta
     }
 
-    fn handlers(&mut self, index: usize) -> Table {
+    fn handlers(&mut self, index: usize, saved: &mut Table) -> Table {
         let tree = self.tree;
         let node = &tree.nodes[index];
         let mut on = Table::new(node.item.span);
+        let mut deferred = Table::new(node.item.span);
         let mut inherited = self.copies.remove(&index).unwrap_or_default();
         for Member { key, key_span, item } in get_object(node.members, "on") {
             let place = join(&join(&node.place, "on"), key);
+            if as_str(item) == Some("defer") {
+                let hint = Some("it is kept under `meta.quorate`".to_owned());
+                self.report.warning(*key_span, &place, "XState does not defer this event", hint);
+                deferred.put(key, item.clone());
+                continue;
+            }
             if key == "*" {
                 tree.check_wildcard(index, *key_span, &place, self.report);
+            } else if key == SEND_REJECTED_EVENT {
+                self.report.warning(*key_span, &place, "XState does not raise this event", None);
             } else if key == STOPPED_EVENT {
                 let message = "XState does not raise this event";
                 let hint = Some("send it yourself once the cancelled work has ended".to_owned());
@@ -229,6 +248,7 @@ impl<'a> Exporter<'a, '_> {
         for (event, copies) in inherited {
             on.list(event, copies);
         }
+        saved.nest("on", deferred);
         on
     }
 

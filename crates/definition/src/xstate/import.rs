@@ -234,7 +234,12 @@ impl Importer<'_, '_> {
         if let Some(tags) = get(members, "tags").filter(|tags| !is_blank(tags)) {
             out.put("tags", Item { value: Value::Array(as_list(tags).to_vec()), span: tags.span });
         }
-        self.meta(members, place, &["context", "delays", "after", "timeout"], &mut out);
+        self.meta(
+            members,
+            place,
+            &["context", "delays", "after", "timeout", "on", "machines"],
+            &mut out,
+        );
         for keys in [["entry", "onEntry"], ["exit", "onExit"]] {
             let found = keys.iter().filter_map(|key| find(members, key));
             out.list(keys[0], found.flat_map(|found| self.actions(found, place)).collect());
@@ -399,6 +404,8 @@ impl Importer<'_, '_> {
         for (event, copies) in lifted {
             on.list(&event, handler(Vec::new(), copies, self.report));
         }
+        // These are the deferred events, which XState cannot express.
+        on.members.extend(get_object(saved(node.members), "on").iter().cloned());
         on
     }
 
@@ -413,28 +420,27 @@ impl Importer<'_, '_> {
         (is_ancestor && is_affordable).then_some((declarer, usize::try_from(position).ok()?))
     }
 
-    /// Converts the `invoke` of a state. A state has one task at most, so others go to `todo`.
+    /// Converts the `invoke` of a state. What cannot be converted goes to `todo`.
     fn invocations(&mut self, index: usize, out: &mut Table, todo: &mut Table) {
         let node = &self.tree.nodes[index];
         let Some(found) = find(node.members, "invoke") else { return };
-        let mut rest = Vec::new();
-        for (position, (item, place)) in alternatives(found, &node.place).enumerate() {
+        let (mut converted, mut rest) = (Vec::new(), Vec::new());
+        for (item, place) in alternatives(found, &node.place) {
             let (message, hint) = if index == ROOT {
                 (
                     "the machine itself cannot invoke a task",
                     "put the states into a parent that does",
                 )
-            } else if position > 0 {
-                ("a state can invoke only one task", "invoke this one in a parent or a child")
             } else if as_object(item).is_none() {
                 ("cannot convert \"invoke\"", "it is kept under `TODO`")
             } else {
-                out.nest("invoke", self.invocation(index, item, &place));
+                converted.push(self.invocation(index, item, &place).item());
                 continue;
             };
             self.report.todo(item.span, &place, message, Some(hint.to_owned()));
             rest.push(item.clone());
         }
+        out.list("invoke", converted);
         todo.list("invoke", rest);
     }
 
@@ -445,7 +451,10 @@ impl Importer<'_, '_> {
         let actor = actor_name(members);
         let name = actor.or(get_str(members, "id")).unwrap_or(&self.tree.nodes[index].path);
         let task = self.tasks.get("task", name, item.span, place, self.report);
-        out.put("task", text(&task, item.span));
+        // A config has only the names of its actors, so the user says which of them are machines.
+        let machines = get(saved(self.tree.nodes[ROOT].members), "machines").map(as_list);
+        let is_machine = machines.unwrap_or_default().iter().any(|it| as_str(it) == Some(name));
+        out.put(if is_machine { "machine" } else { "task" }, text(&task, item.span));
         if actor.is_none() {
             let hint =
                 format!("move its code to a handler of the task {task:?}, and remove `TODO`");

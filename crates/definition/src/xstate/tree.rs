@@ -246,7 +246,7 @@ fn segments(path: &str) -> Vec<String> {
 }
 
 fn is_state_name(name: &str) -> bool {
-    check_state_name(name).is_ok() && name != "ignore"
+    check_state_name(name).is_ok() && name != "ignore" && name != "defer"
 }
 
 /// Gives valid and distinct names to the keys of one namespace.

@@ -14,6 +14,7 @@ mod expr;
 mod fields;
 mod footprint;
 mod indexes;
+mod links;
 mod object;
 mod parse;
 mod parse_limits;

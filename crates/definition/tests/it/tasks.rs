@@ -166,7 +166,7 @@ fn each_mistake_has_one_error_with_a_position_and_a_hint() {
         states.A.onError = 'B'
         states.B.invoke = 't'
         states.B.invoke.task = 'send mail'
-        states.B.invoke = [{ task = 't' }, { task = 'u' }]
+        states.B.invoke = []
         states.End.invoke.task = 't'
         invoke.task = 't'
         events.'invoke.stopped'.payload = {}
@@ -354,7 +354,7 @@ fn stopped_tasks_carry_their_typed_output() {
         stopped("gone", StoppedOutcome::Completed, Some("{}")),
     ];
     let meter = Meter::default();
-    let event = definition.stopped_event(&tasks, &meter).unwrap();
+    let event = definition.stopped_event(&tasks, &[], &meter).unwrap();
     let expected = json!({ "tasks": [
         { "id": "1", "task": "u", "outcome": "not_started" },
         { "id": "1", "task": "t", "outcome": "completed", "output": { "id": "ch", "size": 1 } },

@@ -141,6 +141,17 @@ impl Writer<'_> {
                         meter.charge(details.data_bytes() / JSON_BYTES_PER_UNIT);
                         self.take_transition(&mut instance, event, change, details)?;
                     }
+                    Decision::Defer { .. } if bulk.dry_run => {}
+                    Decision::Defer { event } => {
+                        let event = trigger.event_name(&instance.definition, event).to_owned();
+                        self.defer(
+                            &mut instance,
+                            &event,
+                            details.data,
+                            roles.as_deref(),
+                            &details,
+                        )?;
+                    }
                     Decision::Ignore { .. } => return Ok(Effect::Ignored),
                     Decision::Reject { reason } => return Err(reason),
                 }

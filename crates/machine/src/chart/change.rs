@@ -1,10 +1,14 @@
 //! What a transition does to an instance, and why it is taken.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use quorate_definition::expr::Data;
+use quorate_definition::fan_out::FanOutId;
+use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_definition::task::{Invoke, STOPPED_EVENT};
 use quorate_definition::{Definition, StateId, TimerId};
+use serde::{Deserialize, Serialize};
 
 use super::running::Timers;
 use crate::chart::timers;
@@ -23,6 +27,21 @@ pub struct StateChange {
     pub(crate) started: Timers,
     /// The name of the event, if a wildcard has matched it.
     pub(crate) event_name: Option<Box<str>>,
+    /// The messages that its transitions send, in order.
+    pub(crate) messages: Vec<Outgoing>,
+}
+
+/// A message of a `send`, with its expressions evaluated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Outgoing {
+    /// The machine and the id of the receiver.
+    pub(crate) machine: Arc<str>,
+    pub(crate) id: String,
+    pub(crate) event: Arc<str>,
+    /// A JSON object.
+    pub(crate) data: Option<String>,
+    /// If set, a missing receiver is created with this context.
+    pub(crate) create: Option<String>,
 }
 
 impl StateChange {
@@ -56,8 +75,14 @@ pub(crate) enum Cause {
     TaskDone(StateId),
     /// The task that this state invokes has failed its last attempt.
     TaskError(StateId),
-    /// No cancelled task of the instance is running any more.
+    /// All items of this fan-out have ended, and none has made it stop.
+    FanOutDone(FanOutId),
+    /// This fan-out has failed, and all its items have ended.
+    FanOutError(FanOutId),
+    /// No cancelled task or child of the instance is running any more.
     Stopped,
+    /// A message of the instance has been rejected.
+    SendRejected,
 }
 
 impl Cause {
@@ -69,6 +94,9 @@ impl Cause {
             Cause::Force => "(force)".into(),
             Cause::TaskDone(state) => invocation(definition, state).task.done_name().into(),
             Cause::TaskError(state) => invocation(definition, state).task.error_name().into(),
+            Cause::FanOutDone(id) => definition.fan_out(id).done_name().into(),
+            Cause::FanOutError(id) => definition.fan_out(id).error_name().into(),
+            Cause::SendRejected => SEND_REJECTED_EVENT.into(),
             Cause::Stopped => STOPPED_EVENT.into(),
         }
     }
@@ -92,9 +120,13 @@ pub(crate) fn invoking_states(definition: &Definition, leaf: StateId) -> Vec<Sta
     states
 }
 
-/// The names of the tasks that a transition starts.
+/// The names of the tasks that a transition starts, and of the machines of its children.
 pub(crate) fn started_by(definition: &Definition, change: &StateChange) -> Vec<String> {
     let states = invoking_states(definition, change.to).into_iter();
     let entered = states.filter(|state| !is_above(definition, *state, change.exited));
-    entered.map(|state| invocation(definition, state).task.name.to_string()).collect()
+    let tasks = entered.map(|state| &*invocation(definition, state).task.name);
+    let fan_outs =
+        definition.active_fan_outs(change.to).into_iter().map(|id| definition.fan_out(id));
+    let fan_outs = fan_outs.filter(|fan_out| !is_above(definition, fan_out.state, change.exited));
+    tasks.chain(fan_outs.map(|fan_out| fan_out.work.name())).map(str::to_owned).collect()
 }

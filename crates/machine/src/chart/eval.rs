@@ -22,6 +22,14 @@ pub enum Trigger {
 }
 
 impl Trigger {
+    /// The name of the proposed event, or of the one with this number that was chosen for a state.
+    pub(crate) fn event_name<'a>(&'a self, definition: &'a Definition, chosen: u16) -> &'a str {
+        match self {
+            Trigger::Event(name) => name,
+            Trigger::State(_) | Trigger::Force(_) => definition.event_name(chosen),
+        }
+    }
+
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         match self {
             Trigger::Event(name) => check_event(name).map_err(malformed("event")),

@@ -5,8 +5,9 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
-use quorate_definition::task::STOPPED_EVENT;
-use quorate_definition::{Definition, Handler, StateId, Transition, is_wildcard, is_within_path};
+use quorate_definition::{
+    Definition, Handler, StateId, Transition, is_built_in_event, is_wildcard, is_within_path,
+};
 
 use super::change::StateChange;
 use super::eval::{EvalContext, Trigger, scope};
@@ -29,6 +30,11 @@ pub enum Decision {
     },
     /// The state ignores the event.
     Ignore {
+        /// The number of the event, or of the wildcard that matched it.
+        event: u16,
+    },
+    /// The state defers the event. Its data is valid, and the caller may propose it in some state.
+    Defer {
         /// The number of the event, or of the wildcard that matched it.
         event: u16,
     },
@@ -57,8 +63,8 @@ pub fn fire(
         return Decision::Reject { reason };
     }
     let decided = match trigger {
-        // Only the cluster knows when cancelled tasks have stopped.
-        Trigger::Event(name) if name == STOPPED_EVENT => {
+        // Only the cluster knows when cancelled tasks have stopped, or a message is rejected.
+        Trigger::Event(name) if is_built_in_event(name) => {
             Err(Reason::UnknownEvent { event: name.clone() })
         }
         Trigger::Event(name) => choose(definition, eval, name, data, |_| true),
@@ -159,12 +165,16 @@ fn choose(
     for (key, handler) in definition.matching(eval.state, name) {
         let wildcard_fields = definition.wildcard_fields(key);
         let number = wildcard_fields.and_then(|_| definition.event(name)).unwrap_or(key);
-        let Handler::Transitions(all) = handler else {
+        if *handler == Handler::Ignore {
             return Ok(Decision::Ignore { event: number });
-        };
+        }
         eval.meter.charge(LOOKUP_COST);
         let declaration = payload_declaration(definition, number, key);
         let payload = data.values(definition, declaration, eval.meter)?;
+        let Handler::Transitions(all) = handler else {
+            return check_deferral(definition, eval, name)
+                .map(|()| Decision::Defer { event: number });
+        };
         let fields = definition.payload(declaration).unwrap_or_default();
         let event = EventData { name, fields, values: payload.as_deref().unwrap_or_default() };
         let projected = wildcard_fields.map(|fields| event.project(fields));
@@ -199,6 +209,27 @@ fn choose(
         }
     }
     Err(failure.unwrap_or_else(|| unhandled(definition, eval.state, name)))
+}
+
+/// Refuses to defer an event that the caller could not propose in any state. Its roles are checked
+/// again when it is delivered, against the transition that is then tried.
+fn check_deferral(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    event: &str,
+) -> Result<(), Reason> {
+    if eval.roles.is_none() {
+        return Ok(());
+    }
+    eval.meter.charge(definition.state_count());
+    let mut refusals = definition.transitions_anywhere(event).map(|transition| {
+        eval.meter.charge(TRANSITION_COST + transition.roles.len());
+        lacks_role(event, transition, eval.roles)
+    });
+    match refusals.next().flatten() {
+        Some(reason) if refusals.all(|refusal| refusal.is_some()) => Err(reason),
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn unhandled(definition: &Definition, state: StateId, event: &str) -> Reason {

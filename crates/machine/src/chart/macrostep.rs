@@ -16,17 +16,18 @@ use std::collections::VecDeque;
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::Data;
 use quorate_definition::field::{self, Field, check_size};
+use quorate_definition::message::SendValues;
 use quorate_definition::meter::ITEMS_PER_UNIT;
 use quorate_definition::{Assignments, Definition, Schedule, State, StateId, Transition};
 
-use super::change::StateChange;
+use super::change::{Outgoing, StateChange};
 use super::eval::{EvalContext, scope};
 use super::limit::{Occupant, admit};
 use super::repeat::{Recurrence, is_unchanged};
 use super::running::Timers;
 use crate::chart::timers;
-use crate::cost::{MACROSTEP_BUDGET, TRANSITION_COST};
-use crate::error::{FieldSource, MAX_MICROSTEPS, Reason};
+use crate::cost::{MACROSTEP_BUDGET, TRANSITION_COST, WRITE_COST};
+use crate::error::{FieldSource, MAX_DATA_BYTES, MAX_MICROSTEPS, Reason};
 
 /// A proposed event with its validated payload.
 #[derive(Copy, Clone, Debug, Default)]
@@ -84,9 +85,16 @@ impl<'a> Macrostep<'a> {
             exited: None,
             started: Timers::default(),
             event_name: None,
+            messages: Vec::new(),
         };
         let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
         Macrostep { definition, eval, mode, change, done: VecDeque::new(), tables: 0, max_spent }
+    }
+
+    /// Raises the done event of the current leaf, because all its fan-outs have ended. It is handled
+    /// after the first transition.
+    pub(crate) fn raise_done(&mut self) {
+        self.done.push_back(self.change.to);
     }
 
     /// Takes a transition for an event. Its assignments read `values` as `event`.
@@ -212,13 +220,39 @@ impl<'a> Macrostep<'a> {
         values: &[Data],
     ) -> Result<(), Reason> {
         let Some(target) = transition.target else {
-            return self.assign(&transition.assign, values);
+            return self.act(transition, values);
         };
         let domain = self.definition.domain(source, target, transition.reenter);
         self.exit_up_to(domain)?;
-        self.assign(&transition.assign, values)?;
+        self.act(transition, values)?;
         self.change.to = self.definition.initial_leaf(target);
         self.enter_down_to(self.change.to, domain, event)
+    }
+
+    /// Applies the assignments of a transition, and evaluates its messages
+    /// (`executeTransitionContent`).
+    fn act(&mut self, transition: &Transition, event: &[Data]) -> Result<(), Reason> {
+        self.assign(&transition.assign, event)?;
+        if self.mode == Mode::Forced {
+            return Ok(());
+        }
+        for action in transition.send.iter() {
+            let SendValues { id, data, create } =
+                action.eval(&scope(self.definition, &self.current(), event))?;
+            if data.iter().chain(&create).any(|json| json.len() > MAX_DATA_BYTES) {
+                return Err(Reason::MessageTooLarge { event: action.event.to_string() });
+            }
+            self.charge(WRITE_COST)?;
+            let machine = action.machine.clone();
+            self.change.messages.push(Outgoing {
+                machine,
+                id,
+                event: action.event.clone(),
+                data,
+                create,
+            });
+        }
+        Ok(())
     }
 
     /// Exits the active states below `domain`, innermost first (`exitStates`).

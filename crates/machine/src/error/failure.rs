@@ -91,7 +91,9 @@ fn explain(reason: &Reason) -> String {
     match source {
         FieldSource::Context => format!("input {error}"),
         FieldSource::Payload { .. } => error.to_string(),
-        FieldSource::Assignment | FieldSource::Migration => reason.to_string(),
+        FieldSource::Assignment | FieldSource::Migration | FieldSource::Message => {
+            reason.to_string()
+        }
     }
 }
 
@@ -99,9 +101,9 @@ impl From<InputError> for Failure {
     fn from(error: InputError) -> Failure {
         let reason = match error {
             InputError::KeyTooLong(bytes) => return Failure::KeyTooLong(bytes),
-            InputError::Eval { expression, error } => {
-                Reason::Expression { text: expression, error }
-            }
+            InputError::Eval { .. }
+            | InputError::InvalidId { .. }
+            | InputError::ItemCount { .. } => error.into(),
             InputError::Field(error) => {
                 Reason::InvalidField { source: FieldSource::Context, error }
             }

@@ -6,12 +6,14 @@
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
+use quorate_definition::fan_out::MAX_FAN_OUT_ITEMS;
 use quorate_definition::field::{FieldError, FieldErrorKind};
-use quorate_definition::task::STOPPED_EVENT;
+use quorate_definition::message::SEND_REJECTED_EVENT;
+use quorate_definition::task::{InputError, OutputError, STOPPED_EVENT};
 use quorate_definition::{Cron, quoted};
 use serde::{Deserialize, Serialize};
 
-use super::check::CheckError;
+use super::check::{CheckError, MAX_DATA_BYTES};
 
 /// The most `always` and `onDone` transitions in one macrostep.
 pub const MAX_MICROSTEPS: usize = 100;
@@ -192,6 +194,39 @@ pub enum Reason {
         /// Its value. A very long one is cut short.
         zone: String,
     },
+    /// The `id` of a message or a child has evaluated to an invalid id.
+    InvalidId {
+        /// The source text of the expression.
+        expression: String,
+    },
+    /// The data or the context of a message exceeds [`MAX_DATA_BYTES`](crate::MAX_DATA_BYTES).
+    MessageTooLarge {
+        /// The event of the message.
+        event: String,
+    },
+    /// The number of items of a fan-out is negative or too large.
+    ItemCount {
+        /// The number of items.
+        count: i64,
+        /// The most that the fan-out may have.
+        max: u32,
+    },
+    /// The instance has no room for another deferred event.
+    DeferredFull {
+        /// The number of events that it keeps.
+        events: u64,
+    },
+    /// Only a child can be abandoned, and this instance is not one.
+    NoParent,
+    /// A migration would make a running fan-out read an output field that it has not kept.
+    OutputChanged {
+        /// The machine of the children, or the name of the tasks.
+        work: String,
+        /// The field that is new, or declared differently.
+        field: String,
+    },
+    /// The state of a child ignores or defers the event that cancels it.
+    CancelIgnored,
 }
 
 /// Where an invalid field value came from.
@@ -208,6 +243,8 @@ pub enum FieldSource {
     Assignment,
     /// A migration to a newer version.
     Migration,
+    /// A message, or the `output` of a final state.
+    Message,
 }
 
 impl Reason {
@@ -220,6 +257,17 @@ impl Reason {
 
     pub(crate) fn eval_failed(expression: &Expression, error: EvalError) -> Reason {
         Reason::Expression { text: expression.text().to_owned(), error }
+    }
+
+    /// `event` is the name of the done event that was to carry the output.
+    pub(crate) fn invalid_output(event: &str, error: OutputError) -> Reason {
+        match error {
+            OutputError::Json(_) => Reason::Malformed,
+            OutputError::Field(error) => {
+                let source = FieldSource::Payload { event: event.to_owned() };
+                Reason::InvalidField { source, error }
+            }
+        }
     }
 
     /// Returns the name that was not found, if a similar name would be a useful hint.
@@ -246,7 +294,7 @@ impl Reason {
             Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
             Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
             Reason::QuotaExceeded { .. } => RejectionCode::QuotaExceeded,
-            Reason::StateLimit { .. } => RejectionCode::LimitReached,
+            Reason::StateLimit { .. } | Reason::DeferredFull { .. } => RejectionCode::LimitReached,
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
             Reason::NotHandled { .. } | Reason::NoPath { .. } | Reason::UnknownState { .. } => {
                 RejectionCode::NoTransition
@@ -258,9 +306,15 @@ impl Reason {
             | Reason::NotLatestVersion { .. }
             | Reason::UnknownCursor
             | Reason::NotFinal { .. }
+            | Reason::NoParent
+            | Reason::CancelIgnored
+            | Reason::OutputChanged { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::TaskNotFound { .. } => RejectionCode::TaskNotFound,
-            Reason::TooLarge | Reason::OutputTooLarge { .. } => RejectionCode::TooLarge,
+            Reason::TooLarge
+            | Reason::OutputTooLarge { .. }
+            | Reason::MessageTooLarge { .. }
+            | Reason::ItemCount { .. } => RejectionCode::TooLarge,
             Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
             Reason::InvalidField {
                 source: FieldSource::Assignment | FieldSource::Migration,
@@ -274,8 +328,25 @@ impl Reason {
             | Reason::OverBudget => RejectionCode::CostExceeded,
             Reason::GuardFalse { .. }
             | Reason::Expression { .. }
+            | Reason::InvalidId { .. }
             | Reason::InvalidSchedule { .. }
             | Reason::UnknownTimeZone { .. } => RejectionCode::GuardFailed,
+        }
+    }
+}
+
+impl From<InputError> for Reason {
+    fn from(error: InputError) -> Reason {
+        match error {
+            InputError::Eval { expression, error } => {
+                Reason::Expression { text: expression, error }
+            }
+            InputError::Field(error) => {
+                Reason::InvalidField { source: FieldSource::Message, error }
+            }
+            InputError::InvalidId { expression } => Reason::InvalidId { expression },
+            InputError::ItemCount { count, max } => Reason::ItemCount { count, max },
+            InputError::KeyTooLong(_) => Reason::TooLarge,
         }
     }
 }
@@ -299,6 +370,32 @@ impl std::fmt::Display for Reason {
             Reason::UnknownEvent { event } if event == STOPPED_EVENT => {
                 write!(f, "event {event:?} cannot be proposed; it arrives once cancelled tasks have stopped")
             }
+            Reason::UnknownEvent { event } if event == SEND_REJECTED_EVENT => {
+                write!(f, "event {event:?} cannot be proposed; it arrives if a message is rejected")
+            }
+            Reason::InvalidId { expression } => {
+                write!(f, "the value of {} is not a valid instance id", quoted(expression))
+            }
+            Reason::MessageTooLarge { event } => write!(
+                f,
+                "the message {event:?} exceeds {MAX_DATA_BYTES} bytes; store large data elsewhere and pass a reference"
+            ),
+            Reason::ItemCount { count, max } => {
+                write!(f, "`forEach` has {count} items, but must have 0 to {max}")?;
+                let could_count = *max < MAX_FAN_OUT_ITEMS && *count > 0;
+                if could_count { f.write_str("; for more, set `collect` to false") } else { Ok(()) }
+            }
+            Reason::DeferredFull { events } => {
+                write!(f, "the instance has no room to defer another event; it keeps {events} already")
+            }
+            Reason::CancelIgnored => f.write_str("its state ignores or defers the event"),
+            Reason::NoParent => f.write_str("the instance is not a child of another"),
+            Reason::OutputChanged { work, field } => write!(
+                f,
+                "the running fan-out of {} does not keep the output field {} as the new version declares it; migrate once it has ended",
+                quoted(work),
+                quoted(field)
+            ),
             Reason::UnknownEvent { event } => write!(f, "unknown event {}", quoted(event)),
             Reason::UnknownState { to } => write!(f, "unknown state {}", quoted(to)),
             Reason::NotHandled { state, event } => {
@@ -324,6 +421,7 @@ impl std::fmt::Display for Reason {
             Reason::Signature(error) => write!(f, "{error}"),
             Reason::InvalidField { source, error } => match source {
                 FieldSource::Context => write!(f, "context {error}"),
+                FieldSource::Message => write!(f, "{error}"),
                 FieldSource::Payload { .. } => write!(f, "data {error}"),
                 FieldSource::Assignment => {
                     write!(f, "invalid assignment: ctx.{} {}", error.field, error.kind)

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::blocks::EventId;
 use super::context::{Base, StoredContext};
 use super::ended_task::EndedTask;
+use super::origin::Origin;
 use crate::storage::{Storage, broken_invariant};
 
 /// One event, as it is stored. It spells out all names, because it can outlive its machine; they
@@ -102,6 +103,10 @@ pub(crate) struct Details<'a> {
     pub(crate) signed: Option<Signature<'a>>,
     /// The tasks that the change has ended or cancelled.
     pub(crate) tasks: Vec<EndedTask>,
+    /// The other instance that has caused the change.
+    pub(crate) origin: Option<Box<Origin>>,
+    /// If the event was deferred, when it arrived.
+    pub(crate) deferred_ms: Option<u64>,
 }
 
 /// A signed proposal, with the key that its principal had at that time.
@@ -190,7 +195,16 @@ impl<'a> Event<'a> {
     /// Converts the event for a client. `base` is the result of [`read_base`](Self::read_base).
     pub(crate) fn to_record(&self, base: Option<&[u8]>) -> HistoryRecord<String> {
         let Event { index, term, time_ms, version, revision, .. } = *self;
-        let Details { actor, request_id, data, original_time_ms, signed, tasks } = &self.details;
+        let Details {
+            actor,
+            request_id,
+            data,
+            original_time_ms,
+            signed,
+            tasks,
+            origin,
+            deferred_ms,
+        } = &self.details;
         let context = self.context.to_json(base);
         let signed = signed.map(|signed| Proof {
             text: signed.text.to_owned(),
@@ -211,6 +225,8 @@ impl<'a> Event<'a> {
             context,
             signed,
             tasks: tasks.iter().map(EndedTask::describe).collect(),
+            cause: origin.as_deref().map(Origin::describe),
+            deferred_ms: *deferred_ms,
         }
     }
 }

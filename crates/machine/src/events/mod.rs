@@ -6,7 +6,7 @@
 //!
 //! | file | contents | keys |
 //! |---|---|---|
-//! | `event`, `ended_task` | what an event holds | |
+//! | `event`, `ended_task`, `origin` | what an event holds | |
 //! | `context` | stores a large context as the difference from an earlier one | `BASE_CONTEXT` event |
 //! | `blocks` | packs events into blocks | `BLOCK` number |
 //! | `history` | the chain of an instance, and its rejections | `SKIP_POINTER` instance, revision; `REJECTION` instance, number |
@@ -24,6 +24,7 @@ mod epochs;
 mod event;
 mod feed;
 mod history;
+mod origin;
 mod read;
 mod retention;
 mod time_resets;
@@ -43,6 +44,7 @@ use self::epochs::Epochs;
 pub(crate) use self::event::{Details, Event, EventKind, Signature};
 use self::feed::{EventSize, Feed};
 pub(crate) use self::history::{History, HistoryRange};
+pub(crate) use self::origin::{Address, Origin};
 pub(crate) use self::read::FeedReader;
 pub use self::read::{FeedEvent, FeedPage};
 use self::retention::Sweep;

@@ -6,17 +6,20 @@
 //! | file | contents | keys |
 //! |---|---|---|
 //! | `command`, `reply` | what enters and leaves the log | |
-//! | `record`, `values` | what is stored for one instance | `INSTANCE` machine, id |
+//! | `record` | what is stored for one instance | `INSTANCE` machine, id |
 //! | `population` | how many instances are in each state | |
 //! | `index/` | finds instances by age, by deadline or by a field | see there |
 //! | `quota` | the storage quota | |
 //! | `write` | the write path: keeps record, history, indexes and counts consistent | |
+//! | `relations` | the messages that an instance sends as it moves; its parent and its fan-outs | |
+//! | `deferred` | events that wait for a later state | `DEFERRED` instance |
 //! | `timers` | fires the timers that are due | |
 //! | `propose`, `delete`, `define` | carry out commands | |
 //! | `condition`, `query/` | `where` expressions, and reads | |
 
 mod command;
 mod condition;
+mod deferred;
 mod define;
 mod delete;
 mod index;
@@ -25,9 +28,9 @@ mod propose;
 mod query;
 mod quota;
 mod record;
+mod relations;
 mod reply;
 mod timers;
-mod values;
 mod write;
 
 use std::io;
@@ -47,12 +50,14 @@ pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
 pub(crate) use self::quota::Quota;
 use self::record::history_finder;
 pub(crate) use self::record::{Instance, InstanceRecord, InstanceTasks, Invoked};
+pub(crate) use self::relations::{FanOutChanges, ParentLink, continued_fan_outs};
 pub(crate) use self::reply::Accepted;
-pub use self::reply::{Committed, Created, Deleted, Ignored};
+pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};
 pub(crate) use self::write::{Invoker, MigratingInstance, Movement, Writer};
 use crate::catalog::{Catalog, Machine, MachineId};
 use crate::events::{EventLog, FeedReader};
 use crate::limits::Limits;
+use crate::outbox::Outbox;
 use crate::statistics::Statistics;
 use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
@@ -69,6 +74,7 @@ pub(crate) struct Database {
     pub(crate) events: EventLog,
     pub(crate) statistics: Statistics,
     pub(crate) quota: Quota,
+    pub(crate) outbox: Outbox,
     instances: Instances,
 }
 
@@ -91,6 +97,7 @@ pub(crate) struct Savepoint {
     events: EventLog,
     statistics: Statistics,
     quota: Quota,
+    outbox: Outbox,
     instances: Instances,
 }
 
@@ -141,6 +148,7 @@ impl Database {
             events: EventLog::default(),
             statistics: Statistics::default(),
             quota: Quota::default(),
+            outbox: Outbox::default(),
         }
     }
 
@@ -151,6 +159,7 @@ impl Database {
         self.events = EventLog::load(&self.storage)?;
         self.statistics = Statistics::load(&self.storage, &self.catalog)?;
         self.quota = self.storage.load_metadata(&Feature::Quota.key())?;
+        self.outbox = self.storage.load_metadata(&Feature::Outbox.key())?;
         self.instances = Instances::load(&self.storage, &self.catalog)?;
         Ok(())
     }
@@ -160,6 +169,7 @@ impl Database {
         self.events.save(&mut self.storage);
         self.statistics.save(&mut self.storage);
         self.storage.put(Feature::Quota.key(), to_slice(&self.quota));
+        self.storage.put(Feature::Outbox.key(), to_slice(&self.outbox));
         self.storage.put(Feature::Instances.key(), to_slice(&self.instances));
     }
 
@@ -171,6 +181,7 @@ impl Database {
             events: self.events.clone(),
             statistics: self.statistics.clone(),
             quota: self.quota,
+            outbox: self.outbox.clone(),
             instances: self.instances.clone(),
         }
     }
@@ -184,6 +195,7 @@ impl Database {
         self.events = savepoint.events;
         self.statistics = savepoint.statistics;
         self.quota = savepoint.quota;
+        self.outbox = savepoint.outbox;
         self.instances = savepoint.instances;
     }
 
@@ -207,7 +219,8 @@ impl Database {
     /// The log time at which a timer entry has work to do.
     pub(crate) fn wake_at_ms(&self) -> Option<u64> {
         let has_backlog = self.events.has_backlog(&self.quota.settings, self.limits())
-            || self.has_index_backlog();
+            || self.has_index_backlog()
+            || !self.outbox.is_empty();
         has_backlog.then_some(self.now_ms()).into_iter().chain(self.next_deadline_ms()).min()
     }
 

@@ -2,21 +2,21 @@
 
 use std::borrow::Cow;
 
+use quorate_api::relations::EventCauseKind;
 use quorate_definition::Definition;
 use quorate_replica::state_machine::Context;
 
 use super::Database;
 use super::command::ProposeCommand;
-use super::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 use super::record::Instance;
+use super::relations::ParentLink;
 use super::reply::{Accepted, Committed, Created, Ignored};
 use super::write::Writer;
 use crate::chart::{
-    Cause, Decision, EvalContext, Payload, StateChange, Trigger, fields, fire, start_instance,
-    started_by,
+    Cause, Decision, EvalContext, Payload, StateChange, fields, fire, start_instance, started_by,
 };
 use crate::error::{Applied, Reason, Rejected};
-use crate::events::{Details, Signature};
+use crate::events::{Details, Origin, Signature};
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
@@ -32,6 +32,9 @@ pub(crate) struct NewInstance<'a> {
     pub(crate) state: Option<&'a str>,
     /// For an import: when the instance was created.
     pub(crate) original_time_ms: Option<u64>,
+    /// The other instance that creates this one.
+    pub(crate) origin: Option<&'a Origin>,
+    pub(crate) parent: Option<&'a ParentLink>,
 }
 
 /// Where a proposal comes from.
@@ -41,9 +44,19 @@ pub(crate) enum Source<'a> {
     Signed(Signature<'a>),
     /// Another system, in which it happened at this time.
     Import(u64),
+    /// Another instance.
+    Instance(&'a Origin),
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    fn origin(self) -> Option<&'a Origin> {
+        if let Source::Instance(origin) = self { Some(origin) } else { None }
+    }
+
+    fn is_parent(self) -> bool {
+        self.origin().is_some_and(|origin| origin.kind == EventCauseKind::Parent)
+    }
+
     fn original_time_ms(self) -> Option<u64> {
         if let Source::Import(time_ms) = self { Some(time_ms) } else { None }
     }
@@ -60,7 +73,7 @@ impl Writer<'_> {
         };
         let change = self.initialize(machine.latest(), new);
         let change = change.map_err(|reason| Rejected::new(entry, new.machine, reason))?;
-        let instance = self.insert(new.machine, new.id, change, new.original_time_ms);
+        let instance = self.insert(new, change);
         Ok(Created {
             machine: new.machine.to_owned(),
             id: new.id.to_owned(),
@@ -124,6 +137,8 @@ impl Writer<'_> {
             context: proposal.create.as_deref(),
             state: None,
             original_time_ms: source.original_time_ms(),
+            origin: source.origin(),
+            parent: None,
         })?;
         // Revision 0 stands for a missing instance, as version 0 does in etcd.
         let mut proposal = Cow::Borrowed(proposal);
@@ -134,6 +149,7 @@ impl Writer<'_> {
         match &mut result {
             Ok(Accepted::Committed(committed)) => committed.created = true,
             Ok(Accepted::Ignored(ignored)) => ignored.created = true,
+            Ok(Accepted::Deferred(deferred)) => deferred.created = true,
             Err(rejected) => rejected.instance = None,
         }
         result
@@ -157,6 +173,7 @@ impl Writer<'_> {
         } else {
             details = Details::of(entry, data);
             details.original_time_ms = source.original_time_ms();
+            details.origin = source.origin().cloned().map(Box::new);
         }
 
         meter.start_instance();
@@ -166,41 +183,34 @@ impl Writer<'_> {
             let eval = self.db.eval_context(instance, entry, proposal.roles.as_deref(), meter);
             fire(&instance.definition, &eval, trigger, &Payload::new(data), expect)
         };
-        match decision {
+        let reason = match decision {
             Decision::Transition { event, change } => {
                 let committed = self.take_transition(instance, event, change, details);
-                committed.map(Accepted::Committed).map_err(|reason| instance.reject(entry, reason))
+                return committed.map(Accepted::Committed).map_err(|it| instance.reject(entry, it));
             }
             Decision::Ignore { event } => {
-                let event = match trigger {
-                    Trigger::Event(name) => name,
-                    Trigger::State(_) | Trigger::Force(_) => instance.definition.event_name(event),
-                };
-                Ok(Accepted::Ignored(Ignored {
-                    event: event.to_owned(),
-                    state: instance.state_name().to_owned(),
-                    revision: instance.record.revision,
-                    created: false,
-                    version: instance.record.version,
-                    index: entry.entry.index.0,
-                    term: entry.entry.term.0,
-                    etag: self.db.etag(&instance.record),
-                }))
+                let event = trigger.event_name(&instance.definition, event);
+                return Ok(Accepted::Ignored(self.db.unchanged(entry, instance, event)));
             }
-            Decision::Reject { reason } => {
-                if self.db.check_quota().is_ok() {
-                    self.db.record_rejection(
-                        entry,
-                        instance,
-                        trigger,
-                        reason.code(),
-                        details,
-                        meter,
-                    );
+            // A parent repeats its cancellation until the child takes it, so none needs to be kept.
+            Decision::Defer { .. } if source.is_parent() => Reason::CancelIgnored,
+            Decision::Defer { event } => {
+                let event = trigger.event_name(&instance.definition, event).to_owned();
+                match self.defer(instance, &event, data, proposal.roles.as_deref(), &details) {
+                    Ok(()) => {
+                        return Ok(Accepted::Deferred(
+                            self.db.unchanged(entry, instance, &event).into(),
+                        ));
+                    }
+                    Err(reason) => reason,
                 }
-                Err(instance.reject(entry, reason))
             }
+            Decision::Reject { reason } => reason,
+        };
+        if self.db.check_quota().is_ok() {
+            self.db.record_rejection(entry, instance, trigger, reason.code(), details, meter);
         }
+        Err(instance.reject(entry, reason))
     }
 
     /// Takes a transition that a caller has asked for, if the quota allows it. `event` is `None` if
@@ -213,10 +223,11 @@ impl Writer<'_> {
         details: Details<'_>,
     ) -> Result<Committed, Reason> {
         let definition = &instance.definition;
-        let idle_ms = self.entry.timestamp_ms.saturating_sub(instance.record.changed_ms);
-        if event.is_some() && !definition.is_final(change.to) && idle_ms < LOOP_PAUSE_MS_OVER_QUOTA
-        {
-            self.db.check_quota_for(instance)?;
+        // Nobody could send a message again. One that leads to no other cannot be part of a loop, so
+        // the pace of its sender is enough.
+        let ends_chain = details.origin.is_some() && change.messages.is_empty();
+        if event.is_some() && !definition.is_final(change.to) && !ends_chain {
+            self.db.check_pace(instance, self.entry.timestamp_ms)?;
         }
         let name = event.map_or(FORCED, |event| change.event_name(definition, event)).to_owned();
         let from = instance.state_name().to_owned();
@@ -238,6 +249,20 @@ impl Writer<'_> {
 }
 
 impl Database {
+    /// Builds the reply for an instance that has taken no transition for `event`.
+    fn unchanged(&self, entry: &Context, instance: &Instance<'_>, event: &str) -> Ignored {
+        Ignored {
+            event: event.to_owned(),
+            state: instance.state_name().to_owned(),
+            revision: instance.record.revision,
+            created: false,
+            version: instance.record.version,
+            index: entry.entry.index.0,
+            term: entry.entry.term.0,
+            etag: self.etag(&instance.record),
+        }
+    }
+
     /// Builds the reply for an instance that `event` has just moved out of the state `from`.
     pub(crate) fn committed(
         &self,

@@ -63,13 +63,20 @@ impl Database {
     }
 
     /// Checks that the quota leaves room for something new.
-    pub(super) fn check_quota(&self) -> Result<(), Reason> {
+    pub(crate) fn check_quota(&self) -> Result<(), Reason> {
         let used_bytes = self.used_bytes();
         let quota_bytes = self.quota.settings.quota_bytes;
         if used_bytes < quota_bytes {
             return Ok(());
         }
         Err(Reason::QuotaExceeded { used_bytes, quota_bytes })
+    }
+
+    /// Checks that an instance may take a step at `now_ms`: it is not in a loop above the quota, or
+    /// its last step was long enough ago.
+    pub(crate) fn check_pace(&self, instance: &Instance<'_>, now_ms: u64) -> Result<(), Reason> {
+        let idle_ms = now_ms.saturating_sub(instance.record.changed_ms);
+        if idle_ms < LOOP_PAUSE_MS_OVER_QUOTA { self.check_quota_for(instance) } else { Ok(()) }
     }
 
     /// Checks that the next revision of an instance would not be a step of a loop above the quota.

@@ -15,6 +15,7 @@ use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
 use super::Database;
+use super::relations::Relations;
 use crate::catalog::{Catalog, DefinitionId, Machine, MachineId, Version};
 use crate::chart::{EvalContext, Timers, partition_cost};
 use crate::cost::{DECODED_ITEMS_PER_UNIT, LOOKUP_COST};
@@ -66,8 +67,10 @@ pub(crate) struct InstanceRecord {
     pub(crate) timers: Timers,
     pub(crate) tasks: InstanceTasks,
     /// The values of the fields that the definition declares.
-    #[serde(with = "super::values")]
+    #[serde(with = "crate::storage::values")]
     pub(crate) context: Box<[Data]>,
+    /// `None` stands for the default, which keeps the records of most instances small.
+    pub(super) relations: Option<Box<Relations>>,
 }
 
 /// What the record of an instance holds for the [`Invoker`](super::Invoker). Attempts never change
@@ -132,7 +135,7 @@ pub(super) struct IndexPosition {
     pub(super) definition_id: DefinitionId,
     pub(super) state: StateId,
     pub(super) entered: EventId,
-    /// When its first timer or `invoke.stopped` is due.
+    /// When its first timer, `invoke.stopped` or its deferred events are due.
     pub(super) due_ms: Option<u64>,
 }
 
@@ -141,7 +144,8 @@ impl InstanceRecord {
         // An `at` in the past must not count as overdue at times before it has started.
         let timer_ms =
             self.timers.scheduled().next().map(|timer| timer.at_ms.max(timer.started_ms));
-        let due_ms = timer_ms.into_iter().chain(self.tasks.stopping.due_ms).min();
+        let due_ms = [timer_ms, self.tasks.stopping.due_ms, self.relations().deferred.due_ms];
+        let due_ms = due_ms.into_iter().flatten().min();
         IndexPosition { definition_id, state: self.state, entered: self.entered, due_ms }
     }
 }
@@ -203,7 +207,8 @@ impl<'a> Instance<'a> {
         let InstanceRecord { context, history, timers, tasks, .. } = &self.record;
         let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);
         let texts = self.id.len() + field::bytes(context) + tasks.stopping.outcome_bytes;
-        (INSTANCE_BYTES + timer_bytes + texts) as u64 + history.bytes()
+        let deferred_bytes = self.record.relations().deferred.bytes;
+        (INSTANCE_BYTES + timer_bytes + texts + deferred_bytes) as u64 + history.bytes()
     }
 
     /// The cost of finding the index entries and the size of the instance.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum Accepted {
     Committed(Committed),
     Ignored(Ignored),
+    Deferred(Deferred),
 }
 
 /// A new instance.
@@ -122,6 +123,41 @@ impl From<Ignored> for outcome::Ignored {
     fn from(reply: Ignored) -> outcome::Ignored {
         let Ignored { event, state, revision, created, version, index, term, etag } = reply;
         outcome::Ignored { event, state, revision, created, version, index, term, etag }
+    }
+}
+
+/// An event that the current state defers.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Deferred {
+    /// The name of the deferred event.
+    pub event: String,
+    /// The instance's state, unchanged.
+    pub state: String,
+    /// The instance's revision, unchanged.
+    pub revision: u64,
+    /// Whether the proposal had `create`, and has created the instance.
+    pub created: bool,
+    /// The definition version that was used.
+    pub version: u64,
+    /// The log index of the proposal.
+    pub index: u64,
+    /// The term of the entry at `index`.
+    pub term: u64,
+    /// Identifies the instance's last change, for `expect.etag`.
+    pub etag: Etag,
+}
+
+impl From<Ignored> for Deferred {
+    fn from(reply: Ignored) -> Deferred {
+        let Ignored { event, state, revision, created, version, index, term, etag } = reply;
+        Deferred { event, state, revision, created, version, index, term, etag }
+    }
+}
+
+impl From<Deferred> for outcome::Deferred {
+    fn from(reply: Deferred) -> outcome::Deferred {
+        let Deferred { event, state, revision, created, version, index, term, etag } = reply;
+        outcome::Deferred { event, state, revision, created, version, index, term, etag }
     }
 }
 

@@ -16,6 +16,8 @@ use crate::storage::key::text_of;
 /// [`MACROSTEP_BUDGET`], new ones wait for [`LOOP_PAUSE_MS`].
 const MAX_TIMERS_IN_A_ROW: usize = 100;
 const LOOP_PAUSE_MS: u64 = 1_000;
+/// By how much `retain` is put off, each time that it finds an instance whose children still run.
+const RETAIN_PAUSE_MS: u64 = 60_000;
 
 impl Writer<'_> {
     /// Reads an instance for a command. Its expired timers fire first, in order, so that none is
@@ -41,8 +43,20 @@ impl Writer<'_> {
                 }
                 continue;
             }
+            // So do the deferred events. They never pause, or later ones would overtake them. There
+            // are only a few, and nothing adds to them here.
+            let deferred_ms = record.relations().deferred.due_ms;
+            if deferred_ms.is_some_and(|due_ms| timer.is_none() || due_ms <= next_ms) {
+                self.offer_deferred(&mut instance);
+                continue;
+            }
             let Some(due) = timer else { break };
             if instance.definition.timer(due.id).kind == TimerKind::Retain {
+                if instance.record.relations().stopping > 0 {
+                    instance.record.timers.postpone(now_ms, now_ms.saturating_add(RETAIN_PAUSE_MS));
+                    self.db.amend(&mut instance, meter);
+                    continue;
+                }
                 self.write_deletion(instance, Details::default());
                 return None;
             }

@@ -11,9 +11,10 @@ use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
 
 use super::Database;
+use super::propose::NewInstance;
 use super::record::{Instance, InstanceRecord, InstanceTasks, instance_key};
 use crate::catalog::MachineId;
-use crate::chart::{Cause, StateChange, Timers, Trigger};
+use crate::chart::{Cause, Outgoing, StateChange, Timers, Trigger};
 use crate::cost::WRITE_COST;
 use crate::events::{Details, EndedTask, Event, EventKind, History, NewContext};
 use crate::statistics::Traversal;
@@ -25,13 +26,14 @@ use crate::storage::record::to_entry;
 /// instead, after each macrostep. A state that an instance only passes through starts nothing.
 pub(crate) trait Invoker {
     /// Starts and cancels tasks after an instance has moved, and returns those that it has
-    /// cancelled.
+    /// cancelled. `has_cancelled` says whether the movement has cancelled a fan-out.
     fn follow(
         &mut self,
         db: &mut Database,
         entry: &Context,
         instance: &mut Instance<'_>,
         movement: Movement<'_>,
+        has_cancelled: bool,
         meter: &Meter,
     ) -> Vec<EndedTask>;
 
@@ -70,6 +72,17 @@ pub(crate) enum Movement<'a> {
     },
 }
 
+impl Movement<'_> {
+    /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
+    pub(crate) fn actor(self, entry: &Context) -> Option<&str> {
+        match self {
+            Movement::Migration { .. }
+            | Movement::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
+            Movement::Creation | Movement::Transition { .. } => entry.actor.as_deref(),
+        }
+    }
+}
+
 /// Changes instances on behalf of one command or timer entry, and charges its meter.
 pub(crate) struct Writer<'a> {
     pub(crate) db: &'a mut Database,
@@ -87,18 +100,15 @@ pub(crate) struct MigratingInstance {
     /// The outermost of the states to which the migration led that an eventless transition has
     /// left.
     pub(crate) exited: Option<StateId>,
+    /// What the eventless transitions send.
+    pub(crate) messages: Vec<Outgoing>,
 }
 
 impl Writer<'_> {
     /// Adds an instance of the newest version. The id must be unused, and `change` must have a
     /// context.
-    pub(super) fn insert<'a>(
-        &mut self,
-        machine: &str,
-        id: &'a str,
-        change: StateChange,
-        original_time_ms: Option<u64>,
-    ) -> Instance<'a> {
+    pub(super) fn insert<'a>(&mut self, new: NewInstance<'a>, change: StateChange) -> Instance<'a> {
+        let NewInstance { machine, id, original_time_ms, .. } = new;
         let machine = self.db.catalog.known(machine);
         let version = machine.latest_version();
         let event = self.db.events.next_id();
@@ -121,6 +131,7 @@ impl Writer<'_> {
             timers: change.started,
             tasks: InstanceTasks::default(),
             context: change.context.unwrap_or_default().into(),
+            relations: None,
         };
         let definition = Arc::clone(&version.definition);
         let mut instance = Instance {
@@ -143,7 +154,14 @@ impl Writer<'_> {
         self.db.instances.total += 1;
 
         let kind = EventKind::Created { to: definition.state_name(change.to) };
-        let details = Details { original_time_ms, ..Details::of(self.entry, None) };
+        let origin = new.origin.cloned().map(Box::new);
+        let details = Details { original_time_ms, origin, ..Details::of(self.entry, None) };
+        if let Some(parent) = new.parent {
+            instance.record.relations_mut().parent = Some(parent.clone());
+        }
+        if original_time_ms.is_none() {
+            self.send_events(&instance, change.messages);
+        }
         self.revise(&mut instance, Movement::Creation, kind, details);
         instance
     }
@@ -157,6 +175,10 @@ impl Writer<'_> {
         details: Details<'_>,
     ) {
         self.meter.charge(instance.index_cost());
+        // An import repeats what has happened elsewhere, where its consequences have happened too.
+        if details.original_time_ms.is_none() {
+            self.send_events(instance, std::mem::take(&mut change.messages));
+        }
         if let Some(values) = change.context.take() {
             instance.set_context(values.into());
         }
@@ -186,9 +208,12 @@ impl Writer<'_> {
             }
             Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
             Cause::Force => EventKind::Forced { from, to },
-            Cause::TaskDone(_) | Cause::TaskError(_) | Cause::Stopped => {
-                EventKind::Committed { event: &label, from, to }
-            }
+            Cause::TaskDone(_)
+            | Cause::TaskError(_)
+            | Cause::FanOutDone(_)
+            | Cause::FanOutError(_)
+            | Cause::Stopped
+            | Cause::SendRejected => EventKind::Committed { event: &label, from, to },
         };
 
         record.state = change.to;
@@ -213,6 +238,7 @@ impl Writer<'_> {
             Movement::Migration { old: &old, old_leaf: instance.record.state, exited: to.exited };
         instance.set_version(self.db.catalog.known(old.name()).latest_version());
         instance.set_context(to.context);
+        self.send_events(instance, to.messages);
 
         let record = &mut instance.record;
         record.state = to.state;
@@ -233,6 +259,7 @@ impl Writer<'_> {
     /// them.
     pub(crate) fn write_deletion(&mut self, mut instance: Instance<'_>, mut details: Details<'_>) {
         self.meter.charge(WRITE_COST + instance.index_cost());
+        self.end_relations(&mut instance);
         details.tasks = self.invoker.cancel_all(self.db, &mut instance, self.meter);
         let db = &mut *self.db;
         db.remove_from_indexes(&instance, self.meter);
@@ -261,11 +288,14 @@ impl Writer<'_> {
         mut details: Details<'_>,
     ) {
         let Writer { entry, meter, .. } = *self;
-        let db = &mut *self.db;
         let record = &mut instance.record;
         record.revisions_over_quota =
-            if db.check_quota().is_ok() { 0 } else { record.revisions_over_quota + 1 };
-        details.tasks.append(&mut self.invoker.follow(db, entry, instance, movement, meter));
+            if self.db.check_quota().is_ok() { 0 } else { record.revisions_over_quota + 1 };
+        let has_cancelled = self.update_relations(instance, movement);
+        let db = &mut *self.db;
+        let mut cancelled =
+            self.invoker.follow(db, entry, instance, movement, has_cancelled, meter);
+        details.tasks.append(&mut cancelled);
 
         let Instance { record, definition, stored, .. } = instance;
         record.revision += 1;

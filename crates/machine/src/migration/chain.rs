@@ -12,7 +12,7 @@ use crate::catalog::Machine;
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
-use crate::instance::{Instance, Leaf, MigratingInstance};
+use crate::instance::{FanOutChanges, Instance, Leaf, MigratingInstance};
 use crate::time_zone::TimeZones;
 
 /// A problem that blocks the migration of all instances with some version and state.
@@ -103,6 +103,7 @@ impl<'a> Chain<'a> {
             ended_ms: record.ended_ms,
             timers: record.timers.clone(),
             exited: None,
+            messages: Vec::new(),
         };
         let mut old = &*instance.definition;
         let migrated = self.after(record.version).try_fold(start, |migrating, new| {
@@ -111,7 +112,8 @@ impl<'a> Chain<'a> {
             }
             fixed.step(std::mem::replace(&mut old, new), new, &migrating)
         });
-        let settled = migrated.and_then(|migrated| fixed.settle(self.machine.latest(), migrated));
+        let settled =
+            migrated.and_then(|migrated| fixed.settle(instance, self.machine.latest(), migrated));
         meter.charge(own.spent());
         settled
     }
@@ -172,25 +174,42 @@ impl Circumstances<'_> {
             (false, true) => self.now_ms,
             (true, true) => from.ended_ms,
         };
-        Ok(MigratingInstance { state, context, ended_ms, timers, exited: None })
+        Ok(MigratingInstance {
+            state,
+            context,
+            ended_ms,
+            timers,
+            exited: None,
+            messages: Vec::new(),
+        })
     }
 
     /// Takes the `always` and `onDone` transitions that are enabled after a migration. Without
     /// them, an instance could be left in a state that only chooses the next one.
     fn settle(
         &self,
+        instance: &Instance<'_>,
         definition: &Definition,
         mut migrated: MigratingInstance,
     ) -> Result<MigratingInstance, Reason> {
-        if !definition.may_continue(migrated.state) {
+        // The new version may lack the last of the fan-outs that the state was waiting for.
+        let fan_outs = FanOutChanges::in_migration(instance, definition, migrated.state, None);
+        fan_outs.check_outputs(instance, definition)?;
+        let is_done = fan_outs.is_done(definition, migrated.state);
+        if !is_done && !definition.may_continue(migrated.state) {
             return Ok(migrated);
         }
         self.meter.start_instance();
         let eval = self.eval_context(migrated.state, &migrated.context);
-        let change = Macrostep::new(definition, &eval, Mode::Proposed).resume()?;
+        let mut step = Macrostep::new(definition, &eval, Mode::Proposed);
+        if is_done {
+            step.raise_done();
+        }
+        let change = step.resume()?;
         change.update_timers(definition, &mut migrated.timers);
         migrated.state = change.to;
         migrated.exited = change.exited;
+        migrated.messages = change.messages;
         if let Some(context) = change.context {
             migrated.context = context.into();
         }

@@ -1,4 +1,4 @@
-//! One machine in a real registry in memory, with a simulated clock. The `simulate` operation and
+//! Machines in a real registry in memory, with a simulated clock. The `simulate` operation and
 //! the commands `check --run`, `test` and `import --dry-run` use it instead of a cluster.
 
 mod run;
@@ -31,12 +31,12 @@ pub struct Caller {
     pub roles: Option<Vec<String>>,
 }
 
-/// A registry with one machine, and a clock that only the caller advances.
+/// A registry, and a clock that only the caller advances.
 #[derive(Debug)]
 pub struct Simulation {
     /// The state.
     pub registry: Registry,
-    /// The name of the machine.
+    /// The name of the machine that the methods act on.
     pub machine: String,
     /// The index of the last simulated log entry.
     pub index: u64,
@@ -49,13 +49,18 @@ impl Simulation {
     pub fn new(definition: &Definition, now_ms: u64) -> Simulation {
         let machine = definition.name().to_owned();
         let mut simulation = Simulation { registry: Registry::new(), machine, index: 0, now_ms };
+        simulation.define(definition);
+        simulation
+    }
+
+    /// Adds another machine, such as that of a child.
+    pub fn define(&mut self, definition: &Definition) {
         if definition.uses_time_zones() {
-            simulation.apply(Command::UpdateTimeZones(TimeZones::bundled()), None);
+            self.apply(Command::UpdateTimeZones(TimeZones::bundled()), None);
         }
         let canonical_json = definition.canonical_json().to_owned();
         let hash = definition.hash();
-        simulation.apply(Command::Define { canonical_json, hash }, None);
-        simulation
+        self.apply(Command::Define { canonical_json, hash }, None);
     }
 
     /// Applies a command as the next log entry.
@@ -88,6 +93,7 @@ impl Simulation {
             Reply::Created(created) => Outcome::Created(created.into()),
             Reply::Committed(committed) => Outcome::Committed(committed.into()),
             Reply::Ignored(ignored) => Outcome::Ignored(ignored.into()),
+            Reply::Deferred(deferred) => Outcome::Deferred(deferred.into()),
             Reply::Rejected(rejected) => Outcome::Rejected(self.registry.describe(rejected)),
             other => unreachable!("{other:?} in reply to a creation or a proposal"),
         }

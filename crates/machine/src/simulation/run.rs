@@ -1,5 +1,7 @@
 //! Runs the steps of a `simulate` request within fixed limits.
 
+use std::sync::Arc;
+
 use quorate_api::batch::Mutation;
 use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::history::{HistoryKind, HistoryRecord, MAX_ORIGINAL_TIME_MS};
@@ -13,9 +15,15 @@ use super::worker::{Failure, TaskAction};
 use super::{Caller, Simulation};
 use crate::error::PAGE_BYTES;
 use crate::events::Event;
+use crate::instance::Filter;
 use crate::storage::record::decode;
 
 const ID: &str = "simulated";
+/// The most instances of one machine in a result, beside the simulated one.
+const MAX_OTHERS: usize = 100;
+/// The most that all instances, tasks and messages together may come to take, in bytes. Only the
+/// simulated instance has records, so their limits would not stop a large fan-out.
+const MAX_STORED_BYTES: u64 = 8 << 20;
 /// The most records in a result, and likewise the most stops of the clock at a timer.
 const MAX_RECORDS: usize = 5_000;
 
@@ -44,12 +52,14 @@ pub enum SimulationError {
 }
 
 /// Creates an instance of `definition` at `start_ms` (Unix time), and runs the steps of `request`.
+/// `others` are the machines that it can reach.
 /// `is_out_of_time` is called after each simulated log entry, of which the work is bounded.
 ///
 /// # Errors
 /// See [`SimulationError`].
 pub fn simulate(
     definition: &Definition,
+    others: &[Arc<Definition>],
     start_ms: u64,
     Simulate { context, steps }: Simulate,
     is_out_of_time: &dyn Fn() -> bool,
@@ -60,10 +70,15 @@ pub fn simulate(
     if let Some((index, _)) = (0..).zip(&steps).find(|(_, step)| !is_valid(step)) {
         return Err(SimulationError::InvalidStep(index));
     }
-    let simulation = Simulation::new(definition, start_ms);
+    let mut simulation = Simulation::new(definition, start_ms);
+    for other in others {
+        simulation.define(other);
+    }
     let mut run = Run {
+        machine: definition.name(),
         position: simulation.registry.db.events.end(),
         recorded_index: simulation.index,
+        max_used_bytes: simulation.registry.storage().used_bytes + MAX_STORED_BYTES,
         simulation,
         records: Vec::new(),
         rejections: Vec::new(),
@@ -71,14 +86,25 @@ pub fn simulate(
         wakes: 0,
         is_out_of_time,
     };
-    run.mutate(None, Mutation { context, ..Mutation::default() }, None)?;
+    run.mutate(None, Mutation { id: ID.to_owned(), context, ..Mutation::default() }, None)?;
     let steps = if run.rejections.is_empty() { steps } else { Vec::new() };
     for (index, step) in (0..).zip(steps) {
         run.step(index, step)?;
     }
     let Run { simulation, records, rejections, .. } = run;
+    let describe = |machine: &str, id: &str| {
+        simulation.registry.instance(machine, id).ok().map(|it| simulation.with_fan_out_tasks(it))
+    };
+    let mut other_instances = Vec::new();
+    for machine in others.iter().map(|other| other.name()).chain([definition.name()]) {
+        let page = simulation.registry.list(machine, &Filter::default(), MAX_OTHERS, None);
+        let rows = page.map(|(rows, _)| rows).unwrap_or_default().into_iter();
+        let rows = rows.filter(|row| machine != definition.name() || row.id != ID);
+        other_instances.extend(rows.filter_map(|row| describe(machine, &row.id)));
+    }
     Ok(Simulated {
-        instance: simulation.instance(ID),
+        instance: describe(definition.name(), ID),
+        others: other_instances,
         time_ms: simulation.now_ms,
         records,
         rejections,
@@ -97,6 +123,8 @@ fn is_valid(step: &SimulationStep) -> bool {
 }
 
 struct Run<'a> {
+    /// The machine of the simulated instance.
+    machine: &'a str,
     simulation: Simulation,
     /// The feed has been copied to `records` up to here.
     position: LogPosition,
@@ -106,24 +134,28 @@ struct Run<'a> {
     rejections: Vec<StepRejection>,
     /// The size of the data and the contexts in `records`.
     bytes: usize,
+    max_used_bytes: u64,
     wakes: usize,
     is_out_of_time: &'a dyn Fn() -> bool,
 }
 
 impl Run<'_> {
     fn step(&mut self, index: u64, step: SimulationStep) -> Result<(), SimulationError> {
+        self.simulation.machine = step.machine.unwrap_or_else(|| self.machine.to_owned());
+        let id = step.id.unwrap_or_else(|| ID.to_owned());
         if let Some(advance_ms) = step.advance_ms {
             self.wait(index, self.simulation.now_ms.saturating_add(advance_ms))
         } else if let Some(task) = &step.start {
-            self.work(index, task, TaskAction::Start)
+            self.work(index, &id, task, TaskAction::Start)
         } else if let Some(task) = &step.complete {
-            self.work(index, task, TaskAction::Complete(step.output))
+            self.work(index, &id, task, TaskAction::Complete(step.output))
         } else if let Some(task) = &step.fail {
             let permanent = step.permanent.unwrap_or(false);
             let failure = Failure { code: step.code, message: step.message, permanent };
-            self.work(index, task, TaskAction::Fail(failure))
+            self.work(index, &id, task, TaskAction::Fail(failure))
         } else {
-            let proposal = Mutation { event: step.event, data: step.data, ..Mutation::default() };
+            let proposal =
+                Mutation { id, event: step.event, data: step.data, ..Mutation::default() };
             self.mutate(Some(index), proposal, step.actor)
         }
     }
@@ -135,9 +167,15 @@ impl Run<'_> {
         self.advance(until_ms)
     }
 
-    fn work(&mut self, step: u64, task: &str, action: TaskAction) -> Result<(), SimulationError> {
-        self.wait(step, self.simulation.task_ready_ms(ID, task, &action))?;
-        if let Err(rejection) = self.simulation.work(ID, task, action) {
+    fn work(
+        &mut self,
+        step: u64,
+        id: &str,
+        task: &str,
+        action: TaskAction,
+    ) -> Result<(), SimulationError> {
+        self.wait(step, self.simulation.task_ready_ms(id, task, &action))?;
+        if let Err(rejection) = self.simulation.work(id, task, action) {
             self.reject(Some(step), *rejection);
         }
         self.settle()
@@ -149,7 +187,6 @@ impl Run<'_> {
         mutation: Mutation,
         actor: Option<String>,
     ) -> Result<(), SimulationError> {
-        let mutation = Mutation { id: ID.to_owned(), ..mutation };
         let outcome = self.simulation.mutate(mutation, Caller { actor, roles: None });
         if let Outcome::Rejected(rejection) = outcome {
             self.reject(step, rejection);
@@ -179,7 +216,7 @@ impl Run<'_> {
     /// Copies the records of the entries since the last call. The history at the end would not do,
     /// because retention shortens or deletes it.
     fn record_entries(&mut self) -> Result<(), SimulationError> {
-        let Simulation { registry, machine, index, .. } = &self.simulation;
+        let (Simulation { registry, index, .. }, machine) = (&self.simulation, self.machine);
         let db = &registry.db;
         let first = self.records.len();
         let mut record = |event: &Event<'_>| {
@@ -189,7 +226,8 @@ impl Run<'_> {
                 .try_map_data(|text| serde_json::from_str(&text));
             self.records.push(record.expect("the data was a JSON object"));
         };
-        let filter = EventFilter { id: Some(ID.to_owned()), ..EventFilter::default() };
+        let filter =
+            EventFilter { machine: Some(machine.to_owned()), id: Some(ID.to_owned()), state: None };
         self.position = db.feed().scan(self.position, None, |event| {
             if event.matches(&filter) {
                 record(event);
@@ -208,7 +246,9 @@ impl Run<'_> {
         self.recorded_index = *index;
         self.records[first..]
             .sort_by_key(|it| (it.revision, matches!(it.kind, HistoryKind::Rejected { .. })));
-        if self.records.len().max(self.wakes) > MAX_RECORDS || self.bytes > PAGE_BYTES {
+        let is_full =
+            self.bytes > PAGE_BYTES || registry.storage().used_bytes > self.max_used_bytes;
+        if self.records.len().max(self.wakes) > MAX_RECORDS || is_full {
             return Err(SimulationError::TooLong);
         }
         if (self.is_out_of_time)() { Err(SimulationError::OutOfTime) } else { Ok(()) }
@@ -232,7 +272,7 @@ mod tests {
         let definition = parse(text, Format::Toml).definition.unwrap();
         let run = |steps| {
             let request = serde_json::from_value(json!({ "steps": steps })).unwrap();
-            simulate(&definition, 1, request, &|| false).map(|result| json!(result))
+            simulate(&definition, &[], 1, request, &|| false).map(|result| json!(result))
         };
         let complete = json!({ "complete": "t", "output": { "n": 7 } });
 
@@ -257,6 +297,19 @@ mod tests {
     }
 
     #[test]
+    fn a_fan_out_is_bounded() {
+        let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\ncontext.n.type = 'int'\n\
+                    states.A.invoke = { machine = 'lifecycle', forEach = 'ctx.n' }";
+        let definition = parse(text, Format::Toml).definition.unwrap();
+        let run = |n: u32| {
+            let request = serde_json::from_value(json!({ "context": { "n": n } })).unwrap();
+            let others = [crate::Definition::lifecycle().into()];
+            simulate(&definition, &others, 1, request, &|| false).map(|result| result.others.len())
+        };
+        assert_eq!([run(3), run(100_000)], [Ok(3), Err(SimulationError::TooLong)]);
+    }
+
+    #[test]
     fn records_bytes_and_time_are_bounded() {
         let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n\
                     context.text = { type = 'string', default = '' }\n\
@@ -266,7 +319,7 @@ mod tests {
             let context = json!({ "text": "x".repeat(text_bytes) });
             let request =
                 json!({ "context": context, "steps": [{ "advance_ms": seconds * 1_000 }] });
-            simulate(&definition, 1, serde_json::from_value(request).unwrap(), &|| is_late)
+            simulate(&definition, &[], 1, serde_json::from_value(request).unwrap(), &|| is_late)
                 .map(|result| result.records.len())
         };
         assert_eq!(run(0, 4_999, false), Ok(5_000));

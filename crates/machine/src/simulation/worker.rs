@@ -1,6 +1,7 @@
 //! The worker of a simulation. It polls and reports with the same commands as a real one, so
 //! priorities, limits and retries apply. It never renews a lease.
 
+use quorate_api::instance::Instance;
 use quorate_api::outcome::{Rejection, RejectionCode};
 use quorate_api::task::{
     Lease, Poll, Report, ReportResult, ReportTasks, Task, TaskError, TaskStatus, error_code,
@@ -81,9 +82,29 @@ impl Simulation {
         Ok(Worked { input: input.unwrap_or_default(), report: result })
     }
 
-    /// Returns the open tasks of an instance. One that does not exist has none.
+    /// Returns the open tasks of an instance, including those of its fan-outs. One that does not
+    /// exist has none.
     pub fn open_tasks(&self, id: &str) -> Vec<Task> {
-        self.instance(id).map(|instance| instance.tasks).unwrap_or_default()
+        self.instance(id).map(|it| self.with_fan_out_tasks(it).tasks).unwrap_or_default()
+    }
+
+    /// Adds the open tasks of an instance's fan-outs to its own.
+    pub(super) fn with_fan_out_tasks(&self, mut instance: Instance) -> Instance {
+        let Instance { machine, id, tasks, fan_outs, .. } = &mut instance;
+        let mut cursor = None;
+        while !fan_outs.is_empty()
+            && let Ok(page) = self.registry.children(machine, id, usize::MAX, cursor.as_deref())
+        {
+            let items = page.items.into_iter().filter(|item| item.task.is_some());
+            let ids = items.filter_map(|item| item.id?.parse().ok());
+            let open = ids.filter_map(|id| self.registry.task(machine, id).ok());
+            tasks.extend(open.map(|task| Task { input: None, ..task }));
+            cursor = page.cursor;
+            if cursor.is_none() {
+                break;
+            }
+        }
+        instance
     }
 
     /// Finds the task that `action` means. A cancelled task and its successor can have the same

@@ -31,6 +31,7 @@ impl View {
         storage.put(Key::new(kind::METADATA), Slice::new(&[FORMAT_VERSION]));
         storage.put(Feature::Access.key(), to_slice(&self.access));
         storage.put(Feature::Webhooks.key(), to_slice(&self.webhooks));
+        storage.put(Feature::FanOuts.key(), to_slice(&self.fan_outs));
         storage.put(Feature::Upgrade.key(), to_slice(&self.upgrade));
         self.tasks.save(storage);
     }
@@ -44,6 +45,7 @@ impl View {
         self.upgrade = Upgrade::load(storage, migrations)?;
         self.access = storage.load_metadata(&Feature::Access.key())?;
         self.webhooks = storage.load_metadata(&Feature::Webhooks.key())?;
+        self.fan_outs = storage.load_metadata(&Feature::FanOuts.key())?;
         self.tasks = Tasks::load(storage)?;
         self.db.load_metadata()
     }

@@ -106,6 +106,14 @@ pub enum Command {
     Configure(#[serde(with = "StorageChangeDef")] StorageChange),
     /// Adopts the rules of time zones, unless the registry has the same release or a later one.
     UpdateTimeZones(Arc<TimeZones>),
+    /// Lets a child run on without its parent, which takes that as its failure. It has no effect if
+    /// the child has reported its outcome already.
+    Abandon {
+        /// The machine of the child.
+        machine: String,
+        /// The id of the child.
+        id: String,
+    },
 }
 
 /// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
@@ -161,7 +169,9 @@ impl Command {
             Command::Task(command) => command.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Bulk(bulk) => bulk.check(),
-            Command::Delete { machine, id, .. } => check_instance(machine, id),
+            Command::Delete { machine, id, .. } | Command::Abandon { machine, id } => {
+                check_instance(machine, id)
+            }
             Command::Drop { machine } if machine == BUILT_IN => Err(CheckError::Malformed {
                 detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
             }),
@@ -182,7 +192,15 @@ impl Command {
     pub(super) fn new_instance(&self) -> Option<NewInstance<'_>> {
         if let Command::Create { machine, id, context } = self {
             let context = context.as_deref();
-            return Some(NewInstance { machine, id, context, state: None, original_time_ms: None });
+            return Some(NewInstance {
+                machine,
+                id,
+                context,
+                state: None,
+                original_time_ms: None,
+                origin: None,
+                parent: None,
+            });
         }
         let Command::Import(ImportCommand::Instance {
             machine,
@@ -200,6 +218,8 @@ impl Command {
             context: context.as_deref(),
             state: state.as_deref(),
             original_time_ms: *original_time_ms,
+            origin: None,
+            parent: None,
         })
     }
 }

@@ -44,6 +44,9 @@ impl Registry {
             Command::Delete { machine, id, force, etag } => {
                 self.writer(entry, meter).delete(machine, id, force, etag).into()
             }
+            Command::Abandon { machine, id } => {
+                self.writer(entry, meter).abandon(&machine, &id).map(|()| Reply::Abandoned).into()
+            }
             Command::Bulk(bulk) => self.writer(entry, meter).bulk(&bulk).into(),
             Command::Migrate { machine, after, version } => {
                 self.writer(entry, meter).migrate(&machine, after.as_deref(), version).into()
@@ -153,15 +156,9 @@ impl Registry {
 
     /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
     fn atomically<T>(&mut self, change: impl FnOnce(&mut Registry) -> Applied<T>) -> Applied<T> {
-        let savepoint = self.view.db.savepoint();
-        let tasks = self.tasks.clone();
+        let savepoint = self.with_tasks(|work| work.savepoint());
         let result = change(self);
-        if result.is_ok() {
-            self.view.db.commit();
-        } else {
-            self.view.db.roll_back(savepoint);
-            self.view.tasks = tasks;
-        }
+        self.with_tasks(|work| work.end_savepoint(savepoint, result.is_ok()));
         result
     }
 
@@ -218,6 +215,7 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::Task(_)
         | Command::Transact(_)
         | Command::Delete { .. }
+        | Command::Abandon { .. }
         | Command::Bulk(_)
         | Command::Drop { .. }
         | Command::Migrate { .. } => {

@@ -17,8 +17,10 @@ use super::reply::Reply;
 use super::view::View;
 use crate::access::{Access, Principals};
 use crate::catalog::Machine;
+use crate::fan_out::FanOuts;
 use crate::instance::{Database, Writer};
 use crate::limits::Limits;
+use crate::messaging;
 use crate::storage::Storage;
 use crate::task::{TaskStep, TaskWriter, Tasks};
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
@@ -148,6 +150,7 @@ impl Registry {
             view: View {
                 db: Database::new(Storage::new(table, limits)),
                 tasks: Tasks::default(),
+                fan_outs: FanOuts::default(),
                 access: Access::default(),
                 webhooks: Webhooks::default(),
                 upgrade: Upgrade::default(),
@@ -300,12 +303,18 @@ impl StateMachine for Registry {
 
     fn wake_at_ms(&self) -> Option<u64> {
         let upgrade_ms = self.upgrade.pending(self.migrations).map(|_| self.db.now_ms());
-        [self.db.wake_at_ms(), self.tasks.wake_at_ms(), upgrade_ms].into_iter().flatten().min()
+        let all =
+            [self.db.wake_at_ms(), self.tasks.wake_at_ms(), self.fan_outs.wake_at_ms(), upgrade_ms];
+        all.into_iter().flatten().min()
     }
 
     fn wake(&mut self, entry: &Context) {
         // Each kind of work has a budget of its own, so that none can starve another.
         self.begin(entry);
+        // Messages come first, so that those which this entry sends wait for the next one.
+        let mut fan_outs = std::mem::take(&mut self.view.fan_outs);
+        self.with_tasks(|work| messaging::deliver(work, &mut fan_outs, entry));
+        self.view.fan_outs = fan_outs;
         self.writer(entry, &Meter::default()).fire_due_timers();
         self.with_tasks(|tasks| {
             tasks.wake_tasks(entry);

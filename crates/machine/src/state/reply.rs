@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::bulk::BulkReply;
 use crate::catalog::Defined;
 use crate::error::{Applied, Rejected, TableOutcome};
-use crate::instance::{Accepted, Committed, Created, Deleted, Ignored};
+use crate::instance::{Accepted, Committed, Created, Deferred, Deleted, Ignored};
 use crate::migration::Migrated;
 use crate::task::{TaskApplied, TaskReply};
 
@@ -42,6 +42,10 @@ pub enum Reply {
     Bulk(BulkReply),
     /// The reply to `Task`.
     Task(TaskReply),
+    /// Reply to `Propose`: the current state defers the event.
+    Deferred(Deferred),
+    /// Reply to `Abandon`: the parent no longer waits for the child.
+    Abandoned,
 }
 
 /// The reply to a transaction.
@@ -82,6 +86,7 @@ impl From<Accepted> for Reply {
         match accepted {
             Accepted::Committed(committed) => Reply::Committed(committed),
             Accepted::Ignored(ignored) => Reply::Ignored(ignored),
+            Accepted::Deferred(deferred) => Reply::Deferred(deferred),
         }
     }
 }

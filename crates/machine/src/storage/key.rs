@@ -19,6 +19,10 @@ pub(crate) mod kind {
     pub(crate) const DEADLINE: u8 = 5;
     pub(crate) const PARTITION: u8 = 6;
     pub(crate) const INDEX: u8 = 7;
+    pub(crate) const DEFERRED: u8 = 8;
+
+    // outbox
+    pub(crate) const OUTBOX: u8 = 12;
 
     // events
     pub(crate) const BLOCK: u8 = 16;
@@ -35,6 +39,8 @@ pub(crate) mod kind {
 
     /// The first of 16 kinds that belong to tasks.
     pub(crate) const TASKS: u8 = 48;
+    /// The first of 16 kinds that belong to fan-outs.
+    pub(crate) const FAN_OUTS: u8 = 64;
 }
 
 /// The features that save metadata. The numbers are stored.
@@ -49,6 +55,8 @@ pub(crate) enum Feature {
     Tasks = 7,
     Webhooks = 8,
     Upgrade = 9,
+    Outbox = 10,
+    FanOuts = 11,
 }
 
 impl Feature {

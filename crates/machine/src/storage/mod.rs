@@ -9,6 +9,7 @@
 
 pub(crate) mod key;
 pub(crate) mod record;
+pub(crate) mod values;
 
 use std::{fmt, io};
 

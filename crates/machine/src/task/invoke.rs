@@ -17,9 +17,10 @@ use super::queue::Tasks;
 use super::record::{Effect, Phase, Task};
 use crate::chart::{Cause, invocation, invoking_states, is_above};
 use crate::error::Failure;
-use crate::events::EndedTask;
+use crate::events::{Address, EndedTask};
 use crate::instance::{
-    Database, Instance, InstanceTasks, Invoked, Invoker, MigratingInstance, Movement,
+    Database, FanOutChanges, Instance, InstanceTasks, Invoked, Invoker, MigratingInstance,
+    Movement, continued_fan_outs,
 };
 use crate::storage::broken_invariant;
 use crate::storage::key::text_of;
@@ -70,15 +71,6 @@ impl Movement<'_> {
         let earlier = old.state(definition.state_name(state));
         stays && earlier.is_some_and(|it| old.is_within(old_leaf, it) && declares_stopped(old, it))
     }
-
-    /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
-    fn actor(self, entry: &Context) -> Option<&str> {
-        match self {
-            Movement::Migration { .. }
-            | Movement::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
-            Movement::Creation | Movement::Transition { .. } => entry.actor.as_deref(),
-        }
-    }
 }
 
 fn declares_stopped(definition: &Definition, state: StateId) -> bool {
@@ -110,7 +102,7 @@ fn kept_invocations(
     kept
 }
 
-/// How many tasks the migration of one instance would cancel and start.
+/// How many tasks the migration of one instance would cancel and start. A fan-out counts as one.
 #[derive(Copy, Clone, Debug)]
 pub(crate) struct TaskForecast {
     pub(crate) cancelled: u64,
@@ -123,9 +115,11 @@ impl TaskForecast {
         kept.retain(|kept| is_above(new, kept.new, to.exited));
         let open = instance.record.tasks.invoked.iter();
         let cancelled = open.filter(|open| kept.iter().all(|kept| kept.old.0 != open.state));
+        let fan_outs = FanOutChanges::in_migration(instance, new, to.state, to.exited);
         TaskForecast {
-            cancelled: cancelled.count() as u64,
-            started: (invoking_states(new, to.state).len() - kept.len()) as u64,
+            cancelled: (cancelled.count() + fan_outs.cancelled.len()) as u64,
+            started: (invoking_states(new, to.state).len() - kept.len() + fan_outs.started.len())
+                as u64,
         }
     }
 
@@ -137,9 +131,14 @@ impl TaskForecast {
         new_leaf: StateId,
     ) -> Self {
         let kept = kept_invocations(old, old_leaf, new, new_leaf).len();
+        let kept =
+            kept + continued_fan_outs(old, old_leaf, new, &new.active_fan_outs(new_leaf)).len();
+        let count = |definition: &Definition, leaf| {
+            invoking_states(definition, leaf).len() + definition.active_fan_outs(leaf).len()
+        };
         TaskForecast {
-            cancelled: (invoking_states(old, old_leaf).len() - kept) as u64,
-            started: (invoking_states(new, new_leaf).len() - kept) as u64,
+            cancelled: (count(old, old_leaf) - kept) as u64,
+            started: (count(new, new_leaf) - kept) as u64,
         }
     }
 }
@@ -185,6 +184,7 @@ impl Invoker for Tasks {
         entry: &Context,
         instance: &mut Instance<'_>,
         movement: Movement<'_>,
+        has_cancelled: bool,
         meter: &Meter,
     ) -> Vec<EndedTask> {
         if instance.definition.tasks().is_empty()
@@ -193,7 +193,7 @@ impl Invoker for Tasks {
         {
             return Vec::new();
         }
-        TaskWriter::new(self, db).update_tasks(entry, instance, movement, meter)
+        TaskWriter::new(self, db).update_tasks(entry, instance, movement, has_cancelled, meter)
     }
 
     fn cancel_all(
@@ -224,6 +224,7 @@ impl TaskWriter<'_> {
         entry: &Context,
         instance: &mut Instance<'_>,
         movement: Movement<'_>,
+        has_cancelled: bool,
         meter: &Meter,
     ) -> Vec<EndedTask> {
         let definition = Arc::clone(&instance.definition);
@@ -263,7 +264,7 @@ impl TaskWriter<'_> {
         let begins_to_wait = definition.ancestors(leaf).any(|state| {
             declares_stopped(&definition, state) && !movement.was_waiting_in(&definition, state)
         });
-        self.plan_stopped(instance, begins_to_wait || !cancelled.is_empty());
+        self.plan_stopped(instance, begins_to_wait || has_cancelled || !cancelled.is_empty());
         cancelled
     }
 
@@ -276,6 +277,36 @@ impl TaskWriter<'_> {
         cancelled
     }
 
+    /// Builds a task that is ready after `delay_ms`, and has no input, key or priority yet.
+    pub(super) fn new_task(
+        &mut self,
+        entry: &Context,
+        instance: &Address,
+        name: &str,
+        state: Arc<str>,
+        delay_ms: u64,
+    ) -> Task {
+        let tasks = &mut *self.tasks;
+        let queue = tasks.find(&instance.machine, name);
+        Task {
+            number: tasks.next_number(),
+            epoch: entry.epoch,
+            queue: queue.unwrap_or_else(|_| broken_invariant("a task has no queue")),
+            instance: Arc::clone(&instance.id),
+            instance_created: instance.created,
+            state,
+            key: Arc::default(),
+            priority: 0,
+            created_ms: tasks.now_ms(),
+            attempt: 0,
+            starts: 0,
+            phase: tasks.ready_in(delay_ms),
+            effect: Effect::NotStarted,
+            part_bytes: [0; Part::ALL.len()],
+            item: None,
+        }
+    }
+
     fn create_task(
         &mut self,
         entry: &Context,
@@ -284,24 +315,10 @@ impl TaskWriter<'_> {
         scope: &Scope<'_>,
     ) -> u64 {
         let definition = &instance.definition;
-        let tasks = &mut *self.tasks;
-        let queue = tasks.find(definition.name(), &invocation(definition, state).task.name);
-        let mut task = Task {
-            number: tasks.next_number(),
-            epoch: entry.epoch,
-            queue: queue.unwrap_or_else(|_| broken_invariant("a task has no queue")),
-            instance: instance.id.into(),
-            instance_created: instance.record.history.created(),
-            state: definition.shared_state(state),
-            key: Arc::default(),
-            priority: 0,
-            created_ms: tasks.now_ms(),
-            attempt: 0,
-            starts: 0,
-            phase: tasks.ready_in(instance.loop_pause_ms()),
-            effect: Effect::NotStarted,
-            part_bytes: [0; Part::ALL.len()],
-        };
+        let name = &invocation(definition, state).task.name;
+        let path = definition.shared_state(state);
+        let mut task =
+            self.new_task(entry, &instance.address(), name, path, instance.loop_pause_ms());
         match evaluate(definition, state, scope, &mut task.key) {
             Ok(Evaluated { input, priority }) => {
                 task.priority = priority;

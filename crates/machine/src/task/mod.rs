@@ -50,6 +50,7 @@
 //! | `write` | the one function that changes a task, with all its indexes and counts |
 //! | `invoke` | creates and cancels tasks when an instance moves |
 //! | `transition`, `stopped` | moves an instance: `onDone`, `onError` and `invoke.stopped` |
+//! | `item` | the tasks of fan-outs, which report to those instead |
 //! | `poll`, `report`, `resolve` | start an attempt, end one, and repair a failed task |
 //! | `expiry` | what the passing of time does |
 //! | `query` | reads |
@@ -57,6 +58,7 @@
 mod command;
 mod expiry;
 mod invoke;
+mod item;
 mod keys;
 mod poll;
 mod query;
@@ -80,12 +82,15 @@ pub use self::command::{
     Selection, TaskCommand,
 };
 pub(crate) use self::invoke::TaskForecast;
+pub(crate) use self::item::NewItem;
 pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
 pub use self::reply::{RenewalResult, ReportResult, Resolved, Skipped, TaskReply};
+pub(crate) use self::stopped::StoppedItem;
+pub(crate) use self::transition::Decided;
 use crate::error::{Applied, Rejected};
 pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
-use crate::instance::{Committed, Database, Writer};
+use crate::instance::{Committed, Database, Savepoint, Writer};
 
 /// A piece of work that the registry picks by itself, for a
 /// [`StateObserver`](crate::StateObserver).
@@ -145,16 +150,41 @@ impl<'a> TaskWriter<'a> {
         TaskWriter { tasks, db, on_step: &|_| {} }
     }
 
-    fn reborrow(&mut self) -> TaskWriter<'_> {
+    pub(crate) fn reborrow(&mut self) -> TaskWriter<'_> {
         TaskWriter { tasks: self.tasks, db: self.db, on_step: self.on_step }
     }
 
-    fn read(&self) -> TaskReader<'_> {
+    pub(crate) fn read(&self) -> TaskReader<'_> {
         TaskReader { tasks: self.tasks, db: self.db }
     }
 
-    fn instances<'b>(&'b mut self, entry: &'b Context, meter: &'b Meter) -> Writer<'b> {
+    pub(crate) fn instances<'b>(&'b mut self, entry: &'b Context, meter: &'b Meter) -> Writer<'b> {
         Writer { db: self.db, invoker: self.tasks, entry, meter }
+    }
+
+    /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
+    pub(crate) fn atomically<T>(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Applied<T>,
+    ) -> Applied<T> {
+        let savepoint = self.savepoint();
+        let result = change(self);
+        self.end_savepoint(savepoint, result.is_ok());
+        result
+    }
+
+    /// Begins a transaction, which must end with [`end_savepoint`](Self::end_savepoint).
+    pub(crate) fn savepoint(&mut self) -> (Savepoint, Tasks) {
+        (self.db.savepoint(), self.tasks.clone())
+    }
+
+    pub(crate) fn end_savepoint(&mut self, (db, tasks): (Savepoint, Tasks), commits: bool) {
+        if commits {
+            self.db.commit();
+        } else {
+            self.db.roll_back(db);
+            *self.tasks = tasks;
+        }
     }
 
     /// Applies a command that has passed [`TaskCommand::check`].

@@ -7,6 +7,7 @@ use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
+use super::item::ItemLink;
 use super::keys::{Part, QueueId};
 use super::{Target, TaskReader, keys};
 use crate::cost::LOOKUP_COST;
@@ -42,6 +43,8 @@ pub(super) struct Task {
     pub(super) effect: Effect,
     /// The size of each [`Part`], or 0 if the task does not have it.
     pub(super) part_bytes: [usize; Part::ALL.len()],
+    /// Set if the task belongs to a fan-out. The record of its instance then does not list it.
+    pub(super) item: Option<ItemLink>,
 }
 
 /// The status of a task, with what belongs to it.

@@ -15,8 +15,8 @@ use super::record::{Effect, Phase, Task};
 use super::reply::{RenewalResult, ReportResult};
 use super::transition::{Refusal, done_event, is_unhandled};
 use super::{Target, TaskWriter};
-use crate::chart::{Cause, Trigger};
-use crate::error::{Applied, Failure, Reason, Rejected};
+use crate::chart::Trigger;
+use crate::error::{Applied, Failure, ItemError, Reason, Rejected};
 use crate::events::{Attempt, Details};
 use crate::instance::{Committed, Instance};
 use crate::storage::record::to_slice;
@@ -161,12 +161,8 @@ impl TaskWriter<'_> {
         let next = match ending {
             Ending::Released { delay_ms } => Next::Release { delay_ms },
             Ending::Completed(output) => {
-                let mut instance = self.read().instance_of(task, meter);
-                match self.read().decide_done(entry, &instance, task, output, meter) {
-                    Ok(decided) => {
-                        self.end_task(entry, &mut instance, task, attempts, decided, meter);
-                        return ReportStatus::Completed.into();
-                    }
+                match self.complete_task(entry, task, output, &mut attempts, meter) {
+                    Ok(()) => return ReportStatus::Completed.into(),
                     Err(refusal) => {
                         let failure = Failure::from(refusal);
                         let attempt = attempts.last_mut().expect("one has just ended");
@@ -185,6 +181,13 @@ impl TaskWriter<'_> {
                 let by_policy = with_jitter(retry.delay_after(task.attempt), task);
                 Next::Retry { failure: failure.clone(), delay_ms: delay_ms.unwrap_or(by_policy) }
             }
+            Ending::Failed { failure, .. } if task.item.is_some() => {
+                if let Some(link) = task.item.filter(|link| link.reports_failure) {
+                    self.end_item(task, link, Err(ItemError::Task(failure.clone())), meter);
+                    return ReportStatus::Handled.into();
+                }
+                Next::WaitForOperator(failure.clone())
+            }
             Ending::Failed { failure, .. } => {
                 let mut instance = self.read().instance_of(task, meter);
                 match self.read().decide_error(entry, &instance, task, failure, meter) {
@@ -198,6 +201,24 @@ impl TaskWriter<'_> {
             }
         };
         self.keep_open(task, next, &attempts, ending.output(), meter)
+    }
+
+    /// Ends a task with an output, unless that is refused. The history then takes the `attempts`.
+    pub(super) fn complete_task(
+        &mut self,
+        entry: &Context,
+        task: &Task,
+        output: &Output,
+        attempts: &mut Vec<Attempt>,
+        meter: &Meter,
+    ) -> Result<(), Refusal> {
+        if let Some(link) = task.item {
+            return self.complete_item(task, link, output, meter).map_err(Refusal::Output);
+        }
+        let mut instance = self.read().instance_of(task, meter);
+        let decided = self.read().decide_done(entry, &instance, task, output, meter)?;
+        self.end_task(entry, &mut instance, task, std::mem::take(attempts), decided, meter);
+        Ok(())
     }
 
     fn keep_open(
@@ -241,12 +262,15 @@ impl TaskWriter<'_> {
         attempts: Vec<Attempt>,
         meter: &Meter,
     ) {
+        if let Some(link) = task.item {
+            let failure = attempts.last().and_then(|attempt| attempt.error.clone());
+            let outcome =
+                self.read().cancelled_outcome(task, link, ending.output(), failure, meter);
+            return self.end_item(task, link, outcome, meter);
+        }
+        let instance = self.read().surviving_instance(task, meter);
         self.write_task(Some(task), None, meter);
-        let machine = self.db.catalog.get(&self.tasks.queue(task.queue).machine);
-        let instance = machine.and_then(|machine| self.db.load(machine, &task.instance, meter));
-        let is_same =
-            |instance: &Instance<'_>| instance.record.history.created() == task.instance_created;
-        let Some(mut instance) = instance.filter(is_same) else { return };
+        let Some(mut instance) = instance else { return };
         self.record_late_outcome(entry, &mut instance, task, ending, attempts, meter);
         instance.record.tasks.stopping.cancelling -= 1;
         self.keep_outcome(&mut instance, task, ending.output(), meter);
@@ -298,16 +322,24 @@ impl TaskWriter<'_> {
         let Some(task) = current.filter(|task| !task.is_cancelling()) else {
             return Err(Rejected::new(entry, target.machine, Reason::LeaseLost));
         };
-        let mut instance = self.read().instance_of(&task, meter);
+        // The parent of an item may have been deleted, with the cancellation still on its way.
+        let Some(mut instance) = self.read().surviving_instance(&task, meter) else {
+            return Err(Rejected::new(entry, target.machine, Reason::LeaseLost));
+        };
+        let event = format!("(done {})", self.tasks.queue(task.queue).name);
+        let from = instance.state_name().to_owned();
+        if let Some(link) = task.item {
+            self.complete_item(&task, link, output, meter)
+                .map_err(|it| instance.reject(entry, it))?;
+            self.close_attempt(&task, Ending::Completed(output), meter);
+            return Ok(self.db.committed(entry, &instance, event, from));
+        }
         let decided = match self.read().decide_done(entry, &instance, &task, output, meter) {
             Ok(decided) => decided,
             Err(Refusal::Output(reason) | Refusal::Transition(reason)) => {
                 return Err(instance.reject(entry, reason));
             }
         };
-        let cause = Cause::TaskDone(instance.record.tasks.state_of(&task));
-        let event = cause.label(&instance.definition).into_owned();
-        let from = instance.state_name().to_owned();
         let attempts = self.close_attempt(&task, Ending::Completed(output), meter);
         self.end_task(entry, &mut instance, &task, attempts, decided, meter);
         Ok(self.db.committed(entry, &instance, event, from))

@@ -135,11 +135,8 @@ impl TaskWriter<'_> {
             Resolution::Complete(given) => given.clone(),
         };
         meter.charge(output.text().map_or(0, str::len) / COPY_BYTES_PER_UNIT);
-        let mut instance = self.read().instance_of(task, meter);
-        let decided = self.read().decide_done(entry, &instance, task, &output, meter)?;
-        let attempts = self.read().recent_attempts(task, meter);
-        self.end_task(entry, &mut instance, task, attempts, decided, meter);
-        Ok(())
+        let mut attempts = self.read().recent_attempts(task, meter);
+        Ok(self.complete_task(entry, task, &output, &mut attempts, meter)?)
     }
 
     pub(super) fn update_queue(

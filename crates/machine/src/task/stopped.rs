@@ -1,4 +1,5 @@
-//! The event `invoke.stopped`, which tells an instance what became of its cancelled tasks.
+//! The event `invoke.stopped`, which tells an instance what became of its cancelled tasks and
+//! children.
 //!
 //! Once it can be delivered, it is due like a timer of the instance, and is in the same index. So
 //! it survives any crash, precedes any later command, and a loop through it is slowed like one
@@ -29,9 +30,33 @@ const MAX_RETRY_MS: u64 = 5 * 60_000;
 #[derive(Serialize, Deserialize)]
 struct Outcome {
     id: String,
+    /// The name of the task, or the machine of the child.
     task: Arc<str>,
+    is_child: bool,
     effect: Effect,
     output: Option<String>,
+}
+
+/// What has become of an item of a cancelled fan-out.
+pub(crate) struct StoppedItem {
+    pub(crate) id: String,
+    /// The name of the task, or the machine of the child.
+    pub(crate) name: Arc<str>,
+    pub(crate) is_child: bool,
+    pub(crate) outcome: StoppedOutcome,
+    pub(crate) output: Option<String>,
+}
+
+impl From<StoppedItem> for Outcome {
+    fn from(StoppedItem { id, name, is_child, outcome, output }: StoppedItem) -> Outcome {
+        let effect = match outcome {
+            StoppedOutcome::NotStarted => Effect::NotStarted,
+            StoppedOutcome::Failed => Effect::Failed,
+            StoppedOutcome::Unknown => Effect::Unknown,
+            StoppedOutcome::Completed => Effect::Completed,
+        };
+        Outcome { id, task: name, is_child, effect, output }
+    }
 }
 
 impl Outcome {
@@ -73,17 +98,35 @@ impl TaskWriter<'_> {
         output: Option<&str>,
         meter: &Meter,
     ) {
-        if !may_handle_stopped(instance) {
+        let outcome = Outcome {
+            id: task.id().to_string(),
+            task: Arc::clone(&self.tasks.queue(task.queue).name),
+            is_child: false,
+            effect: task.effect,
+            output: output.map(str::to_owned),
+        };
+        self.keep_outcomes(instance, vec![outcome], meter);
+    }
+
+    /// Keeps the outcomes of a cancelled fan-out that has ended, and saves the instance.
+    pub(crate) fn on_fan_out_stopped(
+        &mut self,
+        instance: &mut Instance<'_>,
+        items: Vec<StoppedItem>,
+        meter: &Meter,
+    ) {
+        self.keep_outcomes(instance, items.into_iter().map(Outcome::from).collect(), meter);
+        self.plan_stopped(instance, false);
+        self.db.amend(instance, meter);
+    }
+
+    fn keep_outcomes(&mut self, instance: &mut Instance<'_>, new: Vec<Outcome>, meter: &Meter) {
+        if new.is_empty() || !may_handle_stopped(instance) {
             return;
         }
         let mut outcomes = self.read().kept_outcomes(instance, meter);
-        outcomes.push(Outcome {
-            id: task.id().to_string(),
-            task: Arc::clone(&self.tasks.queue(task.queue).name),
-            effect: task.effect,
-            output: output.map(str::to_owned),
-        });
-        if outcomes.len() > self.db.limits().max_stopped_tasks {
+        outcomes.extend(new);
+        while outcomes.len() > self.db.limits().max_stopped_tasks {
             // The oldest of those that are least likely to need a compensation makes room.
             let least = (0..outcomes.len()).min_by_key(|index| outcomes[*index].effect);
             outcomes.remove(least.expect("one was just added"));
@@ -117,9 +160,10 @@ impl TaskWriter<'_> {
         let handles = may_handle && instance.definition.handles_stopped(instance.record.state);
         let pause_ms = instance.loop_pause_ms();
         let earliest_ms = self.db.now_ms().saturating_add(pause_ms);
+        let has_stopping_fan_outs = instance.record.relations().stopping > 0;
         let stopping = &mut instance.record.tasks.stopping;
         stopping.is_waiting = handles && (stopping.is_waiting || begins_to_wait);
-        let is_due = stopping.is_waiting && stopping.cancelling == 0;
+        let is_due = stopping.is_waiting && stopping.cancelling == 0 && !has_stopping_fan_outs;
         // Further changes to the instance must not extend a pause that is under way.
         let paused_until_ms = stopping.due_ms.filter(|due_ms| *due_ms > self.db.now_ms());
         stopping.due_ms = is_due.then_some(earliest_ms.min(paused_until_ms.unwrap_or(u64::MAX)));
@@ -151,11 +195,14 @@ impl TaskWriter<'_> {
         instance: &mut Instance<'_>,
         meter: &Meter,
     ) {
-        let _context = &anonymous(entry);
+        let entry = &anonymous(entry);
         let definition = Arc::clone(&instance.definition);
         let outcomes = self.read().kept_outcomes(instance, meter);
-        let tasks: Vec<StoppedTask<'_>> = outcomes.iter().map(Outcome::for_event).collect();
-        let event = definition.stopped_event(&tasks, meter);
+        let [tasks, children] = [false, true].map(|is_child| {
+            let of_kind = outcomes.iter().filter(|outcome| outcome.is_child == is_child);
+            of_kind.map(Outcome::for_event).collect::<Vec<_>>()
+        });
+        let event = definition.stopped_event(&tasks, &children, meter);
         let event = event.unwrap_or_else(|| broken_invariant("no state handles invoke.stopped"));
         let transitions = definition.transitions(instance.record.state, STOPPED_EVENT);
         let reason =

@@ -9,7 +9,7 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::task::TaskOutcome;
 use quorate_definition::Transition;
 use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::task::{self as declared, OutputError, TaskEvent};
+use quorate_definition::task::{self as declared, TaskEvent};
 use quorate_replica::state_machine::Context;
 
 use super::command::Output;
@@ -19,12 +19,12 @@ use crate::chart::{
     Cause, EventData, Macrostep, Mode, StateChange, check_capacity, invocation, permit, scope,
 };
 use crate::cost::MACROSTEP_BUDGET;
-use crate::error::{Failure, FieldSource, Reason};
+use crate::error::{Failure, Reason};
 use crate::events::{Attempt, Details};
 use crate::instance::Instance;
 
 /// A transition that can be taken.
-pub(super) struct Decided {
+pub(crate) struct Decided {
     cause: Cause,
     change: StateChange,
     /// What its expressions saw as `event`, as JSON.
@@ -51,6 +51,14 @@ pub(super) fn is_unhandled(reason: &Reason) -> bool {
     matches!(reason, Reason::GuardFalse { .. } | Reason::NotHandled { .. })
 }
 
+/// Whether `cause` is the end of the last open fan-out of the instance's leaf.
+fn ends_last_fan_out(instance: &Instance<'_>, cause: Cause) -> bool {
+    let (Cause::FanOutDone(id) | Cause::FanOutError(id)) = cause else { return false };
+    let is_of_leaf = |id| instance.definition.fan_out(id).state == instance.record.state;
+    let mut open = instance.record.relations().fan_outs.iter();
+    is_of_leaf(id) && open.all(|other| other.id == id || !is_of_leaf(other.id))
+}
+
 /// The context for work that a command only happens to find overdue.
 pub(super) fn anonymous(entry: &Context) -> Context {
     entry.clone().with_actor(None).with_request_id(None)
@@ -67,13 +75,7 @@ pub(super) fn done_event<'a>(
     {
         return Err(Reason::OutputTooLarge { bytes });
     }
-    task.done_event(output.text(), meter).map_err(|error| match error {
-        OutputError::Json(_) => Reason::Malformed,
-        OutputError::Field(error) => {
-            let source = FieldSource::Payload { event: task.done_name().to_string() };
-            Reason::InvalidField { source, error }
-        }
-    })
+    task.done_event(output.text(), meter).map_err(|it| Reason::invalid_output(task.done_name(), it))
 }
 
 impl TaskReader<'_> {
@@ -81,6 +83,17 @@ impl TaskReader<'_> {
     pub(super) fn instance_of<'a>(&self, task: &'a Task, meter: &Meter) -> Instance<'a> {
         let machine = self.db.catalog.known(&self.tasks.queue(task.queue).machine);
         self.db.load_indexed(machine, &task.instance, meter)
+    }
+
+    /// Reads the instance of any task, unless that has been deleted.
+    pub(super) fn surviving_instance<'a>(
+        &self,
+        task: &'a Task,
+        meter: &Meter,
+    ) -> Option<Instance<'a>> {
+        let machine = self.db.catalog.get(&self.tasks.queue(task.queue).machine)?;
+        let instance = self.db.load(machine, &task.instance, meter)?;
+        (instance.record.history.created() == task.instance_created).then_some(instance)
     }
 
     /// Decides `onDone`. A state without one takes an empty transition, so that the history and
@@ -119,7 +132,7 @@ impl TaskReader<'_> {
 
     /// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
     /// If there is none, a real failure is reported rather than a guard that was merely false.
-    pub(super) fn decide<'a>(
+    pub(crate) fn decide<'a>(
         &self,
         entry: &Context,
         instance: &Instance<'_>,
@@ -146,7 +159,10 @@ impl TaskReader<'_> {
             }
             let reason = match permit(&eval, &scope, &event.name, transition) {
                 Ok(()) => {
-                    let step = Macrostep::new(definition, &eval, Mode::Proposed);
+                    let mut step = Macrostep::new(definition, &eval, Mode::Proposed);
+                    if transition.target.is_none() && ends_last_fan_out(instance, cause) {
+                        step.raise_done();
+                    }
                     let change = step.propose(transition, payload, &event.values)?;
                     let Err(reason) = check_capacity(definition, &eval, &change) else {
                         let data = event.to_json();
@@ -213,7 +229,7 @@ impl TaskWriter<'_> {
     }
 
     /// Takes a transition that ends no task.
-    pub(super) fn write_decided(
+    pub(crate) fn write_decided(
         &mut self,
         entry: &Context,
         instance: &mut Instance<'_>,

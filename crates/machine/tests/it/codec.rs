@@ -101,6 +101,7 @@ fn commands() -> Vec<Command> {
             context: Some("{}".into()),
         }]),
         Command::Delete { machine: "job".into(), id: "1".into(), force: true, etag: None },
+        Command::Abandon { machine: "job".into(), id: "1".into() },
         Command::Configure(quorate_machine::StorageChange {
             quota_bytes: Some(0),
             feed_max_age_ms: None,
@@ -387,6 +388,17 @@ fn replies() -> Vec<Reply> {
             term,
             etag: Etag(position(4)),
         }),
+        Reply::Deferred(quorate_machine::Deferred {
+            event: text("early"),
+            created: true,
+            state: text("Init"),
+            revision,
+            version,
+            index,
+            term,
+            etag: Etag(position(4)),
+        }),
+        Reply::Abandoned,
     ];
     let (event, to) = (text("start"), text("Init"));
     let (expected_state, expected_revision) = (Some(text("Done")), Some(7));
@@ -423,14 +435,14 @@ fn replies() -> Vec<Reply> {
     ];
     replies.extend(reasons.map(|reason| rejected(reason, Some(instance.clone()))));
     replies.extend(detailed_reasons().into_iter().map(|reason| rejected(reason, None)));
-    let Reply::Rejected(failure) = replies[10].clone() else { unreachable!() };
+    let Reply::Rejected(failure) = replies[12].clone() else { unreachable!() };
     replies.extend([
         defined(DefineOutcome::UnknownOldState { state: text("Old"), version: 1 }),
         defined(DefineOutcome::Full { max_bytes: 9 }),
         defined(DefineOutcome::ShareReached { held: 3 }),
         defined(DefineOutcome::TooManyStatesInUse),
         Reply::Transacted(Transacted {
-            replies: vec![replies[10].clone()],
+            replies: vec![replies[12].clone()],
             failed: Some(0),
             index,
             term,
@@ -613,6 +625,7 @@ fn outcomes_have_the_json_that_every_interface_shows() {
         let outcome = match replies().swap_remove(position) {
             Reply::Committed(committed) => Outcome::Committed(committed.into()),
             Reply::Ignored(ignored) => Outcome::Ignored(ignored.into()),
+            Reply::Deferred(deferred) => Outcome::Deferred(deferred.into()),
             Reply::Rejected(rejected) => Outcome::Rejected(Rejection::from(rejected)),
             other => panic!("{other:?}"),
         };
@@ -630,6 +643,10 @@ fn outcomes_have_the_json_that_every_interface_shows() {
         ),
         (
             10,
+            r#"{"outcome":"deferred","event":"early","state":"Init","revision":300,"created":true,"version":2,"index":1099511627776,"term":3,"etag":"e-00000000000000ab-4.2"}"#,
+        ),
+        (
+            12,
             r#"{"outcome":"rejected","code":"machine_not_found","detail":"machine \"jop\" not found","state":"Init","allowed":["start"],"revision":300,"version":2,"index":1099511627776,"term":3}"#,
         ),
         (

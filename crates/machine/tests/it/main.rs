@@ -12,6 +12,7 @@ mod bounds;
 mod codec;
 mod documentation;
 mod model;
+mod relations;
 mod store;
 mod support;
 mod task;

@@ -210,6 +210,10 @@ pub(crate) fn summary(reply: &Reply) -> String {
         Reply::Ignored(ignored) => {
             format!("{} ignores {} r{}", ignored.state, ignored.event, ignored.revision)
         }
+        Reply::Deferred(deferred) => {
+            format!("{} defers {} r{}", deferred.state, deferred.event, deferred.revision)
+        }
+        Reply::Abandoned => "abandoned".to_owned(),
         Reply::Table(changed) => format!("{:?}", changed.outcome),
         Reply::Task(reply) => format!("{reply:?}"),
         Reply::Bulk(bulk) => format!("{:?}", bulk.counts),

@@ -240,6 +240,14 @@ impl Quorate for GrpcApi {
         read_reply(self.0.list_histories(&context, machine, prefix, state, r#where, page).await?)
     }
 
+    async fn list_children(&self, request: Request<pb::ChildrenRequest>) -> Reply<pb::ChildList> {
+        let (context, pb::ChildrenRequest { machine, id, cursor, limit, consistency, timeout }) =
+            split(request)?;
+        let context = context.with_options(timeout, consistency)?;
+        let page = Page { limit: limit.map(i64::from), cursor };
+        read_reply(self.0.list_children(&context, machine, id, page).await?)
+    }
+
     type WatchStream = Stream<pb::WatchResponse>;
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> Reply<Self::WatchStream> {

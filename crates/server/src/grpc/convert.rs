@@ -12,7 +12,8 @@ use quorate_api::feed::{Event, RecentEvents};
 use quorate_api::history::{HistoryKind, HistoryList, HistoryPage, HistoryRecord};
 use quorate_api::instance::{Count, Instance, InstanceSummary, ListPage, Timer};
 use quorate_api::outcome::{
-    Committed, Created, ExplainStep, Ignored, Outcome, ProposalResponse, Rejection, StepKind,
+    Committed, Created, Deferred, ExplainStep, Ignored, Outcome, ProposalResponse, Rejection,
+    StepKind,
 };
 use quorate_api::proposal::Expect;
 use quorate_api::signed::Proof;
@@ -119,6 +120,7 @@ fn outcome(name: &str, index: u64, term: u64) -> pb::Outcome {
 
 impl From<Outcome> for pb::Outcome {
     fn from(value: Outcome) -> Self {
+        let label = value.label();
         match value {
             Outcome::Created(Created {
                 machine,
@@ -169,6 +171,16 @@ impl From<Outcome> for pb::Outcome {
                 index,
                 term,
                 etag,
+            })
+            | Outcome::Deferred(Deferred {
+                event,
+                state,
+                revision,
+                created,
+                version,
+                index,
+                term,
+                etag,
             }) => pb::Outcome {
                 etag: Some(etag.to_string()),
                 event: Some(event),
@@ -176,7 +188,7 @@ impl From<Outcome> for pb::Outcome {
                 revision: Some(revision),
                 version: Some(version),
                 created,
-                ..outcome("ignored", index, term)
+                ..outcome(label, index, term)
             },
             Outcome::Rejected(rejection) => rejection.into(),
         }
@@ -355,6 +367,9 @@ impl From<Instance> for pb::Instance {
             deadline_ms,
             timers,
             tasks,
+            parent,
+            fan_outs,
+            deferred,
             created_ms,
             since_ms,
             changed_ms,
@@ -374,6 +389,9 @@ impl From<Instance> for pb::Instance {
             deadline_ms,
             timers: timers.into_iter().map(timer).collect(),
             tasks: convert_all(tasks),
+            parent: parent.map(Into::into),
+            fan_outs: convert_all(fan_outs),
+            deferred: convert_all(deferred),
             created_ms,
             since_ms,
             changed_ms,
@@ -464,6 +482,8 @@ impl From<HistoryRecord> for pb::Record {
             context,
             signed,
             tasks,
+            cause,
+            deferred_ms,
         } = record;
         let signed = signed.map(|Proof { text, signature, public_key }| pb::Proof {
             text,
@@ -484,6 +504,8 @@ impl From<HistoryRecord> for pb::Record {
             context,
             signed,
             tasks: convert_all(tasks),
+            cause: cause.map(Into::into),
+            deferred_ms,
             ..pb::Record::default()
         };
         let record = |outcome: &str, from, to| pb::Record {
@@ -540,6 +562,8 @@ impl From<Event> for pb::Event {
             signed,
             timer,
             tasks,
+            cause,
+            deferred_ms,
         } = record.into();
         pb::Event {
             position: position.to_string(),
@@ -562,6 +586,8 @@ impl From<Event> for pb::Event {
             signed,
             timer,
             tasks,
+            cause,
+            deferred_ms,
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod api;
 mod convert;
+mod relations;
 mod standard;
 mod status;
 mod tasks;

@@ -8,6 +8,7 @@ use quorate_api::history::{HistoryList, HistoryPage};
 use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
+use quorate_api::relations::{Abandonment, ChildList};
 use quorate_api::token::Etag;
 use quorate_api::wait::WaitOutcome;
 use serde::Deserialize;
@@ -28,6 +29,8 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(get_instance, delete_instance))
         .routes(routes!(get_history))
         .routes(routes!(list_histories))
+        .routes(routes!(list_children))
+        .routes(routes!(abandon))
         .routes(routes!(wait))
         .routes(routes!(bulk))
         .routes(routes!(count_instances))
@@ -222,6 +225,40 @@ async fn list_histories(
 ) -> Result<Read<HistoryList>> {
     let HistoriesParams { prefix, state, condition } = filter;
     service.list_histories(&context, path.machine, prefix, state, condition, page.into()).await
+}
+
+/// List the children of an instance
+///
+/// Lists the children and tasks that its fan-outs have started, with their outcomes.
+#[utoipa::path(
+    get, path = "/v1/machines/{machine}/instances/{id}/children", tag = "instances",
+    params(InstancePath, PageParams, ReadParams),
+    responses((status = 200, description = "One page of children and tasks.", body = ChildList)),
+)]
+async fn list_children(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<InstancePath>,
+    Query(page): Query<PageParams>,
+) -> Result<Read<ChildList>> {
+    service.list_children(&context, path.machine, path.id, page.into()).await
+}
+
+/// Abandon a child
+///
+/// The child runs on, and its parent takes it as failed with the code `abandoned`.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/instances/{id}/abandon", tag = "instances",
+    params(InstancePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The outcome is `abandoned`.", body = Abandonment), Rejections),
+)]
+async fn abandon(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<InstancePath>,
+) -> Result<Response> {
+    let abandonment = service.abandon(&context, path.machine, path.id).await?;
+    Ok(response::outcome(abandonment.status_codes(), &abandonment))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -47,11 +47,19 @@ async fn list_machines(
     service.list_machines(&context, page.into()).await
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DefineParams {
+    /// Machines of which you are about to apply new versions, separated by commas. The definition
+    /// is not checked against them. Only machines that name each other need this.
+    pending: Option<String>,
+}
+
 /// Define a machine
 ///
 /// Adds a version of a machine. An invalid definition gets 422 with a list of `errors`.
 #[utoipa::path(
-    put, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
+    put, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, DefineParams, Timeout, WriteHeaders),
     request_body(content((BTreeMap<String, Value> = "application/json"), (String = "application/toml"))),
     responses(
         (status = 200, description = "The same definition already exists.", body = DefinitionApplied),
@@ -62,6 +70,7 @@ async fn define_machine(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
+    Query(query): Query<DefineParams>,
     headers: HeaderMap,
     RawBody(source): RawBody,
 ) -> Result<(StatusCode, Json<DefinitionApplied>)> {
@@ -69,7 +78,8 @@ async fn define_machine(
         Some("application/toml" | "text/x-toml") => Format::Toml,
         _ => require_media_type(&headers, "application/json").map(|()| Format::Json)?,
     };
-    let applied = service.define_machine(&context, path.machine, source, format).await?;
+    let pending = query.pending.iter().flat_map(|it| it.split(',')).map(str::to_owned).collect();
+    let applied = service.define_machine(&context, path.machine, source, format, pending).await?;
     Ok((if applied.created { StatusCode::CREATED } else { StatusCode::OK }, Json(applied)))
 }
 

@@ -23,6 +23,7 @@ pub(crate) struct MachineMetrics {
     states: Mutex<Vec<StateUsage>>,
     counters: Mutex<Vec<(Series, u64)>>,
     queues: Mutex<Vec<TaskQueue>>,
+    outbox: Mutex<Vec<(String, u64)>>,
 }
 
 impl MachineMetrics {
@@ -31,6 +32,7 @@ impl MachineMetrics {
     pub(crate) fn update(&self, view: &View) -> Result<(), QueryError> {
         let counters = view.counters();
         *self.counters.lock().unwrap_or_else(PoisonError::into_inner) = counters;
+        *self.outbox.lock().unwrap_or_else(PoisonError::into_inner) = view.outbox_lengths();
         let usage = view.state_usage();
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         states.clear();
@@ -51,8 +53,10 @@ impl MachineMetrics {
         counters.retain(|(series, _)| is_visible(&series.machine));
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner).clone();
         queues.retain(|queue| is_visible(&queue.machine));
+        let mut outbox = self.outbox.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        outbox.retain(|(machine, _)| is_visible(machine));
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(Scrape { states, counters, queues }));
+        registry.register_collector(Box::new(Scrape { states, counters, queues, outbox }));
         registry
     }
 }
@@ -63,6 +67,7 @@ struct Scrape {
     states: Vec<StateUsage>,
     counters: Vec<(Series, u64)>,
     queues: Vec<TaskQueue>,
+    outbox: Vec<(String, u64)>,
 }
 
 impl Scrape {
@@ -85,6 +90,17 @@ impl Scrape {
             let age = Duration::from_millis(now_ms().saturating_sub(*since_ms));
             let labels = [("machine", &**machine), ("state", &**state)];
             ConstGauge::new(age.as_secs_f64()).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+
+    fn encode_outbox(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Messages that wait for their delivery, by machine; absent if there are none";
+        let mut family =
+            encoder.encode_descriptor("quorate_outbox_messages", help, None, MetricType::Gauge)?;
+        for (machine, len) in &self.outbox {
+            let gauge = ConstGauge::new(i64::try_from(*len).unwrap_or(i64::MAX));
+            gauge.encode(family.encode_family(&[("machine", machine.as_str())])?)?;
         }
         Ok(())
     }
@@ -111,6 +127,7 @@ fn describe(Series { machine, counted }: &Series) -> (&'static str, Vec<(&str, &
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_states(&mut encoder)?;
+        self.encode_outbox(&mut encoder)?;
         tasks::encode(&self.queues, &mut encoder)?;
         for (name, help) in [
             (TRANSITIONS, "Transitions applied, by machine, from, event and to"),

@@ -44,6 +44,8 @@ const OPERATIONS: &str = r#"
     reader   GET    /v1/machines/{machine}/instances/{id}           Get
     reader   GET    /v1/machines/{machine}/instances/{id}/history   History
     reader   GET    /v1/machines/{machine}/instances/{id}/wait      Wait
+    reader   GET    /v1/machines/{machine}/instances/{id}/children  ListChildren
+    operator POST   /v1/machines/{machine}/instances/{id}/abandon   -
     proposer POST   /v1/machines/{machine}/bulk                     Bulk               {}
     proposer POST   /v1/machines/{machine}/instances                Create             {}
     proposer DELETE /v1/machines/{machine}/instances/{id}           Delete

@@ -3,6 +3,7 @@
 mod authorization;
 mod batches;
 mod import;
+mod links;
 mod revocation;
 mod signatures;
 mod storage;

@@ -206,6 +206,8 @@ mod tests {
         };
         let good = HistoryRecord {
             tasks: Vec::new(),
+            cause: None,
+            deferred_ms: None,
             context: None,
             kind: committed("start"),
             revision: 2,

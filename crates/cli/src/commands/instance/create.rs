@@ -60,7 +60,10 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 context.output.table(&["INSTANCE", "STATE", "REVISION", "ENTRY"], vec![row]);
             shown.map_err(CliError::after_applied)?;
         }
-        Outcome::Created(_) | Outcome::Committed(_) | Outcome::Ignored(_) => {}
+        Outcome::Created(_)
+        | Outcome::Committed(_)
+        | Outcome::Ignored(_)
+        | Outcome::Deferred(_) => {}
         Outcome::Rejected(rejection) => {
             if context.output.is_table() {
                 print_rejection(context, rejection)?;

@@ -3,6 +3,7 @@
 use quorate_api::instance::Timer;
 use quorate_api::status_codes::Exit;
 
+use super::children::describe_fan_out;
 use crate::commands::task::show::print_task;
 use crate::context::Context;
 use crate::error::CliError;
@@ -49,6 +50,14 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
             value = format!("{value} ({})", state.as_deref().unwrap_or("top level"));
         }
         rows.push((field, value));
+    }
+    if let Some(parent) = &instance.parent {
+        let waits = if parent.waiting { " (waits for it)" } else { "" };
+        rows.push(("parent", format!("{}/{}{waits}", parent.machine, parent.id)));
+    }
+    rows.extend(instance.fan_outs.iter().map(|fan_out| ("invoked", describe_fan_out(fan_out))));
+    for event in &instance.deferred {
+        rows.push(("deferred", format!("{} since {}", event.event, timestamp(event.time_ms))));
     }
     if instance.is_final {
         rows.push(("final", "yes".to_owned()));

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::relations::{EventCause, EventCauseKind};
 use quorate_api::status_codes::Exit;
 
 use crate::commands::auth::key;
@@ -58,7 +59,17 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
         row
     };
     let details = |record: &HistoryRecord| {
-        let lines = describe_ended(&record.tasks).join("\n");
+        let mut lines = describe_ended(&record.tasks);
+        lines.extend(record.cause.as_ref().map(
+            |EventCause { kind, machine, id, revision, .. }| {
+                let how =
+                    if *kind == EventCauseKind::Parent { "its parent" } else { "a message from" };
+                format!("caused by {how} {machine}/{id}, revision {revision}")
+            },
+        ));
+        lines
+            .extend(record.deferred_ms.map(|at_ms| format!("deferred since {}", timestamp(at_ms))));
+        let lines = lines.join("\n");
         (!lines.is_empty()).then(|| format!("revision {}: {lines}", record.revision))
     };
     if let Some(next) =

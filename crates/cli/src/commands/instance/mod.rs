@@ -1,6 +1,7 @@
 //! Commands that read and write instances. `write` holds what the writing commands share.
 
 pub(crate) mod bulk;
+pub(crate) mod children;
 pub(crate) mod count;
 pub(crate) mod create;
 pub(crate) mod delete;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_api::outcome::{
-    ExplainStep, Outcome, ProposalResponse, Rejection, RejectionCode, StepKind,
+    Deferred, ExplainStep, Ignored, Outcome, ProposalResponse, Rejection, RejectionCode, StepKind,
 };
 use quorate_api::status_codes::Exit;
 use quorate_api::token::Etag;
@@ -199,13 +199,14 @@ fn print_outcome(context: &mut Context, response: &ProposalResponse) -> Result<(
                 .output
                 .table(&["OUTCOME", "EVENT", "FROM", "TO", "REVISION", "ENTRY"], vec![row])
         }
-        Outcome::Ignored(ignored) => {
+        Outcome::Ignored(Ignored { created, event, state, revision, term, index, .. })
+        | Outcome::Deferred(Deferred { created, event, state, revision, term, index, .. }) => {
             let row = vec![
-                outcome_name("ignored", ignored.created),
-                ignored.event.clone(),
-                ignored.state.clone(),
-                ignored.revision.to_string(),
-                entry(ignored.term, ignored.index),
+                outcome_name(response.outcome.label(), *created),
+                event.clone(),
+                state.clone(),
+                revision.to_string(),
+                entry(*term, *index),
             ];
             context.output.table(&["OUTCOME", "EVENT", "STATE", "REVISION", "ENTRY"], vec![row])
         }

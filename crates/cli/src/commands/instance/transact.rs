@@ -85,6 +85,9 @@ fn step_row((step, outcome): (&Mutation, &Outcome)) -> Vec<String> {
         Outcome::Ignored(ignored) => {
             (outcome_name("ignored", ignored.created), &ignored.state, ignored.revision)
         }
+        Outcome::Deferred(deferred) => {
+            (outcome_name("deferred", deferred.created), &deferred.state, deferred.revision)
+        }
         Outcome::Rejected(_) => {
             return vec![subject(step), "rejected".to_owned()];
         }

@@ -7,7 +7,7 @@ use quorate_api::status_codes::Exit;
 use quorate_machine::Definition;
 
 use super::{migration_warnings, short};
-use crate::commands::machine::file::DefinitionFile;
+use crate::commands::machine::file::{DefinitionFile, link_files};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::OutputFormat;
@@ -15,15 +15,17 @@ use crate::output::stderr::warn;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ApplyArgs {
-    /// Definition files, in TOML or JSON
+    /// Definition files, in TOML or JSON; machines are applied before those that name them
     #[arg(required = true)]
     files: Vec<PathBuf>,
 }
 
 pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, CliError> {
     let ApplyArgs { files } = args;
-    let sources =
+    let mut sources =
         files.iter().map(|path| DefinitionFile::read(path)).collect::<Result<Vec<_>, _>>()?;
+    // The cluster checks them against the machines that are not among them.
+    link_files(&mut sources);
     sources.iter().for_each(DefinitionFile::print_diagnostics);
     let definitions = sources.iter().map(|source| source.checked.definition.clone());
     let Some(definitions) = definitions.collect::<Option<Vec<Arc<Definition>>>>() else {
@@ -31,12 +33,19 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
             .hint("use `quorate check FILE` to validate definitions without a cluster"));
     };
     let mut all = Vec::new();
-    for (source, definition) in sources.into_iter().zip(definitions) {
+    let order = apply_order(&definitions);
+    for (done, position) in order.iter().enumerate() {
+        let (source, definition) = (&sources[*position], &definitions[*position]);
+        let pending: Vec<_> = order[done + 1..].iter().map(|it| definitions[*it].name()).collect();
         let applied = context
             .client
-            .apply(definition.name(), &source.text)
+            .apply_before(definition.name(), &source.text, &pending)
             .await
             .map_err(|error| CliError::from_write(error).context(source.path.display()))?;
+        // The others were printed above. These are about the machines that reach this one.
+        for warning in applied.warnings.iter().skip(source.checked.warnings.len()) {
+            warn(&warning.message);
+        }
         if applied.created && applied.version > 1 {
             let checked = match context.client.migration(&applied.machine).await {
                 Ok(plan) => migration_warnings::warn_about(&context.client, &plan).await,
@@ -67,4 +76,24 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the positions of the definitions, with each after those that it names, unless they form
+/// a cycle. Otherwise a new parent could run before its children exist.
+fn apply_order(definitions: &[Arc<Definition>]) -> Vec<usize> {
+    let mut left: Vec<usize> = (0..definitions.len()).collect();
+    let mut order = Vec::new();
+    while !left.is_empty() {
+        let is_ready = |position: &usize| {
+            let definition = &definitions[*position];
+            let reached = definition.reached_machines();
+            left.iter().all(|other| match definitions[*other].name() {
+                name if name == definition.name() => other >= position,
+                name => !reached.contains(name),
+            })
+        };
+        let next = left.iter().position(is_ready).unwrap_or(0);
+        order.push(left.remove(next));
+    }
+    order
 }

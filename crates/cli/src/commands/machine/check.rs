@@ -8,7 +8,7 @@ use quorate_machine::{Definition, Diagnostic};
 use serde::Serialize;
 
 use super::simulate;
-use crate::commands::machine::file::DefinitionFile;
+use crate::commands::machine::file::{DefinitionFile, link_files};
 use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::stderr::note;
@@ -16,13 +16,13 @@ use crate::output::{Output, OutputFormat};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct CheckArgs {
-    /// Definition files, in TOML or JSON
+    /// Definition files, in TOML or JSON; they are also checked against each other
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Treat warnings as errors
     #[arg(long)]
     strict: bool,
-    /// Simulate a new instance, e.g. 'pay {"amount":30}, +30m, ann: ship' (+30m advances the clock;
+    /// Simulate a new instance of the first file, e.g. 'pay {"amount":30}, +30m, ann: ship' (+30m advances the clock;
     /// ann is the actor). Tasks: 'start:NAME', 'complete:NAME {"id":7}', 'fail:NAME {"code":"x"}'
     #[arg(long, value_name = "STEPS")]
     run: Option<String>,
@@ -54,22 +54,27 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
     if let Some(steps) = run {
         return check_and_simulate(output, &files, context.as_deref(), &steps);
     }
-    let mut reports = Vec::new();
+    let (mut sources, mut failures) = (Vec::new(), Vec::new());
     let mut unreadable = None;
-    for path in &files {
-        let mut source = match DefinitionFile::read(path) {
-            Ok(source) => source,
+    for (position, path) in files.iter().enumerate() {
+        match DefinitionFile::read(path) {
+            Ok(source) => sources.push(source),
             Err(failure) => {
                 failure.report();
-                reports.push(CheckReport::unreadable(path, &failure));
+                failures.push((position, CheckReport::unreadable(path, &failure)));
                 // If several files fail, `Exit::Usage` takes priority: it tells scripts that
                 // repeating the command cannot help.
                 if unreadable != Some(Exit::Usage) {
                     unreadable = Some(failure.exit);
                 }
-                continue;
             }
-        };
+        }
+    }
+    for machine in link_files(&mut sources) {
+        note(&format!("not checked against the machine {machine:?}, which no valid file defines"));
+    }
+    let mut reports = Vec::new();
+    for mut source in sources {
         if strict {
             source.checked = source.checked.strict();
         }
@@ -77,6 +82,9 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
             source.print_diagnostics();
         }
         reports.push(CheckReport::new(&source));
+    }
+    for (position, report) in failures {
+        reports.insert(position, report);
     }
     let all_ok = reports.iter().all(|report| report.ok);
     match output.format {
@@ -100,13 +108,19 @@ fn check_and_simulate(
     context: Option<&str>,
     steps: &str,
 ) -> Result<Exit, CliError> {
-    let [file] = files else { return Err(CliError::usage("--run requires exactly one file")) };
     let context = context.map(|text| json_object("--context", text)).transpose()?;
-    let source = DefinitionFile::read(file)?;
-    source.print_diagnostics();
-    match &source.checked.definition {
-        Some(definition) => simulate::run(output, definition, context, steps),
-        None => Err(CliError::new(Exit::Error, "the definition is invalid")),
+    let sources = files.iter().map(|file| DefinitionFile::read(file));
+    let mut sources = sources.collect::<Result<Vec<_>, _>>()?;
+    for machine in link_files(&mut sources) {
+        note(&format!("no file defines the machine {machine:?}, so it does not exist in this run"));
+    }
+    sources.iter().for_each(DefinitionFile::print_diagnostics);
+    let definitions = sources.into_iter().map(|source| source.checked.definition);
+    match definitions.collect::<Option<Vec<_>>>().as_deref() {
+        Some([definition, others @ ..]) => {
+            simulate::run(output, definition, others, context, steps)
+        }
+        Some([]) | None => Err(CliError::new(Exit::Error, "the definition is invalid")),
     }
 }
 

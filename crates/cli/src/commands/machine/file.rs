@@ -1,11 +1,12 @@
 //! Reads and checks a definition file.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_api::status_codes::Exit;
-use quorate_machine::{Definition, Format, MAX_SOURCE_BYTES};
+use quorate_machine::{Definition, Format, MAX_SOURCE_BYTES, link};
 
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -24,6 +25,7 @@ pub(crate) fn is_file(source: &str) -> Result<bool, CliError> {
 pub(crate) struct DefinitionFile {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
+    format: Format,
     pub(crate) checked: quorate_machine::Checked,
 }
 
@@ -46,7 +48,7 @@ impl DefinitionFile {
         // A lossy conversion is enough: `parse_bytes` reports invalid UTF-8, and then the text is
         // only used to display that error.
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        Ok(DefinitionFile { path: path.to_owned(), text, checked })
+        Ok(DefinitionFile { path: path.to_owned(), text, format, checked })
     }
 
     /// Reads a definition that must be valid, and writes its errors and warnings to stderr.
@@ -65,4 +67,28 @@ impl DefinitionFile {
             note("");
         }
     }
+}
+
+/// Checks each valid definition against those among `files` that it invokes or sends messages to,
+/// and adds the errors to its file. Returns the machines that they name, and that no file defines.
+pub(crate) fn link_files(files: &mut [DefinitionFile]) -> BTreeSet<String> {
+    let mut all: Vec<_> = files.iter().filter_map(|file| file.checked.definition.clone()).collect();
+    all.push(Definition::lifecycle().into());
+    all.sort_by_key(|definition| definition.version());
+    let latest: BTreeMap<_, _> = all.iter().map(|it| (it.name(), it)).collect();
+
+    let mut unknown = BTreeSet::new();
+    for DefinitionFile { text, format, checked, .. } in files {
+        let Some(definition) = checked.definition.clone() else { continue };
+        let mut errors = Vec::new();
+        for machine in definition.reached_machines() {
+            if let Some(other) = latest.get(machine) {
+                errors.extend(link::check(&definition, other));
+            } else {
+                unknown.insert(machine.to_owned());
+            }
+        }
+        checked.add_link_errors(text, *format, errors);
+    }
+    unknown
 }

@@ -1,5 +1,7 @@
 //! `quorate check --run`: simulates one instance without a cluster.
 
+use std::sync::Arc;
+
 use quorate_api::batch::Mutation;
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::status_codes::Exit;
@@ -38,10 +40,14 @@ struct StepResult {
 pub(super) fn run(
     output: &mut Output,
     definition: &Definition,
+    others: &[Arc<Definition>],
     context: Option<Map<String, Value>>,
     steps: &str,
 ) -> Result<Exit, CliError> {
-    let simulation = Simulation::new(definition, START_MS);
+    let mut simulation = Simulation::new(definition, START_MS);
+    for other in others {
+        simulation.define(other);
+    }
     let mut run = Run { simulation, rows: Vec::new(), rejected: None };
     let create = Mutation { id: ID.to_owned(), context, ..Mutation::default() };
     run.mutate("(new)", create, Caller::default());
@@ -117,6 +123,7 @@ impl Run {
         match self.simulation.mutate(mutation, caller) {
             Outcome::Created(_) | Outcome::Committed(_) => self.add_row(step, "done"),
             Outcome::Ignored(_) => self.add_row(step, "ignored"),
+            Outcome::Deferred(_) => self.add_row(step, "deferred"),
             Outcome::Rejected(rejection) => self.reject(step, &rejection),
         }
         self.wait(step, self.simulation.now_ms);
@@ -164,7 +171,7 @@ impl Run {
             state: instance.as_ref().map(|it| it.state.clone()),
             revision: instance.as_ref().map(|it| it.revision),
             context: instance.as_ref().map(|it| it.context.clone()),
-            tasks: instance.map(|it| it.tasks).unwrap_or_default(),
+            tasks: self.simulation.open_tasks(ID),
         });
     }
 }

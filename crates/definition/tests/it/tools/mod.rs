@@ -92,6 +92,9 @@ fn transitions<'a>(
     if let Some(invoke) = &state.invoke {
         all.extend([("done", &invoke.on_done), ("error", &invoke.on_error)]);
     }
+    for fan_out in state.fan_outs.iter().map(|id| definition.fan_out(*id)) {
+        all.extend([("done", &fan_out.on_done), ("error", &fan_out.on_error)]);
+    }
     for (event, handler) in &state.handlers {
         if let Handler::Transitions(transitions) = handler {
             all.push((definition.event_name(*event), transitions));

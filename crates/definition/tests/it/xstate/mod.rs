@@ -309,7 +309,7 @@ fn an_invoked_actor_becomes_a_task() {
 #[test]
 fn no_part_of_an_invocation_is_dropped_silently() {
     for (invoke, expected) in [
-        (json!([{ "src": "f" }, { "src": "g" }]), "[1]: a state can invoke only one task"),
+        (json!([{ "src": "f" }, 7]), "[1]: cannot convert"),
         (json!({ "src": "$function () => 1" }), "defined inline"),
         (json!({ "onDone": "b" }), "defined inline"),
         (json!({ "src": "f", "input": "$function () => 1" }), "input is a JavaScript function"),
@@ -318,6 +318,16 @@ fn no_part_of_an_invocation_is_dropped_silently() {
         let errors = messages(&imported(&machine(&json!({ "invoke": invoke }))).1.errors);
         assert!(errors.len() == 1 && errors[0].contains(expected), "{errors:?}");
     }
+}
+
+#[test]
+fn the_actors_that_are_listed_as_machines_become_children() {
+    let invoke = json!([{ "src": "shipment", "onDone": "b" }, { "src": "notify" }]);
+    let mut config = machine(&json!({ "invoke": invoke }));
+    config["meta"] = json!({ "quorate": { "machines": ["shipment"] } });
+    let definition = imported(&config).1.definition.unwrap();
+    assert_eq!(Vec::from_iter(definition.reached_machines()), ["shipment"]);
+    assert_eq!(definition.tasks().len(), 1);
 }
 
 #[test]

@@ -12,9 +12,9 @@ use std::convert::Infallible;
 use quorate_definition::Hash;
 use quorate_definition::expr::Data;
 
-use crate::instance::values::flatten;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{encode, to_slice};
+use crate::storage::values::flatten;
 
 /// A longer value is replaced by its hash.
 const MAX_VALUE_BYTES: u8 = 40;

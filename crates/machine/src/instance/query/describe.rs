@@ -2,8 +2,7 @@
 
 use quorate_api::outcome::Rejection;
 use quorate_definition::meter::Meter;
-use quorate_definition::task::STOPPED_EVENT;
-use quorate_definition::{Definition, did_you_mean, is_wildcard};
+use quorate_definition::{Definition, did_you_mean, is_built_in_event, is_wildcard};
 
 use crate::catalog::Machine;
 use crate::error::{FieldSource, MAX_SUGGESTION_CANDIDATES, QueryError, Reason, Rejected};
@@ -66,7 +65,9 @@ impl Database {
         let fields = match reason {
             Reason::UnknownEvent { .. } => {
                 return Some(Box::new(
-                    definition.events().filter(|name| !is_wildcard(name) && *name != STOPPED_EVENT),
+                    definition
+                        .events()
+                        .filter(|name| !is_wildcard(name) && !is_built_in_event(name)),
                 ));
             }
             Reason::TaskNotFound { .. } => {

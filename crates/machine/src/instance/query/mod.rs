@@ -18,6 +18,7 @@ pub use self::usage::StateUsage;
 use super::Database;
 use super::population::Population;
 use super::record::Instance;
+use super::relations::ParentLink;
 use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 
@@ -29,7 +30,7 @@ impl Database {
         })
     }
 
-    /// Describes an instance, without its tasks.
+    /// Describes an instance, without its tasks and fan-outs.
     pub(crate) fn describe_instance(&self, instance: &Instance<'_>) -> api::Instance {
         let Instance { record, definition, .. } = instance;
         api::Instance {
@@ -44,6 +45,9 @@ impl Database {
             deadline_ms: record.timers.scheduled().next().map(|timer| timer.at_ms),
             timers: record.timers.scheduled().map(|timer| timer.describe(definition)).collect(),
             tasks: Vec::new(),
+            parent: record.relations().parent.as_ref().map(ParentLink::describe),
+            fan_outs: Vec::new(),
+            deferred: self.describe_deferred(instance),
             created_ms: record.created_ms,
             since_ms: record.since_ms,
             changed_ms: record.changed_ms,

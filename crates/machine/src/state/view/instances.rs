@@ -22,6 +22,7 @@ impl View {
             let instance = self.db.find(machine, id)?;
             let mut described = self.db.describe_instance(&instance);
             described.tasks = self.task_reader().tasks_of_instance(&instance.record);
+            described.fan_outs = self.db.describe_fan_outs(&instance);
             Ok(described)
         })
     }

@@ -2,6 +2,7 @@
 
 mod feed;
 mod instances;
+mod relations;
 mod tasks;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use quorate_definition::Definition;
 
 use crate::access::{Access, Principals};
 use crate::error::{QueryError, Rejected, reading};
+use crate::fan_out::FanOuts;
 use crate::instance::{Database, StateUsage};
 use crate::statistics::{Activity, Series};
 use crate::task::Tasks;
@@ -39,6 +41,7 @@ use crate::webhook::{Parked, Webhook, Webhooks};
 pub struct View {
     pub(crate) db: Database,
     pub(super) tasks: Tasks,
+    pub(super) fan_outs: FanOuts,
     pub(super) access: Access,
     pub(super) webhooks: Webhooks,
     pub(super) upgrade: Upgrade,

@@ -49,6 +49,7 @@ fn check(state: &str, trigger: &str, expect: (Option<u64>, Option<&str>), expect
             )
         }
         Decision::Ignore { event } => format!("ignores {}", event_name(&definition, event)),
+        Decision::Defer { .. } => panic!("no state defers an event"),
         Decision::Reject { reason } => format!("{}: {}", reason.code().as_str(), reason),
     };
     assert_eq!(summary, expected);
@@ -160,6 +161,7 @@ fn decide<'a>(
             Ok(Some((event_name(definition, event.unwrap()), definition.state_name(step.to))))
         }
         Decision::Ignore { .. } => Ok(None),
+        Decision::Defer { .. } => panic!("no state defers an event"),
         Decision::Reject { reason } => Err(reason.code()),
     }
 }

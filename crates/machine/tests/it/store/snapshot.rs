@@ -145,7 +145,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "f841e21346e2964ee05026b85bccb84f8a002aae2873bd73dab66e09309056f4",
+        "31b7f0f135ea118f0e26c49e5e7b5836e2f0210b1b30de507d0a1749984befd4",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

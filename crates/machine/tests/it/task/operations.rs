@@ -253,7 +253,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "aec7914171e887529669f1bd29e06baf6ec4037f276e3974e350a3ac3e4802cd",
+        "6e005b5a4ecc2105d9f7e6c7a0531cd98ac7c122721f7ffd1450648268e02bb1",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

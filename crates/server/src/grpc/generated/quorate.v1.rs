@@ -105,8 +105,8 @@ pub struct Line {
     #[prost(message, optional, tag = "13")]
     pub complete: ::core::option::Option<CompleteTask>,
 }
-/// The response to a write. `outcome` is `created`, `committed`, `ignored`, `rejected` or
-/// `deleted`. In `ProposeAll`, a response without an outcome is an error with `code`,
+/// The response to a write. `outcome` is `created`, `committed`, `ignored`, `deferred`, `rejected`
+/// or `deleted`. In `ProposeAll`, a response without an outcome is an error with `code`,
 /// `detail`, `hint` and `applied`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Outcome {
@@ -677,6 +677,125 @@ pub struct Instance {
     /// The open tasks.
     #[prost(message, repeated, tag = "16")]
     pub tasks: ::prost::alloc::vec::Vec<Task>,
+    /// The instance that has invoked this one.
+    #[prost(message, optional, tag = "17")]
+    pub parent: ::core::option::Option<Parent>,
+    /// The fan-outs that are running or have ended recently, oldest first.
+    #[prost(message, repeated, tag = "18")]
+    pub fan_outs: ::prost::alloc::vec::Vec<FanOut>,
+    /// The deferred events, oldest first.
+    #[prost(message, repeated, tag = "19")]
+    pub deferred: ::prost::alloc::vec::Vec<DeferredEvent>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Parent {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// The `number` of the parent's fan-out.
+    #[prost(uint64, tag = "3")]
+    pub fan_out: u64,
+    #[prost(uint32, tag = "4")]
+    pub index: u32,
+    /// Whether the parent still waits for the child's outcome.
+    #[prost(bool, tag = "5")]
+    pub waiting: bool,
+}
+/// One run of an `invoke` that has a `machine` or `forEach`, or is part of a list.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FanOut {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub machine: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub task: ::core::option::Option<::prost::alloc::string::String>,
+    /// `running`, `stopping` or `ended`.
+    #[prost(string, tag = "5")]
+    pub status: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "6")]
+    pub total: u32,
+    #[prost(uint32, tag = "7")]
+    pub running: u32,
+    #[prost(uint32, tag = "8")]
+    pub completed: u32,
+    #[prost(uint32, tag = "9")]
+    pub failed: u32,
+    #[prost(message, optional, tag = "10")]
+    pub error: ::core::option::Option<TaskError>,
+    /// Why it cannot go on, if it is blocked.
+    #[prost(string, optional, tag = "11")]
+    pub problem: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeferredEvent {
+    #[prost(string, tag = "1")]
+    pub event: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    #[prost(string, optional, tag = "3")]
+    pub actor: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// The change to another instance that has led to a record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Cause {
+    /// `message` or `parent`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChildrenRequest {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "3")]
+    pub cursor: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, optional, tag = "4")]
+    pub limit: ::core::option::Option<u32>,
+    #[prost(string, optional, tag = "5")]
+    pub consistency: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "6")]
+    pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChildList {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<child_list::Item>,
+    #[prost(string, optional, tag = "2")]
+    pub cursor: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `ChildList`.
+pub mod child_list {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Item {
+        #[prost(uint64, tag = "1")]
+        pub fan_out: u64,
+        #[prost(uint32, tag = "2")]
+        pub index: u32,
+        #[prost(string, optional, tag = "3")]
+        pub machine: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(string, optional, tag = "4")]
+        pub task: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(string, optional, tag = "5")]
+        pub id: ::core::option::Option<::prost::alloc::string::String>,
+        /// `running`, `cancelling`, `cancel_rejected`, `completed` or `failed`.
+        #[prost(string, tag = "6")]
+        pub status: ::prost::alloc::string::String,
+        #[prost(string, optional, tag = "7")]
+        pub output: ::core::option::Option<::prost::alloc::string::String>,
+        #[prost(message, optional, tag = "8")]
+        pub error: ::core::option::Option<super::TaskError>,
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Timer {
@@ -859,6 +978,11 @@ pub struct Record {
     /// The tasks that this change has ended or cancelled.
     #[prost(message, repeated, tag = "19")]
     pub tasks: ::prost::alloc::vec::Vec<EndedTask>,
+    #[prost(message, optional, tag = "20")]
+    pub cause: ::core::option::Option<Cause>,
+    /// If the event was deferred, when it arrived.
+    #[prost(uint64, optional, tag = "21")]
+    pub deferred_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryPage {
@@ -971,6 +1095,10 @@ pub struct Event {
     pub timer: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "20")]
     pub tasks: ::prost::alloc::vec::Vec<EndedTask>,
+    #[prost(message, optional, tag = "21")]
+    pub cause: ::core::option::Option<Cause>,
+    #[prost(uint64, optional, tag = "22")]
+    pub deferred_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventsRequest {
@@ -1445,6 +1573,28 @@ pub mod quorate_client {
                 .insert(GrpcMethod::new("quorate.v1.Quorate", "ListHistories"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the children and tasks that the fan-outs of an instance have started.
+        pub async fn list_children(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChildrenRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChildList>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Quorate/ListChildren",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Quorate", "ListChildren"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Streams changes and heartbeats.
         pub async fn watch(
             &mut self,
@@ -1623,6 +1773,11 @@ pub mod quorate_server {
             &self,
             request: tonic::Request<super::HistoriesRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryList>, tonic::Status>;
+        /// Lists the children and tasks that the fan-outs of an instance have started.
+        async fn list_children(
+            &self,
+            request: tonic::Request<super::ChildrenRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChildList>, tonic::Status>;
         /// Server streaming response type for the Watch method.
         type WatchStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::WatchResponse, tonic::Status>,
@@ -2441,6 +2596,49 @@ pub mod quorate_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListHistoriesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Quorate/ListChildren" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListChildrenSvc<T: Quorate>(pub Arc<T>);
+                    impl<T: Quorate> tonic::server::UnaryService<super::ChildrenRequest>
+                    for ListChildrenSvc<T> {
+                        type Response = super::ChildList;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChildrenRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Quorate>::list_children(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListChildrenSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -70,9 +70,10 @@ impl Service {
             return Err(ClusterError::Removed.into());
         }
         let timeout = status_timeout(timeout);
-        let (reports, queues, webhooks, time_zones, usage) = tokio::join!(
+        let (reports, queues, blocked, webhooks, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),
             with_timeout(Some(timeout), self.local_task_queues(context)),
+            with_timeout(Some(timeout), self.local_blocked_fan_outs(context)),
             self.feed.webhooks(&context.client, timeout),
             self.local_time_zones(timeout),
             self.local_usage(timeout)
@@ -102,6 +103,7 @@ impl Service {
                 context.may_monitor(machine)
             }),
             task_problems: queues.iter().filter_map(|it| it.problems(log_time_ms)).collect(),
+            blocked_fan_outs: blocked.and_then(Result::ok).unwrap_or_default(),
             storage: usage.map(|(_, storage)| storage),
             time_zones,
             // Only a node without TLS serves requests that have no caller.

@@ -3,10 +3,12 @@
 //! - `proposals`: single and signed proposals, transactions and sessions
 //! - `batch`: many independent proposals in one request
 //! - `bulk`: operations on all instances that match a filter
+//! - `children`: listing and abandoning children
 //! - `wait`: waiting until an instance reaches a state
 
 pub(super) mod batch;
 pub(super) mod bulk;
+mod children;
 pub(super) mod proposals;
 pub(super) mod wait;
 

@@ -226,6 +226,7 @@ pub(in crate::service) fn accepted_outcome(reply: Reply) -> Result<Outcome> {
         Reply::Created(created) => Ok(Outcome::Created(created.into())),
         Reply::Committed(committed) => Ok(Outcome::Committed(committed.into())),
         Reply::Ignored(ignored) => Ok(Outcome::Ignored(ignored.into())),
+        Reply::Deferred(deferred) => Ok(Outcome::Deferred(deferred.into())),
         _ => Err(ApiError::unexpected_reply()),
     }
 }

@@ -203,6 +203,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("list_instances", 200, get(&job("/instances?limit=1"))),
         ("get_history", 200, get(&job("/instances/1/history"))),
         ("get_history", 200, get(&job("/instances/2/history"))),
+        ("list_children", 200, get(&job("/instances/2/children"))),
+        ("abandon", 409, post(&job("/instances/2/abandon"), "")),
         ("list_histories", 200, get(&job("/histories"))),
         ("count_instances", 200, get(&job("/count"))),
         ("draw_machine", 200, get(&job("/diagram"))),
@@ -363,6 +365,7 @@ async fn the_document_suits_code_generators() {
                 && !path.ends_with("init")
                 && !path.ends_with("time-zones/update")
                 && !path.ends_with("promote")
+                && !path.ends_with("abandon")
                 && !path.ends_with("migration"),
             "{method} {path}"
         );

@@ -209,6 +209,7 @@ impl Model {
             | Command::Webhook { .. }
             | Command::Configure(_)
             | Command::UpdateTimeZones { .. }
+            | Command::Abandon { .. }
             | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
         };
         self.count(LIMIT_REACHED, outcome == Err(RejectionCode::LimitReached));

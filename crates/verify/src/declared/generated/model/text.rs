@@ -41,7 +41,11 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             };
             bulk(&counts, step.cursor.is_some())
         }
-        Reply::Defined(_) | Reply::Table(_) | Reply::Dropped { .. } => format!("{reply:?}"),
+        Reply::Defined(_)
+        | Reply::Table(_)
+        | Reply::Dropped { .. }
+        | Reply::Deferred(_)
+        | Reply::Abandoned => format!("{reply:?}"),
     }
 }
 

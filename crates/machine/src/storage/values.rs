@@ -10,7 +10,7 @@ use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Copy, Clone, Serialize, Deserialize)]
-pub(super) enum Part<'a> {
+pub(crate) enum Part<'a> {
     Null,
     Bool(bool),
     Int(i64),
@@ -26,7 +26,7 @@ pub(super) enum Part<'a> {
 }
 
 /// Passes the parts of a value to `write`, in order.
-pub(super) fn flatten<'a, E>(
+pub(crate) fn flatten<'a, E>(
     value: &'a Data,
     write: &mut impl FnMut(Part<'a>) -> Result<(), E>,
 ) -> Result<(), E> {
@@ -53,7 +53,7 @@ pub(super) fn flatten<'a, E>(
     }
 }
 
-pub(super) fn serialize<S: Serializer>(values: &[Data], out: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn serialize<S: Serializer>(values: &[Data], out: S) -> Result<S::Ok, S::Error> {
     let is_container = |value: &Data| matches!(value, Data::List(_) | Data::Map(_));
     let count = values.iter().map(|value| value.parts() + usize::from(is_container(value))).sum();
     let mut parts = out.serialize_seq(Some(count))?;
@@ -63,7 +63,7 @@ pub(super) fn serialize<S: Serializer>(values: &[Data], out: S) -> Result<S::Ok,
     parts.end()
 }
 
-pub(super) fn deserialize<'de, D: Deserializer<'de>>(source: D) -> Result<Box<[Data]>, D::Error> {
+pub(crate) fn deserialize<'de, D: Deserializer<'de>>(source: D) -> Result<Box<[Data]>, D::Error> {
     source.deserialize_seq(Context)
 }
 

@@ -1,4 +1,7 @@
-//! Machine definitions, their diagrams and simulations, and the migration of instances between versions.
+//! Machine definitions, their diagrams and simulations, and the migration of instances between
+//! versions. `links` checks a definition against the machines that it reaches.
+
+mod links;
 
 use std::time::{Duration, Instant};
 
@@ -35,26 +38,39 @@ pub(crate) enum DiagramFormat {
 }
 
 impl Service {
-    /// Checks a definition and adds it as a version of `machine`.
+    /// Checks a definition and adds it as a version of `machine`. It is not checked against the
+    /// machines in `pending`, of which the caller is about to apply new versions.
     pub(crate) async fn define_machine(
         &self,
         context: &RequestContext,
         machine: String,
         source: Bytes,
         format: Format,
+        pending: Vec<String>,
     ) -> Result<DefinitionApplied> {
         self.authorize_machine(context, Role::Definer, &machine)?;
+        let (permit, bytes) = (self.acquire(context, &self.parses).await?, source.clone());
+        let parse = move || quorate_machine::parse_bytes(&bytes, format);
+        let parsed = tokio::task::spawn_blocking(move || permit.run(parse)).await;
+        let mut checked = parsed.map_err(ApiError::internal)?;
+        let mut linked = links::Linked::default();
+        if let Some(definition) = &checked.definition {
+            check_name(&machine, definition)?;
+            self.authorize_reach(context, definition)?;
+            linked = self.read_linked(context, definition, pending).await?;
+        }
+
         let (permit, name) = (self.acquire(context, &self.parses).await?, machine.clone());
-        let parse = move || {
-            let checked = quorate_machine::parse_bytes(&source, format);
+        let link = move || {
             let source = String::from_utf8_lossy(&source);
+            linked.check(&mut checked, &source, format);
             let [errors, warnings] = [checked.errors, checked.warnings].map(|list| {
                 list.iter().map(|diagnostic| diagnostic.to_api(&name, &source)).collect::<Vec<_>>()
             });
             (checked.definition, errors, warnings)
         };
-        let parsed = tokio::task::spawn_blocking(move || permit.run(parse)).await;
-        let (definition, errors, warnings) = parsed.map_err(ApiError::internal)?;
+        let linked = tokio::task::spawn_blocking(move || permit.run(link)).await;
+        let (definition, errors, warnings) = linked.map_err(ApiError::internal)?;
         let Some(definition) = definition else {
             let mut error = ApiError::new(
                 ProblemCode::InvalidDefinition,
@@ -68,7 +84,6 @@ impl Service {
             error.0.errors = errors;
             return Err(error);
         };
-        check_name(&machine, &definition)?;
         if !definition.tasks().is_empty() {
             self.identify_cluster(context, &machine).await?;
         }
@@ -196,14 +211,20 @@ impl Service {
         request: Simulate,
     ) -> Result<Read<Simulated>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
+        let caller = context.clone();
         let query = move |registry: &Registry, now_ms| {
-            Ok((registry.definition(&machine, version)?, now_ms))
+            let definition = registry.definition(&machine, version)?;
+            let may_read = |machine: &str| caller.has_role(Role::Reader, machine);
+            let others = links::reachable(registry, &definition, may_read);
+            Ok((definition, others, now_ms))
         };
-        let Read { value: (definition, now_ms), headers } = self.read(context, query).await?;
+        let Read { value: (definition, others, now_ms), headers } =
+            self.read(context, query).await?;
         let permit = self.acquire(context, &self.simulations).await?;
         let run = move || {
             let start = Instant::now();
-            simulate(&definition, now_ms, request, &|| start.elapsed() > MAX_SIMULATION_TIME)
+            let is_out_of_time = || start.elapsed() > MAX_SIMULATION_TIME;
+            simulate(&definition, &others, now_ms, request, &is_out_of_time)
         };
         let result = tokio::task::spawn_blocking(move || permit.run(run)).await;
         let value = result.map_err(ApiError::internal)?.map_err(|error| {

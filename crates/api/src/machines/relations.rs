@@ -1,0 +1,219 @@
+//! What ties instances together: parents and children, messages, and deferred events
+//! (`docs/children.md`, `docs/messages.md`).
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::outcome::Rejection;
+use crate::status_codes::{Exit, StatusCodes, of};
+use crate::task::TaskError;
+
+/// The instance that has invoked this one.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Parent {
+    /// The machine of the parent.
+    pub machine: String,
+    /// The id of the parent. It may have been deleted since.
+    pub id: String,
+    /// The `number` of the parent's fan-out.
+    pub fan_out: u64,
+    /// The position of the child among the items of that fan-out, from 0.
+    pub index: u32,
+    /// Whether the parent still waits for the child's outcome.
+    pub waiting: bool,
+}
+
+/// One run of an `invoke` that has a `machine` or `forEach`, or is part of a list.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct FanOut {
+    /// Identifies the run. Later ones have greater numbers.
+    pub number: u64,
+    /// The state that has invoked it.
+    pub state: String,
+    /// The machine of the children; absent if the items are tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// The name of the tasks; absent if the items are children.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
+    /// Where it is in its life.
+    pub status: FanOutStatus,
+    /// The number of items.
+    pub total: u32,
+    /// How many items have started and not ended.
+    pub running: u32,
+    /// How many have completed.
+    pub completed: u32,
+    /// How many have failed, or were cancelled.
+    pub failed: u32,
+    /// The failure that has stopped the fan-out, if one has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
+    /// Why it cannot go on, in one sentence; absent unless it is blocked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+/// Where a fan-out is in its life.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum FanOutStatus {
+    /// It starts its items, or waits for them.
+    Running,
+    /// An item has failed or the state was exited, and it waits for the cancelled items to end.
+    Stopping,
+    /// The parent has got its outcome.
+    Ended,
+}
+
+/// A child or a task that a fan-out has started.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct FanOutItem {
+    /// The `number` of the fan-out.
+    pub fan_out: u64,
+    /// The position of the item, from 0.
+    pub index: u32,
+    /// The machine of the child; absent for a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// The name of the task; absent for a child.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
+    /// The id of the child or the task; absent if it could not be created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// What has become of it.
+    pub status: FanOutItemStatus,
+    /// The declared fields of its output, if it has completed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Map<String, Value>>,
+    /// Why it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<TaskError>,
+}
+
+/// What has become of an item of a fan-out.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum FanOutItemStatus {
+    /// It has not ended.
+    Running,
+    /// It was cancelled, and has not ended yet.
+    Cancelling,
+    /// It is a child that has rejected the event that cancels it.
+    CancelRejected,
+    /// It has succeeded.
+    Completed,
+    /// It has ended in any other way.
+    Failed,
+}
+
+/// The response to `GET /v1/machines/{machine}/instances/{id}/children`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct ChildList {
+    /// The items that have started, sorted by fan-out and by index.
+    pub items: Vec<FanOutItem>,
+    /// The value of `?cursor=` for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// A fan-out that cannot go on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct BlockedFanOut {
+    /// The machine of the parent.
+    pub machine: String,
+    /// The id of the parent. It may have been deleted since.
+    pub id: String,
+    /// Why it cannot go on, in one sentence.
+    pub problem: String,
+    /// What to do about it.
+    pub action: String,
+}
+
+/// An event that an instance keeps until it comes to a state that handles it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct DeferredEvent {
+    /// The name of the event.
+    pub event: String,
+    /// When it arrived, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
+    /// Who has proposed it, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<String>,
+}
+
+/// The change to another instance that has led to a record.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct EventCause {
+    /// How the two instances are related.
+    pub kind: EventCauseKind,
+    /// The machine of the other instance.
+    pub machine: String,
+    /// Its id.
+    pub id: String,
+    /// The revision with which it has sent the message, or invoked the child.
+    pub revision: u64,
+}
+
+/// How one instance has caused a change to another.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum EventCauseKind {
+    /// One of its transitions has a `send`.
+    Message,
+    /// It is the parent, and has created or cancelled its child.
+    Parent,
+}
+
+/// The response to `POST /v1/machines/{machine}/instances/{id}/abandon`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(tag = "outcome", rename_all = "snake_case")]
+pub enum Abandonment {
+    /// The parent no longer waits for the child, which runs on.
+    Abandoned(Abandoned),
+    /// The instance does not exist, or has no parent.
+    Rejected(Rejection),
+}
+
+/// A child for which its parent no longer waits.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Abandoned {
+    /// The machine of the child.
+    pub machine: String,
+    /// The id of the child.
+    pub id: String,
+}
+
+impl Abandonment {
+    /// Returns the HTTP status and the exit code of the CLI.
+    pub const fn status_codes(&self) -> StatusCodes {
+        match self {
+            Abandonment::Abandoned(_) => of(200, Exit::Ok),
+            Abandonment::Rejected(rejection) => rejection.code.status_codes(),
+        }
+    }
+}

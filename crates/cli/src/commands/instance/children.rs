@@ -1,0 +1,221 @@
+//! `quorate children`, `quorate tree` and `quorate abandon`.
+
+use quorate_api::instance::Instance;
+use quorate_api::relations::{Abandonment, FanOut, FanOutItem, FanOutItemStatus, FanOutStatus};
+use quorate_api::status_codes::Exit;
+use quorate_client::ClientError;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::write::{decision, report_rejection};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::output::pages;
+use crate::output::stderr::note;
+use crate::target::Target;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct ChildrenArgs {
+    /// The parent
+    #[arg(value_name = "MACHINE/ID")]
+    target: String,
+    /// Stop after this many children
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct TreeArgs {
+    /// The instance at the root
+    #[arg(value_name = "MACHINE/ID")]
+    target: String,
+    /// Show at most this many children of each instance
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    width: u32,
+    /// Show at most this many generations of children
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    depth: u32,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct AbandonArgs {
+    /// The child
+    #[arg(value_name = "MACHINE/ID")]
+    target: String,
+}
+
+pub(crate) async fn list(context: &mut Context, args: ChildrenArgs) -> Result<Exit, CliError> {
+    let Target { machine, id } = Target::parse(&args.target)?;
+    let request = async |context: &Context, page_len, cursor| {
+        let list = context.client.children(&machine, &id).page_size(page_len);
+        list.page(cursor).await.map_err(|error| CliError::from_read(error, &machine))
+    };
+    let row = |item: &FanOutItem| {
+        let status = status_name(item.status).to_owned();
+        vec![item.fan_out.to_string(), item.index.to_string(), name(item), status, result(item)]
+    };
+    let head = ["FAN-OUT", "INDEX", "CHILD", "STATUS", "RESULT"];
+    if pages::show(context, args.limit, None, &head, row, request).await?.is_some() {
+        note("there are more children; raise --limit");
+    }
+    Ok(Exit::Ok)
+}
+
+pub(crate) async fn abandon(context: &mut Context, args: AbandonArgs) -> Result<Exit, CliError> {
+    let Target { machine, id } = Target::parse(&args.target)?;
+    let result = decision(context.client.abandon(&machine, &id).await)?;
+    let abandonment = result.map_or_else(Abandonment::Rejected, Abandonment::Abandoned);
+    if !context.output.is_table() {
+        context.output.value(&abandonment).map_err(CliError::after_applied)?;
+    }
+    match &abandonment {
+        Abandonment::Abandoned(_) => {
+            note(&format!("the parent no longer waits for {machine}/{id}"))
+        }
+        Abandonment::Rejected(rejection) => report_rejection(rejection, None),
+    }
+    Ok(abandonment.status_codes().exit)
+}
+
+/// An instance with its first children.
+#[derive(Serialize)]
+struct Tree {
+    instance: Instance,
+    children: Vec<Branch>,
+}
+
+#[derive(Serialize)]
+struct Branch {
+    #[serde(flatten)]
+    item: FanOutItem,
+    /// Absent for a task, and for a child that is deleted, too deep, or may not be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tree: Option<Tree>,
+}
+
+pub(crate) async fn tree(context: &mut Context, args: TreeArgs) -> Result<Exit, CliError> {
+    let Target { machine, id } = Target::parse(&args.target)?;
+    let root = context.client.get(&machine, &id).await;
+    let root = root.map_err(|error| CliError::from_read(error, &machine))?;
+    let tree = Tree::read(context, root, args.width, args.depth).await?;
+    if context.output.is_table() {
+        context.output.line(&format!("{machine}/{id}  {}", tree.instance.state))?;
+        for line in tree.lines() {
+            context.output.line(&line)?;
+        }
+    } else {
+        context.output.value(&tree)?;
+    }
+    Ok(Exit::Ok)
+}
+
+impl Tree {
+    async fn read(
+        context: &Context,
+        instance: Instance,
+        width: u32,
+        depth: u32,
+    ) -> Result<Tree, CliError> {
+        let mut children = Vec::new();
+        if depth == 0 || instance.fan_outs.is_empty() {
+            return Ok(Tree { instance, children });
+        }
+        let list = context.client.children(&instance.machine, &instance.id).page_size(width);
+        let page = list.page(None).await;
+        for item in page.map_err(|error| CliError::from_read(error, &instance.machine))?.items {
+            let mut tree = None;
+            if let (Some(machine), Some(id)) = (&item.machine, &item.id) {
+                match context.client.get(machine, id).await {
+                    Ok(child) => {
+                        tree = Some(Box::pin(Tree::read(context, child, width, depth - 1)).await?);
+                    }
+                    // The parent's record of the outcome is still worth showing.
+                    Err(ClientError::Refused { .. }) => {}
+                    Err(error) => return Err(CliError::from_read(error, machine)),
+                }
+            }
+            children.push(Branch { item, tree });
+        }
+        Ok(Tree { instance, children })
+    }
+
+    /// Draws the fan-outs of the instance, and the children below each.
+    fn lines(&self) -> Vec<String> {
+        let fan_outs = self.instance.fan_outs.iter().map(|fan_out| {
+            let own = self.children.iter().filter(|branch| branch.item.fan_out == fan_out.number);
+            let mut items: Vec<_> = own.map(Branch::draw).collect();
+            let started = (fan_out.running + fan_out.completed + fan_out.failed) as usize;
+            if let Some(hidden) = started.checked_sub(items.len()).filter(|hidden| *hidden > 0) {
+                items.push((format!("{hidden} more"), Vec::new()));
+            }
+            (describe_fan_out(fan_out), draw_branches(items))
+        });
+        draw_branches(fan_outs.collect())
+    }
+}
+
+impl Branch {
+    /// Returns the label, and the lines below it.
+    fn draw(&self) -> (String, Vec<String>) {
+        let state = self.tree.as_ref().map(|tree| tree.instance.state.clone()).unwrap_or_default();
+        let status = format!("({})", status_name(self.item.status));
+        let mut parts = vec![name(&self.item), state, status, result(&self.item)];
+        parts.retain(|part| !part.is_empty());
+        (parts.join("  "), self.tree.as_ref().map(Tree::lines).unwrap_or_default())
+    }
+}
+
+fn draw_branches(branches: Vec<(String, Vec<String>)>) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut branches = branches.into_iter().peekable();
+    while let Some((label, below)) = branches.next() {
+        let (joint, stem) =
+            if branches.peek().is_some() { ("├─", "│ ") } else { ("└─", "  ") };
+        lines.push(format!("{joint} {label}"));
+        lines.extend(below.iter().map(|line| format!("{stem} {line}")));
+    }
+    lines
+}
+
+/// Describes the progress of a fan-out, as in `shipment in Shipping: 2 of 3 completed, 1 running`.
+pub(super) fn describe_fan_out(fan_out: &FanOut) -> String {
+    let FanOut { state, total, completed, .. } = fan_out;
+    let work = fan_out.machine.as_ref().or(fan_out.task.as_ref()).map_or("", String::as_str);
+    let mut parts = vec![format!("{work} in {state}: {completed} of {total} completed")];
+    for (count, what) in [(fan_out.running, "running"), (fan_out.failed, "failed or cancelled")] {
+        parts.extend((count > 0).then(|| format!("{count} {what}")));
+    }
+    let unstarted = total - completed - fan_out.running - fan_out.failed;
+    parts.extend((unstarted > 0).then(|| format!("{unstarted} not started")));
+    parts.extend((fan_out.status == FanOutStatus::Stopping).then(|| "stopping".to_owned()));
+    parts.extend(fan_out.problem.as_ref().map(|problem| format!("blocked: {problem}")));
+    parts.join(", ")
+}
+
+fn name(item: &FanOutItem) -> String {
+    let work = item.machine.as_ref().or(item.task.as_ref()).map_or("", String::as_str);
+    match &item.id {
+        None => format!("{work} (not created)"),
+        Some(id) if item.machine.is_some() => format!("{work}/{id}"),
+        Some(id) => format!("task {work} {id}"),
+    }
+}
+
+fn result(item: &FanOutItem) -> String {
+    match (&item.error, &item.output) {
+        (Some(error), _) if error.message.is_empty() => error.code.clone(),
+        (Some(error), _) => format!("{}: {}", error.code, error.message),
+        (None, Some(output)) if !output.is_empty() => Value::Object(output.clone()).to_string(),
+        (None, _) => String::new(),
+    }
+}
+
+fn status_name(status: FanOutItemStatus) -> &'static str {
+    match status {
+        FanOutItemStatus::Running => "running",
+        FanOutItemStatus::Cancelling => "cancelling",
+        FanOutItemStatus::CancelRejected => "rejects its cancellation",
+        FanOutItemStatus::Completed => "completed",
+        FanOutItemStatus::Failed => "failed",
+    }
+}

@@ -1,0 +1,289 @@
+//! Checks what one definition expects of others: the machines that it invokes or sends messages to.
+//!
+//! A definition compiles on its own, because the machines that it names can get new versions at any
+//! time. These checks therefore only catch mistakes early. What they miss still fails at run time,
+//! with an event that the sender can handle.
+//!
+//! ```
+//! use quorate_definition::{Definition, Format, link, parse};
+//!
+//! let source = r#"
+//!     format = 1
+//!     machine = "switch"
+//!     version = 1
+//!     initial = "On"
+//!     states.On.on.press.send = { machine = "lifecycle", id = "id", event = "strat" }
+//! "#;
+//! let switch = parse(source, Format::Toml).definition.ok_or("invalid definition")?;
+//! let problems = link::check(&switch, &Definition::lifecycle());
+//! assert_eq!(problems[0].message, r#"machine "lifecycle" does not handle the event "strat""#);
+//! assert_eq!(problems[0].hint, r#"did you mean "start"?"#);
+//! # Ok::<(), &str>(())
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::chart::{State, Transition};
+use crate::check::wording::join;
+use crate::definition::Definition;
+use crate::expr::{Expression, Type};
+use crate::fan_out::{Child, FanOut, FinalResult};
+use crate::field::{self, Field};
+use crate::message::SendAction;
+use crate::suggest::did_you_mean;
+use crate::task::Input;
+
+/// Something that a definition expects of another machine, and that this machine does not offer.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LinkError {
+    /// The key of the state that has the `invoke` or the `send`, as in `states.Shipping.invoke`.
+    pub path: String,
+    /// What is wrong, in one line.
+    pub message: String,
+    /// How to fix it.
+    pub hint: String,
+}
+
+/// One place in a definition that names another machine.
+enum Reference<'a> {
+    Invoke(&'a FanOut, &'a Child),
+    Send(&'a SendAction),
+}
+
+impl Reference<'_> {
+    fn machine(&self) -> &str {
+        match self {
+            Reference::Invoke(_, child) => &child.machine,
+            Reference::Send(action) => &action.machine,
+        }
+    }
+}
+
+impl Definition {
+    /// Returns the machines that this one invokes or sends messages to. That may include itself.
+    pub fn reached_machines(&self) -> BTreeSet<&str> {
+        self.reached_machines.iter().map(AsRef::as_ref).collect()
+    }
+
+    /// Finds the value of `reached_machines`.
+    pub(crate) fn find_reached_machines(&self) -> Vec<Arc<str>> {
+        let references = self.references();
+        let names: BTreeSet<&str> = references.iter().map(|(_, it)| it.machine()).collect();
+        names.into_iter().map(Into::into).collect()
+    }
+
+    /// Returns all transitions that `state` itself declares.
+    pub fn transitions_of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Transition> {
+        let handlers = state.handlers.iter().flat_map(|(_, handler)| handler.transitions());
+        let timers = state.timers.iter().flat_map(|timer| &self.timer(*timer).transitions);
+        let task = state.invoke.iter().flat_map(|invoke| invoke.transitions());
+        let fan_outs = state.fan_outs.iter().flat_map(|id| self.fan_out(*id).transitions());
+        handlers
+            .chain(timers)
+            .chain(task)
+            .chain(fan_outs)
+            .chain(&state.always)
+            .chain(&state.on_done)
+    }
+
+    fn references(&self) -> Vec<(&State, Reference<'_>)> {
+        let mut all = Vec::new();
+        for state in self.tree.states.iter().chain([self.root()]) {
+            for fan_out in state.fan_outs.iter().map(|id| self.fan_out(*id)) {
+                all.extend(fan_out.work.child().map(|it| (state, Reference::Invoke(fan_out, it))));
+            }
+            let actions = self.transitions_of(state).flat_map(|transition| transition.send.iter());
+            all.extend(actions.map(|action| (state, Reference::Send(action))));
+        }
+        all
+    }
+
+    /// Whether a caller with `roles` may take some transition for `event`, in some state. True if
+    /// there is no transition, which is no matter of roles.
+    fn may_permit(&self, event: &str, roles: &[String]) -> bool {
+        let permits = |it: &Transition| {
+            it.roles.is_empty() || it.roles.iter().any(|role| roles.contains(role))
+        };
+        let mut transitions = self.transitions_anywhere(event).peekable();
+        transitions.peek().is_none() || transitions.any(permits)
+    }
+
+    /// Returns the transitions of all states for `event`, including those of wildcards.
+    pub fn transitions_anywhere(&self, event: &str) -> impl Iterator<Item = &Transition> {
+        let keys: Vec<u16> = self.keys_for(event).collect();
+        let states = self.tree.states.iter().chain([self.root()]);
+        let handlers = states.flat_map(move |state| {
+            keys.iter().filter_map(|key| state.handler(*key)).collect::<Vec<_>>()
+        });
+        handlers.flat_map(|handler| handler.transitions())
+    }
+}
+
+/// Checks the places at which `definition` names the machine of `other`.
+pub fn check(definition: &Definition, other: &Definition) -> Vec<LinkError> {
+    let mut errors = BTreeSet::new();
+    for (state, reference) in definition.references() {
+        if reference.machine() != other.name() {
+            continue;
+        }
+        let mut link =
+            Link { definition, other, path: key_path(state, &reference), errors: &mut errors };
+        match reference {
+            Reference::Invoke(fan_out, child) => link.check_invoke(fan_out, child),
+            Reference::Send(action) => link.check_send(action),
+        }
+    }
+    errors.into_iter().collect()
+}
+
+/// Reports the places at which `definition` names `machine`, which does not exist.
+pub fn missing(definition: &Definition, machine: &str) -> Vec<LinkError> {
+    let references = definition.references().into_iter().filter(|(_, it)| it.machine() == machine);
+    let errors = references.map(|(state, reference)| LinkError {
+        path: key_path(state, &reference),
+        message: format!("machine {machine:?} does not exist"),
+        hint: "apply it first, or pass both files to one `quorate apply`".to_owned(),
+    });
+    errors.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn key_path(state: &State, reference: &Reference<'_>) -> String {
+    let names = state.path.split('.').filter(|name| !name.is_empty());
+    let path = names.fold(String::new(), |path, name| join(&join(&path, "states"), name));
+    match reference {
+        Reference::Invoke(..) => join(&path, "invoke"),
+        Reference::Send(_) => path,
+    }
+}
+
+struct Link<'a> {
+    definition: &'a Definition,
+    other: &'a Definition,
+    path: String,
+    errors: &'a mut BTreeSet<LinkError>,
+}
+
+impl Link<'_> {
+    fn error(&mut self, message: String, hint: impl Into<String>) {
+        self.errors.insert(LinkError { path: self.path.clone(), message, hint: hint.into() });
+    }
+
+    fn check_invoke(&mut self, fan_out: &FanOut, child: &Child) {
+        let other = self.other;
+        let name = other.name();
+        let context = format!("the context of {name:?}");
+        self.check_fields(fan_out.input.as_deref().unwrap_or_default(), other.context(), &context);
+        if let Some(event) = child.cancel_event.as_deref().filter(|_| self.may_cancel(fan_out)) {
+            let hint = "children get this event when they are cancelled; handle it, name another \
+                        with `cancelEvent`, or set `abandon` to let them run on";
+            self.check_event(event, &[], hint);
+        }
+
+        let mut ends = other.states().filter(|state| other.is_final(*state)).peekable();
+        if ends.peek().is_none() && !fan_out.on_done.is_empty() {
+            let message =
+                format!("machine {name:?} has no final state, so `onDone` is never taken");
+            self.error(message, "a child is done when it enters a final state at the top level");
+        }
+        for state in ends.map(|state| other.node(state)) {
+            let output: &[_] = match &state.result {
+                Some(FinalResult::Error { .. }) => continue,
+                Some(FinalResult::Output(output)) => output,
+                None => &[],
+            };
+            // The parent ignores what it does not declare.
+            let is_declared = |name: &str| field::position(fan_out.output(), name).is_some();
+            let output: Input = output.iter().filter(|it| is_declared(&it.0)).cloned().collect();
+            let what = format!("the `output` that is expected of {name:?} in {:?}", state.path);
+            self.check_fields(&output, fan_out.output(), &what);
+        }
+    }
+
+    /// Whether a definition can end a fan-out while children are running. Operators always can.
+    fn may_cancel(&self, fan_out: &FanOut) -> bool {
+        let definition = self.definition;
+        let is_own = |it: &Transition| fan_out.transitions().any(|own| std::ptr::eq(own, it));
+        let is_related = |state: &_| {
+            definition.is_within(*state, fan_out.state)
+                || definition.is_within(fan_out.state, *state)
+        };
+        let states = definition.states().filter(is_related).map(|state| definition.node(state));
+        // The `onDone` of a leaf waits for all its invocations.
+        let waits = |it: &Transition| {
+            let on_done = &definition.node(fan_out.state).on_done;
+            definition.is_leaf(fan_out.state) && on_done.iter().any(|own| std::ptr::eq(own, it))
+        };
+        let leaves = |it: &Transition| {
+            it.target.is_some_and(|to| it.reenter || !definition.is_within(to, fan_out.state))
+        };
+        let all = states.chain([definition.root()]).flat_map(|it| definition.transitions_of(it));
+        (fan_out.for_each.is_some() && fan_out.fail_fast)
+            || all.filter(|it| !is_own(it) && !waits(it)).any(leaves)
+    }
+
+    fn check_send(&mut self, action: &SendAction) {
+        self.check_event(&action.event, &action.data, "add it to the `on` of one of its states");
+        if let Some(given) = &action.create {
+            let what = format!("the context of {:?}", self.other.name());
+            self.check_fields(given, self.other.context(), &what);
+        }
+    }
+
+    fn check_event(&mut self, event: &str, data: &[(String, Arc<Expression>)], hint: &str) {
+        let other = self.other;
+        let name = other.name();
+        if !other.knows_event(event) {
+            let similar = did_you_mean(event, other.events());
+            let hint =
+                similar.map_or_else(|| hint.to_owned(), |it| format!("did you mean {it:?}?"));
+            return self
+                .error(format!("machine {name:?} does not handle the event {event:?}"), hint);
+        }
+        if !other.may_permit(event, self.definition.send_roles()) {
+            let message = format!("the event {event:?} of machine {name:?} requires a role");
+            self.error(message, "a message has only the roles in `sendRoles`; list one there");
+        }
+        if let Some(payload) = other.keys_for(event).find_map(|key| other.payload(key)) {
+            self.check_fields(data, payload, &format!("the payload of {event:?} in {name:?}"));
+        }
+    }
+
+    /// Checks that expressions supply the `declared` fields, which `what` names in messages.
+    fn check_fields(
+        &mut self,
+        given: &[(String, Arc<Expression>)],
+        declared: &[Field],
+        what: &str,
+    ) {
+        for (name, expression) in given {
+            let Some(field) = field::position(declared, name).map(|index| &declared[index]) else {
+                let similar = did_you_mean(name, declared.iter().map(|it| it.name.as_str()));
+                let hint = similar.map(|it| format!("did you mean {it:?}?"));
+                let hint = hint.unwrap_or_else(|| "declare it there, or remove it here".to_owned());
+                self.error(format!("{what} has no field {name:?}"), hint);
+                continue;
+            };
+            let kind = expression.kind();
+            let is_unset = *kind == Type::Null && field.default.is_some();
+            if !is_unset && !field.kind.accepts(kind) {
+                let (expected, found) = (field.kind.name(), kind.name());
+                let message = format!("{name:?} is {expected} in {what}, but gets {found}");
+                self.error(message, "use the same type in both machines, or convert the value");
+            } else if let Err(error) = expression.check_enums(field) {
+                self.error(
+                    format!("{name:?} in {what}: {}", error.what),
+                    error.hint.unwrap_or_default(),
+                );
+            }
+        }
+        let is_required =
+            |field: &&Field| field.default.is_none() && field.computed_default.is_none();
+        for Field { name, .. } in declared.iter().filter(is_required) {
+            if given.iter().all(|(other, _)| other != name) {
+                let message = format!("{what} requires the field {name:?}");
+                self.error(message, "supply it, or make it optional");
+            }
+        }
+    }
+}

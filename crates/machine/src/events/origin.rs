@@ -1,0 +1,41 @@
+//! What an event records about the other instance that has caused it.
+
+use std::sync::Arc;
+
+use quorate_api::relations::{EventCause, EventCauseKind};
+use serde::{Deserialize, Serialize};
+
+use super::blocks::EventId;
+
+/// Identifies an instance, even after it was deleted and its id was used again.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Address {
+    pub(crate) machine: Arc<str>,
+    pub(crate) id: Arc<str>,
+    /// The event that created it.
+    pub(crate) created: EventId,
+}
+
+/// The revision of an instance with which it has sent a message or invoked a child.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub(crate) kind: EventCauseKind,
+    pub(crate) instance: Address,
+    pub(crate) revision: u64,
+}
+
+impl Origin {
+    /// The `actor` of what the instance proposes.
+    pub(crate) fn actor(&self) -> String {
+        [&*self.instance.machine, &*self.instance.id].join("/")
+    }
+
+    pub(crate) fn describe(&self) -> EventCause {
+        EventCause {
+            kind: self.kind,
+            machine: self.instance.machine.to_string(),
+            id: self.instance.id.to_string(),
+            revision: self.revision,
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Fan-outs: runs the children or the tasks of an invocation, and gives the parent their outcome
+//! (`docs/children.md`, ADR 81).
+//!
+//! ```text
+//!   state entered ──▶ running ───── all items have ended ─────▶ ended: onDone
+//!                        │
+//!                        │ an item fails, or the state is exited
+//!                        ▼
+//!                     stopping ──── all items have ended ─────▶ ended: onError or invoke.stopped
+//! ```
+//!
+//! A fan-out has records of its own, so its parent is written only twice: when it starts, and when
+//! it ends. In between, messages from the [outbox](crate::outbox) update its counts, and
+//! [`FanOutWriter::advance`] then does whatever has become possible, in bounded steps.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `record` | the keys and records |
+//! | `start`, `cancel` | creates items, and cancels them |
+//! | `finish` | tells the parent |
+//! | `query` | reads |
+
+mod cancel;
+mod finish;
+mod query;
+mod record;
+mod start;
+
+use std::ops::Range;
+
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+
+pub(crate) use self::record::FanOuts;
+use self::record::{FanOut, ItemStatus, Phase};
+use crate::error::{ItemError, Reason};
+use crate::events::EventId;
+use crate::instance::Writer;
+use crate::outbox::{FanOutKey, ItemKey, Message, Outcome};
+use crate::task::TaskWriter;
+
+/// The most fan-outs that one message releases, or that are retried in one entry.
+const MAX_FAN_OUTS_PER_STEP: usize = 64;
+
+/// Changes fan-outs in a timer entry, and charges its meter.
+pub(crate) struct FanOutWriter<'a> {
+    pub(crate) fan_outs: &'a mut FanOuts,
+    pub(crate) work: TaskWriter<'a>,
+    pub(crate) entry: &'a Context,
+    pub(crate) meter: &'a Meter,
+}
+
+impl FanOutWriter<'_> {
+    fn instances(&mut self) -> Writer<'_> {
+        self.work.instances(self.entry, self.meter)
+    }
+
+    /// Handles [`Message::Cancel`].
+    pub(crate) fn on_cancel(&mut self, key: FanOutKey) {
+        self.update(key, FanOut::stop);
+    }
+
+    /// Handles [`Message::Continue`].
+    pub(crate) fn on_continue(&mut self, key: FanOutKey) {
+        self.update(key, |fan_out| fan_out.is_scheduled = false);
+    }
+
+    /// Handles [`Message::Ended`].
+    pub(crate) fn on_ended(&mut self, key: ItemKey, outcome: Outcome) {
+        // A fan-out is removed only after all its items have ended, and each reports once.
+        let mut fan_out = self.work.db.indexed_fan_out(key.fan_out, self.meter);
+        let mut item = self.work.db.read_item(key, self.meter);
+        let outcome = outcome.and_then(|output| self.accept_output(&fan_out, output));
+        fan_out.count(&outcome);
+        item.status = ItemStatus::Ended(outcome);
+        self.write_item(key, &mut item);
+        self.write(&mut fan_out);
+    }
+
+    /// Checks the output of a child against what the parent expects. A task has checked its own.
+    fn accept_output(&self, fan_out: &FanOut, output: String) -> Outcome {
+        let declared = self.work.db.definition_of(fan_out).map(|it| it.fan_out(fan_out.id));
+        let Some(declared) = declared.filter(|it| it.work.child().is_some()) else {
+            return Ok(output);
+        };
+        let accepted = declared.accept_output(&output, self.meter);
+        accepted
+            .map_err(|error| ItemError::Output(Reason::invalid_output(declared.done_name(), error)))
+    }
+
+    /// Handles [`Message::Release`], and returns the fan-outs that it has changed.
+    pub(crate) fn on_release(&mut self, owner: EventId, numbers: Range<u64>) -> Vec<FanOutKey> {
+        let mut found =
+            self.work.db.fan_outs_of(owner, &numbers, MAX_FAN_OUTS_PER_STEP + 1, self.meter);
+        if found.len() > MAX_FAN_OUTS_PER_STEP
+            && let Some(next) = found.pop()
+        {
+            let rest = Message::Release { owner, numbers: next.key.number..numbers.end };
+            self.work.db.send(&next.parent.instance.machine, &rest, self.meter);
+        }
+        for fan_out in &mut found {
+            fan_out.stop();
+            fan_out.is_released = true;
+            self.write(fan_out);
+        }
+        found.iter().map(|fan_out| fan_out.key).collect()
+    }
+
+    fn update(&mut self, key: FanOutKey, change: impl FnOnce(&mut FanOut)) {
+        if let Some(mut fan_out) = self.work.db.read_fan_out(key, self.meter) {
+            change(&mut fan_out);
+            self.write(&mut fan_out);
+        }
+    }
+
+    /// Does what a fan-out can do now, as far as the budget goes. It sends itself a message for the
+    /// rest, which so waits behind the other messages of its machine.
+    pub(crate) fn advance(&mut self, key: FanOutKey) {
+        let Some(mut fan_out) = self.work.db.read_fan_out(key, self.meter) else { return };
+        if fan_out.can_start() && !self.meter.is_exhausted() {
+            self.start_items(&mut fan_out);
+        }
+        if fan_out.can_cancel() && !self.meter.is_exhausted() {
+            self.cancel_items(&mut fan_out);
+        }
+        if fan_out.can_finish() && !self.meter.is_exhausted() {
+            self.finish(&mut fan_out);
+        }
+        let is_obsolete = fan_out.phase == Phase::Ended && fan_out.is_released;
+        if is_obsolete && self.remove(&mut fan_out) {
+            return;
+        }
+        let has_work = fan_out.can_start() || fan_out.can_cancel() || fan_out.can_finish();
+        if (has_work || is_obsolete) && !fan_out.is_scheduled {
+            fan_out.is_scheduled = true;
+            self.work.db.send(
+                &fan_out.parent.instance.machine,
+                &Message::Continue(key),
+                self.meter,
+            );
+        }
+        self.write(&mut fan_out);
+    }
+
+    /// Lets the blocked fan-outs whose time has come try again.
+    pub(crate) fn retry_blocked(&mut self) {
+        for key in self.take_due_retries(MAX_FAN_OUTS_PER_STEP) {
+            self.update(key, FanOut::unblock);
+            self.advance(key);
+        }
+    }
+}

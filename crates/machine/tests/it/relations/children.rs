@@ -1,0 +1,254 @@
+use quorate_api::relations::{EventCauseKind, FanOutItemStatus, FanOutStatus};
+use quorate_machine::Limits;
+use serde_json::json;
+
+use super::{CHILD, Machines, parent};
+
+#[test]
+fn a_single_child_gets_an_input_and_returns_an_output() {
+    let chart = r#"
+        context.result = { type = "int", default = 0 }
+        states.Done.type = "final"
+        [states.A.invoke]
+        machine = "child"
+        input.n = "7"
+        output.square.type = "int"
+        onDone = { target = "Done", assign.result = "event.output.square" }
+    "#;
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+    machines.create("parent/p", json!({}));
+    let created = machines.history("child/p.1").remove(0);
+    let cause = created.cause.unwrap();
+    assert_eq!((cause.kind, &*cause.id, cause.revision), (EventCauseKind::Parent, "p", 1));
+    assert_eq!(created.actor.as_deref(), Some("parent/p"));
+    assert!(machines.get("child/p.1").parent.unwrap().waiting);
+
+    machines.propose("child/p.1 finish");
+    assert_eq!(machines.field("parent/p", "result"), 49);
+    assert!(!machines.get("child/p.1").parent.unwrap().waiting);
+}
+
+#[test]
+fn outputs_are_in_the_order_of_the_items() {
+    let chart = r#"
+        context.numbers = { type = "list", items = "int" }
+        context.squares = { type = "list", items = "int", optional = true }
+        states.Done.type = "final"
+        [states.A.invoke]
+        machine = "child"
+        forEach = "ctx.numbers"
+        input.n = "item"
+        output.square.type = "int"
+        onDone = { target = "Done", assign.squares = "event.outputs.map(it, it.square)" }
+    "#;
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+    machines.create("parent/p", json!({ "numbers": [3, 1, 2] }));
+    for index in [2, 0, 1] {
+        assert_eq!(machines.state("parent/p"), "A");
+        machines.propose(&format!("child/p.1.{index} finish"));
+    }
+    assert_eq!(machines.field("parent/p", "squares"), json!([9, 1, 4]));
+
+    machines.create("parent/empty", json!({ "numbers": [] }));
+    assert_eq!(machines.field("parent/empty", "squares"), json!([]));
+}
+
+#[test]
+fn no_more_than_max_concurrency_run_at_once() {
+    let mut machines =
+        Machines::new(&[("child", CHILD), ("parent", &parent("maxConcurrency = 2"))]);
+    machines.create("parent/p", json!({ "n": 5 }));
+    for index in 0..5 {
+        assert_eq!(machines.count("child"), (index + 2).min(5));
+        machines.propose(&format!("child/p.1.{index} finish"));
+    }
+    assert_eq!(machines.state("parent/p"), "Done");
+}
+
+#[test]
+fn the_first_failure_cancels_the_others_and_is_reported_once_they_have_ended() {
+    let mut machines =
+        Machines::new(&[("child", CHILD), ("parent", &parent("maxConcurrency = 2"))]);
+    machines.create("parent/p", json!({ "n": 5 }));
+    machines.propose("child/p.1.0 fail");
+    assert_eq!([machines.state("parent/p"), machines.state("child/p.1.1")], ["A", "Undoing"]);
+    assert_eq!(machines.get("parent/p").fan_outs[0].status, FanOutStatus::Stopping);
+    machines.propose("child/p.1.1 undone");
+    assert_eq!(machines.field("parent/p", "code"), "broken");
+    assert_eq!(machines.count("child"), 2);
+}
+
+#[test]
+fn without_fail_fast_each_outcome_is_reported() {
+    let chart = r#"
+        context.codes = { type = "list", items = "string", optional = true }
+        states.Done.type = "final"
+        [states.A.invoke]
+        machine = "child"
+        forEach = 2
+        failFast = false
+        onDone.target = "Done"
+        onDone.guard = "event.completed == 1 && event.failed == 1"
+        onDone.assign.codes = "event.outcomes.map(it, has(it.error) ? it.error.code : 'ok')"
+    "#;
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+    machines.create("parent/p", json!({}));
+    machines.propose("child/p.1.0 fail");
+    machines.propose("child/p.1.1 finish");
+    assert_eq!(machines.field("parent/p", "codes"), json!(["broken", "ok"]));
+}
+
+#[test]
+fn a_state_is_done_when_all_its_invocations_are() {
+    let chart = r#"
+        states.A.invoke = [{ machine = "child" }, { task = "work" }]
+        states.A.onDone = "Done"
+        states.Done.type = "final"
+    "#;
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+    machines.create("parent/p", json!({}));
+    machines.propose("child/p.1 finish");
+    assert_eq!(machines.state("parent/p"), "A");
+    let task = machines.poll("parent/work").remove(0);
+    machines.report("parent", &task, json!({ "action": "complete" }));
+    assert_eq!(machines.state("parent/p"), "Done");
+}
+
+#[test]
+fn ids_do_not_repeat_after_a_reentry_or_a_deletion() {
+    let mut machines = Machines::family("");
+    machines.propose("child/p.1.0 finish");
+    machines.propose("child/p.1.1 finish");
+    machines.propose("parent/p again");
+    machines.delete("parent/p");
+    machines.create("parent/p", json!({}));
+    assert_eq!(machines.count("child"), 6);
+    assert_eq!(machines.state("parent/p"), "A");
+}
+
+#[test]
+fn a_child_that_rejects_its_cancellation_is_a_finding_until_it_is_abandoned() {
+    let mut machines = Machines::family("");
+    machines.propose("child/p.1.0 finish");
+    machines.propose("child/p.1.1 stick");
+    machines.propose("parent/p stop");
+    machines.wait(600_000);
+    assert!(machines.findings().starts_with("parent/p: its child child/p.1.1 rejects"));
+    assert_eq!(machines.children("parent/p")[1].status, FanOutItemStatus::CancelRejected);
+
+    assert_eq!(machines.abandon("child/p.1.1"), "abandoned");
+    assert_eq!([machines.state("parent/p"), machines.state("child/p.1.1")], ["Stopped", "Stuck"]);
+    assert_eq!(machines.findings(), "");
+    assert!(machines.abandon("parent/p").contains("not a child"));
+}
+
+/// Regression test: the cancellation counted as taken, and the parent waited without a finding.
+#[test]
+fn a_cancellation_that_is_ignored_or_deferred_is_repeated() {
+    for handler in ["ignore", "defer"] {
+        let child =
+            format!("{CHILD}\nstates.Stuck.on.cancel = '{handler}'\nstates.Stuck.on.free = 'A'");
+        let mut machines = Machines::new(&[("child", &child), ("parent", &parent(""))]);
+        machines.create("parent/p", json!({ "n": 1 }));
+        machines.propose("child/p.1.0 stick");
+        machines.propose("parent/p stop");
+        assert!(machines.findings().contains("ignores or defers"), "{}", machines.findings());
+        machines.propose("child/p.1.0 free");
+        machines.wait(60_000);
+        assert_eq!(
+            (machines.state("child/p.1.0"), machines.findings()),
+            ("Undoing".into(), "".into())
+        );
+    }
+}
+
+#[test]
+fn a_failure_without_on_error_is_a_finding() {
+    let chart = "states.A.invoke = { machine = 'child', onDone = 'B' }\nstates.A.on.skip = 'B'\nstates.B.type = 'final'";
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+    machines.create("parent/p", json!({}));
+    machines.propose("child/p.1 fail");
+    assert!(
+        machines.findings().contains("no `onError` applies (broken"),
+        "{}",
+        machines.findings()
+    );
+    machines.propose("parent/p skip");
+    assert_eq!(machines.findings(), "");
+}
+
+#[test]
+fn what_only_fails_at_run_time_fails_the_invocation() {
+    let mut machines = Machines::new(&[("parent", &parent("output.square.type = 'string'"))]);
+    machines.create("parent/missing", json!({}));
+    machines.define("child", 1, CHILD);
+    machines.create("parent/negative", json!({ "n": -1 }));
+    machines.create("parent/mistyped", json!({ "n": 1 }));
+    machines.propose("child/mistyped.3.0 finish");
+    let codes = ["missing", "negative", "mistyped"]
+        .map(|id| machines.field(&format!("parent/{id}"), "code"));
+    assert_eq!(codes, ["machine_not_found", "input_invalid", "output_invalid"]);
+}
+
+#[test]
+fn nesting_is_bounded() {
+    let chart = "states.A.invoke = { machine = 'm', abandon = true, onError = 'B' }\nstates.B = { type = 'final', error = 'deep' }";
+    let mut machines = Machines::new(&[("m", chart)]);
+    machines.create("m/root", json!({}));
+    assert_eq!(machines.state("m/root"), "B");
+    assert_eq!(machines.count("m"), 17);
+}
+
+#[test]
+fn cancelled_tasks_of_a_fan_out_are_waited_for() {
+    let chart = r#"
+        context.completed = { type = "int", default = -1 }
+        states.A.invoke = { task = "work", forEach = "5", maxConcurrency = 2, input.n = "item" }
+        states.A.on.stop = "Stopping"
+        states.Stopped.type = "final"
+        [states.Stopping.on."invoke.stopped"]
+        target = "Stopped"
+        assign.completed = "size(event.tasks.filter(it, it.outcome == 'completed'))"
+    "#;
+    let mut machines = Machines::new(&[("m", chart)]);
+    machines.create("m/p", json!({}));
+    let tasks = machines.poll("m/work");
+    assert_eq!(json!([tasks[0].input, tasks[1].input]), json!([{ "n": 0 }, { "n": 1 }]));
+    machines.propose("m/p stop");
+    for task in &tasks {
+        assert_eq!(machines.state("m/p"), "Stopping");
+        machines.report("m", task, json!({ "action": "complete" }));
+    }
+    assert_eq!(machines.field("m/p", "completed"), 2);
+    assert!(machines.poll("m/work").is_empty());
+}
+
+#[test]
+fn a_large_fan_out_takes_many_bounded_entries() {
+    let child = "states.A.always = 'B'\nstates.B.type = 'final'";
+    let chart = parent("abandon = true").replace("input.n = \"item\"", "");
+    let limits = Limits { max_items_per_step: 100, ..Limits::default() };
+    let mut machines = Machines::with_limits(&[("child", child), ("parent", &chart)], limits);
+    let context = Some(json!({ "n": 3_000 }).to_string());
+    let create =
+        quorate_machine::Command::Create { machine: "parent".into(), id: "p".into(), context };
+    machines.driver.apply(&create);
+    while machines.state("parent/p") == "A" {
+        let before = machines.count("child");
+        machines.driver.wake();
+        assert!(machines.count("child") - before <= 200);
+    }
+    assert_eq!((machines.count("child"), machines.get("parent/p").revision), (3_000, 2));
+}
+
+/// Nobody has proposed `invoke.stopped`, although it can follow a proposal at once.
+#[test]
+fn invoke_stopped_has_no_actor() {
+    let chart = "states.A.invoke.task = 'work'\nstates.A.on.stop = 'B'\nstates.B.on.'invoke.stopped' = 'C'\nstates.C.type = 'final'";
+    let mut machines = Machines::new(&[("m", chart)]);
+    machines.driver.actor = Some("ann".into());
+    machines.create("m/p", json!({}));
+    machines.propose("m/p stop");
+    let actors: Vec<_> = machines.history("m/p").into_iter().map(|it| it.actor).collect();
+    assert_eq!(json!(actors), json!(["ann", "ann", null]));
+}

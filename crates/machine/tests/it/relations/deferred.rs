@@ -1,0 +1,106 @@
+use quorate_machine::{Command, Limits};
+use serde_json::json;
+
+use super::Machines;
+use crate::support::propose;
+
+const ORDER: &str = r#"
+    context.paid = { type = "list", items = "int", default = [] }
+    events.pay.payload.n.type = "int"
+    states.A.on = { pay = "defer", confirm = "Open", drop = "Dropped" }
+    states.Open.on.pay = { guard = "event.n > 0", assign.paid = "ctx.paid + [event.n]", roles = ["bank"] }
+    states.Dropped.type = "final"
+"#;
+
+fn order(limits: Limits) -> Machines {
+    let mut machines = Machines::with_limits(&[("order", ORDER)], limits);
+    machines.create("order/o", json!({}));
+    machines
+}
+
+#[test]
+fn deferred_events_are_offered_in_order_before_later_ones() {
+    let mut machines = order(Limits::default());
+    machines.driver.actor = Some("ann".into());
+    assert_eq!(machines.propose(r#"order/o pay data={"n":1}"#), "A defers pay r1");
+    machines.propose(r#"order/o pay data={"n":2}"#);
+    assert_eq!(machines.get("order/o").deferred.len(), 2);
+
+    machines.driver.actor = None;
+    machines.driver.apply(&propose("order/o confirm"));
+    machines.propose(r#"order/o pay data={"n":3}"#);
+    assert_eq!(machines.field("order/o", "paid"), json!([1, 2, 3]));
+    let first = &machines.history("order/o")[2];
+    assert_eq!((first.actor.as_deref(), first.deferred_ms), (Some("ann"), Some(1_000_000)));
+    assert!(machines.get("order/o").deferred.is_empty());
+}
+
+/// Together they cost more than the budget after which the timers of an instance pause.
+#[test]
+fn expensive_deferred_events_are_not_overtaken() {
+    let chart = ORDER.replace("event.n > 0", "ctx.large.all(it, it >= 0)");
+    let chart = format!("context.large = {{ type = 'list', items = 'int' }}\n{chart}");
+    let mut machines = Machines::new(&[("order", &chart)]);
+    machines.create("order/o", json!({ "large": vec![0; 2_000] }));
+    for n in 0..=32 {
+        if n == 32 {
+            machines.propose("order/o confirm");
+        }
+        machines.propose(&format!(r#"order/o pay data={{"n":{n}}}"#));
+    }
+    assert_eq!(machines.field("order/o", "paid"), json!(Vec::from_iter(0..=32)));
+}
+
+#[test]
+fn roles_data_and_expectations_are_checked_on_arrival() {
+    let mut machines = order(Limits::default());
+    let Command::Propose(mut proposal) = propose(r#"order/o pay data={"n":1}"#) else { panic!() };
+    proposal.roles = Some(vec!["proposer".into()]);
+    assert!(machines.apply(&Command::Propose(proposal)).starts_with("forbidden"));
+    assert!(machines.propose(r#"order/o pay data={"n":"x"}"#).starts_with("payload_invalid"));
+    assert!(machines.propose(r#"order/o pay data={"n":1} rev=7"#).starts_with("conflict"));
+    assert!(machines.get("order/o").deferred.is_empty());
+}
+
+#[test]
+fn an_event_that_is_rejected_later_or_left_over_is_recorded() {
+    for (event, expected) in [("confirm", "confirm pay:guard_failed"), ("drop", "drop pay:final")] {
+        let mut machines = order(Limits::default());
+        machines.propose(r#"order/o pay data={"n":0}"#);
+        machines.propose(&format!("order/o {event}"));
+        assert_eq!(machines.events("order/o"), expected);
+    }
+}
+
+#[test]
+fn a_full_buffer_rejects() {
+    let mut machines = order(Limits { max_deferred_events: 1, ..Limits::default() });
+    machines.propose(r#"order/o pay data={"n":1}"#);
+    assert!(machines.propose(r#"order/o pay data={"n":2}"#).starts_with("limit_reached"));
+}
+
+#[test]
+fn the_sender_of_a_deferred_message_hears_that_its_receiver_was_deleted() {
+    let mut machines = order(Limits::default());
+    let bank =
+        "states.A.on.go.send = { machine = 'order', id = 'id', event = 'pay', data.n = '1' }";
+    machines.define("bank", 1, &format!("sendRoles = ['bank']\n{bank}"));
+    machines.create("bank/o", json!({}));
+    machines.propose("bank/o go");
+    machines.delete("order/o");
+    assert_eq!(machines.events("bank/o"), "go send.rejected:instance_not_found");
+}
+
+/// Regression test: the message kept the roles with which it had arrived.
+#[test]
+fn a_role_is_revoked_for_deferred_messages_too() {
+    let mut machines = order(Limits::default());
+    let bank =
+        "states.A.on.go.send = { machine = 'order', id = 'id', event = 'pay', data.n = '1' }";
+    machines.define("bank", 1, &format!("sendRoles = ['bank']\n{bank}"));
+    machines.create("bank/o", json!({}));
+    machines.propose("bank/o go");
+    machines.define("bank", 2, bank);
+    machines.propose("order/o confirm");
+    assert_eq!(machines.events("bank/o"), "go send.rejected:forbidden");
+}

@@ -1,0 +1,130 @@
+//! What migration, forcing, deletion, import, a restore and the quota do to relations. See
+//! "Operations" in `docs/children.md`.
+
+use quorate_machine::Command;
+use quorate_replica::state_machine::StateMachine;
+use serde_json::json;
+
+use super::{CHILD, Machines, parent};
+use crate::support::propose;
+
+#[test]
+fn a_migration_keeps_the_children_of_the_same_invocation() {
+    let mut machines = Machines::family("");
+    machines.define("parent", 2, &parent("").replace(r#"onDone = "Done""#, r#"onDone = "Failed""#));
+    machines.define("child", 2, CHILD);
+    assert_eq!(machines.migrate("parent"), "1 in version 2, 0 not");
+    assert_eq!(machines.migrate("child"), "2 in version 2, 0 not");
+    machines.propose("child/p.1.0 finish");
+    machines.propose("child/p.1.1 finish");
+    assert_eq!((machines.state("parent/p"), machines.count("child")), ("Failed".into(), 2));
+}
+
+#[test]
+fn a_migration_to_another_invocation_cancels_the_children() {
+    let mut machines = Machines::family("");
+    machines.define("other", 1, CHILD);
+    machines.define("parent", 2, &parent("").replace(r#""child""#, r#""other""#));
+    machines.migrate("parent");
+    assert_eq!([machines.state("child/p.1.0"), machines.state("other/p.2.0")], ["Undoing", "A"]);
+}
+
+/// Regression test: the new field got its default, although every child had a value for it.
+#[test]
+fn a_migration_that_needs_more_output_waits_for_the_running_fan_out() {
+    let mut machines = Machines::family("");
+    machines.define("parent", 2, &parent("output.square = { type = 'int', default = -1 }"));
+    assert!(machines.migrate("parent").contains("1 not; p: the running fan-out of \"child\""));
+    machines.propose("child/p.1.0 finish");
+    machines.propose("child/p.1.1 finish");
+    assert_eq!(machines.migrate("parent"), "1 in version 2, 0 not");
+}
+
+#[test]
+fn a_migration_unblocks_a_failure_that_had_no_on_error() {
+    let chart = |keys| {
+        format!("states.A.invoke = {{ machine = 'child', {keys} = 'B' }}\nstates.B.type = 'final'")
+    };
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", &chart("onDone"))]);
+    machines.create("parent/p", json!({}));
+    machines.propose("child/p.1 fail");
+    machines.define("parent", 2, &chart("onError"));
+    machines.migrate("parent");
+    machines.wait(60_000);
+    assert_eq!(machines.state("parent/p"), "B");
+}
+
+#[test]
+fn forcing_cancels_starts_and_ends_children_like_a_transition() {
+    let mut machines = Machines::family("");
+    machines.propose("parent/p !Done");
+    assert_eq!(machines.state("child/p.1.0"), "Undoing");
+    machines.propose("parent/p !A");
+    machines.propose("child/p.2.0 !Done");
+    machines.propose("child/p.2.1 !Done");
+    assert_eq!(machines.state("parent/p"), "Done");
+}
+
+#[test]
+fn deleting_everything_cancels_the_children_and_frees_all_space() {
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", &parent(""))]);
+    let used = |machines: &Machines| machines.driver.registry.storage().used_bytes;
+    machines.create("parent/warm-up", json!({ "n": 0 }));
+    machines.delete("parent/warm-up");
+    let before = used(&machines);
+
+    machines.create("parent/p", json!({}));
+    machines.delete("parent/p");
+    // The children must still be able to end when even the parent's machine is gone.
+    assert_eq!(machines.apply(&Command::Drop { machine: "parent".into() }), "dropped");
+    for child in ["child/p.2.0", "child/p.2.1"] {
+        assert_eq!(machines.propose(&format!("{child} undone")), "Undoing -undone-> Cancelled r3");
+        machines.delete(child);
+    }
+    machines.define("parent", 1, &parent(""));
+    assert_eq!(used(&machines), before);
+    assert_eq!(machines.driver.registry.wake_at_ms(), None);
+}
+
+#[test]
+fn an_imported_event_starts_children_but_sends_no_message() {
+    let chart = r#"
+        states.A.on.go = { target = "B", send = { machine = "child", id = "'x'", event = "stick", create = true } }
+        states.B.invoke.machine = "child"
+    "#;
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+    machines.apply(&Command::creation("parent".into(), "p".into(), None, None, Some(5)));
+    let Command::Propose(proposal) = propose("parent/p go") else { panic!() };
+    machines.apply(&Command::proposal(proposal, Some(6)));
+    assert!(machines.find("child/x").is_none());
+    assert_eq!(machines.state("child/p.1"), "A");
+}
+
+#[test]
+fn a_restored_snapshot_goes_on_with_what_was_on_its_way() {
+    let mut machines = Machines::family("");
+    machines.propose("child/p.1.0 finish");
+    machines.driver.apply(&propose("child/p.1.1 finish"));
+    let mut snapshot = Vec::new();
+    machines.driver.registry.snapshot(1)(&mut snapshot).unwrap();
+
+    let mut restored = Machines::new(&[]);
+    restored.driver.index = machines.driver.index;
+    restored.driver.registry.restore(&mut &snapshot[..]).unwrap();
+    assert_eq!(restored.state("parent/p"), "A");
+    restored.wait(0);
+    assert_eq!(restored.events("parent/p"), "(done child)");
+}
+
+#[test]
+fn beyond_the_quota_new_children_wait_and_are_a_finding() {
+    let mut machines = Machines::family("maxConcurrency = 1");
+    machines.driver.set_quota(1);
+    machines.propose("child/p.1.0 finish");
+    machines.wait(600_000);
+    assert!(machines.findings().contains("the storage quota"), "{}", machines.findings());
+    machines.driver.set_quota(1 << 30);
+    machines.wait(60_000);
+    machines.propose("child/p.1.1 finish");
+    assert_eq!(machines.state("parent/p"), "Done");
+}

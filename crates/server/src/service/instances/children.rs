@@ -1,0 +1,59 @@
+//! The children of an instance.
+
+use quorate_api::access::Role;
+use quorate_api::relations::{Abandoned, Abandonment, BlockedFanOut, ChildList};
+use quorate_machine::{Command, Reply};
+
+use crate::error::{ApiError, Result};
+use crate::query;
+use crate::service::request::read::{decode_cursor, encode_cursor, page_len};
+use crate::service::{Page, Read, RequestContext, Service};
+
+impl Service {
+    /// Lists the children and tasks that the fan-outs of an instance have started.
+    pub(crate) async fn list_children(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: String,
+        page: Page,
+    ) -> Result<Read<ChildList>> {
+        self.authorize_machine(context, Role::Reader, &machine)?;
+        let (limit, from) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let read =
+            self.scan(context, move |view, _| view.children(&machine, &id, limit, from.as_deref()));
+        Ok(read.await?.map(|list| ChildList { cursor: encode_cursor(list.cursor), ..list }))
+    }
+
+    /// Lets a child run on without its parent, which takes that as the child's failure.
+    pub(crate) async fn abandon(
+        &self,
+        context: &RequestContext,
+        machine: String,
+        id: String,
+    ) -> Result<Abandonment> {
+        self.authorize_machine(context, Role::Operator, &machine)?;
+        let command = Command::Abandon { machine: machine.clone(), id: id.clone() };
+        match self.execute(context.write_options()?, command).await?.map(|it| it.reply) {
+            Ok(Reply::Abandoned) => {
+                let by = context.caller.as_ref().map(|caller| &*caller.name);
+                tracing::warn!(target: "audit", machine, id, by, "a child was abandoned");
+                Ok(Abandonment::Abandoned(Abandoned { machine, id }))
+            }
+            Ok(_) => Err(ApiError::unexpected_reply()),
+            Err(rejection) => Ok(Abandonment::Rejected(rejection)),
+        }
+    }
+
+    /// The blocked fan-outs that the caller may monitor, as far as this node has applied the log.
+    pub(in crate::service) async fn local_blocked_fan_outs(
+        &self,
+        context: &RequestContext,
+    ) -> Result<Vec<BlockedFanOut>> {
+        let permit = self.lookups.acquire(context.client.clone()).await;
+        let view = query::local_view(&self.node).await?;
+        let mut blocked = query::run(permit, move || view.blocked_fan_outs()).await?;
+        blocked.retain(|it| context.may_monitor(&it.machine));
+        Ok(blocked)
+    }
+}

@@ -19,8 +19,8 @@
 //! ```
 //!
 //! `Check` is part of the message with which the simulator must fail, and `Seeds` are known to
-//! cause it. The two `Explore` fields are optional. Hunks are located by their text, so a patch
-//! survives changes to the lines around it.
+//! cause it. `Options`, which are further options of the simulator, and the two `Explore` fields are
+//! optional. Hunks are located by their text, so a patch survives changes to the lines around it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,6 +36,8 @@ pub struct BugPatch {
     pub check: String,
     /// Seeds that caught the bug when they were recorded.
     pub seeds: Vec<u64>,
+    /// Further options of `sweep`, such as `--relations`.
+    pub options: String,
     /// Options of `explore`, and part of the message with which it must fail.
     pub explorer: Option<(String, String)>,
     /// The patched file, relative to the workspace root.
@@ -90,7 +92,16 @@ impl BugPatch {
             hunks.push(hunk);
         }
         ensure!(!hunks.is_empty(), "the diff has no hunks");
-        Ok(BugPatch { name: name.to_owned(), check: field("Check")?, seeds, explorer, file, hunks })
+        let options = field("Options").unwrap_or_default();
+        Ok(BugPatch {
+            name: name.to_owned(),
+            check: field("Check")?,
+            seeds,
+            options,
+            explorer,
+            file,
+            hunks,
+        })
     }
 
     /// Returns `source` with the bug added. Indentation is ignored when lines are compared.

@@ -28,6 +28,9 @@ pub struct RunConfig {
     /// Keep the state on disk, which half of the seeds do anyway
     #[arg(long)]
     pub on_disk: bool,
+    /// Use the workload of parents, children and messages instead of the modelled machines
+    #[arg(long)]
+    pub relations: bool,
     /// Number of initial nodes
     #[arg(long, value_parser = value_parser!(u64).range(1..=5))]
     pub nodes: Option<u64>,
@@ -82,8 +85,8 @@ impl RunConfig {
 
     /// Builds the simulation, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let world =
-            crate::declared::world(self.seed, self.profile(), trace).with_self_test(self.self_test);
+        let build = if self.relations { crate::relations::world } else { crate::declared::world };
+        let world = build(self.seed, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
             Some(only) => world.with_faults(self.seed, only.clone()),
             None => world,
@@ -112,6 +115,9 @@ impl fmt::Display for RunConfig {
         }
         if self.on_disk {
             f.write_str(" --on-disk")?;
+        }
+        if self.relations {
+            f.write_str(" --relations")?;
         }
         let options = [
             ("nodes", self.nodes.map(|nodes| nodes.to_string())),

@@ -139,7 +139,8 @@ fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
 /// changes the run of every seed.
 fn find_seed(binary: &Path, patch: &BugPatch, max_seed: u64) -> anyhow::Result<Option<u64>> {
     let catches = |seed| {
-        fails_with(binary, &format!("sweep --no-corpus --seeds 1 --from {seed}"), &patch.check)
+        let arguments = format!("sweep --no-corpus --seeds 1 --from {seed} {}", patch.options);
+        fails_with(binary, &arguments, &patch.check)
     };
     for seed in &patch.seeds {
         if catches(*seed)? {

@@ -5,11 +5,17 @@ use std::collections::BTreeMap;
 
 use quorate_sim::runner::coverage;
 use quorate_sim::world::Report;
-use quorate_verify::declared;
+use quorate_verify::run_config::RunConfig;
+use quorate_verify::{declared, relations};
 
-/// The counters that must be hit at least once over many runs.
-pub(super) fn expected() -> Vec<&'static str> {
-    coverage::expected().into_iter().chain(declared::COUNTERS).collect()
+/// The counters that must be hit at least once over many runs like `config`.
+pub(super) fn expected(config: &RunConfig) -> Vec<&'static str> {
+    if config.relations {
+        // The runs of the other workload show that the faults are covered.
+        relations::COUNTERS.to_vec()
+    } else {
+        coverage::expected().into_iter().chain(declared::COUNTERS).collect()
+    }
 }
 
 #[derive(Default)]
@@ -30,12 +36,12 @@ impl Coverage {
     }
 
     /// The expected counters that no run has hit.
-    pub(super) fn missing(&self) -> Vec<&'static str> {
-        expected().into_iter().filter(|name| self.runs_with(name) == 0).collect()
+    pub(super) fn missing(&self, config: &RunConfig) -> Vec<&'static str> {
+        expected(config).into_iter().filter(|name| self.runs_with(name) == 0).collect()
     }
 
-    pub(super) fn print(&self) {
-        let expected = expected();
+    pub(super) fn print(&self, config: &RunConfig) {
+        let expected = expected(config);
         let optional =
             self.runs_by_counter.keys().copied().filter(|name| !expected.contains(name)).collect();
         for (heading, names) in [("expected", &expected), ("optional", &optional)] {

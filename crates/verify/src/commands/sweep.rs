@@ -123,7 +123,7 @@ fn conclude(args: &Args, total: &Coverage, elapsed_ms: u64, last_seed: u64) -> E
     let sum = &total.sum;
     print_report(sum);
     if args.coverage {
-        total.print();
+        total.print(&args.config);
     }
     println!(
         "{} runs of at least {} simulated seconds, {} responses per second under faults",
@@ -137,11 +137,11 @@ fn conclude(args: &Args, total: &Coverage, elapsed_ms: u64, last_seed: u64) -> E
         sum.simulated_seconds() * 1000 / elapsed_ms,
         sum.events * 1000 / elapsed_ms
     );
-    let missing = total.missing();
+    let missing = total.missing(&args.config);
     println!(
         "coverage: {} of {} counters never hit {missing:?}",
         missing.len(),
-        coverage::expected().len()
+        coverage::expected(&args.config).len()
     );
     println!("digest of all runs {:016x}", sum.digest);
     if args.require_coverage && !missing.is_empty() {

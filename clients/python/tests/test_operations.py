@@ -69,6 +69,9 @@ def use_instances(client: Client) -> None:
     assert [record["revision"] for record in client.history("q", "a", from_revision=3)] == [3]
     assert [history["id"] for history in client.list_histories("q", state="Done")] == ["a"]
     assert client.with_options(consistency="stale").get("q", "a")["final"]
+    assert list(client.children("q", "a")) == []
+    with pytest.raises(quorate.ConflictError):
+        client.abandon("q", "a")
     assert client.delete("q", "a")["state"] == "Done"
 
     request = f"{client.open_session()['id']}:1"

@@ -69,6 +69,7 @@ class Shop:
 def shop(request: pytest.FixtureRequest, server: Server) -> Iterator[Shop]:
     shop = Shop()
     with server.client() as client:
+        client.apply("shipment", (ROOT / "../../examples/machines/shipment.toml").read_text())
         client.apply("checkout", DEFINITION)
         worker: quorate.Worker | quorate.AsyncWorker
         if request.param == "blocking":
@@ -100,7 +101,13 @@ def events(client: Client, id: str) -> dict[str, Any]:
 def test_an_order_is_reserved_charged_and_shipped(client: Client, shop: Shop) -> None:
     id = order(client, "good")
     reach(client, id, "Shipping")
-    client.propose("checkout", id, "shipped")
+    shipper = client.worker("shipment")
+    shipper.task("dispatch", lambda _: None)
+    with running(shipper):
+        reach(client, id, "Done")
+    assert [child["status"] for child in client.children("checkout", id)] == ["completed"]
+    with pytest.raises(quorate.ConflictError, match="not a child"):
+        client.abandon("checkout", id)
     assert client.get("checkout", id)["context"]["charge_id"] == "charge-of-900"
     assert shop.effects[id] == ["reserve", "charge"]
 

@@ -420,6 +420,24 @@ export class Client {
     }
   }
 
+  /** Yields the children and tasks that an instance has started, with their outcomes. */
+  async *children(
+    machine: MachineRef,
+    id: string,
+    options: ReadOptions = {},
+  ): AsyncGenerator<Schemas["FanOutItem"], void> {
+    const url = path`/v1/machines/${machine}/instances/${id}/children`;
+    for await (const page of this.#api.pages<Schemas["ChildList"]>(url, options)) yield* page.items;
+  }
+
+  /** Lets a child run on without its parent, which takes it as failed. Needs an operator. */
+  async abandon(machine: MachineRef, id: string, options: WriteOptions = {}) {
+    return this.#api.send<Schemas["Abandonment"]>(
+      { method: "POST", path: path`/v1/machines/${machine}/instances/${id}/abandon` },
+      keyed(options),
+    );
+  }
+
   /** Yields the whole history of each matching instance, in order of their ids. */
   async *histories<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,

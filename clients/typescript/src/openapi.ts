@@ -587,6 +587,46 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/machines/{machine}/instances/{id}/abandon": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Abandon a child
+         * @description The child runs on, and its parent takes it as failed with the code `abandoned`.
+         */
+        post: operations["abandon"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/instances/{id}/children": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the children of an instance
+         * @description Lists the children and tasks that its fan-outs have started, with their outcomes.
+         */
+        get: operations["list_children"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/machines/{machine}/instances/{id}/history": {
         parameters: {
             query?: never;
@@ -1178,6 +1218,55 @@ export interface paths {
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
+        /** @description A child for which its parent no longer waits. */
+        Abandoned: {
+            /** @description The id of the child. */
+            id: string;
+            /** @description The machine of the child. */
+            machine: string;
+        };
+        /** @description The response to `POST /v1/machines/{machine}/instances/{id}/abandon`. */
+        Abandonment: components["schemas"]["Abandonment_abandoned"] | components["schemas"]["Abandonment_rejected"];
+        Abandonment_abandoned: {
+            /** @description The id of the child. */
+            id: string;
+            /** @description The machine of the child. */
+            machine: string;
+            /** @enum {string} */
+            outcome: "abandoned";
+        };
+        Abandonment_rejected: {
+            /** @description The events that lead out of the instance's current state. */
+            allowed?: string[] | null;
+            /** @description The machine-readable reason for the rejection. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason for the rejection, with the relevant values. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The log index of the command.
+             */
+            index?: number | null;
+            /** @enum {string} */
+            outcome: "rejected";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision?: number | null;
+            /** @description The instance's state, if the instance exists. */
+            state?: string | null;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term?: number | null;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version?: number | null;
+        };
         /** @description The response to `GET /v1/access`: what the caller may do. */
         Access: {
             /**
@@ -1286,7 +1375,7 @@ export interface components {
             responses: number;
         };
         /** @description One line of a batch response: the response to a request line, or the end line. */
-        BatchResponseLine: components["schemas"]["BatchResponseLine_created"] | components["schemas"]["BatchResponseLine_committed"] | components["schemas"]["BatchResponseLine_ignored"] | components["schemas"]["BatchResponseLine_rejected"] | components["schemas"]["BatchResponseLine_error"] | components["schemas"]["BatchResponseLine_end"];
+        BatchResponseLine: components["schemas"]["BatchResponseLine_created"] | components["schemas"]["BatchResponseLine_committed"] | components["schemas"]["BatchResponseLine_ignored"] | components["schemas"]["BatchResponseLine_deferred"] | components["schemas"]["BatchResponseLine_rejected"] | components["schemas"]["BatchResponseLine_error"] | components["schemas"]["BatchResponseLine_end"];
         BatchResponseLine_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -1362,6 +1451,43 @@ export interface components {
             /**
              * Format: int64
              * @description The definition version that the instance uses: the newest one.
+             */
+            version: number;
+        };
+        BatchResponseLine_deferred: {
+            /** @description Whether the proposal had `create`, and has created the instance. */
+            created?: boolean;
+            /** @description Identifies the instance's last change, for `expect.etag`. */
+            etag: components["schemas"]["Etag"];
+            /** @description The name of the deferred event. */
+            event: string;
+            /**
+             * Format: int64
+             * @description The log index of the proposal.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             */
+            line: number;
+            /** @enum {string} */
+            outcome: "deferred";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision: number;
+            /** @description The instance's state, unchanged. */
+            state: string;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
              */
             version: number;
         };
@@ -1476,6 +1602,17 @@ export interface components {
              * @description The definition version that was used.
              */
             version?: number | null;
+        };
+        /** @description A fan-out that cannot go on. */
+        BlockedFanOut: {
+            /** @description What to do about it. */
+            action: string;
+            /** @description The id of the parent. It may have been deleted since. */
+            id: string;
+            /** @description The machine of the parent. */
+            machine: string;
+            /** @description Why it cannot go on, in one sentence. */
+            problem: string;
         };
         /**
          * @description One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
@@ -1715,6 +1852,13 @@ export interface components {
             /** @description The leases of all cancelled tasks that the worker has not reported yet. */
             leases: components["schemas"]["Lease"][];
         };
+        /** @description The response to `GET /v1/machines/{machine}/instances/{id}/children`. */
+        ChildList: {
+            /** @description The value of `?cursor=` for the next page; absent on the last page. */
+            cursor?: string | null;
+            /** @description The items that have started, sorted by fan-out and by index. */
+            items: components["schemas"]["FanOutItem"][];
+        };
         /** @description A problem that `quorate doctor` would report. */
         ClusterFinding: {
             /** @description The kind of the problem, such as `no_leader`. */
@@ -1737,6 +1881,8 @@ export interface components {
          *     respond.
          */
         ClusterStatus: {
+            /** @description Some of the fan-outs that cannot go on, a few for each machine; absent if none. */
+            blocked_fan_outs?: components["schemas"]["BlockedFanOut"][];
             /**
              * @description The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the
              *     cluster is bootstrapped.
@@ -1910,6 +2056,49 @@ export interface components {
              * @description The definition version that the instance uses: the newest one.
              */
             version: number;
+        };
+        /** @description An event that the current state defers. */
+        Deferred: {
+            /** @description Whether the proposal had `create`, and has created the instance. */
+            created?: boolean;
+            /** @description Identifies the instance's last change, for `expect.etag`. */
+            etag: components["schemas"]["Etag"];
+            /** @description The name of the deferred event. */
+            event: string;
+            /**
+             * Format: int64
+             * @description The log index of the proposal.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision: number;
+            /** @description The instance's state, unchanged. */
+            state: string;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version: number;
+        };
+        /** @description An event that an instance keeps until it comes to a state that handles it. */
+        DeferredEvent: {
+            /** @description Who has proposed it, if that is known. */
+            actor?: string | null;
+            /** @description The name of the event. */
+            event: string;
+            /**
+             * Format: int64
+             * @description When it arrived, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
         };
         /**
          * @description The response to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the
@@ -2183,6 +2372,25 @@ export interface components {
         Etag: string;
         /** @description One event of the feed: a change of an instance or a machine. */
         Event: components["schemas"]["Event_created"] | components["schemas"]["Event_committed"] | components["schemas"]["Event_timed_out"] | components["schemas"]["Event_forced"] | components["schemas"]["Event_migrated"] | components["schemas"]["Event_deleted"] | components["schemas"]["Event_defined"] | components["schemas"]["Event_rejected"];
+        /** @description The change to another instance that has led to a record. */
+        EventCause: {
+            /** @description Its id. */
+            id: string;
+            /** @description How the two instances are related. */
+            kind: components["schemas"]["EventCauseKind"];
+            /** @description The machine of the other instance. */
+            machine: string;
+            /**
+             * Format: int64
+             * @description The revision with which it has sent the message, or invoked the child.
+             */
+            revision: number;
+        };
+        /**
+         * @description How one instance has caused a change to another.
+         * @enum {string}
+         */
+        EventCauseKind: "message" | "parent";
         /** @description Selects events of the feed. An event must match all fields that are set. */
         EventFilter: {
             /** @description Only events of this instance. */
@@ -2195,6 +2403,7 @@ export interface components {
         Event_committed: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2206,6 +2415,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
              *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
@@ -2262,6 +2476,7 @@ export interface components {
         Event_created: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2273,6 +2488,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -2322,6 +2542,7 @@ export interface components {
         Event_defined: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2333,6 +2554,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -2380,6 +2606,7 @@ export interface components {
         Event_deleted: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2391,6 +2618,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The instance's state before the deletion. */
             from?: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -2440,6 +2672,7 @@ export interface components {
         Event_forced: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2451,6 +2684,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The state before the transition. */
             from: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -2502,6 +2740,7 @@ export interface components {
         Event_migrated: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2513,6 +2752,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
             id?: string | null;
             /**
@@ -2562,6 +2806,7 @@ export interface components {
         Event_rejected: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /** @description The reason for the rejection. */
             code: components["schemas"]["RejectionCode"];
             /**
@@ -2575,6 +2820,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -2628,6 +2878,7 @@ export interface components {
         Event_timed_out: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2639,6 +2890,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The state before the transition. */
             from: string;
             /** @description The instance id. Absent if the event is about the machine itself. */
@@ -2827,6 +3083,81 @@ export interface components {
             /** @description `active` if deliveries fail and are retried; otherwise the reason why they have stopped. */
             state: components["schemas"]["WebhookState"];
         };
+        /** @description One run of an `invoke` that has a `machine` or `forEach`, or is part of a list. */
+        FanOut: {
+            /**
+             * Format: int32
+             * @description How many have completed.
+             */
+            completed: number;
+            error?: components["schemas"]["TaskError"] | null;
+            /**
+             * Format: int32
+             * @description How many have failed, or were cancelled.
+             */
+            failed: number;
+            /** @description The machine of the children; absent if the items are tasks. */
+            machine?: string | null;
+            /**
+             * Format: int64
+             * @description Identifies the run. Later ones have greater numbers.
+             */
+            number: number;
+            /** @description Why it cannot go on, in one sentence; absent unless it is blocked. */
+            problem?: string | null;
+            /**
+             * Format: int32
+             * @description How many items have started and not ended.
+             */
+            running: number;
+            /** @description The state that has invoked it. */
+            state: string;
+            /** @description Where it is in its life. */
+            status: components["schemas"]["FanOutStatus"];
+            /** @description The name of the tasks; absent if the items are children. */
+            task?: string | null;
+            /**
+             * Format: int32
+             * @description The number of items.
+             */
+            total: number;
+        };
+        /** @description A child or a task that a fan-out has started. */
+        FanOutItem: {
+            error?: components["schemas"]["TaskError"] | null;
+            /**
+             * Format: int64
+             * @description The `number` of the fan-out.
+             */
+            fan_out: number;
+            /** @description The id of the child or the task; absent if it could not be created. */
+            id?: string | null;
+            /**
+             * Format: int32
+             * @description The position of the item, from 0.
+             */
+            index: number;
+            /** @description The machine of the child; absent for a task. */
+            machine?: string | null;
+            /** @description The declared fields of its output, if it has completed. */
+            output?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description What has become of it. */
+            status: components["schemas"]["FanOutItemStatus"];
+            /** @description The name of the task; absent for a child. */
+            task?: string | null;
+        };
+        /**
+         * @description What has become of an item of a fan-out.
+         * @enum {string}
+         */
+        FanOutItemStatus: "running" | "cancelling" | "cancel_rejected" | "completed" | "failed";
+        /**
+         * @description Where a fan-out is in its life.
+         * @enum {string}
+         */
+        FanOutStatus: "running" | "stopping" | "ended";
         /** @description The response to `GET /v1/cluster/findings`. */
         FindingList: {
             /** @description The problems of the cluster, errors first. Empty if it is healthy. */
@@ -2987,6 +3318,7 @@ export interface components {
         HistoryRecord_committed: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -2998,6 +3330,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /**
              * @description The name of the event. If the proposal named a target state, the event that was chosen
              *     for it. For a task, `(done NAME)`, `(error NAME)` or `invoke.stopped`.
@@ -3048,6 +3385,7 @@ export interface components {
         HistoryRecord_created: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -3059,6 +3397,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /**
              * Format: int64
              * @description The index of the Raft log entry that produced this history record.
@@ -3102,6 +3445,7 @@ export interface components {
         HistoryRecord_defined: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -3113,6 +3457,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /**
              * Format: int64
              * @description The index of the Raft log entry that produced this history record.
@@ -3154,6 +3503,7 @@ export interface components {
         HistoryRecord_deleted: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -3165,6 +3515,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The instance's state before the deletion. */
             from?: string;
             /**
@@ -3208,6 +3563,7 @@ export interface components {
         HistoryRecord_forced: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -3219,6 +3575,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The state before the transition. */
             from: string;
             /**
@@ -3264,6 +3625,7 @@ export interface components {
         HistoryRecord_migrated: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -3275,6 +3637,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /**
              * Format: int64
              * @description The index of the Raft log entry that produced this history record.
@@ -3318,6 +3685,7 @@ export interface components {
         HistoryRecord_rejected: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /** @description The reason for the rejection. */
             code: components["schemas"]["RejectionCode"];
             /**
@@ -3331,6 +3699,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The proposed event. For a timer, `(timeout)` or `(after NAME)`. */
             event?: string | null;
             /**
@@ -3378,6 +3751,7 @@ export interface components {
         HistoryRecord_timed_out: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
             /**
              * @description The instance's context after the change. Absent for rejections and deletions, and if the
              *     machine declares no context.
@@ -3389,6 +3763,11 @@ export interface components {
             data?: {
                 [key: string]: unknown;
             } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
             /** @description The state before the transition. */
             from: string;
             /**
@@ -3507,8 +3886,12 @@ export interface components {
              *     absent without a timer.
              */
             deadline_ms?: number | null;
+            /** @description The deferred events, oldest first; absent if there are none. */
+            deferred?: components["schemas"]["DeferredEvent"][];
             /** @description Identifies the instance's last change, for `expect.etag`. */
             etag: components["schemas"]["Etag"];
+            /** @description The fan-outs that are running or have ended recently, oldest first; absent if there are none. */
+            fan_outs?: components["schemas"]["FanOut"][];
             /** @description Whether the instance has ended: its state is final and at the top level. */
             final: boolean;
             /** @description The instance id. */
@@ -3520,6 +3903,7 @@ export interface components {
             index: number;
             /** @description The machine name. */
             machine: string;
+            parent?: components["schemas"]["Parent"] | null;
             /**
              * Format: int64
              * @description The instance's revision. It starts at 1, and each transition increases it by 1.
@@ -3638,7 +4022,7 @@ export interface components {
             timeout_ms: number;
         };
         /** @description One line of a batch response: the fields of `result`, and the request line to which they belong. */
-        LineResponse: components["schemas"]["LineResponse_created"] | components["schemas"]["LineResponse_committed"] | components["schemas"]["LineResponse_ignored"] | components["schemas"]["LineResponse_rejected"] | components["schemas"]["LineResponse_error"];
+        LineResponse: components["schemas"]["LineResponse_created"] | components["schemas"]["LineResponse_committed"] | components["schemas"]["LineResponse_ignored"] | components["schemas"]["LineResponse_deferred"] | components["schemas"]["LineResponse_rejected"] | components["schemas"]["LineResponse_error"];
         LineResponse_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -3714,6 +4098,43 @@ export interface components {
             /**
              * Format: int64
              * @description The definition version that the instance uses: the newest one.
+             */
+            version: number;
+        };
+        LineResponse_deferred: {
+            /** @description Whether the proposal had `create`, and has created the instance. */
+            created?: boolean;
+            /** @description Identifies the instance's last change, for `expect.etag`. */
+            etag: components["schemas"]["Etag"];
+            /** @description The name of the deferred event. */
+            event: string;
+            /**
+             * Format: int64
+             * @description The log index of the proposal.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The number of the request line, from 1. Blank lines are counted, but get no response.
+             */
+            line: number;
+            /** @enum {string} */
+            outcome: "deferred";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision: number;
+            /** @description The instance's state, unchanged. */
+            state: string;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
              */
             version: number;
         };
@@ -3816,7 +4237,7 @@ export interface components {
             version?: number | null;
         };
         /** @description The response to one line of a batch request. */
-        LineResult: components["schemas"]["LineResult_created"] | components["schemas"]["LineResult_committed"] | components["schemas"]["LineResult_ignored"] | components["schemas"]["LineResult_rejected"] | components["schemas"]["LineResult_error"];
+        LineResult: components["schemas"]["LineResult_created"] | components["schemas"]["LineResult_committed"] | components["schemas"]["LineResult_ignored"] | components["schemas"]["LineResult_deferred"] | components["schemas"]["LineResult_rejected"] | components["schemas"]["LineResult_error"];
         LineResult_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -3882,6 +4303,38 @@ export interface components {
             /**
              * Format: int64
              * @description The definition version that the instance uses: the newest one.
+             */
+            version: number;
+        };
+        LineResult_deferred: {
+            /** @description Whether the proposal had `create`, and has created the instance. */
+            created?: boolean;
+            /** @description Identifies the instance's last change, for `expect.etag`. */
+            etag: components["schemas"]["Etag"];
+            /** @description The name of the deferred event. */
+            event: string;
+            /**
+             * Format: int64
+             * @description The log index of the proposal.
+             */
+            index: number;
+            /** @enum {string} */
+            outcome: "deferred";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision: number;
+            /** @description The instance's state, unchanged. */
+            state: string;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
              */
             version: number;
         };
@@ -4463,9 +4916,10 @@ export interface components {
          * @description The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
          *     transaction.
          *
-         *     A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored` or `Rejected`.
+         *     A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored`, `Deferred` or
+         *     `Rejected`.
          */
-        Outcome: components["schemas"]["Outcome_created"] | components["schemas"]["Outcome_committed"] | components["schemas"]["Outcome_ignored"] | components["schemas"]["Outcome_rejected"];
+        Outcome: components["schemas"]["Outcome_created"] | components["schemas"]["Outcome_committed"] | components["schemas"]["Outcome_ignored"] | components["schemas"]["Outcome_deferred"] | components["schemas"]["Outcome_rejected"];
         Outcome_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -4534,6 +4988,38 @@ export interface components {
              */
             version: number;
         };
+        Outcome_deferred: {
+            /** @description Whether the proposal had `create`, and has created the instance. */
+            created?: boolean;
+            /** @description Identifies the instance's last change, for `expect.etag`. */
+            etag: components["schemas"]["Etag"];
+            /** @description The name of the deferred event. */
+            event: string;
+            /**
+             * Format: int64
+             * @description The log index of the proposal.
+             */
+            index: number;
+            /** @enum {string} */
+            outcome: "deferred";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision: number;
+            /** @description The instance's state, unchanged. */
+            state: string;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version: number;
+        };
         Outcome_ignored: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -4597,6 +5083,25 @@ export interface components {
              * @description The definition version that was used.
              */
             version?: number | null;
+        };
+        /** @description The instance that has invoked this one. */
+        Parent: {
+            /**
+             * Format: int64
+             * @description The `number` of the parent's fan-out.
+             */
+            fan_out: number;
+            /** @description The id of the parent. It may have been deleted since. */
+            id: string;
+            /**
+             * Format: int32
+             * @description The position of the child among the items of that fan-out, from 0.
+             */
+            index: number;
+            /** @description The machine of the parent. */
+            machine: string;
+            /** @description Whether the parent still waits for the child's outcome. */
+            waiting: boolean;
         };
         /** @description The response to a request that redelivers or discards parked events. */
         ParkedChanged: {
@@ -4744,7 +5249,7 @@ export interface components {
          * @description The response to a proposal: the outcome and, with `?explain=true`, a trace of the proposal
          *     through the cluster.
          */
-        ProposalResponse: components["schemas"]["ProposalResponse_created"] | components["schemas"]["ProposalResponse_committed"] | components["schemas"]["ProposalResponse_ignored"] | components["schemas"]["ProposalResponse_rejected"];
+        ProposalResponse: components["schemas"]["ProposalResponse_created"] | components["schemas"]["ProposalResponse_committed"] | components["schemas"]["ProposalResponse_ignored"] | components["schemas"]["ProposalResponse_deferred"] | components["schemas"]["ProposalResponse_rejected"];
         ProposalResponse_committed: {
             /** @description Whether the proposal had `create`, and has created the instance. */
             created?: boolean;
@@ -4820,6 +5325,43 @@ export interface components {
             /**
              * Format: int64
              * @description The definition version that the instance uses: the newest one.
+             */
+            version: number;
+        };
+        ProposalResponse_deferred: {
+            /** @description Whether the proposal had `create`, and has created the instance. */
+            created?: boolean;
+            /** @description Identifies the instance's last change, for `expect.etag`. */
+            etag: components["schemas"]["Etag"];
+            /** @description The name of the deferred event. */
+            event: string;
+            /**
+             * @description A trace of the proposal through the cluster (accepted, appended, committed and so on); only
+             *     with `?explain=true`.
+             */
+            explain?: components["schemas"]["ExplainStep"][] | null;
+            /**
+             * Format: int64
+             * @description The log index of the proposal.
+             */
+            index: number;
+            /** @enum {string} */
+            outcome: "deferred";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision: number;
+            /** @description The instance's state, unchanged. */
+            state: string;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
              */
             version: number;
         };
@@ -5237,7 +5779,10 @@ export interface components {
             /** @description The value of the setting. Secrets are masked. */
             value: string;
         };
-        /** @description A simulation of one instance, which is created now and is alone in its machine. */
+        /**
+         * @description A simulation of one instance, which is created now. The machines that it invokes or sends
+         *     messages to take part with their latest versions, and start without instances.
+         */
         Simulate: {
             /** @description Values of the context that differ from the definition's defaults. */
             context?: {
@@ -5249,6 +5794,8 @@ export interface components {
         /** @description The response to a [`Simulate`] request. */
         Simulated: {
             instance?: components["schemas"]["Instance"] | null;
+            /** @description Its children, and all other instances that have come to exist: at most 100 of each machine. */
+            others?: components["schemas"]["Instance"][];
             /** @description Everything that happened to the instance, oldest first. */
             records: components["schemas"]["HistoryRecord"][];
             /** @description The rejected steps. The simulation goes on after them, but not after a rejected creation. */
@@ -5283,6 +5830,10 @@ export interface components {
             event?: string | null;
             /** @description The name of a task of which one attempt fails. Unless it is running, it is started first. */
             fail?: string | null;
+            /** @description The id of that instance; by default, `simulated`. */
+            id?: string | null;
+            /** @description The machine of the instance that the step acts on; by default, the simulated one. */
+            machine?: string | null;
             /** @description The message of the error in `fail`. */
             message?: string | null;
             /** @description The output of the task in `complete`. */
@@ -7166,6 +7717,11 @@ export interface operations {
     define_machine: {
         parameters: {
             query?: {
+                /**
+                 * @description Machines of which you are about to apply new versions, separated by commas. The definition
+                 *     is not checked against them. Only machines that name each other need this.
+                 */
+                pending?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -7860,6 +8416,150 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    abandon: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+                /** @description The id of the instance. */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The outcome is `abandoned`. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Abandonment"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_children: {
+        parameters: {
+            query?: {
+                /** @description The maximum number of items on the page. */
+                limit?: number;
+                /** @description The `cursor` of the previous page. */
+                cursor?: string;
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+                /** @description The id of the instance. */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description One page of children and tasks. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ChildList"];
                 };
             };
             /** @description An error. */

@@ -61,9 +61,9 @@ export type Accepted<W> = Exclude<W, { outcome: "rejected" }>;
 /** The result of a creation. */
 export type Created<T extends MachineTypes = MachineTypes> = Typed<Schemas["Outcome_created"], T>;
 
-/** The result of a proposal: its `outcome` is `committed` or `ignored`. */
+/** The result of a proposal: its `outcome` is `committed`, `ignored` or `deferred`. */
 export type Proposed<T extends MachineTypes = MachineTypes> = Typed<
-  Schemas["ProposalResponse_committed" | "ProposalResponse_ignored"],
+  Schemas["ProposalResponse_committed" | "ProposalResponse_ignored" | "ProposalResponse_deferred"],
   T
 >;
 

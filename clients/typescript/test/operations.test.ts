@@ -57,6 +57,8 @@ test("machines and instances", async () => {
   assert.equal(simulated.instance?.state, "B");
   assert.equal((await collect(client.history("m", "1", { from: 2 }))).length, 2);
   assert.equal((await collect(client.histories("m", { state: "C" })))[0]?.records.length, 3);
+  assert.deepEqual(await collect(client.children("m", "1")), []);
+  await assert.rejects(client.abandon("m", "1"), { code: "conflict" });
   assert.equal((await client.delete("m", "1")).state, "C");
   assert.equal((await client.delete("m", "2", { force: "test" })).state, "A");
 

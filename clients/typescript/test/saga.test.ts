@@ -10,7 +10,9 @@ import { collect, gate, ROOT, until } from "./support.js";
 
 const server = await startServer();
 const { client } = server;
-const saga = await readFile(`${ROOT}../../examples/machines/checkout.toml`, "utf8");
+const example = (name: string) => readFile(`${ROOT}../../examples/machines/${name}.toml`, "utf8");
+const saga = await example("checkout");
+await client.apply("shipment", await example("shipment"));
 await client.apply(
   "checkout",
   saga.replace('"24h"', '"200ms"').replace('delay = "1s"', 'delay = "20ms"'),
@@ -54,7 +56,14 @@ async function reach(id: string, state: string) {
 test("an order is reserved, charged and shipped", async () => {
   await order("good");
   await reach("good", "Shipping");
-  await client.propose("checkout", "good", "shipped");
+  const shipper = client.worker("shipment");
+  shipper.task("dispatch", () => {});
+  const shipping = shipper.run();
+  await reach("good", "Done");
+  await Promise.all([shipper.stop(), shipping]);
+  const { value: child } = await client.children("checkout", "good").next();
+  assert.equal(child?.status, "completed");
+  await assert.rejects(client.abandon("checkout", "good"), /not a child/);
   const { state, context } = await client.get("checkout", "good");
   assert.equal(state, "Done");
   assert.equal(context.charge_id, "ch-good");

@@ -16,6 +16,33 @@ _From = TypedDict("_From", {"from": str})
 _MaybeFrom = TypedDict("_MaybeFrom", {"from": NotRequired[str]})
 
 
+class Abandoned(TypedDict):
+    """
+    A child for which its parent no longer waits.
+    """
+
+    id: str
+    """
+    The id of the child.
+    """
+    machine: str
+    """
+    The machine of the child.
+    """
+
+
+class AbandonmentAbandoned(TypedDict):
+    id: str
+    """
+    The id of the child.
+    """
+    machine: str
+    """
+    The machine of the child.
+    """
+    outcome: Literal["abandoned"]
+
+
 class Access(TypedDict):
     """
     The response to `GET /v1/access`: what the caller may do.
@@ -86,6 +113,29 @@ AttemptOutcome: TypeAlias = Literal["completed", "failed", "released"]
 """
 How an attempt ended.
 """
+
+
+class BlockedFanOut(TypedDict):
+    """
+    A fan-out that cannot go on.
+    """
+
+    action: str
+    """
+    What to do about it.
+    """
+    id: str
+    """
+    The id of the parent. It may have been deleted since.
+    """
+    machine: str
+    """
+    The machine of the parent.
+    """
+    problem: str
+    """
+    Why it cannot go on, in one sentence.
+    """
 
 
 class Bulk(TypedDict):
@@ -248,6 +298,25 @@ class CreateInstance(TypedDict):
     """
 
 
+class DeferredEvent(TypedDict):
+    """
+    An event that an instance keeps until it comes to a state that handles it.
+    """
+
+    actor: NotRequired[str | None]
+    """
+    Who has proposed it, if that is known.
+    """
+    event: str
+    """
+    The name of the event.
+    """
+    time_ms: int
+    """
+    When it arrived, in milliseconds since the Unix epoch.
+    """
+
+
 class DefinitionError(TypedDict):
     """
     An error or a warning about the source of a definition.
@@ -386,6 +455,10 @@ EdgeStatistics = TypedDict(
     },
 )
 Etag: TypeAlias = str
+EventCauseKind: TypeAlias = Literal["message", "parent"]
+"""
+How one instance has caused a change to another.
+"""
 
 
 class EventFilter(TypedDict):
@@ -517,6 +590,16 @@ class ExplainStepForwarded(TypedDict):
     step: Literal["forwarded"]
 
 
+FanOutItemStatus: TypeAlias = Literal[
+    "running", "cancelling", "cancel_rejected", "completed", "failed"
+]
+"""
+What has become of an item of a fan-out.
+"""
+FanOutStatus: TypeAlias = Literal["running", "stopping", "ended"]
+"""
+Where a fan-out is in its life.
+"""
 FindingSeverity: TypeAlias = Literal["error", "warning"]
 """
 How urgent a problem is, the most urgent first.
@@ -782,6 +865,46 @@ class LineResponseCreated(TypedDict):
     """
 
 
+class LineResponseDeferred(TypedDict):
+    created: NotRequired[bool]
+    """
+    Whether the proposal had `create`, and has created the instance.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    event: str
+    """
+    The name of the deferred event.
+    """
+    index: int
+    """
+    The log index of the proposal.
+    """
+    line: int
+    """
+    The number of the request line, from 1. Blank lines are counted, but get no response.
+    """
+    outcome: Literal["deferred"]
+    revision: int
+    """
+    The instance's revision, unchanged.
+    """
+    state: str
+    """
+    The instance's state, unchanged.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    version: int
+    """
+    The definition version that was used.
+    """
+
+
 class LineResponseIgnored(TypedDict):
     created: NotRequired[bool]
     """
@@ -873,6 +996,42 @@ class LineResultCreated(TypedDict):
     version: int
     """
     The definition version that the instance uses: the newest one.
+    """
+
+
+class LineResultDeferred(TypedDict):
+    created: NotRequired[bool]
+    """
+    Whether the proposal had `create`, and has created the instance.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    event: str
+    """
+    The name of the deferred event.
+    """
+    index: int
+    """
+    The log index of the proposal.
+    """
+    outcome: Literal["deferred"]
+    revision: int
+    """
+    The instance's revision, unchanged.
+    """
+    state: str
+    """
+    The instance's state, unchanged.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    version: int
+    """
+    The definition version that was used.
     """
 
 
@@ -1171,6 +1330,42 @@ class OutcomeCreated(TypedDict):
     """
 
 
+class OutcomeDeferred(TypedDict):
+    created: NotRequired[bool]
+    """
+    Whether the proposal had `create`, and has created the instance.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    event: str
+    """
+    The name of the deferred event.
+    """
+    index: int
+    """
+    The log index of the proposal.
+    """
+    outcome: Literal["deferred"]
+    revision: int
+    """
+    The instance's revision, unchanged.
+    """
+    state: str
+    """
+    The instance's state, unchanged.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    version: int
+    """
+    The definition version that was used.
+    """
+
+
 class OutcomeIgnored(TypedDict):
     created: NotRequired[bool]
     """
@@ -1204,6 +1399,33 @@ class OutcomeIgnored(TypedDict):
     version: int
     """
     The definition version that was used.
+    """
+
+
+class Parent(TypedDict):
+    """
+    The instance that has invoked this one.
+    """
+
+    fan_out: int
+    """
+    The `number` of the parent's fan-out.
+    """
+    id: str
+    """
+    The id of the parent. It may have been deleted since.
+    """
+    index: int
+    """
+    The position of the child among the items of that fan-out, from 0.
+    """
+    machine: str
+    """
+    The machine of the parent.
+    """
+    waiting: bool
+    """
+    Whether the parent still waits for the child's outcome.
     """
 
 
@@ -1602,6 +1824,14 @@ class SimulationStep(TypedDict):
     fail: NotRequired[str | None]
     """
     The name of a task of which one attempt fails. Unless it is running, it is started first.
+    """
+    id: NotRequired[str | None]
+    """
+    The id of that instance; by default, `simulated`.
+    """
+    machine: NotRequired[str | None]
+    """
+    The machine of the instance that the step acts on; by default, the simulated one.
     """
     message: NotRequired[str | None]
     """
@@ -2589,6 +2819,42 @@ class WorkerList(TypedDict):
     """
 
 
+class AbandonmentRejected(TypedDict):
+    allowed: NotRequired[list[str] | None]
+    """
+    The events that lead out of the instance's current state.
+    """
+    code: RejectionCode
+    """
+    The machine-readable reason for the rejection.
+    """
+    detail: str
+    """
+    The human-readable reason for the rejection, with the relevant values.
+    """
+    index: NotRequired[int | None]
+    """
+    The log index of the command.
+    """
+    outcome: Literal["rejected"]
+    revision: NotRequired[int | None]
+    """
+    The instance's revision, unchanged.
+    """
+    state: NotRequired[str | None]
+    """
+    The instance's state, if the instance exists.
+    """
+    term: NotRequired[int | None]
+    """
+    The term of the entry at `index`.
+    """
+    version: NotRequired[int | None]
+    """
+    The definition version that was used.
+    """
+
+
 class AddMember(TypedDict):
     """
     The body of `POST /v1/cluster/members`.
@@ -2701,6 +2967,46 @@ class BatchResponseLineCreated(TypedDict):
     version: int
     """
     The definition version that the instance uses: the newest one.
+    """
+
+
+class BatchResponseLineDeferred(TypedDict):
+    created: NotRequired[bool]
+    """
+    Whether the proposal had `create`, and has created the instance.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    event: str
+    """
+    The name of the deferred event.
+    """
+    index: int
+    """
+    The log index of the proposal.
+    """
+    line: int
+    """
+    The number of the request line, from 1. Blank lines are counted, but get no response.
+    """
+    outcome: Literal["deferred"]
+    revision: int
+    """
+    The instance's revision, unchanged.
+    """
+    state: str
+    """
+    The instance's state, unchanged.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    version: int
+    """
+    The definition version that was used.
     """
 
 
@@ -3062,6 +3368,45 @@ class Created(TypedDict):
     """
 
 
+class Deferred(TypedDict):
+    """
+    An event that the current state defers.
+    """
+
+    created: NotRequired[bool]
+    """
+    Whether the proposal had `create`, and has created the instance.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    event: str
+    """
+    The name of the deferred event.
+    """
+    index: int
+    """
+    The log index of the proposal.
+    """
+    revision: int
+    """
+    The instance's revision, unchanged.
+    """
+    state: str
+    """
+    The instance's state, unchanged.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    version: int
+    """
+    The definition version that was used.
+    """
+
+
 class DefinitionApplied(TypedDict):
     """
     The response to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the
@@ -3224,11 +3569,35 @@ class EndedTask(TypedDict):
     """
 
 
+class EventCause(TypedDict):
+    """
+    The change to another instance that has led to a record.
+    """
+
+    id: str
+    """
+    Its id.
+    """
+    kind: EventCauseKind
+    """
+    How the two instances are related.
+    """
+    machine: str
+    """
+    The machine of the other instance.
+    """
+    revision: int
+    """
+    The revision with which it has sent the message, or invoked the child.
+    """
+
+
 class EventCommitted(_From, Generic[StateT, ContextT]):
     actor: NotRequired[str | None]
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[ContextT]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3237,6 +3606,10 @@ class EventCommitted(_From, Generic[StateT, ContextT]):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     event: str
     """
@@ -3300,6 +3673,7 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[ContextT]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3308,6 +3682,10 @@ class EventCreated(TypedDict, Generic[StateT, ContextT]):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     id: str
     """
@@ -3366,6 +3744,7 @@ class EventDefined(TypedDict):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[dict[str, Any]]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3374,6 +3753,10 @@ class EventDefined(TypedDict):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     id: NotRequired[str | None]
     """
@@ -3428,6 +3811,7 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[ContextT]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3436,6 +3820,10 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     id: NotRequired[str | None]
     """
@@ -3490,6 +3878,7 @@ class EventForced(_From, Generic[StateT, ContextT]):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[ContextT]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3498,6 +3887,10 @@ class EventForced(_From, Generic[StateT, ContextT]):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     id: str
     """
@@ -3556,6 +3949,7 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[ContextT]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3564,6 +3958,10 @@ class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     id: str
     """
@@ -3622,6 +4020,7 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     code: RejectionCode
     """
     The reason for the rejection.
@@ -3634,6 +4033,10 @@ class EventRejected(TypedDict, Generic[StateT, ContextT]):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     event: NotRequired[str | None]
     """
@@ -3700,6 +4103,7 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[ContextT]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3708,6 +4112,10 @@ class EventTimedOut(_From, Generic[StateT, ContextT]):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     id: str
     """
@@ -3798,6 +4206,90 @@ class FailingWebhook(TypedDict):
     """
 
 
+class FanOut(TypedDict):
+    """
+    One run of an `invoke` that has a `machine` or `forEach`, or is part of a list.
+    """
+
+    completed: int
+    """
+    How many have completed.
+    """
+    error: NotRequired[TaskError | None]
+    failed: int
+    """
+    How many have failed, or were cancelled.
+    """
+    machine: NotRequired[str | None]
+    """
+    The machine of the children; absent if the items are tasks.
+    """
+    number: int
+    """
+    Identifies the run. Later ones have greater numbers.
+    """
+    problem: NotRequired[str | None]
+    """
+    Why it cannot go on, in one sentence; absent unless it is blocked.
+    """
+    running: int
+    """
+    How many items have started and not ended.
+    """
+    state: str
+    """
+    The state that has invoked it.
+    """
+    status: FanOutStatus
+    """
+    Where it is in its life.
+    """
+    task: NotRequired[str | None]
+    """
+    The name of the tasks; absent if the items are children.
+    """
+    total: int
+    """
+    The number of items.
+    """
+
+
+class FanOutItem(TypedDict):
+    """
+    A child or a task that a fan-out has started.
+    """
+
+    error: NotRequired[TaskError | None]
+    fan_out: int
+    """
+    The `number` of the fan-out.
+    """
+    id: NotRequired[str | None]
+    """
+    The id of the child or the task; absent if it could not be created.
+    """
+    index: int
+    """
+    The position of the item, from 0.
+    """
+    machine: NotRequired[str | None]
+    """
+    The machine of the child; absent for a task.
+    """
+    output: NotRequired[dict[str, Any]]
+    """
+    The declared fields of its output, if it has completed.
+    """
+    status: FanOutItemStatus
+    """
+    What has become of it.
+    """
+    task: NotRequired[str | None]
+    """
+    The name of the task; absent for a child.
+    """
+
+
 class FindingList(TypedDict):
     """
     The response to `GET /v1/cluster/findings`.
@@ -3854,8 +4346,10 @@ HistoryRecordCommitted = TypedDict(
     "HistoryRecordCommitted",
     {
         "actor": NotRequired[str | None],
+        "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
         "data": NotRequired[dict[str, Any]],
+        "deferred_ms": NotRequired[int | None],
         "event": str,
         "from": str,
         "index": int,
@@ -3878,6 +4372,7 @@ class HistoryRecordCreated(TypedDict):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[dict[str, Any]]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3886,6 +4381,10 @@ class HistoryRecordCreated(TypedDict):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     index: int
     """
@@ -3932,6 +4431,7 @@ class HistoryRecordDefined(TypedDict):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[dict[str, Any]]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -3940,6 +4440,10 @@ class HistoryRecordDefined(TypedDict):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     index: int
     """
@@ -3981,8 +4485,10 @@ HistoryRecordDeleted = TypedDict(
     "HistoryRecordDeleted",
     {
         "actor": NotRequired[str | None],
+        "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
         "data": NotRequired[dict[str, Any]],
+        "deferred_ms": NotRequired[int | None],
         "from": NotRequired[str],
         "index": int,
         "original_time_ms": NotRequired[int | None],
@@ -4000,8 +4506,10 @@ HistoryRecordForced = TypedDict(
     "HistoryRecordForced",
     {
         "actor": NotRequired[str | None],
+        "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
         "data": NotRequired[dict[str, Any]],
+        "deferred_ms": NotRequired[int | None],
         "from": str,
         "index": int,
         "original_time_ms": NotRequired[int | None],
@@ -4023,6 +4531,7 @@ class HistoryRecordMigrated(TypedDict):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     context: NotRequired[dict[str, Any]]
     """
     The instance's context after the change. Absent for rejections and deletions, and if the
@@ -4031,6 +4540,10 @@ class HistoryRecordMigrated(TypedDict):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     index: int
     """
@@ -4077,6 +4590,7 @@ class HistoryRecordRejected(TypedDict):
     """
     The caller, if the request named one.
     """
+    cause: NotRequired[EventCause | None]
     code: RejectionCode
     """
     The reason for the rejection.
@@ -4089,6 +4603,10 @@ class HistoryRecordRejected(TypedDict):
     data: NotRequired[dict[str, Any]]
     """
     The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
     """
     event: NotRequired[str | None]
     """
@@ -4142,8 +4660,10 @@ HistoryRecordTimedOut = TypedDict(
     "HistoryRecordTimedOut",
     {
         "actor": NotRequired[str | None],
+        "cause": NotRequired[EventCause | None],
         "context": NotRequired[dict[str, Any]],
         "data": NotRequired[dict[str, Any]],
+        "deferred_ms": NotRequired[int | None],
         "from": str,
         "index": int,
         "original_time_ms": NotRequired[int | None],
@@ -4756,6 +5276,47 @@ class ProposalResponseCreated(TypedDict):
     """
 
 
+class ProposalResponseDeferred(TypedDict):
+    created: NotRequired[bool]
+    """
+    Whether the proposal had `create`, and has created the instance.
+    """
+    etag: Etag
+    """
+    Identifies the instance's last change, for `expect.etag`.
+    """
+    event: str
+    """
+    The name of the deferred event.
+    """
+    explain: NotRequired[list[ExplainStep] | None]
+    """
+    A trace of the proposal through the cluster (accepted, appended, committed and so on); only
+    with `?explain=true`.
+    """
+    index: int
+    """
+    The log index of the proposal.
+    """
+    outcome: Literal["deferred"]
+    revision: int
+    """
+    The instance's revision, unchanged.
+    """
+    state: str
+    """
+    The instance's state, unchanged.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    version: int
+    """
+    The definition version that was used.
+    """
+
+
 class ProposalResponseIgnored(TypedDict):
     created: NotRequired[bool]
     """
@@ -5055,7 +5616,8 @@ SetWebhook = TypedDict(
 
 class Simulate(TypedDict):
     """
-    A simulation of one instance, which is created now and is alone in its machine.
+    A simulation of one instance, which is created now. The machines that it invokes or sends
+    messages to take part with their latest versions, and start without instances.
     """
 
     context: NotRequired[dict[str, Any]]
@@ -5288,6 +5850,12 @@ class WebhookList(TypedDict):
     """
 
 
+Abandonment: TypeAlias = AbandonmentAbandoned | AbandonmentRejected
+"""
+The response to `POST /v1/machines/{machine}/instances/{id}/abandon`.
+"""
+
+
 class BatchEnd(TypedDict):
     """
     The last line of a batch response. A response without it was cut, and the lines without a
@@ -5373,6 +5941,21 @@ class BulkOutcomeProcessed(TypedDict):
     """
 
 
+class ChildList(TypedDict):
+    """
+    The response to `GET /v1/machines/{machine}/instances/{id}/children`.
+    """
+
+    cursor: NotRequired[str | None]
+    """
+    The value of `?cursor=` for the next page; absent on the last page.
+    """
+    items: list[FanOutItem]
+    """
+    The items that have started, sorted by fan-out and by index.
+    """
+
+
 DeletionDeleted: TypeAlias = DeletionDeletedDeleted | DeletionDeletedRejected
 """
 The response to a deletion.
@@ -5449,9 +6032,17 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     The time at which the first of the `timers` expires, in milliseconds since the Unix epoch;
     absent without a timer.
     """
+    deferred: NotRequired[list[DeferredEvent]]
+    """
+    The deferred events, oldest first; absent if there are none.
+    """
     etag: Etag
     """
     Identifies the instance's last change, for `expect.etag`.
+    """
+    fan_outs: NotRequired[list[FanOut]]
+    """
+    The fan-outs that are running or have ended recently, oldest first; absent if there are none.
     """
     final: bool
     """
@@ -5469,6 +6060,7 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     """
     The machine name.
     """
+    parent: NotRequired[Parent | None]
     revision: int
     """
     The instance's revision. It starts at 1, and each transition increases it by 1.
@@ -5500,6 +6092,7 @@ LineResponse: TypeAlias = (
     LineResponseCreated
     | LineResponseCommitted
     | LineResponseIgnored
+    | LineResponseDeferred
     | LineResponseRejected
     | LineResponseError
 )
@@ -5510,6 +6103,7 @@ LineResult: TypeAlias = (
     LineResultCreated
     | LineResultCommitted
     | LineResultIgnored
+    | LineResultDeferred
     | LineResultRejected
     | LineResultError
 )
@@ -5696,12 +6290,15 @@ class MigrationBatch(TypedDict):
     """
 
 
-Outcome: TypeAlias = OutcomeCreated | OutcomeCommitted | OutcomeIgnored | OutcomeRejected
+Outcome: TypeAlias = (
+    OutcomeCreated | OutcomeCommitted | OutcomeIgnored | OutcomeDeferred | OutcomeRejected
+)
 """
 The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
 transaction.
 
-A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored` or `Rejected`.
+A creation is `Created` or `Rejected`. A proposal is `Committed`, `Ignored`, `Deferred` or
+`Rejected`.
 """
 
 
@@ -5771,6 +6368,7 @@ ProposalResponse: TypeAlias = (
     ProposalResponseCreated
     | ProposalResponseCommitted
     | ProposalResponseIgnored
+    | ProposalResponseDeferred
     | ProposalResponseRejected
 )
 """
@@ -5837,6 +6435,10 @@ class Simulated(TypedDict):
     """
 
     instance: NotRequired[Instance | None]
+    others: NotRequired[list[Instance]]
+    """
+    Its children, and all other instances that have come to exist: at most 100 of each machine.
+    """
     records: list[HistoryRecord]
     """
     Everything that happened to the instance, oldest first.
@@ -5885,6 +6487,7 @@ BatchResponseLine: TypeAlias = (
     BatchResponseLineCreated
     | BatchResponseLineCommitted
     | BatchResponseLineIgnored
+    | BatchResponseLineDeferred
     | BatchResponseLineRejected
     | BatchResponseLineError
     | BatchResponseLineEnd
@@ -5904,6 +6507,10 @@ class ClusterStatus(TypedDict):
     respond.
     """
 
+    blocked_fan_outs: NotRequired[list[BlockedFanOut]]
+    """
+    Some of the fan-outs that cannot go on, a few for each machine; absent if none.
+    """
     cluster: NotRequired[str | None]
     """
     The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the

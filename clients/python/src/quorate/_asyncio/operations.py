@@ -46,6 +46,10 @@ _FIRST_POLL, _MAX_POLL = 0.8, 20.0
 _BACKUP_WAIT = 600.0
 _JSON = {"Content-Type": "application/json"}
 
+Proposed = (
+    types.ProposalResponseCommitted | types.ProposalResponseIgnored | types.ProposalResponseDeferred
+)
+
 
 class AsyncOperations:
     """The methods of a client that map to requests."""
@@ -105,7 +109,7 @@ class AsyncOperations:
         force: str | None = None,
         original_time_ms: int | None = None,
         explain: bool = False,
-    ) -> types.ProposalResponseCommitted | types.ProposalResponseIgnored:
+    ) -> Proposed:
         """Proposes an event to an instance, and returns once a quorum has it on disk.
 
         Args:
@@ -140,11 +144,9 @@ class AsyncOperations:
         )
         route = _machine(machine, "instances", id, "proposals")
         result = await self._write("POST", route, body, key, explain=explain or None)
-        return cast("types.ProposalResponseCommitted | types.ProposalResponseIgnored", result)
+        return cast(Proposed, result)
 
-    async def propose_signed(
-        self, text: bytes, signature: bytes
-    ) -> types.ProposalResponseCommitted | types.ProposalResponseIgnored:
+    async def propose_signed(self, text: bytes, signature: bytes) -> Proposed:
         """Sends a signed proposal: its JSON text, and the Ed25519 signature of these bytes.
 
         "Signed proposals" in docs/http.md describes the text. Raises like `propose`.
@@ -155,7 +157,7 @@ class AsyncOperations:
         route = _machine(fields["machine"], "instances", fields["id"], "proposals")
         headers = {**self._headers, **_JSON, "Quorate-Signature": signature.hex()}
         result = await self._json(Request("POST", route, body=text, headers=headers))
-        return cast("types.ProposalResponseCommitted | types.ProposalResponseIgnored", result)
+        return cast(Proposed, result)
 
     async def propose_all(
         self, lines: Iterable[types.Mutation], *, check: bool = True
@@ -282,6 +284,21 @@ class AsyncOperations:
             "records",
             cursor="next",
         )
+
+    def children(self, machine: AnyMachine, id: str) -> AsyncIterator[types.FanOutItem]:
+        """Yields the children and tasks that an instance has started, with their outcomes."""
+        return self._pages(_machine(machine, "instances", id, "children"), "items")
+
+    async def abandon(
+        self, machine: AnyMachine, id: str, *, key: str | None = None
+    ) -> types.AbandonmentAbandoned:
+        """Lets a child run on without its parent, which takes it as failed. Needs an operator.
+
+        Raises:
+            ConflictError: The instance has no parent.
+        """
+        result = await self._write("POST", _machine(machine, "instances", id, "abandon"), None, key)
+        return cast(types.AbandonmentAbandoned, result)
 
     def list_histories(
         self,

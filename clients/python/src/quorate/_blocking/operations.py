@@ -47,6 +47,10 @@ _FIRST_POLL, _MAX_POLL = 0.8, 20.0
 _BACKUP_WAIT = 600.0
 _JSON = {"Content-Type": "application/json"}
 
+Proposed = (
+    types.ProposalResponseCommitted | types.ProposalResponseIgnored | types.ProposalResponseDeferred
+)
+
 
 class Operations:
     """The methods of a client that map to requests."""
@@ -106,7 +110,7 @@ class Operations:
         force: str | None = None,
         original_time_ms: int | None = None,
         explain: bool = False,
-    ) -> types.ProposalResponseCommitted | types.ProposalResponseIgnored:
+    ) -> Proposed:
         """Proposes an event to an instance, and returns once a quorum has it on disk.
 
         Args:
@@ -141,11 +145,9 @@ class Operations:
         )
         route = _machine(machine, "instances", id, "proposals")
         result = self._write("POST", route, body, key, explain=explain or None)
-        return cast("types.ProposalResponseCommitted | types.ProposalResponseIgnored", result)
+        return cast(Proposed, result)
 
-    def propose_signed(
-        self, text: bytes, signature: bytes
-    ) -> types.ProposalResponseCommitted | types.ProposalResponseIgnored:
+    def propose_signed(self, text: bytes, signature: bytes) -> Proposed:
         """Sends a signed proposal: its JSON text, and the Ed25519 signature of these bytes.
 
         "Signed proposals" in docs/http.md describes the text. Raises like `propose`.
@@ -156,7 +158,7 @@ class Operations:
         route = _machine(fields["machine"], "instances", fields["id"], "proposals")
         headers = {**self._headers, **_JSON, "Quorate-Signature": signature.hex()}
         result = self._json(Request("POST", route, body=text, headers=headers))
-        return cast("types.ProposalResponseCommitted | types.ProposalResponseIgnored", result)
+        return cast(Proposed, result)
 
     def propose_all(
         self, lines: Iterable[types.Mutation], *, check: bool = True
@@ -281,6 +283,21 @@ class Operations:
             "records",
             cursor="next",
         )
+
+    def children(self, machine: AnyMachine, id: str) -> Iterator[types.FanOutItem]:
+        """Yields the children and tasks that an instance has started, with their outcomes."""
+        return self._pages(_machine(machine, "instances", id, "children"), "items")
+
+    def abandon(
+        self, machine: AnyMachine, id: str, *, key: str | None = None
+    ) -> types.AbandonmentAbandoned:
+        """Lets a child run on without its parent, which takes it as failed. Needs an operator.
+
+        Raises:
+            ConflictError: The instance has no parent.
+        """
+        result = self._write("POST", _machine(machine, "instances", id, "abandon"), None, key)
+        return cast(types.AbandonmentAbandoned, result)
 
     def list_histories(
         self,

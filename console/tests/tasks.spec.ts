@@ -142,10 +142,12 @@ test("an operator pauses and limits a queue, and is told what forcing starts", a
 
 test("the simulator completes, fails and cancels tasks", async ({ page, cluster }) => {
   const { client } = cluster;
-  await client.apply(
-    "checkout",
-    await readFile(join(ROOT, "examples/machines/checkout.toml"), "utf8"),
-  );
+  for (const machine of ["shipment", "checkout"]) {
+    await client.apply(
+      machine,
+      await readFile(join(ROOT, `examples/machines/${machine}.toml`), "utf8"),
+    );
+  }
   await client.create("checkout", { context: { card: "visa", cents: 1, skus: [] } });
   const state = page.getByTestId("state");
   const charge = page.getByRole("article", { name: "Task charge" });

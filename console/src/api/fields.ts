@@ -39,7 +39,8 @@ export function eventNames(definition: JsonObject): string[] {
     ...Object.keys(state.on ?? {}),
     ...Object.values((state.states ?? {}) as Record<string, JsonObject>).flatMap(within),
   ];
-  return [...new Set(within(definition))].filter((name) => name !== "invoke.stopped").sort();
+  const builtIn = ["invoke.stopped", "send.rejected"];
+  return [...new Set(within(definition))].filter((name) => !builtIn.includes(name)).sort();
 }
 
 export const isRequired = (field: Field) =>

@@ -16,7 +16,7 @@ export interface State {
   /** The path of the child that is entered first. */
   initial?: string;
   description?: string;
-  /** The name of the task that it invokes. */
+  /** The name of the task that it invokes. With several invocations, or children, all their names. */
   task?: string;
 }
 
@@ -62,13 +62,23 @@ interface RawTimer {
   transitions: Many<RawTransition>;
 }
 
+interface RawInvocation {
+  task?: string;
+  machine?: string;
+  onDone?: Many<RawTransition>;
+  onError?: Many<RawTransition>;
+}
+
+const invocationsOf = (state: RawState) => [state.invoke ?? []].flat();
+const workOf = ({ task, machine }: RawInvocation) => task ?? machine;
+
 interface RawState {
   type?: string;
   description?: string;
   initial?: string;
   states?: Record<string, RawState>;
-  on?: Record<string, Many<RawTransition> | "ignore">;
-  invoke?: { task: string; onDone?: Many<RawTransition>; onError?: Many<RawTransition> };
+  on?: Record<string, Many<RawTransition> | "ignore" | "defer">;
+  invoke?: Many<RawInvocation>;
   always?: Many<RawTransition>;
   onDone?: Many<RawTransition>;
   after?: Record<string, Many<RawTransition> | RawTimer>;
@@ -98,17 +108,17 @@ export function toChart(definition: object): Chart {
         final: child.type === "final",
         initial: child.initial && `${childPath}.${child.initial}`,
         description: child.description,
-        task: child.invoke?.task,
+        task: invocationsOf(child).map(workOf).join(", ") || undefined,
       });
       read(child, childPath);
     }
     for (const [event, handler] of Object.entries(raw.on ?? {})) {
-      if (handler !== "ignore") add(handler, event === STOPPED ? "task" : "event", event);
+      if (typeof handler !== "string") add(handler, event === STOPPED ? "task" : "event", event);
     }
-    if (raw.invoke) {
-      const { task, onDone, onError } = raw.invoke;
-      add(onDone, "task", `(done ${task})`, `done ${task}`);
-      add(onError, "task", `(error ${task})`, `error ${task}`);
+    for (const invocation of invocationsOf(raw)) {
+      const work = workOf(invocation);
+      add(invocation.onDone, "task", `(done ${work})`, `done ${work}`);
+      add(invocation.onError, "task", `(error ${work})`, `error ${work}`);
     }
     for (const [key, timer] of Object.entries(raw.after ?? {})) {
       if (timer && "transitions" in timer) {

@@ -72,8 +72,17 @@ function Attention({ machines }: { machines: string[] }) {
     refetchInterval: (REFRESH_MS * limit) / SEARCHED_MACHINES,
     placeholderData: keepPreviousData,
   });
+  const blocked = useQuery({
+    queryKey: ["blocked"],
+    queryFn: ({ signal }) => blockedParents(client, signal),
+    refetchInterval: 2 * REFRESH_MS,
+  });
   // Failed tasks do not wait for the search, which is slow and fails if any one machine does.
-  const known = queues.data && [...queueProblems(queues.data), ...(stuck.data ?? [])];
+  const known = queues.data && [
+    ...queueProblems(queues.data),
+    ...(blocked.data ?? []),
+    ...(stuck.data ?? []),
+  ];
   const data = stuck.data || known?.length ? known : undefined;
   const error = queues.error ?? (data ? null : stuck.error);
   return (
@@ -142,6 +151,17 @@ function queueProblems({ queues, time_ms }: Schemas["TaskQueueList"]): Problem[]
     }
   }
   return [...failed, ...others];
+}
+
+/** The instances that cannot go on with their children. Each is listed once. */
+async function blockedParents(client: Client, signal: AbortSignal): Promise<Problem[]> {
+  const { blocked_fan_outs = [] } = await client.cluster.status({ signal, timeoutMs: 2000 });
+  const problems = new Map<string, Problem>();
+  for (const { machine, id, problem } of blocked_fan_outs) {
+    const [subject, to] = [`${machine}/${id}`, routes.instance(machine, id)];
+    problems.set(subject, { kind: "blocked", tone: "danger", subject, detail: problem, to });
+  }
+  return [...problems.values()];
 }
 
 /** The states that the map of a machine marks as stuck. */

@@ -11,6 +11,7 @@ import { Badge, Card } from "../components/parts";
 import { Values } from "../components/Values";
 import { formatDuration } from "../format";
 import { Diagram } from "../map";
+import { Progress } from "./instance/Relations";
 import { pathOf, Timeline } from "./instance/Timeline";
 import { SimulatedTask } from "./tasks/SimulatedTask";
 import { TaskDetails } from "./tasks/TaskDetails";
@@ -42,7 +43,8 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
   const steps = run?.script.steps ?? [];
   const replay = (steps: Script["steps"]) => run && simulate.mutate({ ...run.script, steps });
   const rejection = run?.result.rejections.find(({ step }) => (step ?? -1) === steps.length - 1);
-  const deadlines = (instance?.timers ?? []).map(({ deadline_ms }) => deadline_ms);
+  const timers = [instance, ...(run?.result.others ?? [])].flatMap((it) => it?.timers ?? []);
+  const deadlines = timers.map(({ deadline_ms }) => deadline_ms);
   const untilTimer = Math.max(0, Math.min(...deadlines) - (run?.result.time_ms ?? 0));
 
   return (
@@ -137,6 +139,22 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
             ))}
           </Card>
         )}
+        {instance?.fan_outs && (
+          <Card title="Children">
+            {instance.fan_outs.map((fanOut) => (
+              <Progress key={fanOut.number} fanOut={fanOut} />
+            ))}
+          </Card>
+        )}
+        {run?.result.others?.map((other) => (
+          <OtherInstance
+            key={`${other.machine}/${other.id}`}
+            instance={other}
+            now={run.result.time_ms}
+            isPending={simulate.isPending}
+            onStep={(step) => replay([...steps, { ...step, machine: other.machine, id: other.id }])}
+          />
+        ))}
         {run && instance && (
           <Card title="Timeline">
             <Timeline instance={instance} records={run.result.records} now={run.result.time_ms} />
@@ -159,5 +177,38 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
         )}
       </div>
     </div>
+  );
+}
+
+/** A child of the simulated instance, or a receiver of its messages. */
+function OtherInstance(props: {
+  instance: Schemas["Instance"];
+  now: number;
+  isPending: boolean;
+  onStep: (step: Schemas["SimulationStep"]) => void;
+}) {
+  const { instance, now, isPending, onStep } = props;
+  const definition = useDefinition(instance.machine, instance.version).data?.definition;
+  return (
+    <Card
+      title={`${instance.machine}/${instance.id}`}
+      actions={<Badge tone={instance.final ? undefined : "accent"}>{instance.state}</Badge>}
+    >
+      {definition && instance.allowed.length > 0 && (
+        <EventForm
+          definition={definition}
+          allowed={instance.allowed}
+          verb="Send"
+          isPending={isPending}
+          onSubmit={onStep}
+        />
+      )}
+      {definition &&
+        instance.tasks?.map((task) => (
+          <TaskDetails key={task.id} task={task} now={now}>
+            <SimulatedTask {...{ task, definition, isPending, onStep }} />
+          </TaskDetails>
+        ))}
+    </Card>
   );
 }

@@ -26,6 +26,7 @@ import { Diagram } from "../../map";
 import { routes } from "../../routes";
 import { Explanation } from "./Explanation";
 import { InstanceTasks } from "./InstanceTasks";
+import { Relations } from "./Relations";
 import { pathOf, Timeline } from "./Timeline";
 
 type Current = Schemas["Instance"];
@@ -97,6 +98,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
             <div className="columns">
               <div className="stack">
                 <InstanceTasks instance={instance} now={now} />
+                <Relations instance={instance} />
                 <Card title="Events">
                   {definition && <Events {...{ instance, definition, mayWrite }} />}
                 </Card>
@@ -184,7 +186,7 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
         <ResultNotice isRetry={propose.isRetry}>
           {result.outcome === "committed"
             ? `Committed ${result.event}: ${result.from} → ${result.to}.`
-            : `${result.event} is ignored in ${result.state}.`}
+            : `${result.event} is ${result.outcome} in ${result.state}.`}
         </ResultNotice>
       )}
       {result?.explain && <Explanation steps={result.explain} />}

@@ -4,6 +4,7 @@ import { Badge, Time } from "../../components/parts";
 import { Values } from "../../components/Values";
 import { formatDuration, formatValue, plural } from "../../format";
 import { Attempts } from "../tasks/TaskDetails";
+import { InstanceLink } from "./Relations";
 
 type Move = Extract<HistoryRecord, { to: string }>;
 
@@ -125,6 +126,7 @@ export function Timeline(props: {
           {[
             record.actor && `by ${record.actor}`,
             record.signed && "signed",
+            record.deferred_ms != null && "deferred",
             record.original_time_ms != null && "imported",
             record.outcome !== "rejected" && `revision ${record.revision}`,
             stay && `${formatDuration(stay.ms)} in ${stay.move.to}${stay.isOpen ? " so far" : ""}`,
@@ -132,6 +134,12 @@ export function Timeline(props: {
             .filter(Boolean)
             .join(" · ")}
         </p>
+        {record.cause && (
+          <p className="hint break">
+            Caused by {record.cause.kind === "parent" ? "its parent" : "a message from"}{" "}
+            <InstanceLink {...record.cause} />, revision {record.cause.revision}
+          </p>
+        )}
         {record.data && <Values values={record.data} />}
         {before && record.context && <ContextChanges before={before} after={record.context} />}
         {record.tasks?.map((task) => (

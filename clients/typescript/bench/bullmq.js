@@ -45,7 +45,7 @@ export function bullmq(binary) {
   };
 }
 
-async function startValkey(binary) {
+export async function startValkey(binary) {
   const listener = createServer().listen(0, SETTINGS.bind);
   await once(listener, "listening");
   const { port } = listener.address();

@@ -19,7 +19,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::capacity::{orders, replies, soak, timers};
 use crate::faults::{failover, overload, paused_leader, resets, slow_clients, slow_follower};
 use crate::harness::{embedded, node, server};
-use crate::throughput::{compare, floor, live, reads};
+use crate::throughput::{children, compare, floor, live, reads};
 
 /// Faster than the system allocator here, because most allocations are freed by another thread.
 #[global_allocator]
@@ -90,6 +90,8 @@ enum Benchmark {
     Timers(timers::TimersArgs),
     /// Throughput of transitions in batches on many live instances
     Live(live::LiveArgs),
+    /// A fan-out and fan-in of many children, compared with as many independent instances
+    Children(children::ChildrenArgs),
     /// Throughput, latency and CPU time compared with etcd and PostgreSQL (needs both)
     Compare(compare::CompareArgs),
     /// Jobs per second through a queue, compared with PostgreSQL (needs it)
@@ -187,6 +189,9 @@ fn main() -> Result<()> {
             in_temp_dir(&args.cluster.dir, |dir| timers::measure(&args, dir))
         }
         Benchmark::Live(args) => in_temp_dir(&args.cluster.dir, |dir| live::measure(&args, dir)),
+        Benchmark::Children(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| children::measure(&args, dir))
+        }
         Benchmark::Compare(args) => in_temp_dir(&args.dir, |dir| compare::measure(&args, dir)),
         Benchmark::Queue(args) => {
             in_temp_dir(&args.cluster.dir, |dir| queue::throughput::measure(&args, dir))

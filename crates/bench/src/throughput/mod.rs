@@ -1,5 +1,6 @@
 //! Throughput and latency of a healthy cluster, and the baselines to compare them with.
 
+pub(crate) mod children;
 pub(crate) mod compare;
 pub(crate) mod floor;
 pub(crate) mod live;

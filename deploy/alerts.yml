@@ -29,6 +29,33 @@ groups:
           cause: "The disk is too small (see docs/limits.md), or other files are filling it."
           action: "Free up space or grow the disk. The node resumes without a restart."
 
+      - alert: QuorateWatermarkReached
+        expr: "max by (job) (quorate_watermark_reached) == 1"
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disks are almost full, so the cluster rejects new instances and definitions."
+          cause: "Too few voters have more free space than `storage.reserved_space`."
+          action: "Grow the disks, or delete instances and shorten the feed. The cluster resumes by itself."
+
+      - alert: QuorateDiskSpaceLow
+        expr: "quorate_disk_available_bytes < 2 * quorate_disk_reserved_bytes or predict_linear(quorate_disk_available_bytes[1h], 86400) < 0"
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node's disk is close to its watermark, or will be full within a day."
+          cause: "The data grows, or other files are filling the disk."
+          action: "Grow the disk, or delete instances and shorten the feed. `quorate doctor` estimates the time that is left."
+
+      - alert: QuorateBackupStale
+        expr: "min by (job) (quorate_backup_age_seconds) > 300"
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The continuous backup is more than five minutes old. A restore would lose the writes since then."
+          cause: "The bucket is unreachable, the credentials are wrong, or a base is still being uploaded."
+          action: "`quorate doctor` shows the error. The upload resumes by itself."
+
       - alert: QuorateStorageQuotaNear
         expr: "max by (job) (quorate_storage_used_bytes / quorate_storage_quota_bytes) >= 0.8"
         for: 5m
@@ -96,7 +123,7 @@ groups:
         annotations:
           summary: "A node has found damage in its store. Requests and backups that need the damaged data fail on that node."
           cause: "A failing disk or faulty memory, or another program has changed the files."
-          action: "Take a backup from another node, and check the disk; the node's log names the file. Then replace the store from a peer, as the operations guide describes."
+          action: "Keep the other nodes running, because the node repairs the file from them. Check the disk; the node's log names the file."
 
       - alert: QuorateDiverged
         expr: "quorate_divergences_total > 0"

@@ -8,6 +8,10 @@ tests:
       - { series: 'quorate_voters{job="a", instance="1"}', values: "3x60" }
       - { series: 'quorate_voters_active{job="a", instance="1"}', values: "2x60" }
       - { series: 'quorate_disk_full{job="a", instance="1"}', values: "1x60" }
+      - { series: 'quorate_watermark_reached{job="a", instance="1"}', values: "1x60" }
+      - { series: 'quorate_disk_available_bytes{job="a", instance="1"}', values: "9000-20x60" }
+      - { series: 'quorate_disk_reserved_bytes{job="a", instance="1"}', values: "1000x60" }
+      - { series: 'quorate_backup_age_seconds{job="a", instance="1"}', values: "0+60x60" }
       - { series: 'quorate_storage_used_bytes{job="a", instance="1"}', values: "800x60" }
       - { series: 'quorate_storage_quota_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+98x60" }
@@ -48,6 +52,9 @@ tests:
           - { labels: '{alertname="QuorateNoLeader"}', value: 1 }
           - { labels: '{alertname="QuorateVoterMissing"}', value: 1 }
           - { labels: '{alertname="QuorateDiskFull"}', value: 1 }
+          - { labels: '{alertname="QuorateWatermarkReached"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskSpaceLow"}', value: 1 }
+          - { labels: '{alertname="QuorateBackupStale"}', value: 1 }
           - { labels: '{alertname="QuorateStorageQuotaNear"}', value: 1 }
           - { labels: '{alertname="QuorateDiskSlow"}', value: 1 }
           - { labels: '{alertname="QuorateNodeLagging"}', value: 1 }
@@ -82,6 +89,10 @@ tests:
       - { series: 'quorate_voters_active{job="a", instance="1"}', values: "3x60" }
       - { series: 'quorate_voters_active{job="a", instance="2"}', values: "0x60" }
       - { series: 'quorate_disk_full{job="a", instance="1"}', values: "0x60" }
+      - { series: 'quorate_watermark_reached{job="a", instance="1"}', values: "0x60" }
+      - { series: 'quorate_disk_available_bytes{job="a", instance="1"}', values: "9000-1x60" }
+      - { series: 'quorate_disk_reserved_bytes{job="a", instance="1"}', values: "1000x60" }
+      - { series: 'quorate_backup_age_seconds{job="a", instance="1"}', values: "5x60" }
       - { series: 'quorate_storage_used_bytes{job="a", instance="1"}', values: "799x60" }
       - { series: 'quorate_storage_quota_bytes{job="a", instance="1"}', values: "1000x60" }
       - { series: 'quorate_fsync_seconds_bucket{job="a", instance="1", le="0.131072"}', values: "0+100x60" }

@@ -12,6 +12,7 @@ pub mod fault;
 pub mod http;
 mod ports;
 pub mod process;
+pub mod s3;
 
 use std::time::{Duration, Instant};
 

@@ -195,6 +195,8 @@ def use_cluster(client: Client) -> None:
     assert client.get_metrics().endswith("# EOF\n")
     assert "paths" in client.get_openapi()
     client.set_storage({"feed_max_age_ms": 86_400_000})
+    client.verify_storage()
+    client.compact_storage()
     assert client.get_storage()["settings"]["feed_max_age_ms"] == 86_400_000
     assert client.update_time_zones()["version"] == client.time_zones()["available"]
     assert client.get_cluster()["leader"] == 1

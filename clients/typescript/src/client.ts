@@ -356,12 +356,13 @@ export class Client {
   /**
    * Deletes an instance in a final state, with its history. With `force`, which is a reason, an
    * operator can delete one in any state. With `etag`, it throws `ConflictError` if the instance
-   * has changed since it had that etag.
+   * has changed since it had that etag. With `purge`, an operator also erases its events and data,
+   * even if it was deleted earlier.
    */
   async delete(
     machine: MachineRef,
     id: string,
-    options: WriteOptions & { force?: string; etag?: string } = {},
+    options: WriteOptions & { force?: string; etag?: string; purge?: boolean } = {},
   ) {
     const { force, ...rest } = options;
     const forced = force === undefined ? {} : { force: true, reason: force };

@@ -1001,6 +1001,48 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/storage/compact": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Start to remove deleted and purged data from the files of all nodes
+         * @description In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when its
+         *     `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
+         */
+        post: operations["compact_storage"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/storage/verify": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Start to verify the files of all nodes
+         * @description Each node reads its whole state at one log index, and repairs any damage from its peers. It is
+         *     done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached `index`.
+         */
+        post: operations["verify_storage"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/task-queues": {
         parameters: {
             query?: never;
@@ -1360,6 +1402,26 @@ export interface components {
          * @enum {string}
          */
         AttemptOutcome: "completed" | "failed" | "released";
+        /** @description The state of the continuous backup. */
+        BackupStatus: {
+            /**
+             * Format: int64
+             * @description The index of the last log entry that was uploaded.
+             */
+            archived_index?: number | null;
+            /** @description Why the last upload has failed. */
+            error?: string | null;
+            /** @description Whether entries are missing from the archive, and no new base has been uploaded since. */
+            has_gap?: boolean;
+            /** @description The voters that have no `backup.url`. The backup stops while one of them is the leader. */
+            nodes_without_url?: components["schemas"]["NodeId"][];
+            /**
+             * Format: int64
+             * @description The newest moment that can be restored, in milliseconds since the Unix epoch. Absent until
+             *     the first base is complete.
+             */
+            restorable_until_ms?: number | null;
+        };
         /**
          * @description The last line of a batch response. A response without it was cut, and the lines without a
          *     response may have been applied.
@@ -1651,6 +1713,11 @@ export interface components {
             older_than?: string | null;
             /** @description Only instances whose id starts with this text, which must not be empty. */
             prefix?: string | null;
+            /**
+             * @description With `delete`, also erases their events from the feed, and all their data from the disks at
+             *     the next compaction. Requires the operator role.
+             */
+            purge?: boolean;
             /** @description Only instances in this state or its descendants. */
             state?: string | null;
             /** @description The target state to propose. */
@@ -1881,6 +1948,7 @@ export interface components {
          *     respond.
          */
         ClusterStatus: {
+            backup?: components["schemas"]["BackupStatus"] | null;
             /** @description Some of the fan-outs that cannot go on, a few for each machine; absent if none. */
             blocked_fan_outs?: components["schemas"]["BlockedFanOut"][];
             /**
@@ -2163,10 +2231,10 @@ export interface components {
             machine: string;
             /**
              * Format: int64
-             * @description The last revision of the deleted instance.
+             * @description The last revision of the deleted instance, or 0 in the same case.
              */
             revision: number;
-            /** @description The last state of the deleted instance. */
+            /** @description The last state of the deleted instance. Empty if a purge has found it deleted already. */
             state: string;
             /**
              * Format: int64
@@ -2255,10 +2323,10 @@ export interface components {
             outcome: "deleted";
             /**
              * Format: int64
-             * @description The last revision of the deleted instance.
+             * @description The last revision of the deleted instance, or 0 in the same case.
              */
             revision: number;
-            /** @description The last state of the deleted instance. */
+            /** @description The last state of the deleted instance. Empty if a purge has found it deleted already. */
             state: string;
             /**
              * Format: int64
@@ -2643,6 +2711,11 @@ export interface components {
             outcome: "deleted";
             /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
             position: components["schemas"]["Position"];
+            /**
+             * @description Whether the instance was purged. Its earlier events have then left the feed, and a
+             *     consumer should erase its own copies too. `from` is empty if it had been deleted before.
+             */
+            purged?: boolean;
             /** @description The request id, if the request had one. */
             request_id?: string | null;
             /**
@@ -3229,6 +3302,11 @@ export interface components {
             from?: string;
             /** @enum {string} */
             outcome: "deleted";
+            /**
+             * @description Whether the instance was purged. Its earlier events have then left the feed, and a
+             *     consumer should erase its own copies too. `from` is empty if it had been deleted before.
+             */
+            purged?: boolean;
         };
         /** @description An operator forced the instance into a state. The `data` of the record contains the reason. */
         HistoryKind_forced: {
@@ -3534,6 +3612,11 @@ export interface components {
             original_time_ms?: number | null;
             /** @enum {string} */
             outcome: "deleted";
+            /**
+             * @description Whether the instance was purged. Its earlier events have then left the feed, and a
+             *     consumer should erase its own copies too. `from` is empty if it had been deleted before.
+             */
+            purged?: boolean;
             /** @description The request id, if the request had one. */
             request_id?: string | null;
             /**
@@ -4515,6 +4598,14 @@ export interface components {
             /** @description All versions of the machine, in ascending order. */
             versions: number[];
         };
+        /** @description The response to `POST /v1/storage/verify` and `POST /v1/storage/compact`. */
+        MaintenanceStarted: {
+            /**
+             * Format: int64
+             * @description The log index of the request.
+             */
+            index: number;
+        };
         /** @description The state of one member. */
         Member: {
             /** @description The address for clients, if known. */
@@ -4635,6 +4726,7 @@ export interface components {
             snapshot?: number | null;
             /** @description Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not. */
             snapshot_lost?: boolean;
+            storage?: components["schemas"]["NodeStorage"] | null;
             /** @description Whether the node has found damage in its store; absent if not. */
             store_damaged?: boolean;
             /**
@@ -4904,6 +4996,46 @@ export interface components {
          *     rejects ids that are out of range.
          */
         NodeId: number;
+        /** @description The disk and the files of one node. */
+        NodeStorage: {
+            /**
+             * Format: int64
+             * @description The free space that the node can use, in bytes.
+             */
+            available_bytes: number;
+            /**
+             * Format: int64
+             * @description The `compaction_index` of the last compaction that is complete on this node, or 0.
+             */
+            compacted_index: number;
+            /**
+             * Format: int64
+             * @description The seconds until the disk is full, if it keeps filling as it has in the last hour.
+             */
+            full_in_s?: number | null;
+            /**
+             * Format: int64
+             * @description The watermark: with less free space than this, the node counts as almost full.
+             */
+            reserved_bytes: number;
+            /**
+             * Format: int64
+             * @description When the background scrub last finished reading all files, in milliseconds since the Unix
+             *     epoch.
+             */
+            scrubbed_ms?: number | null;
+            /**
+             * Format: int64
+             * @description Present while the node needs a snapshot that does not fit: the free bytes that it takes.
+             */
+            snapshot_needs_bytes?: number | null;
+            /**
+             * Format: int64
+             * @description The size of its file system, in bytes.
+             */
+            total_bytes: number;
+            verification?: components["schemas"]["Verification"] | null;
+        };
         /** @description The body of `POST /v1/sessions`. If the session is already open, nothing changes. */
         OpenSession: {
             /**
@@ -6027,11 +6159,24 @@ export interface components {
         };
         /** @description The response to `GET /v1/storage` and `PUT /v1/storage`. */
         StorageUsage: {
+            /** @description Whether a compaction is removing deleted data from the replicated state. */
+            compacting: boolean;
+            /**
+             * Format: int64
+             * @description The log index at which that last ended, or 0. Each node then rewrites its files, and reports
+             *     this index as its `compacted_index` when it is done.
+             */
+            compaction_index: number;
             /**
              * Format: int64
              * @description The size of the events in the feed, in bytes.
              */
             feed_bytes: number;
+            /**
+             * Format: int64
+             * @description The number of purged instances whose data is hidden, but waits for the next compaction.
+             */
+            pending_purges: number;
             /** @description The current settings. */
             settings: components["schemas"]["StorageSettings"];
             /**
@@ -6039,6 +6184,8 @@ export interface components {
              * @description The size of all definitions, instances and histories, in bytes. The quota limits it.
              */
             used_bytes: number;
+            /** @description Whether so many disks are almost full that the cluster refuses new instances and definitions. */
+            watermark_reached: boolean;
         };
         /** @description An open task. Its times are in milliseconds since the Unix epoch. */
         Task: {
@@ -6616,6 +6763,26 @@ export interface components {
             overrides?: components["schemas"]["TaskLimits"] | null;
             /** @description Pauses or resumes the queue. Running tasks can finish either way. */
             paused?: boolean | null;
+        };
+        /** @description What a node has found when it read its whole state. */
+        Verification: {
+            /**
+             * Format: int64
+             * @description The size of its files, in bytes.
+             */
+            bytes: number;
+            /** @description The first error, if a file is damaged. */
+            error?: string | null;
+            /**
+             * @description A hash of the state, which is the same on all nodes: 16 hex digits. Absent if some of the
+             *     state was unreadable.
+             */
+            hash?: string | null;
+            /**
+             * Format: int64
+             * @description The log index at which it has read the state.
+             */
+            index: number;
         };
         /** @description The body of `POST /v1/machines/{machine}/tasks/cancellations`. */
         WaitForCancellations: {
@@ -8344,6 +8511,11 @@ export interface operations {
                 reason?: string;
                 /** @description Reject the deletion with `conflict` unless the instance still has this etag. */
                 etag?: string;
+                /**
+                 * @description Also erase its events from the feed, and all its data from the disks at the next compaction.
+                 *     This works for an instance that was deleted earlier, too. Requires the operator role.
+                 */
+                purge?: boolean;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -10042,6 +10214,87 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["StorageUsage"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    compact_storage: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The compaction has started. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MaintenanceStarted"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    verify_storage: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The nodes have been asked. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MaintenanceStarted"];
                 };
             };
             /** @description An error. */

@@ -142,6 +142,8 @@ test("the cluster and the node", async () => {
   const { available } = await cluster.timeZones();
   assert.equal((await cluster.updateTimeZones()).version, available);
   await cluster.setStorage({ feed_max_age_ms: 86_400_000 });
+  await cluster.verifyStorage();
+  await cluster.compactStorage();
   assert.equal((await cluster.storage()).settings.feed_max_age_ms, 86_400_000);
   await writeFile(scratch("backup"), await cluster.backup());
   quorate("backup", "verify", scratch("backup"));

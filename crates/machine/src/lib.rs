@@ -64,7 +64,7 @@ pub use error::{
     CheckError, FieldSource, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, QueryError, Reason,
     Rejected, SignatureError, TableOutcome,
 };
-pub use events::{FeedEvent, FeedPage};
+pub use events::{COMPACTION_DELAY_MS, FeedEvent, FeedPage, Purge};
 pub use instance::{
     Committed, Created, Deferred, Deleted, Filter, Ignored, ImportCommand, MAX_LIST_SCAN,
     ProposeCommand, StateUsage, Tally,

@@ -174,9 +174,19 @@ pub struct Config {
     ///
     /// Defaults to five minutes. Deleted data leaves the disk only after a checkpoint.
     pub checkpoint_interval: Duration,
+    /// How fast the storage of an [`OnDisk`](crate::OnDisk) state machine is read in the background
+    /// to find damage, in bytes per second. 0 turns that off. Defaults to 2 MiB.
+    pub scrub_bytes_per_second: u64,
+    /// Whether the node starts as if [`Node::retain_log`](crate::Node::retain_log) had been called
+    /// for its whole log. It may otherwise remove entries before the first call. Defaults to false.
+    pub retain_log: bool,
+    /// The watermark: with less free disk space than this many bytes, the node reports
+    /// [low space](crate::StorageStatus::is_space_low), and keeps as little log as it can. Refusing
+    /// new work is up to the application. Defaults to `None`: a tenth of the disk, but at most 4 GiB.
+    pub reserved_bytes: Option<u64>,
     /// The rate at which this node sends snapshots to all peers together, in bytes per second.
     ///
-    /// Defaults to 64 MiB; the minimum is 1,000. A higher rate brings a new node up sooner, and
+    /// Defaults to 256 MiB; the minimum is 1,000. A higher rate brings a new node up sooner, and
     /// competes with replication for disk and network bandwidth.
     pub snapshot_send_bytes_per_second: u64,
     /// The size of the chunks in which snapshots are checksummed and sent, in bytes.
@@ -261,7 +271,10 @@ impl Default for Config {
             min_snapshot_entries: 500_000,
             max_unsaved_bytes: 48 << 20,
             checkpoint_interval: Duration::from_secs(300),
-            snapshot_send_bytes_per_second: 64 << 20,
+            scrub_bytes_per_second: 2 << 20,
+            retain_log: false,
+            reserved_bytes: None,
+            snapshot_send_bytes_per_second: 256 << 20,
             snapshot_chunk_bytes: 256 << 10,
             max_clock_skew: Duration::from_secs(1),
             max_clock_leap: Duration::from_secs(300),

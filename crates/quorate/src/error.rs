@@ -253,7 +253,7 @@ pub enum BackupError {
     /// The linearizable read that determines which writes to include failed.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The node could not write a snapshot. Its log has the reason.
+    /// The node could not write a snapshot or a checkpoint. Its log has the reason.
     #[error(
         "this node could not write a snapshot: check its log and its free disk space, or use another node"
     )]

@@ -75,20 +75,20 @@ pub mod testing;
 
 pub use bytes::Bytes;
 pub use prometheus_client::registry::Registry as MetricsRegistry;
-pub use quorate_raft::entry::Membership;
+pub use quorate_raft::entry::{Entry, Membership};
 pub use quorate_raft::level::Level;
 pub use quorate_raft::membership::AdminRefusal;
-pub use quorate_raft::snapshot::LevelTooNew;
+pub use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
 pub use quorate_raft::status::Role;
 pub use quorate_raft::types::{
-    ClusterId, EntryId, Index, InvalidClusterId, InvalidNodeId, NodeId, Term,
+    ClusterId, EntryId, FORMAT_VERSION, Index, InvalidClusterId, InvalidNodeId, NodeId, Term,
 };
 pub use quorate_replica::admin::ClusterError;
 pub use quorate_replica::error::{CommandError, ProposeError, ReadError, ReplyError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};
 pub use quorate_replica::state_machine::{
-    BoxError, Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine,
-    storage_failed,
+    BoxError, Checkpoint, Codec, Context, DecodeError, FileInfo, Files, KeyValue, OnDisk, PeerScan,
+    Pinned, Snapshot, StateMachine, Storage, storage_failed,
 };
 pub use quorate_replica::status::Histogram;
 pub use quorate_replica::trace::{Step, StepKind};
@@ -96,6 +96,7 @@ pub use quorate_replica::wire::group::MAX_GROUP_LEN;
 pub use quorate_tls::{Tls, TlsError};
 pub use quorate_transport::bind_listener;
 pub use quorate_wal::error::LogError;
+pub use quorate_wal::{Export, read_verified};
 
 pub use crate::builder::NodeBuilder;
 pub use crate::config::{Config, ReadMode};
@@ -110,7 +111,7 @@ pub use crate::node::{
 };
 pub use crate::status::{
     Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, MemberStatus, NodeStatus, PeerStatus,
-    StateChecksum,
+    StateChecksum, StorageStatus, Verification,
 };
 pub use crate::telemetry::metrics::Metrics;
 pub use crate::telemetry::traces::{ProposalTrace, TraceReceiver};

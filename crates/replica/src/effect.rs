@@ -68,10 +68,18 @@ pub enum Effect {
         /// False if the disk was full.
         saved: bool,
     },
-    /// Delete a full snapshot that a node with checkpoints has written for peers or a backup.
+    /// Pin the newest checkpoint, so that peers can fetch it with the files of its storage. Then feed
+    /// `Input::SnapshotTaken` or `Input::SnapshotFailed`.
+    ExportSnapshot,
+    /// Release a checkpoint that was pinned for peers.
     RemoveSnapshot {
         /// The last entry of the snapshot.
         last: EntryId,
+    },
+    /// Start a new log segment if the current one has entries up to `through`.
+    CloseSegment {
+        /// The last entry that must leave the disk.
+        through: Index,
     },
     /// Remove whole log segments up to `through`, and old snapshots. Then feed `Input::Compacted`.
     Compact {

@@ -130,7 +130,19 @@ pub enum Input {
     /// Whether the storage of a state machine on disk is damaged. This comes from
     /// `Applier::poll_damage`.
     StateDamaged(bool),
-    /// Take a snapshot if the newest snapshot does not cover the index `through`.
+    /// A saved checkpoint covers an entry that has asked for a compaction, so the log up to that
+    /// entry must go as soon as peers allow it.
+    CompactionWanted {
+        /// The index of that entry.
+        through: Index,
+    },
+    /// Whether the disk is nearly full. The log then keeps no entries for peers that are down.
+    SpaceLow(bool),
+    /// Keep the entries after this index in the log, because the application still wants to read
+    /// them, up to `max_snapshot_pin_log_bytes`. Only for a node that takes checkpoints.
+    RetainLog(Option<Index>),
+    /// Take a snapshot, or on a node with checkpoints one of those, if the newest does not cover the
+    /// index `through`.
     SnapshotWanted {
         /// The index that the snapshot must cover. `u64::MAX` if the newest snapshot is damaged:
         /// then a new one is always taken.

@@ -179,7 +179,7 @@ impl Replica {
         self.raft.step(ready::Input::Clock { monotonic_us: now.monotonic_us });
     }
 
-    /// Processes one input. The peer messages `StatusRequest` and `StatusResponse` are ignored,
+    /// Processes one input. The peer messages about statuses, addresses and scans are ignored,
     /// because the runtime handles them.
     pub fn step(&mut self, input: Input) {
         match input {
@@ -225,6 +225,9 @@ impl Replica {
             Input::CheckpointTaken { name } => self.on_checkpoint_taken(name),
             Input::CheckpointFull => self.on_checkpoint_full(),
             Input::CheckpointWanted => self.on_checkpoint_wanted(),
+            Input::CompactionWanted { through } => self.on_compaction_wanted(through),
+            Input::SpaceLow(is_low) => self.on_space_low(is_low),
+            Input::RetainLog(after) => self.on_retain_log(after),
             Input::RestoreFull => self.on_restore_full(),
             Input::StateDamaged(is_damaged) => {
                 self.raft.step(ready::Input::StateDamaged(is_damaged))
@@ -410,6 +413,7 @@ impl Replica {
         self.snapshot_server.on_tick(elapsed, &self.config, self.tick);
         self.fetcher.on_tick(&self.config, self.tick);
         self.expire_exports();
+        self.erase_log();
         self.raise_level();
         self.wake_machine();
         self.resend_read_requests(false);
@@ -462,6 +466,8 @@ impl Replica {
             }
             PeerMessage::StatusRequest { .. }
             | PeerMessage::StatusResponse { .. }
+            | PeerMessage::ScanRequest { .. }
+            | PeerMessage::ScanResponse { .. }
             | PeerMessage::MemberAddresses { .. } => {}
         }
     }
@@ -521,7 +527,7 @@ impl Replica {
             }
         }
         if ready.snapshot_wanted && self.raft.takes_checkpoints() {
-            self.exports.want(Index(0));
+            self.exports.want(self.apply.applied);
         } else {
             self.snapshot_policy.wanted |= ready.snapshot_wanted;
         }
@@ -563,7 +569,6 @@ impl Replica {
             if event == RaftEvent::WritesPaused {
                 // The disk is full: compact the log up to the last snapshot now, and request a new
                 // snapshot to compact more.
-                // So that the log can be compacted further.
                 self.snapshot_policy.want_if_changed();
                 self.compact_log();
             }

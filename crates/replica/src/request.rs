@@ -62,6 +62,32 @@ pub enum CommandKind {
     /// Several commands for the application's state machine, which are applied in order. Each has
     /// its own request id and reply; see [`crate::wire::group`].
     Group,
+    /// Makes every node with its state on disk take a checkpoint at exactly this entry. The body is
+    /// one byte, a [`Maintenance`]. The reply is the index of the entry, as a little-endian `u64`.
+    Maintenance,
+}
+
+/// What all nodes do with the checkpoint of a [`CommandKind::Maintenance`] entry (ADR 83).
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Maintenance {
+    /// Keep it for a while, so that a damaged node can read the same state from the others.
+    Repair = 0,
+    /// Also read all of it, and report any damage and a hash of the state.
+    Verify = 1,
+    /// Remove all earlier versions of the data from the storage, the log and the cached replies.
+    Compact = 2,
+}
+
+impl Maintenance {
+    /// All values.
+    pub const ALL: [Maintenance; 3] =
+        [Maintenance::Repair, Maintenance::Verify, Maintenance::Compact];
+
+    /// Returns the command that asks for this.
+    pub fn command(self) -> CommandEnvelope {
+        let body = Bytes::copy_from_slice(&[self as u8]);
+        CommandEnvelope { kind: CommandKind::Maintenance, body, ..CommandEnvelope::default() }
+    }
 }
 
 /// A command as stored in the log: the application's bytes and optional metadata.

@@ -4,7 +4,9 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_raft::types::EntryId;
-pub use quorate_raft::types::on_disk::{Checkpoint, OnDisk, Snapshot};
+pub use quorate_raft::types::on_disk::{
+    Checkpoint, FileInfo, Files, KeyValue, OnDisk, PeerScan, Pinned, Snapshot, Storage,
+};
 
 use crate::request::RequestId;
 
@@ -107,6 +109,24 @@ pub trait StateMachine: Send + 'static {
     /// All nodes must give the same answer. Add up a deterministic cost of the commands that share
     /// a [`Context::entry`]; never measure time or memory. Snapshots need not contain the sum.
     fn is_entry_full(&self) -> bool {
+        false
+    }
+
+    /// Returns the index of the last entry that has asked for a compaction, or 0.
+    ///
+    /// It is called after every entry, and must depend only on the state. Return the index of the
+    /// current entry once it has deleted data that must also leave the disk. That has the effect of
+    /// `Node::compact_storage`.
+    fn compaction_index(&self) -> u64 {
+        0
+    }
+
+    /// Removes data that has been erased since from a cached reply, and returns whether it has
+    /// changed the reply. It must depend only on the state and the reply.
+    ///
+    /// It is called before a retry gets its cached reply, and for all cached replies when the storage
+    /// is compacted (`Node::compact_storage`). The request still counts as applied.
+    fn redact(&self, _reply: &mut Self::Reply) -> bool {
         false
     }
 

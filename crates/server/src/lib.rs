@@ -30,6 +30,7 @@
 //! - `service/`: one typed function for each operation, with its authorization check
 //! - `auth/`: principals and the audit log
 //! - `feed/`: readers of the change feed, and webhook delivery
+//! - `backup/`: continuous backups, and restores from them
 //! - `query.rs`: runs reads that may touch the disk, off the thread that applies commands
 //! - `config/`, `telemetry/`: settings; logs, metrics and traces
 //! - `server.rs`: startup and shutdown
@@ -37,6 +38,7 @@
 //! The server decides nothing about commands; the replicated `Registry` does.
 
 mod auth;
+mod backup;
 mod config;
 mod discovery;
 mod error;
@@ -52,13 +54,14 @@ mod telemetry;
 #[cfg(test)]
 mod tests;
 
+pub use backup::{Archive, ArchiveError, ArchiveSummary, RestorableRange, RestorePoint, Restored};
 pub use config::{
-    AccessSettings, AdvertiseSettings, ClusterSettings, ConfigError, EffectiveSetting,
-    InvalidSetting, LimitSettings, ListenSettings, LogFormat, LogSettings, MemberSettings,
-    NodeSettings, Origin, Override, ReadSettings, ServerConfig, StorageSettings, TimeoutSettings,
-    TlsSettings, TraceSettings, WebhookSettings,
+    AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, ConfigError,
+    EffectiveSetting, InvalidSetting, LimitSettings, ListenSettings, LogFormat, LogSettings,
+    MemberSettings, NodeSettings, Origin, Override, ReadSettings, ServerConfig, StorageSettings,
+    TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
 };
 pub use grpc::proto;
 pub use http::{CONSOLE_DIR_VARIABLE, console_file};
-pub use server::{Listeners, RunningServer, Server, StartError};
+pub use server::{Listeners, RunningServer, Server, StartError, verify_store};
 pub use telemetry::{TelemetryError, TelemetryGuard, init_telemetry};

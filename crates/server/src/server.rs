@@ -5,6 +5,7 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::sync::Arc;
 
 use quorate::{Node, NodeError, NodeId};
@@ -15,14 +16,14 @@ use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 use crate::auth::observed_registry;
-use crate::config::{ConfigError, ServerConfig};
-use crate::discovery;
+use crate::config::{ConfigError, ServerConfig, memory_limit};
 use crate::feed::WebhookSender;
 use crate::middleware::{AllowedHosts, App};
 use crate::net::accept::Acceptor;
 use crate::net::connection_limit::connection_capacity;
 use crate::service::{ApplyTime, Service, TaskObserver};
 use crate::telemetry::export_proposal_traces;
+use crate::{backup, discovery};
 
 /// Starts a Quorate node with its HTTP and gRPC interfaces. See the [crate documentation](crate)
 /// for an example.
@@ -94,13 +95,24 @@ impl Server {
     /// # Errors
     /// See [`StartError`].
     pub async fn start_on(
-        config: ServerConfig,
+        mut config: ServerConfig,
         listeners: Listeners,
     ) -> Result<RunningServer, StartError> {
+        config.fit_into(memory_limit());
         let table_cache = config.storage.cache_size / 3;
-        let store = LsmStore::new(config.storage.cache_size - table_cache);
+        let store =
+            LsmStore::new(config.storage.cache_size - table_cache).with_tree_per_first_byte();
         start(config, listeners, Registry::with_store(store, table_cache, Limits::default())).await
     }
+}
+
+/// Reads the whole store of a stopped server, and returns its size in bytes. `directory` is `state` in
+/// its data directory. Nothing is changed.
+///
+/// # Errors
+/// Fails with [`io::ErrorKind::InvalidData`] if the store is damaged. The message names the files.
+pub fn verify_store(directory: &Path) -> io::Result<u64> {
+    LsmStore::verify(directory)
 }
 
 /// The future is boxed so that it is compiled here, not in every crate that starts a server.
@@ -290,6 +302,9 @@ fn spawn_background_tasks(service: &Service, config: &ServerConfig, tls: Option<
         &config.webhooks,
     );
     service.spawn(webhooks.run());
+    if let Some(url) = &config.backup.url {
+        service.spawn(backup::run(service.clone(), url.clone(), config.backup.clone()));
+    }
     if let Some(seed) = &config.cluster.join {
         service.spawn(discovery::run(service.node.clone(), seed.clone(), tls.cloned()));
     }

@@ -4,9 +4,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use quorate_raft::types::on_disk::{FileInfo, Files, KeyValue, PeerScan, Pinned, Storage};
+use quorate_raft::types::{EntryId, Index};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::store::{last_checkpoint, read_file, read_slice, scan};
 use crate::{Changes, Reader, Records, Slice, Store};
+
+/// The number of files that a checkpoint consists of.
+const FILES: usize = 3;
 
 /// A deterministic [`Store`] in memory that can be made to fail, for tests and the simulator.
 ///
@@ -24,6 +32,7 @@ struct State {
     damaged_key: Option<Slice>,
     /// Whether a read has met `damaged_key`.
     is_damage_known: bool,
+    compacted: Index,
 }
 
 impl MemoryStore {
@@ -48,7 +57,7 @@ impl MemoryStore {
         self.state().read_error = error;
     }
 
-    /// Makes `commit` and `clear` fail with `error` and change nothing. `None` ends this.
+    /// Makes `commit`, `clear` and `install` fail with `error` and change nothing. `None` ends this.
     pub fn fail_commits(&self, error: Option<io::ErrorKind>) {
         self.state().commit_error = error;
     }
@@ -76,8 +85,24 @@ impl MemoryStore {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn pin(&self) -> View {
+    fn current(&self) -> View {
         View { entries: Arc::clone(&self.state().entries), store: self.clone() }
+    }
+
+    fn replace(&self, entries: BTreeMap<Slice, Option<Slice>>) -> io::Result<()> {
+        let mut state = self.state();
+        if let Some(kind) = state.commit_error {
+            return Err(kind.into());
+        }
+        state.entries = Arc::new(entries);
+        state.damaged_key = None;
+        state.is_damage_known = false;
+        state.compacted = Index(0);
+        Ok(())
+    }
+
+    fn check_all(&self) -> io::Result<()> {
+        self.damaged_key().map_or(Ok(()), |key| self.check_key(&key))
     }
 
     fn check_read(&self) -> io::Result<()> {
@@ -96,11 +121,11 @@ impl MemoryStore {
 
 impl Reader for MemoryStore {
     fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        self.pin().get(key)
+        self.current().get(key)
     }
 
     fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
-        self.pin().into_range(from, to)
+        self.current().into_range(from, to)
     }
 }
 
@@ -110,7 +135,7 @@ impl Store for MemoryStore {
     }
 
     fn view(&self) -> Arc<dyn Reader> {
-        Arc::new(self.pin())
+        Arc::new(self.current())
     }
 
     fn commit(&self, changes: &mut Changes<'_>) -> io::Result<()> {
@@ -125,18 +150,102 @@ impl Store for MemoryStore {
     }
 
     fn clear(&self) -> io::Result<()> {
-        let mut state = self.state();
-        if let Some(kind) = state.commit_error {
-            return Err(kind.into());
+        self.replace(BTreeMap::new())
+    }
+
+    fn install(&self, files: &dyn Files) -> io::Result<()> {
+        let mut entries = BTreeMap::new();
+        for file in 0..files.list().len() {
+            let part: Vec<KeyValue> = postcard::from_bytes(&read_file(files, file)?)
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+            entries.extend(part.into_iter().map(|(key, value)| (key.into(), Some(value.into()))));
         }
-        state.entries = Arc::default();
-        state.damaged_key = None;
-        state.is_damage_known = false;
-        Ok(())
+        self.replace(entries)
+    }
+}
+
+impl Storage for MemoryStore {
+    fn pin(&self) -> io::Result<Arc<dyn Pinned>> {
+        Ok(Arc::new(PinnedView { view: self.current(), files: OnceLock::new() }))
     }
 
     fn is_damaged(&self) -> bool {
         self.state().is_damage_known
+    }
+
+    fn scrub(&self) -> Option<u64> {
+        let _ = self.check_all();
+        None
+    }
+
+    fn compact(&self, request: Index) {
+        let mut state = self.state();
+        if request > state.compacted {
+            Arc::make_mut(&mut state.entries).retain(|_, value| value.is_some());
+            state.compacted = request;
+        }
+    }
+
+    fn compacted(&self) -> Index {
+        self.state().compacted
+    }
+}
+
+/// Presents the entries as a few files, each with a range of keys.
+struct PinnedView {
+    view: View,
+    files: OnceLock<(Vec<FileInfo>, Vec<Vec<u8>>)>,
+}
+
+impl PinnedView {
+    fn files(&self) -> &(Vec<FileInfo>, Vec<Vec<u8>>) {
+        self.files.get_or_init(|| {
+            let entries = self.view.entries.iter();
+            let live: Vec<_> =
+                entries.filter_map(|(key, value)| Some((&**key, value.as_deref()?))).collect();
+            let parts = live.chunks(live.len().div_ceil(FILES).max(1));
+            (parts.enumerate())
+                .map(|(number, part)| {
+                    let bytes = postcard::to_stdvec(part).expect("byte strings can be encoded");
+                    let (name, checksum) = (number.to_string(), xxh3_128(&bytes));
+                    (FileInfo { name, bytes: bytes.len() as u64, checksum }, bytes)
+                })
+                .unzip()
+        })
+    }
+}
+
+impl Files for PinnedView {
+    fn list(&self) -> &[FileInfo] {
+        &self.files().0
+    }
+
+    fn read(&self, file: usize, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        read_slice(&self.files().1[file], offset, buffer)
+    }
+}
+
+impl Pinned for PinnedView {
+    fn last(&self) -> io::Result<EntryId> {
+        last_checkpoint(&self.view)
+    }
+
+    fn verify(&self, _file: usize) -> io::Result<()> {
+        self.view.store.check_all()
+    }
+
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, max_bytes: usize) -> io::Result<Vec<KeyValue>> {
+        scan(&self.view, from, to, max_bytes)
+    }
+
+    /// The entry is still there, so a peer only has to be able to read it.
+    fn repair(&self, peers: &mut PeerScan<'_>) -> io::Result<()> {
+        let store = &self.view.store;
+        if let Some(key) = store.damaged_key() {
+            peers(&key, &Slice::fused(&key, &[0]))?;
+            store.set_damaged_key(None);
+        }
+        Ok(())
     }
 }
 

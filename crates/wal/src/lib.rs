@@ -54,10 +54,12 @@ pub use meta::data_dir::{DataDir, check_format};
 pub use meta::identity::{self, Identity, NodeRecord, Owner, PeerIdentity, owner_of};
 pub use meta::tombstone::Tombstone;
 pub use recovery::open::{LogOptions, StateStorage};
-pub use snapshot::file::{
-    MAX_CHUNK_BYTES, SnapshotFile, SnapshotOptions, SnapshotReader, remove_export,
-};
+pub use snapshot::attachment::read_verified;
+pub use snapshot::export::Export;
+pub use snapshot::file::{MAX_CHUNK_BYTES, SnapshotFile, SnapshotOptions, SnapshotReader};
 pub use snapshot::incoming::{self, IncomingSnapshot};
 pub use snapshot::writer::SnapshotWriter;
-pub use tools::bootstrap::{BootstrapPlan, bootstrap_from_backup, bootstrap_from_log};
+pub use tools::bootstrap::{
+    BackupContents, BootstrapPlan, bootstrap_from_backup, bootstrap_from_log,
+};
 pub use tools::inspect;

@@ -5,6 +5,7 @@
 #[path = "../../../crates/quorate/tests/it/support/attacker.rs"]
 mod attacker;
 mod clients;
+mod disks;
 mod faults;
 mod features;
 mod harness;

@@ -189,6 +189,11 @@ class Bulk(TypedDict):
     """
     Only instances whose id starts with this text, which must not be empty.
     """
+    purge: NotRequired[bool]
+    """
+    With `delete`, also erases their events from the feed, and all their data from the disks at
+    the next compaction. Requires the operator role.
+    """
     state: NotRequired[str | None]
     """
     Only instances in this state or its descendants.
@@ -367,11 +372,11 @@ class Deleted(TypedDict):
     """
     revision: int
     """
-    The last revision of the deleted instance.
+    The last revision of the deleted instance, or 0 in the same case.
     """
     state: str
     """
-    The last state of the deleted instance.
+    The last state of the deleted instance. Empty if a purge has found it deleted already.
     """
     term: int
     """
@@ -430,11 +435,11 @@ class DeletionDeletedDeleted(TypedDict):
     outcome: Literal["deleted"]
     revision: int
     """
-    The last revision of the deleted instance.
+    The last revision of the deleted instance, or 0 in the same case.
     """
     state: str
     """
-    The last state of the deleted instance.
+    The last state of the deleted instance. Empty if a purge has found it deleted already.
     """
     term: int
     """
@@ -677,6 +682,7 @@ HistoryKindDeleted = TypedDict(
     {
         "from": NotRequired[str],
         "outcome": Literal["deleted"],
+        "purged": NotRequired[bool],
     },
 )
 HistoryKindForced = TypedDict(
@@ -1172,6 +1178,17 @@ class MachineSummary(TypedDict):
     versions: list[int]
     """
     All versions of the machine, in ascending order.
+    """
+
+
+class MaintenanceStarted(TypedDict):
+    """
+    The response to `POST /v1/storage/verify` and `POST /v1/storage/compact`.
+    """
+
+    index: int
+    """
+    The log index of the request.
     """
 
 
@@ -2059,9 +2076,22 @@ class StorageUsage(TypedDict):
     The response to `GET /v1/storage` and `PUT /v1/storage`.
     """
 
+    compacting: bool
+    """
+    Whether a compaction is removing deleted data from the replicated state.
+    """
+    compaction_index: int
+    """
+    The log index at which that last ended, or 0. Each node then rewrites its files, and reports
+    this index as its `compacted_index` when it is done.
+    """
     feed_bytes: int
     """
     The size of the events in the feed, in bytes.
+    """
+    pending_purges: int
+    """
+    The number of purged instances whose data is hidden, but waits for the next compaction.
     """
     settings: StorageSettings
     """
@@ -2070,6 +2100,10 @@ class StorageUsage(TypedDict):
     used_bytes: int
     """
     The size of all definitions, instances and histories, in bytes. The quota limits it.
+    """
+    watermark_reached: bool
+    """
+    Whether so many disks are almost full that the cluster refuses new instances and definitions.
     """
 
 
@@ -2615,6 +2649,30 @@ class UpdateTaskQueue(TypedDict):
     """
 
 
+class Verification(TypedDict):
+    """
+    What a node has found when it read its whole state.
+    """
+
+    bytes: int
+    """
+    The size of its files, in bytes.
+    """
+    error: NotRequired[str | None]
+    """
+    The first error, if a file is damaged.
+    """
+    hash: NotRequired[str | None]
+    """
+    A hash of the state, which is the same on all nodes: 16 hex digits. Absent if some of the
+    state was unreadable.
+    """
+    index: int
+    """
+    The log index at which it has read the state.
+    """
+
+
 class WaitForCancellations(TypedDict):
     """
     The body of `POST /v1/machines/{machine}/tasks/cancellations`.
@@ -2908,6 +2966,34 @@ class Attempt(TypedDict):
     worker: str
     """
     The worker that held the lease.
+    """
+
+
+class BackupStatus(TypedDict):
+    """
+    The state of the continuous backup.
+    """
+
+    archived_index: NotRequired[int | None]
+    """
+    The index of the last log entry that was uploaded.
+    """
+    error: NotRequired[str | None]
+    """
+    Why the last upload has failed.
+    """
+    has_gap: NotRequired[bool]
+    """
+    Whether entries are missing from the archive, and no new base has been uploaded since.
+    """
+    nodes_without_url: NotRequired[list[NodeId]]
+    """
+    The voters that have no `backup.url`. The backup stops while one of them is the leader.
+    """
+    restorable_until_ms: NotRequired[int | None]
+    """
+    The newest moment that can be restored, in milliseconds since the Unix epoch. Absent until
+    the first base is complete.
     """
 
 
@@ -3846,6 +3932,11 @@ class EventDeleted(_MaybeFrom, Generic[StateT, ContextT]):
     """
     The position of the event. A reader that sends it as `from` gets the events after it.
     """
+    purged: NotRequired[bool]
+    """
+    Whether the instance was purged. Its earlier events have then left the feed, and a
+    consumer should erase its own copies too. `from` is empty if it had been deleted before.
+    """
     request_id: NotRequired[str | None]
     """
     The request id, if the request had one.
@@ -4493,6 +4584,7 @@ HistoryRecordDeleted = TypedDict(
         "index": int,
         "original_time_ms": NotRequired[int | None],
         "outcome": Literal["deleted"],
+        "purged": NotRequired[bool],
         "request_id": NotRequired[str | None],
         "revision": int,
         "signed": NotRequired[Proof | None],
@@ -5133,6 +5225,43 @@ class NodeConfig(TypedDict):
     """
     All settings of the node.
     """
+
+
+class NodeStorage(TypedDict):
+    """
+    The disk and the files of one node.
+    """
+
+    available_bytes: int
+    """
+    The free space that the node can use, in bytes.
+    """
+    compacted_index: int
+    """
+    The `compaction_index` of the last compaction that is complete on this node, or 0.
+    """
+    full_in_s: NotRequired[int | None]
+    """
+    The seconds until the disk is full, if it keeps filling as it has in the last hour.
+    """
+    reserved_bytes: int
+    """
+    The watermark: with less free space than this, the node counts as almost full.
+    """
+    scrubbed_ms: NotRequired[int | None]
+    """
+    When the background scrub last finished reading all files, in milliseconds since the Unix
+    epoch.
+    """
+    snapshot_needs_bytes: NotRequired[int | None]
+    """
+    Present while the node needs a snapshot that does not fit: the free bytes that it takes.
+    """
+    total_bytes: int
+    """
+    The size of its file system, in bytes.
+    """
+    verification: NotRequired[Verification | None]
 
 
 class OutcomeRejected(TypedDict):
@@ -6234,6 +6363,7 @@ class Member(TypedDict):
     """
     Whether the snapshot is corrupt, so that the node needs one from a peer; absent if not.
     """
+    storage: NotRequired[NodeStorage | None]
     store_damaged: NotRequired[bool]
     """
     Whether the node has found damage in its store; absent if not.
@@ -6507,6 +6637,7 @@ class ClusterStatus(TypedDict):
     respond.
     """
 
+    backup: NotRequired[BackupStatus | None]
     blocked_fan_outs: NotRequired[list[BlockedFanOut]]
     """
     Some of the fan-outs that cannot go on, a few for each machine; absent if none.

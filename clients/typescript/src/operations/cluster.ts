@@ -113,6 +113,18 @@ export class Cluster {
     return this.#api.write<Schemas["StorageUsage"]>("PUT", "/v1/storage", options);
   }
 
+  /** Makes every node read and repair its files. `status` shows the results. */
+  async verifyStorage(options: CallOptions = {}) {
+    const request = { method: "POST", path: "/v1/storage/verify" } as const;
+    return this.#api.send<Schemas["MaintenanceStarted"]>(request, options);
+  }
+
+  /** Makes every node remove deleted data from its files. `status` shows the progress. */
+  async compactStorage(options: CallOptions = {}) {
+    const request = { method: "POST", path: "/v1/storage/compact" } as const;
+    return this.#api.send<Schemas["MaintenanceStarted"]>(request, options);
+  }
+
   /**
    * Starts downloading a backup that has every write acknowledged before this call. `timeoutMs`
    * bounds the wait for the first byte, and is ten minutes by default. Iteration throws

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::relations::BlockedFanOut;
-use crate::storage::StorageUsage;
+use crate::storage::{BackupStatus, NodeStorage, StorageUsage};
 use crate::task::TaskQueueProblems;
 use crate::time_zones::TimeZoneRules;
 use crate::webhooks::WebhookState;
@@ -83,6 +83,9 @@ pub struct ClusterStatus {
     /// state machine did not respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<StorageUsage>,
+    /// The state of the continuous backup; absent without a `backup.url`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
     /// The rules of time zones; absent if the cluster has none, or if the state machine did not
     /// respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,6 +176,9 @@ pub struct Member {
     /// Whether the node has found damage in its store; absent if not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub store_damaged: bool,
+    /// Its disk and its files; absent until it has measured the disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<NodeStorage>,
     /// The current term of the node.
     pub term: u64,
     /// The last index of the log.

@@ -1,9 +1,11 @@
 //! Bodies of `/v1/storage`: the replicated storage settings, and how much the cluster stores.
 //!
-//! All sizes are logical bytes. They are computed from the uncompressed data, are the same on every
+//! Except in [`NodeStorage`], sizes are logical bytes. They are computed from the uncompressed data, are the same on every
 //! node, and differ from the sizes of files.
 
 use serde::{Deserialize, Serialize};
+
+use crate::cluster::NodeId;
 
 /// The storage quota and the retention of the feed.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -58,4 +60,91 @@ pub struct StorageUsage {
     pub used_bytes: u64,
     /// The size of the events in the feed, in bytes.
     pub feed_bytes: u64,
+    /// Whether so many disks are almost full that the cluster refuses new instances and definitions.
+    pub watermark_reached: bool,
+    /// The number of purged instances whose data is hidden, but waits for the next compaction.
+    pub pending_purges: u64,
+    /// Whether a compaction is removing deleted data from the replicated state.
+    pub compacting: bool,
+    /// The log index at which that last ended, or 0. Each node then rewrites its files, and reports
+    /// this index as its `compacted_index` when it is done.
+    pub compaction_index: u64,
+}
+
+/// The response to `POST /v1/storage/verify` and `POST /v1/storage/compact`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct MaintenanceStarted {
+    /// The log index of the request.
+    pub index: u64,
+}
+
+/// The disk and the files of one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct NodeStorage {
+    /// The size of its file system, in bytes.
+    pub total_bytes: u64,
+    /// The free space that the node can use, in bytes.
+    pub available_bytes: u64,
+    /// The watermark: with less free space than this, the node counts as almost full.
+    pub reserved_bytes: u64,
+    /// The seconds until the disk is full, if it keeps filling as it has in the last hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub full_in_s: Option<u64>,
+    /// Present while the node needs a snapshot that does not fit: the free bytes that it takes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshot_needs_bytes: Option<u64>,
+    /// When the background scrub last finished reading all files, in milliseconds since the Unix
+    /// epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scrubbed_ms: Option<u64>,
+    /// The `compaction_index` of the last compaction that is complete on this node, or 0.
+    pub compacted_index: u64,
+    /// The result of the last `POST /v1/storage/verify` since the node started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verification: Option<Verification>,
+}
+
+/// What a node has found when it read its whole state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Verification {
+    /// The log index at which it has read the state.
+    pub index: u64,
+    /// The size of its files, in bytes.
+    pub bytes: u64,
+    /// A hash of the state, which is the same on all nodes: 16 hex digits. Absent if some of the
+    /// state was unreadable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
+    /// The first error, if a file is damaged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// The state of the continuous backup.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct BackupStatus {
+    /// The newest moment that can be restored, in milliseconds since the Unix epoch. Absent until
+    /// the first base is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restorable_until_ms: Option<u64>,
+    /// The index of the last log entry that was uploaded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archived_index: Option<u64>,
+    /// Whether entries are missing from the archive, and no new base has been uploaded since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_gap: bool,
+    /// The voters that have no `backup.url`. The backup stops while one of them is the leader.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes_without_url: Vec<NodeId>,
+    /// Why the last upload has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }

@@ -154,6 +154,10 @@ pub enum HistoryKind {
         /// The instance's state before the deletion.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         from: String,
+        /// Whether the instance was purged. Its earlier events have then left the feed, and a
+        /// consumer should erase its own copies too. `from` is empty if it had been deleted before.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        purged: bool,
     },
     /// A new version of the machine was defined. Occurs only in the feed, not in histories.
     Defined,

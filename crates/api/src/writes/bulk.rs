@@ -44,6 +44,10 @@ pub struct Bulk {
     /// Deletes the instances. Without `force`, those that are not in a final state are rejected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub delete: bool,
+    /// With `delete`, also erases their events from the feed, and all their data from the disks at
+    /// the next compaction. Requires the operator role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub purge: bool,
     /// An operator's reason for forcing the target state or the deletion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force: Option<String>,

@@ -26,9 +26,9 @@ pub struct Deleted {
     pub machine: String,
     /// The instance id.
     pub id: String,
-    /// The last state of the deleted instance.
+    /// The last state of the deleted instance. Empty if a purge has found it deleted already.
     pub state: String,
-    /// The last revision of the deleted instance.
+    /// The last revision of the deleted instance, or 0 in the same case.
     pub revision: u64,
     /// The log index of the deletion.
     pub index: u64,

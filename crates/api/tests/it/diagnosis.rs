@@ -228,7 +228,15 @@ fn risks_are_named_before_they_cause_an_outage() {
         (1_000, &["storage_quota null"], "100 % of its storage quota, so it rejects"),
     ] {
         let settings = StorageSettings { quota_bytes: 1_000, ..StorageSettings::default() };
-        let storage = Some(StorageUsage { settings, used_bytes, feed_bytes: 5_000 });
+        let storage = Some(StorageUsage {
+            settings,
+            used_bytes,
+            feed_bytes: 5_000,
+            watermark_reached: false,
+            pending_purges: 0,
+            compacting: false,
+            compaction_index: 0,
+        });
         check(&[ClusterStatus { storage, ..healthy.clone() }], expected, words);
     }
     for (state, words) in
@@ -281,4 +289,48 @@ fn task_queues_are_reported_only_if_they_need_an_operator() {
     check(&with("/paused", json!("restore")), &["tasks_paused null"], "restored");
     let both = ["tasks_failed null", "tasks_unpolled null"];
     check(&with("/counts/failed", json!(1)), &both, "has 1 failed task");
+}
+
+#[test]
+fn disks_and_backups_are_reported_before_they_cost_data() {
+    let with_disk = |change: Value| {
+        let mut storage = json!({
+            "total_bytes": 1_000 << 20,
+            "available_bytes": 200 << 20,
+            "reserved_bytes": 100 << 20,
+            "compacted_index": 0,
+        });
+        storage.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+        json!({ "storage": storage })
+    };
+    for (change, expected, words) in [
+        (json!({ "full_in_s": 86_400 }), &[][..], ""),
+        (json!({ "available_bytes": 190 << 20 }), &["disk_space_low 2"], "81 % full, with 190 MiB"),
+        (json!({ "full_in_s": 7_300 }), &["disk_space_low 2"], "will be full in 2 hours"),
+        (json!({ "snapshot_needs_bytes": 300 << 20 }), &["no_space_for_snapshot 2"], "300 MiB"),
+    ] {
+        check(&[status(Some(1), [json!({}), with_disk(change), json!({})])], expected, words);
+    }
+
+    let hashed = |index: u64, hash: &str| {
+        with_disk(json!({ "verification": { "index": index, "bytes": 1, "hash": hash } }))
+    };
+    check(&[status(Some(1), [hashed(7, "a"), hashed(7, "a"), hashed(5, "b")])], &[], "");
+    let diverged = status(Some(1), [hashed(7, "a"), hashed(7, "a"), hashed(7, "b")]);
+    check(&[diverged], &["diverged null"], "a on nodes 1, 2, but b on node 3");
+
+    for (backup, expected, words) in [
+        (json!({ "restorable_until_ms": 1_000 }), &[][..], ""),
+        (json!({ "nodes_without_url": [2] }), &["backup_failing null"], "not set on node 2"),
+        (json!({ "error": "403" }), &["backup_failing null"], "the backup fails: 403"),
+        (
+            json!({ "has_gap": true, "restorable_until_ms": 1_000 }),
+            &["backup_failing null"],
+            "it can restore up to 1970-01-01T00:00:01Z",
+        ),
+    ] {
+        let healthy = status(Some(1), [json!({}), json!({}), json!({})]);
+        let backup = serde_json::from_value(backup).unwrap();
+        check(&[ClusterStatus { backup, ..healthy }], expected, words);
+    }
 }

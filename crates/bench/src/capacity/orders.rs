@@ -32,6 +32,9 @@ pub(crate) struct OrdersArgs {
     /// Also add a node, under a third of the full load
     #[arg(long)]
     join: bool,
+    /// Also replace the disk of a follower: on an idle cluster, and then under full load
+    #[arg(long)]
+    wipe: bool,
     /// Also take a backup under load, and restore it
     #[arg(long)]
     backup: bool,
@@ -77,6 +80,12 @@ pub(crate) fn measure(args: &OrdersArgs, dir: &Path) -> Result<()> {
         }
         cold_reads(cluster.follower().await?, orders).await?;
 
+        if args.wipe {
+            wipe(&mut cluster, "idle").await?;
+            // The restarts may have moved the leader, and the load must not go to the wiped node.
+            let loader = Loader::new(&cluster.leader().await?.address, "order", args.batches);
+            orders = under_load(&loader, orders, wipe(&mut cluster, "under full load")).await?;
+        }
         let binary = args.cluster.binary()?;
         if args.backup {
             let backup = back_up(&mut cluster, &binary, dir, orders);
@@ -145,6 +154,16 @@ async fn under_load(
         totals.retries
     );
     Ok(orders + totals.lines / STEPS.len() as u64)
+}
+
+async fn wipe(cluster: &mut Cluster, situation: &str) -> Result<()> {
+    let server = cluster.follower().await?;
+    let seconds = server.wipe_and_restart().await?.as_secs_f64();
+    println!(
+        "wiped node, {situation}: ready after {seconds:.1} s, peak {} MiB",
+        server.peak_mib()?
+    );
+    Ok(())
 }
 
 /// Adds a server, and waits until it has been promoted to voter.

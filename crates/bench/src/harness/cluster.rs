@@ -98,6 +98,19 @@ impl Server {
         Ok(started.elapsed())
     }
 
+    /// Sends SIGKILL, and starts the server again with an empty data directory. Returns the time from
+    /// the start until it is ready and has served a linearizable read.
+    pub(crate) async fn wipe_and_restart(&mut self) -> Result<Duration> {
+        self.child.kill()?;
+        self.child.wait()?;
+        fs::remove_dir_all(&self.data_dir)?;
+        let started = Instant::now();
+        self.child = self.command.spawn().context("restarting a server")?;
+        self.wait_for("/readyz", |_| true).await?;
+        self.wait_for("/v1/machines/lifecycle/count", |_| true).await?;
+        Ok(started.elapsed())
+    }
+
     /// The peak resident memory since the last start.
     pub(crate) fn peak_mib(&self) -> Result<u64> {
         Ok(status_kib(self.child.id(), "VmHWM:")? >> 10)

@@ -79,7 +79,7 @@ pub(crate) fn command_line() -> clap::Command {
         all.mut_subcommand(name, |command| command.args(flags))
     };
     let all = offline.into_iter().chain(nodes).fold(all.clone(), hide);
-    let files = ["verify", "restore"].map(|name| (name, &all_flags));
+    let files = ["list", "verify", "restore"].map(|name| (name, &all_flags));
     all.mut_subcommand("backup", |command| files.into_iter().fold(command, hide))
 }
 
@@ -167,13 +167,13 @@ pub(crate) enum Command {
     /// Show cluster status and change membership
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(cluster::ClusterCommand),
-    /// Show and change the storage quota and the retention of the feed
+    /// Show and limit what the cluster stores; verify and compact its files
     #[command(subcommand, arg_required_else_help = true)]
     Storage(storage::StorageCommand),
     /// Show and update the rules of time zones that cron timers follow
     #[command(subcommand, arg_required_else_help = true)]
     TimeZones(time_zones::TimeZonesCommand),
-    /// Create, verify and restore backups
+    /// Create, list, verify and restore backups
     #[command(subcommand, arg_required_else_help = true)]
     Backup(backup::BackupCommand),
     /// Inspect the log of a stopped node
@@ -237,7 +237,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Doctor => doctor::run(output, global).await,
         Command::Cluster(command) => cluster::run(&mut context()?, command).await,
         Command::TimeZones(command) => time_zones::run(&mut context()?, command).await,
-        Command::Storage(command) => storage::run(&mut context()?, command).await,
+        Command::Storage(command) => storage::run(output, global, command).await,
         Command::Backup(command) => backup::run(output, global, command).await,
         Command::Log(command) => node::log::run(output, command),
         Command::Recover(args) => node::recover::run(output, &args),

@@ -128,6 +128,8 @@ fn scripts_that_need_only_the_cli_work() {
                 sh("quorate apply order.toml").check(0, &[]);
             } else if kind == "toml" && text.contains("machine = \"thumbnail\"") {
                 write(dir.path(), "thumbnail.toml", text);
+            } else if text.contains("s3://") || text.contains("--older-than 30d") {
+                // These need a bucket, or old orders. `e2e/tests/it/disks` runs such commands.
             } else if kind == "sh" && text.lines().all(|line| line.starts_with("quorate ")) {
                 sh(text).check(0, &[]);
                 scripts += 1;

@@ -1,6 +1,6 @@
 //! The storage quota and the retention of the feed.
 
-use quorate_api::storage::{StorageChange, StorageUsage};
+use quorate_api::storage::{MaintenanceStarted, StorageChange, StorageUsage};
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -25,5 +25,25 @@ impl Client {
     /// [common errors](Client#errors); it needs the role `operator`.
     pub async fn set_storage(&self, change: &StorageChange) -> Result<StorageUsage, ClientError> {
         self.call(&Operation::put(&["v1", "storage"]).json(change)?).await
+    }
+
+    /// Makes every node read its whole state, and repair any damage. It returns at once; each node
+    /// reports the result in its entry of [`cluster`](Self::cluster).
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `operator`.
+    pub async fn verify_storage(&self) -> Result<MaintenanceStarted, ClientError> {
+        self.call_admin(&Operation::post(&["v1", "storage", "verify"]).idempotent()).await
+    }
+
+    /// Makes every node remove deleted and purged data from its files. It returns at once;
+    /// [`cluster`](Self::cluster) shows the progress.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `operator`.
+    pub async fn compact_storage(&self) -> Result<MaintenanceStarted, ClientError> {
+        self.call_admin(&Operation::post(&["v1", "storage", "compact"]).idempotent()).await
     }
 }

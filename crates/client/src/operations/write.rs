@@ -425,6 +425,12 @@ impl Delete {
         let operation = self.operation.query("force", Some(true));
         Delete { operation: operation.query("reason", Some(reason.into())), ..self }
     }
+
+    /// Also erases the instance's events and data, even if it was deleted earlier. Requires the
+    /// operator role.
+    pub fn purge(self) -> Self {
+        Delete { operation: self.operation.query("purge", Some(true)), ..self }
+    }
 }
 
 impl<T> Delete<T> {

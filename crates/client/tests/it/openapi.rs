@@ -48,6 +48,8 @@ async fn call_everything(client: &Client) {
         client.update_time_zones(),
         client.storage(),
         client.set_storage(&body(json!({}))),
+        client.verify_storage(),
+        client.compact_storage(),
         client.machines().all(),
         client.apply("m", ""),
         client.machine("m"),

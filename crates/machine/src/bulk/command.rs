@@ -54,6 +54,11 @@ pub enum BulkAction {
         /// Whether to delete it even if its state is not final.
         force: bool,
     },
+    /// Deletes the instance, and erases it as [`Command::Purge`](crate::Command::Purge) does.
+    Purge {
+        /// Whether to delete it even if its state is not final.
+        force: bool,
+    },
 }
 
 /// The reply to a [`BulkCommand`].
@@ -133,6 +138,7 @@ impl BulkCommand {
             BulkAction::Propose { trigger: Trigger::State(name), .. } => (1, name.as_str()),
             BulkAction::Propose { trigger: Trigger::Force(name), .. } => (2, name.as_str()),
             BulkAction::Delete { force } => (3 + u8::from(*force), ""),
+            BulkAction::Purge { force } => (5 + u8::from(*force), ""),
         };
         let bytes = to_slice(&(machine, state, condition, min_age_ms, dry_run, action));
         u32::from_be_bytes(Hash::of(&[&bytes]).first()).into()

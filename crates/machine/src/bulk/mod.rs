@@ -123,12 +123,18 @@ impl Writer<'_> {
         let Writer { entry, meter, .. } = *self;
         let details = Details::of(entry, bulk.action.data());
         match &bulk.action {
-            BulkAction::Delete { force } => {
+            BulkAction::Delete { force } | BulkAction::Purge { force } => {
                 if !force && !instance.is_final() {
                     return Err(Reason::NotFinal { state: instance.state_name().to_owned() });
                 }
-                if !bulk.dry_run {
-                    self.write_deletion(instance, details);
+                if bulk.dry_run {
+                    return Ok(Effect::Committed);
+                }
+                let (id, revision) = (instance.id, instance.record.revision);
+                let state = instance.definition.shared_state(instance.record.state);
+                self.write_deletion(instance, details);
+                if matches!(bulk.action, BulkAction::Purge { .. }) {
+                    self.write_purge(&bulk.machine, id, &state, revision);
                 }
             }
             BulkAction::Propose { trigger, roles, .. } => {
@@ -273,7 +279,7 @@ impl BulkAction {
     fn data(&self) -> Option<&str> {
         match self {
             BulkAction::Propose { data, .. } => data.as_deref(),
-            BulkAction::Delete { .. } => None,
+            BulkAction::Delete { .. } | BulkAction::Purge { .. } => None,
         }
     }
 }

@@ -80,6 +80,8 @@ pub enum DefineOutcome {
         /// The limit that was reached, in bytes.
         max_bytes: u64,
     },
+    /// The disks of the cluster are above their watermark.
+    DiskSpaceLow,
 }
 
 /// Checks that `hash` is the hash of `canonical_json`, then parses that text as a definition.

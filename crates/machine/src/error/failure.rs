@@ -76,6 +76,15 @@ impl Failure {
         }
     }
 
+    /// Removes whatever may be the data of an instance from a failure in a reply. Those never hold
+    /// the error of a handler.
+    pub(crate) fn redact(&mut self) {
+        if let Failure::Input(reason) | Failure::Output(reason) | Failure::Transition(reason) = self
+        {
+            reason.redact();
+        }
+    }
+
     /// Whether the attempt ended without a word from its worker.
     pub(crate) fn is_lost_lease(&self) -> bool {
         matches!(self, Failure::LeaseExpired | Failure::Timeout)

@@ -227,6 +227,8 @@ pub enum Reason {
     },
     /// The state of a child ignores or defers the event that cancels it.
     CancelIgnored,
+    /// The disks of the cluster are above their watermark.
+    DiskSpaceLow,
 }
 
 /// Where an invalid field value came from.
@@ -287,13 +289,32 @@ impl Reason {
         }
     }
 
+    /// Removes whatever may be the data of an instance.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most reasons hold only names and numbers")]
+    pub(crate) fn redact(&mut self) {
+        match self {
+            Reason::StateLimit { group, .. } => *group = None,
+            Reason::InvalidSchedule { schedule: text, .. }
+            | Reason::UnknownEvent { event: text }
+            | Reason::UnknownState { to: text }
+            | Reason::Conflict { expected_state: Some(text), .. }
+            | Reason::UnknownTimeZone { zone: text, .. }
+            | Reason::InvalidCondition { condition: text }
+            // A path can hold the key of a map.
+            | Reason::InvalidField { error: FieldError { field: text, .. }, .. } => {
+                "(redacted)".clone_into(text);
+            }
+            _ => {}
+        }
+    }
+
     /// Returns the rejection code that clients see.
     pub fn code(&self) -> RejectionCode {
         match self {
             Reason::MachineNotFound { .. } => RejectionCode::MachineNotFound,
             Reason::InstanceNotFound { .. } => RejectionCode::InstanceNotFound,
             Reason::AlreadyExists { .. } => RejectionCode::AlreadyExists,
-            Reason::QuotaExceeded { .. } => RejectionCode::QuotaExceeded,
+            Reason::QuotaExceeded { .. } | Reason::DiskSpaceLow => RejectionCode::QuotaExceeded,
             Reason::StateLimit { .. } | Reason::DeferredFull { .. } => RejectionCode::LimitReached,
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
             Reason::NotHandled { .. } | Reason::NoPath { .. } | Reason::UnknownState { .. } => {
@@ -362,6 +383,9 @@ impl std::fmt::Display for Reason {
             Reason::QuotaExceeded { used_bytes, quota_bytes } => write!(
                 f,
                 "the storage quota is exceeded ({used_bytes} of {quota_bytes} bytes); delete instances, or ask an operator to raise it"
+            ),
+            Reason::DiskSpaceLow => f.write_str(
+                "the disks of the cluster are almost full; an operator must delete instances or add space (see `quorate doctor`)",
             ),
             Reason::StateLimit { state, max, group } => {
                 write!(f, "state {state:?} has reached its limit of {}", counted(*max))?;

@@ -88,6 +88,10 @@ pub(crate) enum EventKind<'a> {
         state: &'a str,
         code: u8,
     },
+    /// Hides all earlier events with the same machine and id.
+    Purged {
+        from: &'a str,
+    },
 }
 
 /// Who asked for a change, and with which data.
@@ -126,7 +130,10 @@ impl<'a> EventKind<'a> {
             | EventKind::TimedOut { to, .. }
             | EventKind::Forced { to, .. }
             | EventKind::Migrated { to } => Some(to),
-            EventKind::Deleted { .. } | EventKind::Defined | EventKind::Rejected { .. } => None,
+            EventKind::Deleted { .. }
+            | EventKind::Purged { .. }
+            | EventKind::Defined
+            | EventKind::Rejected { .. } => None,
         }
     }
 }
@@ -175,6 +182,10 @@ impl<'a> Event<'a> {
 
     pub(crate) fn position(&self) -> LogPosition {
         LogPosition { index: self.index, sub: self.sub }
+    }
+
+    pub(super) fn is_deletion(&self) -> bool {
+        matches!(self.kind, EventKind::Deleted { .. })
     }
 
     pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
@@ -253,7 +264,10 @@ impl From<EventKind<'_>> for HistoryKind {
                 HistoryKind::Forced { from: from.into(), to: to.into() }
             }
             EventKind::Migrated { to } => HistoryKind::Migrated { to: to.into() },
-            EventKind::Deleted { from } => HistoryKind::Deleted { from: from.into() },
+            EventKind::Deleted { from } => {
+                HistoryKind::Deleted { from: from.into(), purged: false }
+            }
+            EventKind::Purged { from } => HistoryKind::Deleted { from: from.into(), purged: true },
             EventKind::Defined => HistoryKind::Defined,
             EventKind::Rejected { event, to, state, code } => HistoryKind::Rejected {
                 event: event.map(Into::into),

@@ -60,7 +60,7 @@ pub(super) struct MachineFeed {
     /// When the oldest of those ends. `None` if there is none.
     oldest_ms: Option<u64>,
     /// No segment is in a block below this one.
-    first_block: u64,
+    pub(super) first_block: u64,
     /// Whether there is no machine of this name now.
     is_deleted: bool,
     /// Whether a machine of this name was ever deleted. Its events may name unknown states.

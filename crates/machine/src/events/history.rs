@@ -185,7 +185,18 @@ impl EventLog {
         meter: &Meter,
     ) {
         event.released_base = history.baseline.map(|baseline| baseline.base);
-        self.append(storage, &mut event, |bytes| bytes + history.event_bytes);
+        event.previous = history.last;
+        let mut history_bytes = history.event_bytes;
+        if self.is_last_of_instance(&event) {
+            // Nothing needs the history any more, so its space does not wait for this event.
+            if let Some(base) = event.released_base.take() {
+                storage.delete(base.key());
+                self.blocks.stored_bytes -= base.bytes;
+                history_bytes = history_bytes.saturating_sub(base.bytes);
+            }
+            self.sweep.garbage_bytes += std::mem::take(&mut history_bytes);
+        }
+        self.append(storage, &mut event, |bytes| bytes + history_bytes);
         for number in history.first_rejection..history.next_rejection {
             meter.charge(LOOKUP_COST);
             storage.delete(history.rejection_key(number));

@@ -12,6 +12,7 @@
 //! | `history` | the chain of an instance, and its rejections | `SKIP_POINTER` instance, revision; `REJECTION` instance, number |
 //! | `feed`, `read` | what is left of each machine's events, and the queries on that | `SEGMENT` machine, block |
 //! | `retention` | evicts from the feed, and removes garbage from the log | |
+//! | `purge` | hides and removes the events of purged instances | see there |
 //! | `epochs`, `time_resets` | keep positions and times meaningful after a restore | |
 //!
 //! In keys, an instance is given by the event that created it, which tells it from earlier
@@ -25,6 +26,7 @@ mod event;
 mod feed;
 mod history;
 mod origin;
+mod purge;
 mod read;
 mod retention;
 mod time_resets;
@@ -45,6 +47,9 @@ pub(crate) use self::event::{Details, Event, EventKind, Signature};
 use self::feed::{EventSize, Feed};
 pub(crate) use self::history::{History, HistoryRange};
 pub(crate) use self::origin::{Address, Origin};
+use self::purge::Purges;
+pub(crate) use self::purge::is_purged_after;
+pub use self::purge::{COMPACTION_DELAY_MS, Purge};
 pub(crate) use self::read::FeedReader;
 pub use self::read::{FeedEvent, FeedPage};
 use self::retention::Sweep;
@@ -63,6 +68,7 @@ pub(crate) struct EventLog {
     blocks: Blocks,
     sweep: Sweep,
     feed: Feed,
+    pub(crate) purges: Purges,
 }
 
 impl EventLog {
@@ -82,6 +88,7 @@ impl EventLog {
             self.time_resets.record(entry, self.blocks.next_id());
             self.blocks.cap_time(entry.timestamp_ms);
             self.feed.cap_times(entry.timestamp_ms);
+            self.purges.cap_times(entry.timestamp_ms);
         }
         self.now_ms = entry.timestamp_ms;
         self.epochs.observe(entry);

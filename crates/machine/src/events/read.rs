@@ -225,7 +225,8 @@ impl<'a> FeedReader<'a> {
                 return through;
             }
             for event in block.events().filter(|event| event.position() > after) {
-                if machine.is_none_or(|machine| machine == event.machine) && !visit(&event) {
+                let is_wanted = machine.is_none_or(|machine| machine == event.machine);
+                if is_wanted && !self.log.is_purged(self.storage, &event) && !visit(&event) {
                     return through;
                 }
                 through = event.position();
@@ -238,6 +239,7 @@ impl<'a> FeedReader<'a> {
     /// Whether an event is in the feed. The log keeps evicted ones while a history needs them.
     fn contains(self, event: &Event<'_>) -> bool {
         event.position() > self.log.feed.start_of(event.machine).position
+            && !self.log.is_purged(self.storage, event)
     }
 
     fn convert(self, event: &Event<'_>) -> FeedEvent {
@@ -277,7 +279,8 @@ impl<'a> FeedReader<'a> {
             if let Some(machine) = machine.filter(|_| next < open) {
                 let segments =
                     segments.get_or_insert_with(|| log.feed.segments(storage, machine, next));
-                next = segments.next().map_or(open, |(number, _)| number);
+                // A compaction can remove a whole block that still has segments.
+                next = segments.map(|(number, _)| number).find(|it| *it >= next).unwrap_or(open);
             }
             log.blocks.first_from(storage, next).inspect(|block| next = block.number + 1)
         }))

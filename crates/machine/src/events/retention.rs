@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use quorate_api::storage::StorageSettings;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_replica::state_machine::Context;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,7 @@ use super::EventLog;
 use super::blocks::{Block, block_key};
 use super::event::Event;
 use super::history::{History, skip_pointer_key};
-use crate::cost::SEEK_COST;
+use crate::cost::{LOOKUP_COST, SEEK_COST};
 use crate::limits::Limits;
 use crate::storage::Storage;
 
@@ -30,7 +31,7 @@ const GARBAGE_FRACTION: u64 = 4;
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sweep {
     /// An estimate of the garbage that has accrued since the last sweep started, in bytes.
-    garbage_bytes: u64,
+    pub(super) garbage_bytes: u64,
     /// No block from this one on has evicted events.
     evicted_below: u64,
     /// The next block of the sweep in progress, and the block before which it ends.
@@ -40,15 +41,23 @@ pub(super) struct Sweep {
     pub(super) written_bytes: u64,
 }
 
+impl Sweep {
+    pub(super) fn is_running(&self) -> bool {
+        self.next < self.end
+    }
+}
+
 /// Finds the history of the instance that an event is about, if that instance exists.
 pub(crate) type FindHistory<'a> = dyn Fn(&Storage, &Event<'_>, &Meter) -> Option<History> + 'a;
 
 impl EventLog {
     /// Whether retention has work left that no command should wait for.
     pub(crate) fn has_backlog(&self, settings: &StorageSettings, limits: &Limits) -> bool {
-        self.sweep.next < self.sweep.end
-            || self.is_sweep_due()
-            || self.next_victim(settings, limits).is_some()
+        self.sweep.is_running() || self.is_sweep_due() || self.must_evict(settings, limits)
+    }
+
+    pub(super) fn must_evict(&self, settings: &StorageSettings, limits: &Limits) -> bool {
+        self.next_victim(settings, limits).is_some()
     }
 
     /// Does the work that follows each command: evicts some of the segments that the settings no
@@ -74,11 +83,33 @@ impl EventLog {
         }
     }
 
-    /// Continues the sweep in a timer entry, or starts one if it is due.
-    pub(crate) fn sweep(&mut self, storage: &mut Storage, histories: &FindHistory<'_>) {
+    /// Does one step of the work that only timer entries do: sweeps, and compactions.
+    pub(crate) fn maintain(
+        &mut self,
+        storage: &mut Storage,
+        settings: &StorageSettings,
+        histories: &FindHistory<'_>,
+        entry: &Context,
+    ) {
         let meter = Meter::new(storage.limits.sweep_budget);
         while !meter.is_exhausted() && self.sweep_next_block(storage, histories, &meter).is_some() {
         }
+        self.advance_compaction(storage, settings, entry.entry.index.0);
+        self.forget_purges(storage);
+    }
+
+    /// Starts a sweep over all events so far, in place of any that is running.
+    pub(super) fn start_full_sweep(&mut self, storage: &mut Storage) {
+        if self.blocks.opened_ms.is_some() {
+            self.close_block(storage);
+        }
+        self.start_sweep(self.blocks.open_block);
+    }
+
+    fn start_sweep(&mut self, end: u64) {
+        self.sweep.garbage_bytes = 0;
+        self.sweep.next = self.blocks.first_block;
+        self.sweep.end = end;
     }
 
     /// Events before this time are too old for the feed.
@@ -125,13 +156,12 @@ impl EventLog {
         histories: &FindHistory<'_>,
         meter: &Meter,
     ) -> Option<u64> {
-        if self.sweep.next >= self.sweep.end {
-            if !self.is_sweep_due() {
+        if !self.sweep.is_running() {
+            // A compaction must see its sweep end before another one starts.
+            if !self.is_sweep_due() || self.purges.is_sweeping() {
                 return None;
             }
-            self.sweep.garbage_bytes = 0;
-            self.sweep.next = self.blocks.first_block;
-            self.sweep.end = self.sweep.evicted_below;
+            self.start_sweep(self.sweep.evicted_below);
         }
         let Sweep { next, end, .. } = self.sweep;
         let Some(block) = self.blocks.first_from(storage, next).filter(|block| block.number < end)
@@ -145,6 +175,13 @@ impl EventLog {
             self.blocks.first_block = block.number + 1;
         }
         Some(block.bytes.len() as u64)
+    }
+
+    /// Whether an event deletes an instance whose other events have all left the feed. It is small, so
+    /// it can stay much longer than they do, and must not keep their large context alive.
+    pub(super) fn is_last_of_instance(&self, event: &Event<'_>) -> bool {
+        let machine = self.feed.machine(event.machine).filter(|_| event.is_deletion());
+        machine.is_some_and(|machine| event.previous.block() < machine.first_block)
     }
 
     /// Rewrites a block without its garbage. Returns true if nothing is left of it.
@@ -161,21 +198,27 @@ impl EventLog {
             meter.charge(1);
             let event = frame.event();
             let is_in_feed = (self.feed.machine(event.machine))
-                .is_some_and(|machine| event.position() > machine.start.position);
+                .is_some_and(|machine| event.position() > machine.start.position)
+                && !self.is_purged(storage, &event);
             let is_in_history = || {
                 histories(storage, &event, meter)
                     .is_some_and(|history| history.contains(frame.id, &event))
             };
-            if is_in_feed || is_in_history() {
+            let is_kept = is_in_feed || is_in_history();
+            if is_kept {
                 kept.extend_from_slice(frame.bytes);
-                continue;
-            }
-            if let Some(instance) = event.skip_pointer {
+            } else if let Some(instance) = event.skip_pointer {
                 storage.delete(skip_pointer_key(instance, event.revision));
             }
-            if let Some(base) = event.released_base {
-                storage.delete(base.key());
-                self.blocks.stored_bytes -= base.bytes;
+            if let Some(base) = event.released_base
+                && (!is_kept || self.is_last_of_instance(&event))
+            {
+                meter.charge(LOOKUP_COST);
+                // An earlier sweep may have released it already.
+                if !event.is_deletion() || storage.get(&base.key()).is_some() {
+                    storage.delete(base.key());
+                    self.blocks.stored_bytes -= base.bytes;
+                }
             }
         }
         self.blocks.stored_bytes -= (block.bytes.len() - kept.len()) as u64;

@@ -23,7 +23,9 @@ impl FanOutWriter<'_> {
                 item.status = ItemStatus::Cancelling;
                 match &item.target {
                     Target::None => {}
-                    Target::Task { number, .. } => self.work.cancel_item(*number, self.meter),
+                    Target::Task { number, .. } => {
+                        self.work.cancel_item(&fan_out.parent.instance, *number, self.meter);
+                    }
                     Target::Child { id } => {
                         if let Err(reason) = self.cancel_child(fan_out, key, id) {
                             item.status = ItemStatus::CancelRejected;

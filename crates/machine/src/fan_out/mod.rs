@@ -34,7 +34,7 @@ use quorate_replica::state_machine::Context;
 pub(crate) use self::record::FanOuts;
 use self::record::{FanOut, ItemStatus, Phase};
 use crate::error::{ItemError, Reason};
-use crate::events::EventId;
+use crate::events::{COMPACTION_DELAY_MS, EventId};
 use crate::instance::Writer;
 use crate::outbox::{FanOutKey, ItemKey, Message, Outcome};
 use crate::task::TaskWriter;
@@ -128,6 +128,11 @@ impl FanOutWriter<'_> {
         }
         let is_obsolete = fan_out.phase == Phase::Ended && fan_out.is_released;
         if is_obsolete && self.remove(&mut fan_out) {
+            // It has had to wait for its children, so the compaction after the purge may be over.
+            let db = &mut *self.work.db;
+            if db.events.was_purged(&db.storage, &fan_out.parent.instance) {
+                db.events.compact_after(COMPACTION_DELAY_MS);
+            }
             return;
         }
         let has_work = fan_out.can_start() || fan_out.can_cancel() || fan_out.can_finish();

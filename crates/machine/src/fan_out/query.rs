@@ -51,8 +51,9 @@ impl FanOut {
         let (child_machine, task) = self.work.names();
         let name = child_machine.or(task).unwrap_or_default();
         let (problem, action) = match &self.blocked.as_ref()?.problem {
-            Problem::Quota | Problem::Transition(Reason::QuotaExceeded { .. }) => (
-                format!("the storage quota leaves no room to go on with {name}"),
+            Problem::Quota
+            | Problem::Transition(Reason::QuotaExceeded { .. } | Reason::DiskSpaceLow) => (
+                format!("the storage quota or the disk space leaves no room to go on with {name}"),
                 "delete instances, or raise the quota; it then goes on by itself".to_owned(),
             ),
             Problem::CancelRejected { id, reason } => (

@@ -27,6 +27,9 @@ impl Database {
         if outcome != DefineOutcome::New {
             return outcome;
         }
+        if self.quota.is_watermark_reached {
+            return DefineOutcome::DiskSpaceLow;
+        }
         if self.check_quota().is_err() {
             return DefineOutcome::Full { max_bytes: self.quota.settings.quota_bytes };
         }

@@ -1,10 +1,11 @@
-//! Deletes an instance.
+//! Deletes and purges instances.
 
 use quorate_api::token::Etag;
 
 use super::reply::Deleted;
 use super::write::Writer;
-use crate::error::{Applied, Reason};
+use crate::cost::WRITE_COST;
+use crate::error::{Applied, Reason, Rejected};
 use crate::events::Details;
 
 impl Writer<'_> {
@@ -31,5 +32,36 @@ impl Writer<'_> {
         self.write_deletion(instance, Details::of(entry, None));
         let index = entry.entry.index.0;
         Ok(Deleted { machine, id, state, revision, index, term: entry.entry.term.0 })
+    }
+
+    /// Deletes an instance like [`delete`](Self::delete), and erases what is left of it. One that was
+    /// deleted earlier may still have events in the feed, so it need not exist.
+    pub(crate) fn purge(
+        &mut self,
+        machine: String,
+        id: String,
+        force: bool,
+        etag: Option<Etag>,
+    ) -> Applied<Deleted> {
+        let deleted = match self.delete(machine, id, force, etag).map_err(|rejected| *rejected) {
+            Ok(deleted) => deleted,
+            Err(Rejected {
+                reason: Reason::InstanceNotFound { machine, id }, index, term, ..
+            }) if etag.is_none() => {
+                Deleted { machine, id, state: String::new(), revision: 0, index, term }
+            }
+            Err(rejected) => return Err(rejected.into()),
+        };
+        self.write_purge(&deleted.machine, &deleted.id, &deleted.state, deleted.revision);
+        Ok(deleted)
+    }
+
+    /// Erases the events and the tasks of an instance that has been deleted.
+    pub(crate) fn write_purge(&mut self, machine: &str, id: &str, state: &str, revision: u64) {
+        self.meter.charge(2 * WRITE_COST);
+        self.invoker.purge(self.db, machine, id, self.meter);
+        let db = &mut *self.db;
+        let definition = &db.catalog.known(machine).latest_version().definition;
+        db.events.append_purge(&mut db.storage, self.entry, definition, id, (state, revision));
     }
 }

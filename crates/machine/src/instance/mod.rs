@@ -9,7 +9,7 @@
 //! | `record` | what is stored for one instance | `INSTANCE` machine, id |
 //! | `population` | how many instances are in each state | |
 //! | `index/` | finds instances by age, by deadline or by a field | see there |
-//! | `quota` | the storage quota | |
+//! | `quota` | the storage quota, and the watermark of the disks | |
 //! | `write` | the write path: keeps record, history, indexes and counts consistent | |
 //! | `relations` | the messages that an instance sends as it moves; its parent and its fan-outs | |
 //! | `deferred` | events that wait for a later state | `DEFERRED` instance |
@@ -38,6 +38,7 @@ use std::sync::Arc;
 
 use quorate_definition::BUILT_IN;
 use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
 pub use self::command::{ImportCommand, ProposeCommand};
@@ -221,7 +222,9 @@ impl Database {
         let has_backlog = self.events.has_backlog(&self.quota.settings, self.limits())
             || self.has_index_backlog()
             || !self.outbox.is_empty();
-        has_backlog.then_some(self.now_ms()).into_iter().chain(self.next_deadline_ms()).min()
+        let purges_ms = self.events.purges.wake_at_ms(self.now_ms());
+        let all = [has_backlog.then_some(self.now_ms()), self.next_deadline_ms(), purges_ms];
+        all.into_iter().flatten().min()
     }
 
     /// Does the retention work that follows each command and each timer entry.
@@ -231,8 +234,10 @@ impl Database {
     }
 
     /// Does one step of the work that only timer entries do.
-    pub(crate) fn maintain(&mut self) {
-        self.events.sweep(&mut self.storage, &history_finder(&self.catalog));
+    pub(crate) fn maintain(&mut self, entry: &Context) {
+        let histories = history_finder(&self.catalog);
+        self.events.maintain(&mut self.storage, &self.quota.settings, &histories, entry);
+        drop(histories);
         self.maintain_indexes();
     }
 }

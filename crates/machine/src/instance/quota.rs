@@ -7,6 +7,9 @@
 //! or definitions. An instance can still take as many steps as its definition has states. After
 //! that it must be going round in a loop, which is slowed down: callers, timers and tasks each take
 //! one step a minute. A step into a final state never waits.
+//!
+//! The same rules hold while the disks are above their watermark. Free space differs between nodes, so
+//! the leader watches it, and sets a flag here through the log.
 
 use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
 use serde::{Deserialize, Serialize};
@@ -25,6 +28,7 @@ pub(crate) struct Quota {
     pub(super) settings: StorageSettings,
     /// The logical size of everything but definitions.
     data_bytes: u64,
+    pub(crate) is_watermark_reached: bool,
 }
 
 impl Quota {
@@ -55,6 +59,10 @@ impl Database {
             settings: self.quota.settings,
             used_bytes: self.used_bytes(),
             feed_bytes: self.events.feed_bytes(),
+            watermark_reached: self.quota.is_watermark_reached,
+            pending_purges: self.events.purges.pending(),
+            compacting: self.events.purges.is_compacting(self.now_ms()),
+            compaction_index: self.events.purges.compaction_index,
         }
     }
 
@@ -62,8 +70,11 @@ impl Database {
         self.quota.data_bytes + self.catalog.stored_bytes()
     }
 
-    /// Checks that the quota leaves room for something new.
+    /// Checks that the quota and the disks leave room for something new.
     pub(crate) fn check_quota(&self) -> Result<(), Reason> {
+        if self.quota.is_watermark_reached {
+            return Err(Reason::DiskSpaceLow);
+        }
         let used_bytes = self.used_bytes();
         let quota_bytes = self.quota.settings.quota_bytes;
         if used_bytes < quota_bytes {

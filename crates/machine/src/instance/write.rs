@@ -45,6 +45,9 @@ pub(crate) trait Invoker {
         meter: &Meter,
     ) -> Vec<EndedTask>;
 
+    /// Removes the tasks of a deleted instance that workers still hold.
+    fn purge(&mut self, db: &mut Database, machine: &str, id: &str, meter: &Meter);
+
     /// Delivers the event `invoke.stopped`, which is due, and saves the instance.
     fn deliver_stopped(
         &mut self,

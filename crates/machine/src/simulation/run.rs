@@ -78,7 +78,7 @@ pub fn simulate(
         machine: definition.name(),
         position: simulation.registry.db.events.end(),
         recorded_index: simulation.index,
-        max_used_bytes: simulation.registry.storage().used_bytes + MAX_STORED_BYTES,
+        max_used_bytes: simulation.registry.storage_usage().used_bytes + MAX_STORED_BYTES,
         simulation,
         records: Vec::new(),
         rejections: Vec::new(),
@@ -247,7 +247,7 @@ impl Run<'_> {
         self.records[first..]
             .sort_by_key(|it| (it.revision, matches!(it.kind, HistoryKind::Rejected { .. })));
         let is_full =
-            self.bytes > PAGE_BYTES || registry.storage().used_bytes > self.max_used_bytes;
+            self.bytes > PAGE_BYTES || registry.storage_usage().used_bytes > self.max_used_bytes;
         if self.records.len().max(self.wakes) > MAX_RECORDS || is_full {
             return Err(SimulationError::TooLong);
         }

@@ -56,10 +56,14 @@ impl View {
             out.write_all(&MAGIC)?;
             out.write_all(&[FORMAT_VERSION])?;
             self.db.storage.table.snapshot()(out)?;
-            out.write_all(&(self.db.catalog.definition_count() as u64).to_le_bytes())?;
-            out.write_all(&self.db.instance_count().to_le_bytes())?;
-            out.write_all(&MAGIC)
+            out.write_all(&self.totals())
         })
+    }
+
+    /// The end of a snapshot, and the summary of a checkpoint.
+    pub(super) fn totals(&self) -> Vec<u8> {
+        let definitions = self.db.catalog.definition_count() as u64;
+        [&definitions.to_le_bytes()[..], &self.db.instance_count().to_le_bytes(), &MAGIC].concat()
     }
 }
 

@@ -114,6 +114,27 @@ pub enum Command {
         /// The id of the child.
         id: String,
     },
+    /// Like `Delete`, but also hides the instance's events from the feed, and ends its tasks at once.
+    /// A compaction then removes its data from the disks. Without an `etag`, it also succeeds if the
+    /// instance has been deleted already; the reply then has an empty state and revision 0.
+    Purge {
+        /// The machine's name.
+        machine: String,
+        /// The instance's id.
+        id: String,
+        /// Whether to delete the instance even if its state is not final.
+        force: bool,
+        /// Rejects the command unless the instance has this etag.
+        etag: Option<Etag>,
+    },
+    /// Starts to remove all deleted and purged data from the event log, and then from the files of
+    /// every node. [`View::storage_usage`](crate::View::storage_usage) shows the progress.
+    Compact,
+    /// Says whether the disks are so full that nothing new may begin, as above the storage quota.
+    Watermark {
+        /// Whether too few nodes have free space.
+        is_reached: bool,
+    },
 }
 
 /// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
@@ -169,9 +190,9 @@ impl Command {
             Command::Task(command) => command.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Bulk(bulk) => bulk.check(),
-            Command::Delete { machine, id, .. } | Command::Abandon { machine, id } => {
-                check_instance(machine, id)
-            }
+            Command::Delete { machine, id, .. }
+            | Command::Purge { machine, id, .. }
+            | Command::Abandon { machine, id } => check_instance(machine, id),
             Command::Drop { machine } if machine == BUILT_IN => Err(CheckError::Malformed {
                 detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
             }),
@@ -184,7 +205,7 @@ impl Command {
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
             Command::UpdateTimeZones(zones) => zones.check(),
-            Command::Configure(_) => Ok(()),
+            Command::Configure(_) | Command::Compact | Command::Watermark { .. } => Ok(()),
         }
     }
 

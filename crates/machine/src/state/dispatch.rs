@@ -44,6 +44,9 @@ impl Registry {
             Command::Delete { machine, id, force, etag } => {
                 self.writer(entry, meter).delete(machine, id, force, etag).into()
             }
+            Command::Purge { machine, id, force, etag } => {
+                self.writer(entry, meter).purge(machine, id, force, etag).into()
+            }
             Command::Abandon { machine, id } => {
                 self.writer(entry, meter).abandon(&machine, &id).map(|()| Reply::Abandoned).into()
             }
@@ -69,6 +72,14 @@ impl Registry {
             }
             Command::Configure(change) => {
                 self.view.db.quota.configure(change);
+                table_reply(entry, TableOutcome::Done)
+            }
+            Command::Compact => {
+                self.view.db.events.compact_after(0);
+                table_reply(entry, TableOutcome::Done)
+            }
+            Command::Watermark { is_reached } => {
+                self.view.db.quota.is_watermark_reached = is_reached;
                 table_reply(entry, TableOutcome::Done)
             }
         }
@@ -207,6 +218,8 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::AccessBy { .. }
         | Command::Webhook { .. }
         | Command::Configure(_)
+        | Command::Compact
+        | Command::Watermark { .. }
         | Command::UpdateTimeZones(_) => table_reply(entry, TableOutcome::Invalid),
         Command::Create { .. }
         | Command::Propose(_)
@@ -215,6 +228,7 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::Task(_)
         | Command::Transact(_)
         | Command::Delete { .. }
+        | Command::Purge { .. }
         | Command::Abandon { .. }
         | Command::Bulk(_)
         | Command::Drop { .. }

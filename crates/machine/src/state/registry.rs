@@ -8,7 +8,9 @@ use std::sync::Arc;
 use quorate_definition::Definition;
 use quorate_definition::meter::Meter;
 use quorate_raft::types::EntryId;
-use quorate_replica::state_machine::{Checkpoint, Context, OnDisk, Snapshot, StateMachine};
+use quorate_replica::state_machine::{
+    self, Checkpoint, Context, Files, KeyValue, OnDisk, Snapshot, StateMachine,
+};
 use quorate_store::{Store, Table, Tuning};
 
 use super::checkpoint::restore_table;
@@ -282,7 +284,9 @@ impl StateMachine for Registry {
         // group.
         let meter = Meter::default();
         let is_fully_metered = is_fully_metered(&command);
+        let earlier_purges = self.db.events.purges.count;
         let reply = self.dispatch(entry, command, &meter);
+        self.view.webhooks.discard_purged(&mut self.view.db, earlier_purges);
         self.count_rejection(&reply);
         self.with_tasks(|tasks| tasks.deliver_newly_stopped(entry, &meter));
         if let Some(observer) = &self.observers.state {
@@ -299,6 +303,21 @@ impl StateMachine for Registry {
 
     fn is_entry_full(&self) -> bool {
         self.entry_work.units >= self.db.limits().max_units_per_group
+    }
+
+    fn compaction_index(&self) -> u64 {
+        self.db.events.purges.compaction_index
+    }
+
+    fn redact(&self, reply: &mut Reply) -> bool {
+        let purges = &self.db.events.purges;
+        if purges.count == 0 {
+            return false;
+        }
+        let before = reply.clone();
+        // Earlier commands of the same entry come before the purge too.
+        reply.redact(purges.last.index + 1);
+        *reply != before
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -321,7 +340,7 @@ impl StateMachine for Registry {
             tasks.deliver_newly_stopped(entry, &Meter::default());
         });
         self.finish(&Meter::default());
-        self.view.db.maintain();
+        self.view.db.maintain(entry);
         self.view.upgrade.step(&mut self.view.db.storage, self.migrations);
         self.notify_changed();
     }
@@ -351,6 +370,23 @@ impl OnDisk for Registry {
         self.reload()
     }
 
+    fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        let last = self.table_mut().install(files)?;
+        self.reload().map(|()| last)
+    }
+
+    fn put_record(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.table_mut().put_record(key, value);
+    }
+
+    fn records(&self) -> io::Result<Vec<KeyValue>> {
+        self.db.storage.table.records()
+    }
+
+    fn summary(&self) -> Vec<u8> {
+        self.view.totals()
+    }
+
     fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
         self.view.save_metadata();
         self.table_mut().checkpoint(last)
@@ -360,8 +396,8 @@ impl OnDisk for Registry {
         self.db.storage.table.unsaved_bytes()
     }
 
-    fn is_damaged(&self) -> bool {
-        self.db.storage.table.is_damaged()
+    fn storage(&self) -> Arc<dyn state_machine::Storage> {
+        self.db.storage.table.storage()
     }
 }
 

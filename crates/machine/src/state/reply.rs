@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bulk::BulkReply;
 use crate::catalog::Defined;
-use crate::error::{Applied, Rejected, TableOutcome};
+use crate::error::{Applied, Failure, Rejected, TableOutcome};
 use crate::instance::{Accepted, Committed, Created, Deferred, Deleted, Ignored};
 use crate::migration::Migrated;
 use crate::task::{TaskApplied, TaskReply};
@@ -23,11 +23,11 @@ pub enum Reply {
     Ignored(Ignored),
     /// The command was rejected.
     Rejected(Rejected),
-    /// The reply to `Access`, `AccessBy` and `Webhook`.
+    /// The reply to `Access`, `AccessBy`, `Webhook`, and the commands about storage.
     Table(TableChanged),
     /// The reply to `Transact`.
     Transacted(Transacted),
-    /// Reply to `Delete`: the instance was deleted.
+    /// Reply to `Delete` and `Purge`: the instance was deleted.
     Deleted(Deleted),
     /// Reply to `Drop`: the machine was deleted.
     Dropped {
@@ -73,6 +73,28 @@ pub struct TableChanged {
     pub index: u64,
     /// The term of the log entry at `index`.
     pub term: u64,
+}
+
+impl Reply {
+    /// Removes the values that rejections quote, unless the reply is known to be from after the log
+    /// index `purged`. A reply does not say which instance it is about, so all of them lose these.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most replies hold only names and numbers")]
+    pub(super) fn redact(&mut self, purged: u64) {
+        match self {
+            Reply::Rejected(rejected) if rejected.index < purged => rejected.reason.redact(),
+            Reply::Transacted(all) => all.replies.iter_mut().for_each(|it| it.redact(purged)),
+            Reply::Bulk(bulk) if bulk.index < purged => {
+                bulk.rejections.iter_mut().for_each(|(_, reason)| reason.redact());
+            }
+            Reply::Task(TaskReply::Polled { results, index, .. }) if *index < purged => {
+                results.iter_mut().flat_map(|it| &mut it.error).for_each(Failure::redact);
+            }
+            Reply::Task(TaskReply::Resolved(resolved)) => {
+                resolved.skipped.iter_mut().for_each(|skipped| skipped.error.redact());
+            }
+            _ => {}
+        }
+    }
 }
 
 impl<T: Into<Reply>> From<Applied<T>> for Reply {

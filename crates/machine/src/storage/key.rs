@@ -30,6 +30,8 @@ pub(crate) mod kind {
     pub(crate) const SKIP_POINTER: u8 = 18;
     pub(crate) const REJECTION: u8 = 19;
     pub(crate) const BASE_CONTEXT: u8 = 20;
+    pub(crate) const PURGED: u8 = 21;
+    pub(crate) const PURGE: u8 = 22;
 
     // statistics, access, webhook and time_zone
     pub(crate) const STATISTICS: u8 = 32;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use quorate_api::task::TaskOutcome;
+use quorate_api::task::{TaskOutcome, TaskStatus};
 use quorate_definition::expr::Scope;
 use quorate_definition::meter::Meter;
 use quorate_definition::task::STOPPED_EVENT;
@@ -12,18 +12,18 @@ use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
 
 use super::TaskWriter;
-use super::keys::Part;
+use super::keys::{self, Part};
 use super::queue::Tasks;
 use super::record::{Effect, Phase, Task};
 use crate::chart::{Cause, invocation, invoking_states, is_above};
-use crate::error::Failure;
+use crate::error::{Failure, ItemError};
 use crate::events::{Address, EndedTask};
 use crate::instance::{
     Database, FanOutChanges, Instance, InstanceTasks, Invoked, Invoker, MigratingInstance,
     Movement, continued_fan_outs,
 };
 use crate::storage::broken_invariant;
-use crate::storage::key::text_of;
+use crate::storage::key::{last_number, text_of};
 
 /// An invocation that goes on through a migration, with its state in both versions.
 struct Kept {
@@ -205,6 +205,10 @@ impl Invoker for Tasks {
         TaskWriter::new(self, db).delete_tasks(instance, meter)
     }
 
+    fn purge(&mut self, db: &mut Database, machine: &str, id: &str, meter: &Meter) {
+        TaskWriter::new(self, db).purge_tasks(machine, id, meter);
+    }
+
     fn deliver_stopped(
         &mut self,
         db: &mut Database,
@@ -275,6 +279,25 @@ impl TaskWriter<'_> {
         let cancelled = invoked.into_iter().map(cancel).collect();
         self.consume_stopped(instance);
         cancelled
+    }
+
+    /// Removes the cancelling tasks of all instances that have had this id, with their inputs. Their
+    /// workers lose the leases.
+    fn purge_tasks(&mut self, machine: &str, id: &str, meter: &Meter) {
+        let reader = self.read();
+        let numbers = (reader.tasks.of_machine(machine))
+            .filter(|(_, queue)| queue.counts.cancelling > 0)
+            .flat_map(|(id, _)| reader.db.storage.scan(&keys::status(id, TaskStatus::Cancelling)));
+        let tasks: Vec<Task> = numbers
+            .map(|(key, _)| reader.indexed_task(last_number(&key), meter))
+            .filter(|task| *task.instance == *id)
+            .collect();
+        for task in tasks {
+            match task.item {
+                Some(link) => self.end_item(&task, link, Err(ItemError::Unknown), meter),
+                None => self.write_task(Some(&task), None, meter),
+            }
+        }
     }
 
     /// Builds a task that is ready after `delay_ms`, and has no input, key or priority yet.

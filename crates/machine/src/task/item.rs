@@ -110,10 +110,13 @@ impl TaskWriter<'_> {
     }
 
     /// Cancels the task with this number, unless it has ended. If a worker holds it, it reports its
-    /// outcome when that attempt ends.
-    pub(crate) fn cancel_item(&mut self, number: u64, meter: &Meter) {
+    /// outcome when that attempt ends, unless `parent` has been purged.
+    pub(crate) fn cancel_item(&mut self, parent: &Address, number: u64, meter: &Meter) {
         let Some(task) = self.read().read_task(number, meter) else { return };
         let link = task.item.unwrap_or_else(|| broken_invariant("a task is not an item"));
+        if self.db.events.was_purged(&self.db.storage, parent) {
+            return self.end_item(&task, link, Err(ItemError::Unknown), meter);
+        }
         if let Some(grant) = task.grant() {
             let cancelling = Task { phase: Phase::Cancelling(grant.clone()), ..task.clone() };
             return self.write_task(Some(&task), Some(&cancelling), meter);

@@ -3,15 +3,16 @@
 //! Each is copied out of the event log into a record of its own, so that it outlives the feed's
 //! retention. The webhook lists them, so finding or discarding them needs no scan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_api::feed::{LogPosition, Position};
+use quorate_definition::Hash;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
-use super::Webhook;
+use super::{Webhook, Webhooks};
 use crate::error::PAGE_BYTES;
 use crate::events::{Event, FeedEvent};
 use crate::instance::Database;
@@ -32,6 +33,8 @@ pub struct ParkedEvents(Arc<BTreeMap<LogPosition, Entry>>);
 struct Entry {
     epoch: u64,
     bytes: u64,
+    /// A hash of the event's machine and id, so that a purge need not read every event.
+    instance: u64,
     /// Whether a redelivery is pending.
     is_due: bool,
 }
@@ -100,6 +103,33 @@ impl ParkedEvents {
     }
 }
 
+fn instance_hash(machine: &str, id: &str) -> u64 {
+    u64::from_be_bytes(Hash::of(&[machine.as_bytes(), b"/", id.as_bytes()]).first())
+}
+
+impl Webhooks {
+    /// Discards the parked events that the purges from this number on have hidden.
+    pub(crate) fn discard_purged(&mut self, db: &mut Database, first_purge: u64) {
+        if first_purge == db.events.purges.count {
+            return;
+        }
+        let purges = db.events.purges_from(&db.storage, first_purge);
+        let purged: BTreeSet<u64> = purges.map(|it| instance_hash(&it.machine, &it.id)).collect();
+        for (name, webhook) in &self.by_name.clone() {
+            for (position, entry) in webhook.parked.0.iter() {
+                if !purged.contains(&entry.instance) {
+                    continue;
+                }
+                let stored = webhook.parked_record(&db.storage, *position);
+                if db.events.is_purged(&db.storage, &decode::<Record<'_>>(&stored).event) {
+                    let webhook = self.by_name.get_mut(name).expect("no webhook is removed here");
+                    webhook.unpark(db, *position);
+                }
+            }
+        }
+    }
+}
+
 impl Webhook {
     /// Implements [`View::parked`](crate::View::parked).
     pub(crate) fn read_parked(
@@ -144,11 +174,14 @@ impl Webhook {
             let base = event.read_base(&db.storage);
             let bytes = event.payload_bytes() as u64;
             let failed_ms = db.now_ms();
-            (to_slice(&Record { attempts, error, failed_ms, base: base.as_deref(), event }), bytes)
+            let instance = instance_hash(event.machine, event.id);
+            let record = Record { attempts, error, failed_ms, base: base.as_deref(), event };
+            (to_slice(&record), bytes, instance)
         });
-        let Some((record, bytes)) = copy else { return false };
+        let Some((record, bytes, instance)) = copy else { return false };
         db.storage.put(self.parked_key(position), record);
-        let entry = Entry { epoch: db.events.position(position).epoch, bytes, is_due: false };
+        let epoch = db.events.position(position).epoch;
+        let entry = Entry { epoch, bytes, instance, is_due: false };
         Arc::make_mut(&mut self.parked.0).insert(position, entry);
         true
     }

@@ -102,6 +102,10 @@ fn commands() -> Vec<Command> {
         }]),
         Command::Delete { machine: "job".into(), id: "1".into(), force: true, etag: None },
         Command::Abandon { machine: "job".into(), id: "1".into() },
+        Command::Purge { machine: "job".into(), id: "1".into(), force: true, etag: None },
+        Command::Compact,
+        Command::Watermark { is_reached: true },
+        bulk(BulkAction::Purge { force: true }),
         Command::Configure(quorate_machine::StorageChange {
             quota_bytes: Some(0),
             feed_max_age_ms: None,
@@ -422,6 +426,7 @@ fn replies() -> Vec<Reply> {
         Reason::Malformed,
         Reason::TooLarge,
         Reason::QuotaExceeded { used_bytes: 10, quota_bytes: 9 },
+        Reason::DiskSpaceLow,
         Reason::StateLimit { state: text("Init"), max: 1, group: Some(text("7")) },
         Reason::MissingRole { event: text("start"), roles: vec![text("a"), text("b")] },
         Reason::GuardFalse { event: text("start"), guard: text("false") },

@@ -193,6 +193,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
                 }
                 DefineOutcome::ShareReached { held } => format!("share of {held} reached"),
                 DefineOutcome::TooManyStatesInUse => "too many states in use".to_owned(),
+                DefineOutcome::DiskSpaceLow => "disk space is low".to_owned(),
                 DefineOutcome::Full { max_bytes } => format!("limit of {max_bytes} bytes reached"),
             };
             format!("{} {}: {outcome}", defined.machine, defined.version)

@@ -1,21 +1,23 @@
-//! Online backups. A backup is a snapshot file (`docs/log-format.md`) that covers a linearizable
-//! read.
+//! Online backups. A backup is a snapshot (`docs/log-format.md`) that covers a linearizable read.
+//! For a state machine on disk, that is a checkpoint with the files of its storage.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use quorate_raft::snapshot::SnapshotId;
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::error::ReadError;
 use quorate_replica::input::Input;
-use quorate_replica::state_machine::StateMachine;
-use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use quorate_replica::state_machine::{StateMachine, Storage};
+use quorate_wal::{Export, LogError, RealDisk, SnapshotFile, SnapshotOptions};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 
 use super::Node;
 use crate::error::BackupError;
 use crate::runtime::event::Event;
+use crate::runtime::workers::snapshot::export;
+use crate::status::Published;
 
 /// Opening the latest snapshot fails if the node replaces it at that very moment.
 const MAX_OPEN_ATTEMPTS: usize = 3;
@@ -24,17 +26,28 @@ const MAX_OPEN_ATTEMPTS: usize = 3;
 /// [`Node::backup`].
 ///
 /// The iterator reads from disk and blocks, so use `spawn_blocking` for a large state. Until it is
-/// dropped, the node keeps the file and rejects other backups.
+/// dropped, the node keeps the files and rejects other backups. It fails if the node's disk becomes
+/// full meanwhile, because those files may be what fills it.
 pub struct Backup {
-    file: SnapshotFile<RealDisk>,
-    next_chunk: u64,
+    source: Source,
+    /// `None` after an error.
+    next_chunk: Option<u64>,
     inbox: mpsc::Sender<Event>,
+    published: watch::Receiver<Arc<Published>>,
+    was_disk_full: bool,
     _permit: OwnedSemaphorePermit,
+}
+
+enum Source {
+    File(SnapshotFile<RealDisk>),
+    Export(Export),
 }
 
 /// Gives a node's handles access to its snapshot files.
 pub(crate) struct BackupSource {
-    disk: RealDisk,
+    pub(super) disk: RealDisk,
+    /// Set if the state is on disk.
+    storage: Option<Arc<dyn Storage>>,
     /// `cluster` is a placeholder, because it may be unknown when the node starts.
     options: SnapshotOptions,
     /// One backup at a time, because each pins a snapshot on disk.
@@ -42,8 +55,12 @@ pub(crate) struct BackupSource {
 }
 
 impl BackupSource {
-    pub(crate) fn new(disk: RealDisk, options: SnapshotOptions) -> BackupSource {
-        BackupSource { disk, options, permits: Arc::new(Semaphore::new(1)) }
+    pub(crate) fn new(
+        disk: RealDisk,
+        options: SnapshotOptions,
+        storage: Option<Arc<dyn Storage>>,
+    ) -> BackupSource {
+        BackupSource { disk, storage, options, permits: Arc::new(Semaphore::new(1)) }
     }
 }
 
@@ -53,8 +70,8 @@ impl<S: StateMachine> Node<S> {
     ///
     /// The backup includes every write that was acknowledged, on any node, before this call. If the
     /// latest snapshot is too old for that, the node takes a new one first. An
-    /// [`OnDisk`](crate::OnDisk) state machine has none at hand, so this call waits until its whole
-    /// state has been written to the data directory.
+    /// [`OnDisk`](crate::OnDisk) state machine takes a checkpoint instead, and its files are sent as
+    /// they are, so the node needs no space for a copy.
     /// [`recovery::restore`](crate::recovery::restore) creates a new cluster from the file.
     ///
     /// # Errors
@@ -85,53 +102,117 @@ impl<S: StateMachine> Node<S> {
         let source = &self.inner.backups;
         let permit =
             Arc::clone(&source.permits).try_acquire_owned().map_err(|_| BackupError::InProgress)?;
-        let through = self.read_with_position(|_, position| position.applied.index).await?;
-        self.ensure_snapshot(through).await?;
+        let source = if source.storage.is_some() {
+            Source::Export(self.export().await?)
+        } else {
+            Source::File(self.open_snapshot().await?)
+        };
+        Ok(Backup {
+            source,
+            next_chunk: Some(0),
+            inbox: self.inner.inbox.clone(),
+            published: self.inner.published.clone(),
+            was_disk_full: self.inspect(|status| status.disk_full),
+            _permit: permit,
+        })
+    }
 
-        let cluster =
-            self.cluster_id().expect("a node that has served a read belongs to a cluster");
-        let options = SnapshotOptions { cluster, ..source.options };
-        let (disk, inbox) = (source.disk.clone(), self.inner.inbox.clone());
-        let opened =
-            tokio::task::spawn_blocking(move || open_latest(&disk, &options, through)).await;
-        match opened.unwrap_or_else(|panic| Err(panic.into())) {
-            Ok(file) => Ok(Backup { file, next_chunk: 0, inbox, _permit: permit }),
-            Err(error) => {
-                replace_snapshot(&inbox);
-                Err(BackupError::Unreadable(error))
-            }
+    /// Like [`backup`](Self::backup), but gives access to the single files of an
+    /// [`OnDisk`](crate::OnDisk) state machine. Files never change, so an incremental backup can
+    /// skip those whose checksums it already has.
+    ///
+    /// Drop the result soon: its files keep their space after the storage has replaced them.
+    ///
+    /// # Errors
+    ///
+    /// See [`BackupError`].
+    ///
+    /// # Panics
+    ///
+    /// Panics if the state is in memory.
+    pub async fn export(&self) -> Result<Export, BackupError> {
+        let storage = self.inner.backups.storage.clone().expect("the state is on disk");
+        if storage.is_damaged() {
+            return Err(BackupError::StorageDamaged);
+        }
+        let (disk, options, _) = self.ensure_snapshot().await?;
+        let open = move || {
+            // The next checkpoint may replace the file of the one that was just pinned.
+            let mut attempts = (0..MAX_OPEN_ATTEMPTS).map(|_| export(&disk, options, &*storage));
+            attempts.find_map(Result::transpose)
+        };
+        match tokio::task::spawn_blocking(open).await {
+            Ok(Some(Ok(export))) => Ok(export),
+            Ok(Some(Err(LogError::StateDamaged { .. }))) => Err(BackupError::StorageDamaged),
+            Ok(None) => Err(BackupError::SnapshotFailed),
+            Ok(Some(Err(error))) => Err(self.unreadable(io::Error::other(error))),
+            Err(panic) => Err(self.unreadable(panic.into())),
         }
     }
 
-    /// Waits until the node has a snapshot that covers the entry `through`.
-    async fn ensure_snapshot(&self, through: Index) -> Result<(), BackupError> {
+    async fn open_snapshot(&self) -> Result<SnapshotFile<RealDisk>, BackupError> {
+        let (disk, options, through) = self.ensure_snapshot().await?;
+        let opened = tokio::task::spawn_blocking(move || open_latest(&disk, &options, through));
+        opened
+            .await
+            .unwrap_or_else(|panic| Err(panic.into()))
+            .map_err(|error| self.unreadable(error))
+    }
+
+    fn unreadable(&self, error: io::Error) -> BackupError {
+        replace_snapshot(&self.inner.inbox);
+        BackupError::Unreadable(error)
+    }
+
+    /// Waits until the node has a snapshot or a checkpoint that covers a linearizable read. Returns
+    /// what it takes to open that, and the index of the read.
+    async fn ensure_snapshot(&self) -> Result<(RealDisk, SnapshotOptions, Index), BackupError> {
+        let through = self.read_with_position(|_, position| position.applied.index).await?;
         let mut published = self.inner.published.clone();
-        let failures = published.borrow().replica.snapshots_failed;
+        let failures =
+            |now: &Published| now.replica.snapshots_failed + now.replica.checkpoints_failed;
+        let failures_before = failures(&published.borrow());
         let request = Event::Input(Input::SnapshotWanted { through });
         self.inner.inbox.send(request).await.map_err(|_| ReadError::Stopped)?;
-        let finished = published.wait_for(|now| {
-            now.snapshot_through >= through.0 || now.replica.snapshots_failed > failures
-        });
-        let covered = finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through;
-        if covered >= through.0 {
-            Ok(())
-        } else if self.inner.counters.snapshot_met_damage.load(Ordering::Acquire) {
-            Err(BackupError::StorageDamaged)
-        } else {
-            Err(BackupError::SnapshotFailed)
+        let finished = published
+            .wait_for(|now| now.snapshot_through >= through.0 || failures(now) > failures_before);
+        if finished.await.map_err(|_| ReadError::Stopped)?.snapshot_through < through.0 {
+            return Err(BackupError::SnapshotFailed);
         }
+        let BackupSource { disk, options, .. } = &self.inner.backups;
+        let cluster =
+            self.cluster_id().expect("a node that has served a read belongs to a cluster");
+        Ok((disk.clone(), SnapshotOptions { cluster, ..*options }, through))
     }
 }
 
 impl Backup {
     /// Returns the last log entry that the backup covers.
     pub fn last_entry(&self) -> EntryId {
-        self.file.meta().last
+        self.name().last
     }
 
     /// Returns the size of the backup file in bytes.
     pub fn size(&self) -> u64 {
-        self.file.name().bytes
+        self.name().bytes
+    }
+
+    fn name(&self) -> SnapshotId {
+        match &self.source {
+            Source::File(file) => file.name(),
+            Source::Export(export) => export.name(),
+        }
+    }
+
+    fn read(&self, number: u64) -> io::Result<Option<Bytes>> {
+        if self.published.borrow().status.disk_full && !self.was_disk_full {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has become full"));
+        }
+        let chunk = match &self.source {
+            Source::File(file) => file.chunk(number).inspect_err(|_| replace_snapshot(&self.inbox)),
+            Source::Export(export) => export.chunk(number),
+        };
+        chunk.map_err(io::Error::other)
     }
 }
 
@@ -139,15 +220,10 @@ impl Iterator for Backup {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<io::Result<Bytes>> {
-        let chunk = self.file.chunk(self.next_chunk);
-        self.next_chunk += 1;
-        chunk
-            .map_err(|error| {
-                self.next_chunk = self.file.chunks();
-                replace_snapshot(&self.inbox);
-                io::Error::other(error)
-            })
-            .transpose()
+        let number = self.next_chunk?;
+        let chunk = self.read(number);
+        self.next_chunk = chunk.is_ok().then_some(number + 1);
+        chunk.transpose()
     }
 }
 

@@ -9,6 +9,7 @@ mod group;
 mod init;
 mod propose;
 mod read;
+mod storage;
 
 use std::fmt;
 use std::marker::PhantomData;

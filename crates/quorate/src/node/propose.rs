@@ -370,9 +370,17 @@ impl<S: StateMachine> Node<S> {
             principal,
             ..CommandEnvelope::default()
         };
+        self.propose_internal::<Bytes>(command).await.map(drop)
+    }
+
+    /// Proposes a command that the applier handles itself.
+    pub(super) async fn propose_internal<R: Codec>(
+        &self,
+        command: CommandEnvelope,
+    ) -> Result<R, ProposeError> {
         let (reply, response) = oneshot::channel();
         self.enqueue(ProposeRequest { command, explain: false, timeout_ticks: None, reply })?;
-        Pending::<Bytes> { response, reply: PhantomData }.await.map(drop)
+        Ok(Pending::<R> { response, reply: PhantomData }.await?.reply)
     }
 
     fn enqueue(&self, request: ProposeRequest) -> Result<(), ProposeError> {

@@ -135,7 +135,11 @@ impl Survey {
         {
             return Err(RecoveryRefusal::ConflictingTombstones);
         }
-        check_quorum_is_lost(&self.summaries())?;
+        let refusal = check_quorum_is_lost(&self.summaries());
+        // A directory that has lost its checkpoint may have lost its membership with it.
+        if !matches!(refusal, Err(RecoveryRefusal::EmptyLog(_))) {
+            refusal.clone()?;
+        }
         for survivor in self.survivors() {
             if let Some(damage) = survivor.data.as_ref().ok().and_then(NodeData::damage) {
                 return Err(RecoveryRefusal::Damaged {
@@ -144,7 +148,7 @@ impl Survey {
                 });
             }
         }
-        Ok(())
+        refusal
     }
 
     /// Returns whether a recovery may lose acknowledged writes. Unreadable directories count as

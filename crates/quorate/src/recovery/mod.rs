@@ -26,10 +26,10 @@ use std::time::Duration;
 
 use quorate_raft::types::{ClusterId, EntryId, NodeId};
 use quorate_wal::LogError;
-pub use quorate_wal::Tombstone;
+pub use quorate_wal::{BackupContents, Tombstone};
 
 pub use self::checks::{DataLoss, RecoveryRefusal};
-pub use self::restore::{RestoreOptions, restore};
+pub use self::restore::{RestoreOptions, restore, restore_parts};
 pub use self::survey::{Damage, NodeData, Survey, Survivor};
 
 /// Marks the token of a cluster that this module has created.
@@ -73,6 +73,11 @@ pub enum RecoveryError {
     /// The backup is damaged, incomplete, or too old or too new for this binary.
     #[error(transparent)]
     Backup(LogError),
+    /// [`RestoreOptions::reset_time`] was set for a restore that replays entries.
+    #[error(
+        "log time cannot be set back while entries are replayed: restore to a moment before the clocks went wrong"
+    )]
+    TimeOfEntries,
     /// A data directory could not be read or written.
     #[error("cannot use the data directory {}: {source}", .directory.display())]
     Data {

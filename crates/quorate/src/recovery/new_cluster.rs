@@ -1,6 +1,7 @@
 //! What a restore and a recovery have in common: the identity and first entry of the new cluster,
 //! and writing its data directory atomically.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,9 @@ impl LastEntry {
 
 /// The new data directory. It is written under a temporary name next to `path`, so that renaming it
 /// is atomic.
+///
+/// If `path` exists, it may be a mount point. The directory is then written inside it, and its
+/// contents are moved up, with `NODE` last: no node starts on a log without that file.
 pub(super) struct Destination<'a> {
     pub(super) path: &'a Path,
     pub(super) staging: PathBuf,
@@ -57,6 +61,9 @@ pub(super) struct Destination<'a> {
 
 impl Destination<'_> {
     pub(super) fn new(path: &Path) -> Result<Destination<'_>, RecoveryError> {
+        if path.is_dir() {
+            return Ok(Destination { path, staging: path.join(STAGING_SUFFIX) });
+        }
         let mut name = path
             .file_name()
             .ok_or_else(|| invalid(path, "is not a valid name for a new directory"))?
@@ -65,10 +72,13 @@ impl Destination<'_> {
         Ok(Destination { path, staging: path.with_file_name(name) })
     }
 
-    /// Checks that the destination does not exist, and cleans up after an interrupted attempt.
+    /// Checks that the destination is empty or absent, and cleans up after an interrupted attempt.
     pub(super) fn prepare(&self) -> Result<(), RecoveryError> {
-        if self.path.exists() {
-            return Err(invalid(self.path, "already exists: choose a new directory"));
+        let is_allowed = |name: &OsStr| name == STAGING_SUFFIX || name == "lost+found";
+        let is_empty = fs::read_dir(self.path)
+            .is_ok_and(|entries| entries.flatten().all(|entry| is_allowed(&entry.file_name())));
+        if self.path.exists() && !is_empty {
+            return Err(invalid(self.path, "already exists: choose a new or an empty directory"));
         }
         self.remove_staging()
     }
@@ -92,10 +102,25 @@ impl Destination<'_> {
 
     /// Durably gives the staging directory its final name.
     pub(super) fn commit(&self) -> Result<(), RecoveryError> {
+        if self.staging.starts_with(self.path) {
+            return self.move_up().map_err(system("move the data into", self.path));
+        }
         fs::rename(&self.staging, self.path).map_err(system("rename to", self.path))?;
         let absolute = self.path.canonicalize().map_err(system("resolve", self.path))?;
         let parent = absolute.parent().unwrap_or(&absolute);
         File::open(parent).and_then(|parent| parent.sync_all()).map_err(system("sync", parent))
+    }
+
+    fn move_up(&self) -> io::Result<()> {
+        let move_up = |name: &OsStr| fs::rename(self.staging.join(name), self.path.join(name));
+        let entries = fs::read_dir(&self.staging)?.collect::<io::Result<Vec<_>>>()?;
+        for name in entries.iter().map(fs::DirEntry::file_name).filter(|name| name != "NODE") {
+            move_up(&name)?;
+        }
+        File::open(self.path)?.sync_all()?;
+        move_up("NODE".as_ref())?;
+        fs::remove_dir(&self.staging)?;
+        File::open(self.path)?.sync_all()
     }
 
     /// Generates a new cluster whose only member is `node`, and whose first entry directly follows
@@ -124,6 +149,7 @@ impl Destination<'_> {
                 uptime_ms: last.uptime_ms,
                 payload: Payload::Membership(Arc::new(membership)),
             },
+            first_entries: Vec::new(),
             segment_bytes: config.segment_bytes,
             chunk_bytes: config.snapshot_chunk_bytes,
         };

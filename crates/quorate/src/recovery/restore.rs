@@ -2,10 +2,16 @@
 
 use std::path::Path;
 
+use bytes::Bytes;
+use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
-use quorate_raft::types::NodeId;
+use quorate_raft::snapshot::LevelTooNew;
+use quorate_raft::types::{EntryId, NodeId};
+use quorate_replica::request::CommandEnvelope;
 use quorate_replica::state_machine::MIN_FEATURE_LEVEL;
-use quorate_wal::{LogError, RealDisk, SnapshotFile, bootstrap_from_backup};
+use quorate_wal::{
+    BackupContents, BootstrapPlan, LogError, RealDisk, SnapshotFile, bootstrap_from_backup,
+};
 
 use super::new_cluster::{Destination, LastEntry, sole_voter};
 use super::{Recovered, RecoveryError};
@@ -35,7 +41,8 @@ impl Default for RestoreOptions {
     }
 }
 
-/// Creates a new cluster from the file `backup`, in the directory `into`, which must not exist yet.
+/// Creates a new cluster from the file `backup`, in the directory `into`, which must be empty or
+/// absent.
 ///
 /// Every checksum is verified while the data is copied. The members of the old cluster may later
 /// join under their old ids, in any order.
@@ -81,14 +88,58 @@ pub fn restore(
     let backup = RealDisk::directory_of(backup.as_ref())
         .and_then(|(disk, name)| SnapshotFile::open_backup(&disk, &name, max_level))
         .map_err(RecoveryError::Backup)?;
+    let contents = BackupContents {
+        meta: backup.meta().clone(),
+        state: &mut backup.reader(),
+        files: &backup,
+        log: &mut std::iter::empty(),
+    };
+    restore_parts(contents, None, &[], into, options)
+}
+
+/// Like [`restore`], from the parts of an [`export`](crate::Node::export) and the entries that
+/// [`read_log`](crate::Node::read_log) has returned after it. The new node applies those entries
+/// when it starts.
+///
+/// `last` is the last of the entries in `contents.log`, or `None` if there are none. They must be
+/// consecutive, and follow the snapshot directly. `commands` are encoded commands that the new
+/// cluster applies before any other.
+///
+/// # Errors
+///
+/// As [`restore`]. An error of `contents.log` or `contents.files` fails the restore too.
+/// [`RestoreOptions::reset_time`] is refused if there are entries, because they must be applied at
+/// their original times.
+///
+/// # Panics
+///
+/// Panics if the entries have a gap, or do not end with `last`.
+pub fn restore_parts(
+    contents: BackupContents<'_>,
+    last: Option<&Entry>,
+    commands: &[Bytes],
+    into: impl AsRef<Path>,
+    options: &RestoreOptions,
+) -> Result<Recovered, RecoveryError> {
+    let meta = &contents.meta;
+    LevelTooNew::check(meta.level, Level::supported_with(options.max_feature_level))
+        .map_err(|error| RecoveryError::Backup(LogError::LevelTooNew(error)))?;
+    if options.reset_time && last.is_some() {
+        return Err(RecoveryError::TimeOfEntries);
+    }
     let destination = Destination::new(into.as_ref())?;
     destination.prepare()?;
 
-    let meta = backup.meta();
     let node =
         options.node.or(meta.membership.voters.first().copied()).expect("a membership has a voter");
-    let mut last =
-        LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms };
+    let mut last = match last {
+        Some(&Entry { id, timestamp_ms, uptime_ms, .. }) => {
+            LastEntry { id, timestamp_ms, uptime_ms }
+        }
+        None => {
+            LastEntry { id: meta.last, timestamp_ms: meta.timestamp_ms, uptime_ms: meta.uptime_ms }
+        }
+    };
     let ahead_ms = last.ahead_ms();
     if options.reset_time {
         last.timestamp_ms -= ahead_ms;
@@ -96,10 +147,11 @@ pub fn restore(
     // The addresses in the backup are dropped: they belong to the old nodes, which may still be
     // running.
     let membership = sole_voter(node, &meta.membership, meta.membership.highest_id());
-    let (tombstone, plan) = destination.plan(node, last, membership)?;
+    let (tombstone, mut plan) = destination.plan(node, last, membership)?;
+    plan.first_entries = first_entries(&plan, commands);
 
     let written = RealDisk::open(&destination.staging)
-        .and_then(|disk| bootstrap_from_backup(backup, &disk, &plan));
+        .and_then(|disk| bootstrap_from_backup(contents, &disk, &plan));
     if let Err(source) = written {
         // If the cleanup fails too, the next attempt repeats it.
         let _ = destination.remove_staging();
@@ -110,4 +162,29 @@ pub fn restore(
     }
     destination.commit()?;
     Ok(destination.into_recovered(tombstone, Some(plan.entry.id), ahead_ms))
+}
+
+/// Puts `commands` into entries. They get a new epoch, or their positions could be mistaken for
+/// those of the entries that the old cluster has at the same indexes.
+fn first_entries(plan: &BootstrapPlan, commands: &[Bytes]) -> Vec<Entry> {
+    if commands.is_empty() {
+        return Vec::new();
+    }
+    // The id of the cluster is random.
+    let epoch = xxhash_rust::xxh3::xxh3_64(&plan.owner.cluster.0);
+    let payloads = commands.iter().map(|body| {
+        let envelope = CommandEnvelope { body: body.clone(), ..CommandEnvelope::default() };
+        Payload::Command(
+            envelope.encode().expect("the envelope has no field that could be too long"),
+        )
+    });
+    let payloads = std::iter::once(Payload::Noop { epoch }).chain(payloads);
+    let Entry { id, timestamp_ms, uptime_ms, .. } = plan.entry;
+    let entry = |(index, payload)| Entry {
+        id: EntryId::new(id.term.0, index),
+        timestamp_ms,
+        uptime_ms,
+        payload,
+    };
+    (id.index.0 + 1..).zip(payloads).map(entry).collect()
 }

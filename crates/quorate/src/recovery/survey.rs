@@ -1,9 +1,9 @@
 //! Reads the data directories of stopped nodes, and creates a new cluster from the best one.
 
 use std::cmp::Reverse;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use quorate_raft::entry::{Entry, Membership};
 use quorate_raft::level::Level;
@@ -16,7 +16,7 @@ use quorate_wal::{
 
 use super::new_cluster::{Destination, LastEntry, invalid, sole_voter};
 use super::{Recovered, RecoveryError, RecoveryRefusal};
-use crate::runtime::state_dir::StateDir;
+use crate::runtime::state_dir::{STATE_DIR, StateDir};
 
 /// The data directories of the nodes that survived the loss of a quorum. They stay locked until
 /// this value is dropped.
@@ -75,7 +75,8 @@ pub struct NodeData {
     log: Log<Overlay<RealDisk>>,
     stored: Stored,
     disk: RealDisk,
-    state_dir: StateDir,
+    /// `None` unless there is intact storage.
+    state_dir: Option<StateDir>,
 }
 
 /// Data that a directory has lost.
@@ -83,7 +84,7 @@ pub struct NodeData {
 #[non_exhaustive]
 pub enum Damage {
     /// The snapshot that the log builds on is unreadable, or the storage of an
-    /// [`OnDisk`](crate::OnDisk) state machine is missing or known to be damaged.
+    /// [`OnDisk`](crate::OnDisk) state machine is missing or damaged.
     Snapshot {
         /// The last entry that it covered.
         last: EntryId,
@@ -110,10 +111,24 @@ impl Survey {
         directories: impl IntoIterator<Item = impl AsRef<Path>>,
         max_feature_level: u16,
     ) -> Survey {
+        Survey::open_verified(directories, max_feature_level, |_| Ok(()))
+    }
+
+    /// Like [`open`](Self::open), for an [`OnDisk`](crate::OnDisk) state machine. `verify` gets the
+    /// path of each directory's storage, and should read all of it, as `LsmStore::verify` does.
+    /// Storage for which it fails counts as lost, so no cluster is built on it.
+    pub fn open_verified(
+        directories: impl IntoIterator<Item = impl AsRef<Path>>,
+        max_feature_level: u16,
+        verify: impl Fn(&Path) -> io::Result<()>,
+    ) -> Survey {
         let max_level = Level::supported_with(max_feature_level);
         let survivors = directories.into_iter().map(|directory| {
             let directory = directory.as_ref();
-            Survivor { directory: directory.to_owned(), data: NodeData::read(directory, max_level) }
+            Survivor {
+                directory: directory.to_owned(),
+                data: NodeData::read(directory, max_level, &verify),
+            }
         });
         Survey { survivors: survivors.collect() }
     }
@@ -137,7 +152,7 @@ impl Survey {
     }
 
     /// Creates a new cluster from the [best](Self::best) directory, in the directory `into`, which
-    /// must not exist yet.
+    /// must be empty or absent.
     ///
     /// `old_cluster` is the id of the cluster to abandon; passing it confirms that you accept the
     /// [data loss](Self::data_loss). The old directories keep their data, but get a tombstone so
@@ -184,7 +199,10 @@ impl Survey {
         );
         let (tombstone, plan) = destination.plan(best.node, best.last, membership)?;
         RealDisk::open(&destination.staging)
-            .and_then(|disk| best.state_dir.copy_to(&destination.staging).map(|()| disk))
+            .and_then(|disk| {
+                best.state_dir.iter().try_for_each(|dir| dir.copy_to(&destination.staging))?;
+                Ok(disk)
+            })
             .and_then(|disk| bootstrap_from_log(&best.log, &best.stored, &disk, &plan))
             .map_err(|source| RecoveryError::Data {
                 directory: destination.staging.clone(),
@@ -266,7 +284,11 @@ impl NodeData {
     }
 
     /// Opens a directory as a starting node would, but keeps all changes in memory.
-    fn read(directory: &Path, max_level: Level) -> Result<NodeData, LogError> {
+    fn read(
+        directory: &Path,
+        max_level: Level,
+        verify: &dyn Fn(&Path) -> io::Result<()>,
+    ) -> Result<NodeData, LogError> {
         let missing = |reason: &str| LogError::Corrupt {
             file: "NODE".to_owned(),
             offset: 0,
@@ -280,9 +302,10 @@ impl NodeData {
             owner_of(&disk)?.ok_or_else(|| missing("not a data directory"))?;
         let dir = DataDir::open(Overlay::new(disk.clone()))?;
         let tombstone = Tombstone::read(&disk)?;
-        let state_dir = StateDir(directory.to_owned());
+        let state_dir = Some(StateDir(directory.to_owned()))
+            .filter(|dir| dir.seems_intact() && verify(&directory.join(STATE_DIR)).is_ok());
         let storage =
-            if state_dir.seems_intact() { StateStorage::Unknown } else { StateStorage::InMemory };
+            if state_dir.is_some() { StateStorage::Unknown } else { StateStorage::InMemory };
         let (log, stored) = Log::open(
             dir,
             LogOptions { allow_damage: true, max_level, storage, ..LogOptions::new(cluster, None) },
@@ -335,7 +358,7 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Damage::Snapshot { last } => {
-                write!(f, "the snapshot of all entries up to {last} is lost")
+                write!(f, "the snapshot of all entries up to {last} is lost or damaged")
             }
             Damage::Entries { count, first, last } => {
                 write!(f, "damaged entries: {count}, from {first} to {last}")

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::Duration;
 
-use quorate_raft::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::admin::{AdminRequest, AdminResult};
 use quorate_replica::apply::Applier;
 use quorate_replica::effect::ProposalResponse;
@@ -14,6 +14,7 @@ use quorate_replica::request::CommandEnvelope;
 use quorate_replica::state_machine::{StateMachine, StorageFailure};
 use quorate_replica::wire::PeerMessage;
 use quorate_transport::InboxPermit;
+use quorate_wal::ReadPlan;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use crate::error::StatusError;
@@ -50,6 +51,12 @@ pub(crate) enum Event {
     },
     /// An input that goes straight to the replica, such as the result of a worker's job.
     Input(Input),
+    /// The application wants to read the log.
+    ReadLog(LogRequest),
+    /// A thread other than the applier has found damage in the storage, or has repaired it.
+    DamageChanged,
+    /// The storage is damaged, and its repair needs a maintenance entry.
+    RepairWanted,
     /// A link event that needs no action.
     Ignored,
 }
@@ -77,6 +84,20 @@ pub(crate) struct ProposeRequest {
     pub(crate) timeout_ticks: Option<u64>,
     /// Dropping the sender tells the caller that the node has stopped.
     pub(crate) reply: oneshot::Sender<ProposalResponse>,
+}
+
+/// A call to `Node::read_log`.
+pub(crate) struct LogRequest {
+    pub(crate) from: Index,
+    pub(crate) max_bytes: usize,
+    pub(crate) reply: oneshot::Sender<LogPlan>,
+}
+
+/// Where the entries of a [`LogRequest`] are. The caller reads them itself.
+pub(crate) enum LogPlan {
+    NotYet,
+    Gone,
+    Read(ReadPlan),
 }
 
 /// A read closure and the channel for its result, with the type of the state machine erased.

@@ -20,6 +20,7 @@ use quorate_replica::effect::{Effect, ProposalResponse};
 use quorate_replica::error::{ProposeError, ReadError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::replica::Replica;
+use quorate_replica::request::Maintenance;
 use quorate_replica::status::ReplicaStatus;
 use quorate_replica::wire::PeerMessage;
 use quorate_tls::Tls;
@@ -29,9 +30,10 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::clock::Clock;
-use super::event::{Event, ProposeRequest, ReadRequest, StatusSender};
+use super::event::{Event, LogPlan, ProposeRequest, ReadRequest, StatusSender};
 use super::inbox_budget::InboxBudget;
 use super::logging::log_event;
+use super::maintenance;
 use super::tickets::Tickets;
 use super::workers::Jobs;
 use super::workers::applier::ApplierJob;
@@ -70,6 +72,7 @@ pub(super) struct EventLoop {
     pub(super) identities: Arc<IdentityStore>,
     pub(super) bootstrap: Arc<SharedBootstrap>,
     pub(super) jobs: Jobs,
+    pub(super) maintenance: Arc<maintenance::Shared>,
     pub(super) addresses: AddressBook,
     pub(super) tls: Option<Tls>,
     pub(super) publisher: watch::Sender<Arc<Published>>,
@@ -210,9 +213,30 @@ impl EventLoop {
                 self.share_elections(peer);
             }
             Event::Input(input) => self.replica.step(input),
+            Event::ReadLog(request) => {
+                let through = self.replica.status().applied_through;
+                if request.from > through {
+                    let _ = request.reply.send(LogPlan::NotYet);
+                } else {
+                    self.jobs.plan_read(request, through);
+                }
+            }
+            Event::DamageChanged => self.jobs.applier(ApplierJob::ReportDamage)?,
+            Event::RepairWanted => self.propose_repair(),
             Event::Ignored => {}
         }
         Ok(())
+    }
+
+    /// Nobody waits for the result: the checkpoint of the entry starts the repair.
+    fn propose_repair(&mut self) {
+        // Without a state of its own, the node needs a whole snapshot instead.
+        if self.replica.raft().status().snapshot_lost {
+            return;
+        }
+        let ticket = self.proposals.insert(oneshot::channel().0);
+        let command = Maintenance::Repair.command();
+        self.replica.step(Input::Propose { ticket, command, explain: false, timeout_ticks: None });
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other messages are the replica's")]
@@ -230,6 +254,14 @@ impl EventLoop {
                 if let Some(caller) = self.status_requests.take(ticket) {
                     let _ = caller.try_send((from, status));
                 }
+            }
+            PeerMessage::ScanRequest { ticket, index, from: first, to } => {
+                if self.replica.raft().accepts_messages_from(from) {
+                    self.jobs.scan(ChunkJob::Scan { peer: from, ticket, index, from: first, to });
+                }
+            }
+            PeerMessage::ScanResponse { ticket, entries } => {
+                let _ = self.jobs.scan_responses.try_send((from, ticket, entries));
             }
             // The first message on every new connection.
             PeerMessage::MemberAddresses { members } => {
@@ -323,6 +355,8 @@ impl EventLoop {
             Effect::CheckpointFinished { saved } => {
                 self.jobs.applier(ApplierJob::CheckpointFinished { saved })?
             }
+            Effect::CloseSegment { through } => self.jobs.log(LogJob::CloseSegment { through })?,
+            Effect::ExportSnapshot => self.jobs.chunks(ChunkJob::Export)?,
             Effect::RemoveSnapshot { last } => self.jobs.chunks(ChunkJob::Remove { last })?,
             Effect::Restore { last } => self.jobs.applier(ApplierJob::Restore { last })?,
             Effect::ReadChunk { to, last, chunk } => {
@@ -511,7 +545,13 @@ impl EventLoop {
         let replica = self.replica.status();
         let expiry = self.tls.as_ref().map(Tls::expiry).unwrap_or_default();
         let time = |seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds));
+        let mut storage = self.maintenance.status().clone();
+        if replica.raft.base.index.0 < storage.compacted_index {
+            // The log still has the data. What an earlier compaction has removed is not known.
+            storage.compacted_index = 0;
+        }
         NodeStatus {
+            storage,
             bootstrapping: self.bootstrap.cluster().is_none(),
             divergences: self.counters.divergences.get(),
             state_checksum: self.counters.state_checksum(),

@@ -10,6 +10,7 @@ pub(crate) mod event;
 mod event_loop;
 pub(crate) mod inbox_budget;
 mod logging;
+mod maintenance;
 pub(crate) mod start;
 pub(crate) mod state_dir;
 mod storage;

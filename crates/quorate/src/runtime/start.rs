@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_raft::config::Config as RaftConfig;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
-use quorate_raft::types::{ClusterId, GroupId, NodeId, Term};
+use quorate_raft::types::{ClusterId, GroupId, Index, NodeId, Term};
 use quorate_replica::apply::Applier;
 use quorate_replica::config::ReplicaConfig;
 use quorate_replica::input::Input;
@@ -205,6 +205,9 @@ async fn assemble<S: StateMachine>(
         replica_config(id, &config, members.clone(), features, incarnation)?;
     let raft_config = RaftConfig { checkpoints: state != StateStorage::InMemory, ..raft_config };
     let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored));
+    if config.retain_log {
+        replica.step(Input::RetainLog(Some(Index(0))));
+    }
     if let Some(input) = loaded {
         replica.step(input);
     }
@@ -243,7 +246,7 @@ async fn assemble<S: StateMachine>(
         bootstrap: Arc::clone(&bootstrap),
         init_policy,
         incarnation,
-        backups: BackupSource::new(disk.clone(), snapshot_options),
+        backups: BackupSource::new(disk.clone(), snapshot_options, applier.storage().cloned()),
         traces: broadcast::Sender::new(TRACE_BUFFER_LEN),
     };
 
@@ -261,6 +264,8 @@ async fn assemble<S: StateMachine>(
         clock: clock.clone(),
         counters: Arc::clone(&inner.counters),
         queues,
+        config: config.clone(),
+        maintenance: Arc::default(),
     };
     let event_loop = EventLoop {
         replica,
@@ -274,6 +279,7 @@ async fn assemble<S: StateMachine>(
         identities,
         bootstrap,
         jobs,
+        maintenance: Arc::clone(&workers.maintenance),
         addresses: AddressBook::new(id, members)
             .advertising(options.advertise)
             .cached_in(&options.data_dir),

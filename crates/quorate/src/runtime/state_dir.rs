@@ -64,11 +64,8 @@ impl StateDir {
         self.0.join(STATE_DIR).exists() && !self.0.join(DAMAGED_MARKER).exists()
     }
 
-    /// Durably copies the storage, if it seems intact, into another data directory.
+    /// Durably copies the storage into another data directory.
     pub(crate) fn copy_to(&self, data_dir: &Path) -> Result<(), LogError> {
-        if !self.seems_intact() {
-            return Ok(());
-        }
         copy(&self.0.join(STATE_DIR), &data_dir.join(STATE_DIR))
             .and_then(|()| sync(data_dir))
             .map_err(|source| LogError::Io {

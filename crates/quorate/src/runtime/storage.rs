@@ -140,8 +140,8 @@ pub(super) fn load_state<S: StateMachine>(
     let last = stored.snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.last);
     let StateStorage::OnDisk(id) = state else {
         let Some(file) = SnapshotFile::open(disk, options, last)? else { return Ok(None) };
-        let (name, meta) = (file.name(), file.meta().clone());
-        let restored = applier.restore(&meta, &mut file.into_reader());
+        let name = file.name();
+        let restored = applier.install(file.meta(), &mut file.reader(), &file);
         restored.map_err(|error| classify_restore_error(last, &error))?;
         return Ok(Some(Input::SnapshotTaken { name }));
     };
@@ -149,7 +149,7 @@ pub(super) fn load_state<S: StateMachine>(
         && let Some(file) = SnapshotFile::open_checkpoint(disk, options, last)?
     {
         let (name, meta) = (file.name(), file.meta().clone());
-        let resumed = applier.resume(&meta, &mut file.into_reader());
+        let resumed = applier.resume(&meta, &mut file.reader());
         resumed.map_err(|error| classify_restore_error(last, &error))?;
         return Ok(Some(Input::CheckpointTaken { name }));
     }
@@ -162,7 +162,7 @@ pub(super) fn load_state<S: StateMachine>(
     }
     let restored = if let Some(file) = SnapshotFile::open(disk, options, last)? {
         tracing::info!(%last, "restoring the state from a snapshot");
-        applier.restore(&file.meta().clone(), &mut file.into_reader())
+        applier.install(file.meta(), &mut file.reader(), &file)
     } else {
         applier.clear()
     };

@@ -68,16 +68,35 @@ impl Supervisor {
         workers: Workers<S>,
         shutdown: Shutdown,
     ) -> Result<Supervisor, StartError> {
-        let Workers { log, reader, preallocator, applier, snapshots, checkpoints, chunks } =
-            workers;
+        let Workers {
+            log,
+            reader,
+            preallocator,
+            applier,
+            snapshots,
+            chunks,
+            space,
+            checkpoints,
+            repair,
+            scrub,
+        } = workers;
         let mut supervisor = Supervisor { components: JoinSet::new(), shutdown };
         supervisor.spawn("log", move || log.run())?;
         supervisor.spawn("log reader", move || reader.run())?;
         supervisor.spawn("prealloc", move || preallocator.run())?;
         supervisor.spawn("applier", move || applier.run())?;
         supervisor.spawn("snapshots", move || snapshots.run())?;
-        supervisor.spawn("checkpoints", move || checkpoints.run())?;
         supervisor.spawn("chunks", move || chunks.run())?;
+        supervisor.spawn("disk space", move || space.run())?;
+        if let Some(checkpoints) = checkpoints {
+            supervisor.spawn("checkpoints", move || checkpoints.run())?;
+        }
+        if let Some(repair) = repair {
+            supervisor.spawn("repair", move || repair.run())?;
+        }
+        if let Some(scrub) = scrub {
+            supervisor.spawn("scrub", move || scrub.run())?;
+        }
         supervisor.components.spawn(async move { event_loop.run().await });
         Ok(supervisor)
     }

@@ -1,6 +1,7 @@
 //! The status of a node, as plain data. [`wire`] encodes it for peers.
 
 mod elections;
+mod storage;
 mod wire;
 
 use std::time::{Duration, SystemTime};
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::elections::merge_elections;
 pub use self::elections::{Election, MAX_ELECTIONS};
+pub use self::storage::{StorageStatus, Verification};
 use crate::error::StatusError;
 
 /// The largest value for [`Node::set_metadata`](crate::Node::set_metadata), in bytes.
@@ -82,8 +84,11 @@ pub struct NodeStatus {
     /// peer.
     pub snapshot_lost: bool,
     /// Whether damage has been found in the storage of the node's [`OnDisk`](crate::OnDisk) state
-    /// machine. Reads and snapshots that need the damaged data fail on this node.
+    /// machine. Whatever needs the damaged data fails on this node, until it has repaired the
+    /// storage from its peers.
     pub store_damaged: bool,
+    /// The free disk space, and the maintenance of the storage.
+    pub storage: StorageStatus,
     /// The number of proposals from local callers that have no reply yet.
     pub pending_proposals: u64,
     /// The number of voters, according to this node's log.
@@ -196,7 +201,7 @@ impl Latency {
 pub(crate) struct Published {
     pub(crate) status: NodeStatus,
     pub(crate) replica: ReplicaMetrics,
-    /// The last index of the newest full snapshot.
+    /// The last index of the newest snapshot or checkpoint that a backup can use.
     pub(crate) snapshot_through: u64,
 }
 
@@ -248,6 +253,7 @@ impl NodeStatus {
             damaged_entries: raft.damaged_entries,
             snapshot_lost: raft.snapshot_lost,
             store_damaged: replica.raft().is_state_damaged(),
+            storage: StorageStatus::default(),
             pending_proposals: status.pending_len as u64,
             voters: members.voters.len() as u64,
             voters_active: if raft.role == Role::Leader { active_peers + 1 } else { 0 },

@@ -12,6 +12,7 @@ use quorate_replica::state_machine::DecodeError;
 
 use super::{
     Election, Latency, MAX_ELECTIONS, MAX_METADATA_BYTES, NodeStatus, PeerStatus, StateChecksum,
+    StorageStatus, Verification,
 };
 use crate::error::ConnectionError;
 
@@ -106,6 +107,42 @@ struct StatusMessage {
     store_damaged: bool,
     #[prost(bytes = "bytes", tag = "41")]
     metadata: Bytes,
+    #[prost(message, required, tag = "42")]
+    storage: StorageMessage,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct StorageMessage {
+    #[prost(uint64, tag = "1")]
+    total_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    available_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    reserved_bytes: u64,
+    #[prost(uint64, optional, tag = "4")]
+    time_until_full_s: Option<u64>,
+    #[prost(uint64, tag = "5")]
+    trend_period_s: u64,
+    #[prost(uint64, optional, tag = "6")]
+    snapshot_needs_bytes: Option<u64>,
+    #[prost(uint64, optional, tag = "7")]
+    scrubbed_at_s: Option<u64>,
+    #[prost(uint64, tag = "8")]
+    compacted_index: u64,
+    #[prost(message, optional, tag = "9")]
+    verification: Option<VerificationMessage>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct VerificationMessage {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    bytes: u64,
+    #[prost(fixed64, optional, tag = "3")]
+    hash: Option<u64>,
+    #[prost(string, optional, tag = "4")]
+    error: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -164,8 +201,6 @@ impl NodeStatus {
             p50_us: micros(latency.p50),
             p99_us: micros(latency.p99),
         };
-        let seconds =
-            |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let role =
             (0..).zip(ROLES).find(|(_, role)| *role == self.role).expect("all roles are listed").0;
         let message = StatusMessage {
@@ -193,6 +228,7 @@ impl NodeStatus {
             damaged_entries: self.damaged_entries,
             snapshot_lost: self.snapshot_lost,
             store_damaged: self.store_damaged,
+            storage: encode_storage(&self.storage),
             pending_proposals: self.pending_proposals,
             voters: self.voters,
             voters_active: self.voters_active,
@@ -228,9 +264,6 @@ impl NodeStatus {
             p50: Duration::from_micros(latency.p50_us),
             p99: Duration::from_micros(latency.p99_us),
         };
-        let time = |seconds| {
-            UNIX_EPOCH.checked_add(Duration::from_secs(seconds)).ok_or_else(|| invalid("time"))
-        };
         let level = |level| u16::try_from(level).map_err(|_| invalid("feature level"));
         Ok(NodeStatus {
             node: node_id(message.node)?,
@@ -257,6 +290,7 @@ impl NodeStatus {
             damaged_entries: message.damaged_entries,
             snapshot_lost: message.snapshot_lost,
             store_damaged: message.store_damaged,
+            storage: decode_storage(message.storage)?,
             pending_proposals: message.pending_proposals,
             voters: message.voters,
             voters_active: message.voters_active,
@@ -280,6 +314,50 @@ impl NodeStatus {
                 .collect::<Result<_, _>>()?,
         })
     }
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+fn time(seconds: u64) -> Result<SystemTime, DecodeError> {
+    UNIX_EPOCH.checked_add(Duration::from_secs(seconds)).ok_or_else(|| invalid("time"))
+}
+
+fn encode_storage(storage: &StorageStatus) -> StorageMessage {
+    StorageMessage {
+        total_bytes: storage.total_bytes,
+        available_bytes: storage.available_bytes,
+        reserved_bytes: storage.reserved_bytes,
+        time_until_full_s: storage.time_until_full.map(|time| time.as_secs()),
+        trend_period_s: storage.trend_period.as_secs(),
+        snapshot_needs_bytes: storage.snapshot_needs_bytes,
+        scrubbed_at_s: storage.scrubbed_at.map(seconds),
+        compacted_index: storage.compacted_index,
+        verification: storage.verification.as_ref().map(|verification| VerificationMessage {
+            index: verification.index,
+            bytes: verification.bytes,
+            hash: verification.hash,
+            error: verification.error.as_deref().map(truncated),
+        }),
+    }
+}
+
+fn decode_storage(message: StorageMessage) -> Result<StorageStatus, DecodeError> {
+    let verification = |VerificationMessage { index, bytes, hash, error }| {
+        Ok(Verification { index, bytes, hash, error: error.map(bounded).transpose()? })
+    };
+    Ok(StorageStatus {
+        total_bytes: message.total_bytes,
+        available_bytes: message.available_bytes,
+        reserved_bytes: message.reserved_bytes,
+        time_until_full: message.time_until_full_s.map(Duration::from_secs),
+        trend_period: Duration::from_secs(message.trend_period_s),
+        snapshot_needs_bytes: message.snapshot_needs_bytes,
+        scrubbed_at: message.scrubbed_at_s.map(time).transpose()?,
+        compacted_index: message.compacted_index,
+        verification: message.verification.map(verification).transpose()?,
+    })
 }
 
 fn encode_peer(peer: &PeerStatus) -> PeerStatusMessage {
@@ -377,6 +455,22 @@ mod tests {
             damaged_entries: 4,
             snapshot_lost: true,
             store_damaged: true,
+            storage: StorageStatus {
+                total_bytes: 100,
+                available_bytes: 30,
+                reserved_bytes: 10,
+                time_until_full: Some(Duration::from_secs(7)),
+                trend_period: Duration::from_secs(8),
+                snapshot_needs_bytes: Some(40),
+                scrubbed_at: Some(UNIX_EPOCH + Duration::from_secs(9)),
+                compacted_index: 5,
+                verification: Some(Verification {
+                    index: 6,
+                    bytes: 50,
+                    hash: Some(u64::MAX),
+                    error: Some("damaged".to_owned()),
+                }),
+            },
             pending_proposals: 6,
             voters: 3,
             voters_active: 2,
@@ -412,7 +506,8 @@ mod tests {
             0163880162900161980103a00105a80180ea30b00104b80101c00106c80103d00102d801a846e00101ea\
             010b086011edfe000000000000f00180a4a7da06f80180e6fe890782020508401080018a020608800810\
             8010900201980202a2021e08011203613a3118012207726566757365642801305a380a4008480b500d\
-            b0020fc00201ca02067261636b2037";
+            b0020fc00201ca02067261636b2037d202280864101e180a200728083028380940054a160806103219ff\
+            ffffffffffffff220764616d61676564";
         assert_eq!(hex::encode(sample().encode()), expected);
         assert_eq!(NodeStatus::decode(hex::decode(expected).unwrap().into()), Ok(sample()));
     }

@@ -3,7 +3,7 @@
 //! Anything that changes with every proposal is counted inside the replica instead, which needs no
 //! atomics, and is published together with the status.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,10 @@ pub struct Metrics {
     pub divergences: u64,
     /// The number of messages from peers that violated the protocol.
     pub invalid_messages: u64,
+    /// How often damaged files of the state machine's storage were repaired from peers.
+    pub repairs: u64,
+    /// The number of bytes of the state machine's storage that were read to look for damage.
+    pub scrubbed_bytes: u64,
 }
 
 /// The live values behind [`Metrics`].
@@ -49,8 +53,8 @@ pub(crate) struct Counters {
     pub(crate) overloaded: Counter,
     pub(crate) divergences: Counter,
     pub(crate) invalid_messages: Counter,
-    /// Whether damage to the state machine's storage is why the last failed snapshot has failed.
-    pub(crate) snapshot_met_damage: AtomicBool,
+    pub(crate) repairs: Counter,
+    pub(crate) scrubbed_bytes: Counter,
     state_checksum: Mutex<Option<StateChecksum>>,
 }
 
@@ -66,6 +70,8 @@ impl Counters {
             overloaded: self.overloaded.get(),
             divergences: self.divergences.get(),
             invalid_messages: self.invalid_messages.get(),
+            repairs: self.repairs.get(),
+            scrubbed_bytes: self.scrubbed_bytes.get(),
         }
     }
 

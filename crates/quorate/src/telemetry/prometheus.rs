@@ -256,6 +256,16 @@ fn snapshots(
         "1 while this node's store is known to be damaged",
         status.store_damaged,
     )?;
+    out.counter("quorate_store_repairs", "Times that the store was repaired", metrics.repairs)?;
+    out.counter("quorate_scrubbed_bytes", "Bytes that the scrub has read", metrics.scrubbed_bytes)?;
+    let storage = &status.storage;
+    out.gauge("quorate_disk_size_bytes", "Size of the data directory's disk", storage.total_bytes)?;
+    out.gauge("quorate_disk_available_bytes", "Free space on that disk", storage.available_bytes)?;
+    out.gauge(
+        "quorate_disk_reserved_bytes",
+        "The watermark: the least free space with which the node wants new work",
+        storage.reserved_bytes,
+    )?;
     out.histogram(
         "quorate_snapshot_pause",
         "Time for which taking a snapshot held up commands",
@@ -277,7 +287,11 @@ fn snapshots(
         "Checkpoints that found the disk full",
         replica.checkpoints_failed,
     )?;
-    out.counter("quorate_snapshots_taken", "Full snapshots written", replica.snapshots_taken)?;
+    out.counter(
+        "quorate_snapshots_taken",
+        "Snapshots written, or pinned for a peer",
+        replica.snapshots_taken,
+    )?;
     out.counter(
         "quorate_snapshots_failed",
         "Snapshots that could not be written",

@@ -7,4 +7,4 @@
 /// misread: to a file, a message, a stored record, or what `apply` does. One number covers all
 /// layers, so that the header of the first file already tells whether the store behind it is
 /// readable. See `docs/compatibility.md`.
-pub const FORMAT_VERSION: u8 = 9;
+pub const FORMAT_VERSION: u8 = 10;

@@ -1,16 +1,22 @@
 //! The session table's encoding in snapshots. Numbers are little-endian `u64`s, and keys are
 //! encoded as in `keys`. Each length prefix is checked against its limit before anything is allocated.
+//!
+//! A checkpoint leaves the keys out. They are records in the state machine's storage, one for each
+//! chunk, under the principal and the number of the chunk.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use crate::request::PrincipalId;
-use crate::session::keys::Header;
+use crate::session::keys::{ChunkId, Header};
 use crate::session::table::{CachedReply, ReplyRecord, Session, SessionLimits, Sessions};
+use crate::state_machine::KeyValue;
 use crate::wire::command::MAX_KEY_BYTES;
 
 /// Writes the session tables in this order: the counter `uses`, the open sessions, the ids of
 /// closed sessions, `Keys::since_ms`, and the request keys of each principal.
-pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
+/// Unless `with_keys` is set, each principal has only the position of its oldest key.
+pub(crate) fn write(tables: &Sessions, with_keys: bool, out: &mut dyn Write) -> io::Result<()> {
     write_number(out, tables.uses)?;
     write_number(out, tables.sessions.len() as u64)?;
     for (id, session) in &tables.sessions {
@@ -38,13 +44,44 @@ pub(crate) fn write(tables: &Sessions, out: &mut dyn Write) -> io::Result<()> {
         write_number(out, principal.0)?;
         write_number(out, share.since_ms)?;
         write_number(out, share.len as u64)?;
-        share.encoded().try_for_each(|records| out.write_all(records))?;
+        if with_keys {
+            share.encoded().try_for_each(|records| out.write_all(records))?;
+        } else {
+            write_number(out, share.front)?;
+        }
     }
     Ok(())
 }
 
-/// Reads the tables of sessions and keys in the format of [`write`].
-pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<Sessions> {
+/// The key of the record that holds a chunk.
+pub(crate) fn chunk_key((principal, number): ChunkId) -> Vec<u8> {
+    [principal.0, number].map(u64::to_be_bytes).concat()
+}
+
+/// The number of a chunk, and its contents.
+type Chunk = (u64, Vec<u8>);
+
+/// Sorts the records of a checkpoint by principal.
+fn group_chunks(records: Vec<KeyValue>) -> io::Result<BTreeMap<PrincipalId, Vec<Chunk>>> {
+    let mut chunks = BTreeMap::<_, Vec<_>>::new();
+    for (key, chunk) in records {
+        let (&[principal, number], []) = key.as_chunks() else {
+            return Err(invalid("a record has an unknown key"));
+        };
+        let principal = PrincipalId(u64::from_be_bytes(principal));
+        chunks.entry(principal).or_default().push((u64::from_be_bytes(number), chunk));
+    }
+    Ok(chunks)
+}
+
+/// Reads the tables of sessions and keys in the format of [`write`]. For a checkpoint,
+/// `records` has the keys.
+pub(crate) fn read(
+    limits: SessionLimits,
+    source: &mut dyn Read,
+    records: Option<Vec<KeyValue>>,
+) -> io::Result<Sessions> {
+    let mut chunks = records.map(group_chunks).transpose()?;
     let mut tables = Sessions::new(limits);
     let limits = tables.limits.clone();
     tables.uses = read_number(source)?;
@@ -77,7 +114,16 @@ pub(crate) fn read(limits: SessionLimits, source: &mut dyn Read) -> io::Result<S
             return Err(invalid("a principal is listed twice"));
         }
         tables.keys.share(principal).since_ms = read_number(source)?;
-        for _ in 0..read_len(source, limits.max_keys_len - tables.keys.len())? {
+        let len = read_len(source, limits.max_keys_len - tables.keys.len())?;
+        if let Some(chunks) = &mut chunks {
+            let chunks = chunks.remove(&principal).unwrap_or_default();
+            let is_valid = tables.keys.load_chunks(principal, read_number(source)?, chunks);
+            if !is_valid || tables.keys.share(principal).len != len {
+                return Err(invalid("the stored keys do not match the checkpoint"));
+            }
+            continue;
+        }
+        for _ in 0..len {
             let header = Header(read_array(source)?);
             let (key_len, reply_len) = (header.key_len(), header.reply_len().unwrap_or(0));
             if key_len > MAX_KEY_BYTES || reply_len > MAX_REPLY_BYTES {

@@ -1,12 +1,12 @@
 //! Idempotency keys with their replies.
 //!
-//! The table holds half a million keys, and every checkpoint includes it. So the keys of a principal
-//! are packed into chunks, oldest first, in the encoding that snapshots use: a clone shares the
-//! chunks, and writing it copies them without decoding.
+//! The table holds half a million keys. So the keys of a principal are packed into chunks, oldest
+//! first, in the encoding that snapshots use: a clone shares the chunks, and writing it copies them
+//! without decoding. A checkpoint saves only the chunks that have changed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use crate::request::PrincipalId;
 use crate::session::fair_share::{Usage, victim};
@@ -43,7 +43,32 @@ pub(crate) struct PrincipalKeys {
     chunks: VecDeque<Arc<Vec<u8>>>,
     /// The position of the oldest record: `CHUNK_BYTES` for each chunk that was ever dropped, plus
     /// the offset in the first chunk.
-    front: u64,
+    pub(crate) front: u64,
+}
+
+/// Names a chunk: its principal, and the number of chunks that the principal had before it.
+pub(crate) type ChunkId = (PrincipalId, u64);
+
+/// The chunks that the storage of a state machine on disk has. A chunk that is changed while it has
+/// a weak reference moves to a new allocation, so comparing addresses finds the changes.
+#[derive(Debug, Default)]
+pub(crate) struct SavedChunks(BTreeMap<ChunkId, Weak<Vec<u8>>>);
+
+impl SavedChunks {
+    /// Passes each chunk that has changed to `save`, with `None` if it is gone.
+    pub(crate) fn update(&mut self, keys: &Keys, mut save: impl FnMut(ChunkId, Option<&[u8]>)) {
+        let mut before = std::mem::take(&mut self.0);
+        for (principal, share) in &keys.shares {
+            for (number, chunk) in (split(share.front).0..).zip(&share.chunks) {
+                let (id, now) = ((*principal, number), Arc::downgrade(chunk));
+                if before.remove(&id).is_none_or(|saved| !saved.ptr_eq(&now)) {
+                    save(id, Some(chunk));
+                }
+                self.0.insert(id, now);
+            }
+        }
+        before.into_keys().for_each(|id| save(id, None));
+    }
 }
 
 /// Finds records by key. It is derived from the shares, so it is neither cloned nor compared.
@@ -112,6 +137,49 @@ impl Keys {
             entries.insert((self.index.hasher.hash_one(record.key), principal, position));
         }
         true
+    }
+
+    /// Restores the records of a principal from its chunks. The oldest is at the position `front`.
+    /// Returns false if they are invalid.
+    #[must_use]
+    pub(crate) fn load_chunks(
+        &mut self,
+        principal: PrincipalId,
+        front: u64,
+        chunks: impl IntoIterator<Item = (u64, Vec<u8>)>,
+    ) -> bool {
+        let share = self.shares.entry(principal).or_default();
+        let (first, mut offset) = split(front);
+        share.front = front;
+        for (number, chunk) in chunks {
+            let rest = chunk.get(std::mem::take(&mut offset)..).filter(|rest| !rest.is_empty());
+            let is_next = number == first + share.chunks.len() as u64;
+            let Some(mut rest) = rest.filter(|_| is_next) else { return false };
+            while !rest.is_empty() {
+                let Some(record) = Record::split_off(&mut rest) else { return false };
+                share.len += 1;
+                share.bytes += record.charged_bytes();
+                share.newest_ms = record.uptime_ms;
+            }
+            share.chunks.push_back(Arc::new(chunk));
+        }
+        self.len += share.len;
+        self.bytes += share.bytes;
+        true
+    }
+
+    /// Replaces the replies for which `redact` returns a new one. It gets the command hash and the
+    /// reply. This also drops the evicted records at the start of each first chunk.
+    pub(crate) fn redact(&mut self, redact: impl Fn(u64, &[u8]) -> Option<Vec<u8>>) {
+        let old = std::mem::replace(self, Keys { since_ms: self.since_ms, ..Keys::default() });
+        for (principal, share) in old.shares {
+            self.share(principal).since_ms = share.since_ms;
+            for (_, record) in share.records() {
+                let redacted = record.reply.and_then(|reply| redact(record.command_hash, reply));
+                let record = Record { reply: redacted.as_deref().or(record.reply), ..record };
+                assert!(self.push(principal, record), "the records are still in order");
+            }
+        }
     }
 
     /// Whether some key has two records.
@@ -298,7 +366,17 @@ impl PartialEq for Index {
 
 impl Eq for Index {}
 
-impl Record<'_> {
+impl<'a> Record<'a> {
+    /// Takes a record from the start of `bytes`, unless they are too short.
+    fn split_off(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
+        let (header, rest) = bytes.split_first_chunk()?;
+        let header = Header(*header);
+        let body;
+        (body, *bytes) =
+            rest.split_at_checked(header.key_len() + header.reply_len().unwrap_or(0))?;
+        Some(header.record(body))
+    }
+
     fn encoded_len(&self) -> usize {
         Header::BYTES + self.key.len() + self.reply.map_or(0, <[u8]>::len)
     }

@@ -12,4 +12,5 @@ mod keys;
 pub(crate) mod node_session;
 pub(crate) mod table;
 
+pub(crate) use keys::SavedChunks;
 pub use table::{CachedReply, KEY_DELAY_MS, SessionLimits, Sessions};

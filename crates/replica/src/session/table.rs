@@ -363,6 +363,25 @@ impl Sessions {
         fresh
     }
 
+    /// Replaces the cached replies for which `redact` returns a new one. It gets the command hash and
+    /// the reply.
+    pub(crate) fn redact(&mut self, redact: impl Fn(u64, &[u8]) -> Option<Vec<u8>>) {
+        for session in self.sessions.values_mut() {
+            for (sequence, old) in session.replies.clone().iter() {
+                let ReplyRecord { command_hash, cached } = old;
+                let Some(reply) = cached.reply().and_then(|reply| redact(*command_hash, reply))
+                else {
+                    continue;
+                };
+                let new = ReplyRecord { cached: CachedReply::Reply(reply.into()), ..old.clone() };
+                session.bytes = session.bytes - old.len() + new.len();
+                self.bytes = self.bytes - old.len() + new.len();
+                session.replies.insert(*sequence, new);
+            }
+        }
+        self.keys.redact(redact);
+    }
+
     /// The number of open sessions, and the number of kept keys.
     pub fn len(&self) -> (usize, usize) {
         (self.sessions.len(), self.keys.len())

@@ -14,11 +14,21 @@ use crate::replica::Replica;
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
     /// The last entry of the newest complete checkpoint.
-    newest: Option<EntryId>,
+    pub(crate) newest: Option<EntryId>,
     /// When to repeat a restore that failed on a full disk.
     restore_tick: Option<u64>,
     /// When the last checkpoint began.
     started_tick: u64,
+    /// The entries up to this one hold data that must leave the disk.
+    erase_through: Index,
+    /// When to try again to remove them.
+    erase_tick: u64,
+    /// The end of the log when a snapshot was last restored. An install moves the base of the log,
+    /// but if it keeps later entries, the earlier ones stay in their segment.
+    restored_log_end: Index,
+    is_space_low: bool,
+    /// The application still wants to read the entries after this one.
+    retained_after: Option<Index>,
 }
 
 impl Replica {
@@ -53,6 +63,56 @@ impl Replica {
         self.raft.step(ready::Input::StateFull(false));
         self.effects.push(Effect::CheckpointFinished { saved: true });
         self.compact_log();
+        // A transfer that a restart has interrupted would have resumed by now.
+        if self.tick >= self.config.snapshot_pin_ticks {
+            self.discard_abandoned_snapshot();
+        }
+    }
+
+    fn discard_abandoned_snapshot(&mut self) {
+        if self.fetcher.fetch.is_none() && self.fetcher.not_before <= self.tick {
+            self.discard_snapshot();
+        }
+    }
+
+    pub(crate) fn on_compaction_wanted(&mut self, through: Index) {
+        let through = through.max(self.checkpoints.restored_log_end);
+        if through > self.checkpoints.erase_through {
+            (self.checkpoints.erase_through, self.checkpoints.erase_tick) = (through, self.tick);
+            if self.is_erasing() {
+                self.discard_abandoned_snapshot();
+            }
+        }
+    }
+
+    pub(crate) fn on_space_low(&mut self, is_low: bool) {
+        self.checkpoints.is_space_low = is_low;
+        if is_low {
+            self.compact_log();
+        }
+    }
+
+    pub(crate) fn on_retain_log(&mut self, after: Option<Index>) {
+        let before = std::mem::replace(&mut self.checkpoints.retained_after, after);
+        if before.is_some() && before != after {
+            self.compact_log();
+        }
+    }
+
+    fn is_erasing(&self) -> bool {
+        self.raft.base().index < self.checkpoints.erase_through
+    }
+
+    /// Works towards a log that begins after `erase_through`. That takes a new segment, a checkpoint
+    /// that covers the old one, and peers that have its entries.
+    pub(crate) fn erase_log(&mut self) {
+        if !self.is_erasing() || self.tick < self.checkpoints.erase_tick {
+            return;
+        }
+        self.checkpoints.erase_tick = self.tick + self.raft.election_timeout_ticks();
+        self.effects.push(Effect::CloseSegment { through: self.checkpoints.erase_through });
+        self.snapshot_policy.want_if_changed();
+        self.compact_log();
     }
 
     pub(crate) fn on_checkpoint_full(&mut self) {
@@ -81,10 +141,14 @@ impl Replica {
     /// it.
     pub(crate) fn on_restored(&mut self, through: Index) {
         self.snapshot_policy.wanted = through > Index(0);
+        if through > Index(0) && self.raft.takes_checkpoints() {
+            self.checkpoints.restored_log_end = self.raft.status().last.index;
+            self.effects.push(Effect::CloseSegment { through });
+        }
         self.raft.step(ready::Input::StateFull(false));
     }
 
-    /// Compacts the log up to the newest checkpoint. A full snapshot is expensive, so this keeps
+    /// Compacts the log up to the newest checkpoint. Sending a large state is expensive, so this keeps
     /// more entries for peers than a node with its state in memory does.
     pub(crate) fn compact_to_checkpoint(&mut self) {
         // After an install, older checkpoints are useless.
@@ -96,8 +160,16 @@ impl Replica {
         let is_alone = self.raft.membership().members().len() == 1;
         let needed =
             if self.raft.is_paused() || is_alone { newest.index } else { self.needed_by_peers() };
-        self.effects
-            .push(Effect::Compact { through: needed.min(newest.index), keep: vec![newest] });
+        let retained = self.checkpoints.retained_after.filter(|after| {
+            let after = self.raft.base().index.max(*after);
+            !self.checkpoints.is_space_low
+                && !self.raft.is_paused()
+                && self.snapshot_policy.may_pin(&self.config, after)
+        });
+        let through = retained.into_iter().chain([needed]).fold(newest.index, Index::min);
+        // Nobody can read the entries up to the base, even if an install has left their segment.
+        let through = through.max(self.raft.base().index.min(newest.index));
+        self.effects.push(Effect::Compact { through, keep: vec![newest] });
     }
 
     /// Returns the index after which peers are likely to need the log.
@@ -105,9 +177,14 @@ impl Replica {
         let (policy, config) = (&self.snapshot_policy, &self.config);
         let recent = policy.behind(config, 1);
         let slowest = self.raft.slowest_peer();
-        let lagging =
-            slowest.map_or(recent, |slowest| slowest.max(policy.behind(config, MAX_LAG_INTERVALS)));
         let peers = self.raft.status().peers;
+        let mut lagging =
+            slowest.map_or(recent, |slowest| slowest.max(policy.behind(config, MAX_LAG_INTERVALS)));
+        if self.checkpoints.is_space_low || self.is_erasing() {
+            // Only the peers that are catching up right now are worth the space.
+            let active = peers.iter().filter(|peer| peer.recently_active).map(|peer| peer.matched);
+            lagging = lagging.max(active.min().unwrap_or(Index(u64::MAX)));
+        }
         let mut pins: Vec<Index> = self.exports.pins().collect();
         for (node, last) in self.snapshot_server.pins() {
             let peer = peers.iter().find(|peer| peer.node == node && peer.matched >= last.index);

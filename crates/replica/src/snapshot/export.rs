@@ -1,5 +1,6 @@
-//! Full snapshots of a state machine that keeps its state on disk (ADR 44). One is written only when
-//! a peer or a backup needs it, and deleted once it is unused. Checkpoints go on meanwhile.
+//! The snapshots of a state machine that keeps its state on disk (ADR 83). When a peer needs one,
+//! the node pins its newest checkpoint, and releases it once it is unused. Checkpoints and compactions
+//! go on meanwhile, but the pinned files keep their space.
 
 use quorate_raft::message::Message;
 use quorate_raft::ready;
@@ -14,8 +15,8 @@ pub(crate) struct Exports {
     wanted: Option<Index>,
     /// No snapshot is started before this tick, because the last attempt failed.
     not_before: u64,
-    /// The [`Export::pin`] of the snapshot that is being written.
-    writing: Option<Index>,
+    /// The [`Export::pin`] of the snapshot that is being pinned.
+    pending: Option<Index>,
     /// Oldest first. Only the newest is offered, but peers may still be fetching the others.
     ready: Vec<Export>,
 }
@@ -31,13 +32,14 @@ struct Export {
 }
 
 impl Exports {
+    /// A repeated request does not move the goal, or a busy node would never reach it.
     pub(crate) fn want(&mut self, through: Index) {
-        self.wanted = self.wanted.max(Some(through));
+        self.wanted.get_or_insert(through);
     }
 
     /// Whoever still needs a snapshot asks again.
     pub(crate) fn on_failed(&mut self, not_before: u64) {
-        (self.wanted, self.writing, self.not_before) = (None, None, not_before);
+        (self.wanted, self.pending, self.not_before) = (None, None, not_before);
     }
 
     /// Keeps a snapshot for as long as it is being offered.
@@ -57,45 +59,42 @@ impl Exports {
 
     /// The indexes after which the log must be kept.
     pub(crate) fn pins(&self) -> impl Iterator<Item = Index> {
-        self.ready.iter().map(|export| export.pin).chain(self.writing)
+        self.ready.iter().map(|export| export.pin).chain(self.pending)
     }
 }
 
 impl Replica {
-    pub(crate) fn on_export_wanted(&mut self, through: Index) {
-        match self.exports.ready.last_mut() {
-            Some(export) if export.last.index >= through => export.used_tick = self.tick,
-            // A backup has found the snapshot damaged.
-            Some(&mut Export { last, .. }) if through == Index(u64::MAX) => {
-                self.remove_export(last)
-            }
-            None if through == Index(u64::MAX) => {}
-            Some(_) | None => self.exports.want(through),
-        }
-    }
-
     pub(crate) fn start_export(&mut self) {
-        let exports = &mut self.exports;
-        if exports.wanted.is_some()
-            && exports.writing.is_none()
-            && exports.not_before <= self.tick
-            && !self.apply.is_installing_snapshot()
+        let Some(through) = self.exports.wanted else { return };
+        if self.exports.pending.is_some()
+            || self.tick < self.exports.not_before
+            || self.apply.is_installing_snapshot()
         {
-            exports.writing = Some(self.snapshot_policy.behind(&self.config, 1));
-            self.effects.push(Effect::TakeSnapshot { term: self.raft.term() });
+            return;
+        }
+        // A fresh checkpoint leaves the peer less log to replay. On a full disk, an old one must do.
+        let newest = self.checkpoints.newest;
+        if newest.is_some_and(|newest| newest.index >= through || self.raft.is_paused()) {
+            self.exports.pending = Some(self.snapshot_policy.behind(&self.config, 1));
+            self.effects.push(Effect::ExportSnapshot);
+        } else if self.apply.applied > Index(0) {
+            self.on_checkpoint_wanted();
         }
     }
 
     pub(crate) fn on_exported(&mut self, last: EntryId) {
         let exports = &mut self.exports;
-        let pin = exports.writing.take().expect("a snapshot was being written");
-        exports.wanted.take_if(|through| *through <= last.index);
+        let pin = exports.pending.take().expect("a snapshot was being pinned");
+        exports.wanted = None;
         exports.ready.retain(|export| export.last != last);
         exports.ready.push(Export { last, pin, used_tick: self.tick });
         self.raft.step(ready::Input::SnapshotExported(Some(last)));
+        if self.exports.ready.len() > MAX_EXPORTS {
+            self.remove_export(self.exports.ready[0].last);
+        }
     }
 
-    /// Deletes a snapshot that nobody has asked for lately, unless a peer is fetching it.
+    /// Releases a snapshot that nobody has asked for lately, unless a peer is fetching it.
     pub(crate) fn expire_exports(&mut self) {
         let idle_ticks = self.raft.election_timeout_ticks().saturating_mul(IDLE_TIMEOUTS);
         let is_fetched = |last: EntryId| {
@@ -125,6 +124,8 @@ impl Replica {
     }
 }
 
-/// An unused snapshot is deleted after this many election timeouts. A peer that has lost its state
+/// Each pinned snapshot may keep as much space as the state had.
+const MAX_EXPORTS: usize = 2;
+/// An unused snapshot is released after this many election timeouts. A peer that has lost its state
 /// may pause for eight before it asks again.
 const IDLE_TIMEOUTS: u64 = 16;

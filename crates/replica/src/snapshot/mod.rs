@@ -43,19 +43,19 @@ impl Replica {
         }
     }
 
-    /// A backup needs a full snapshot that covers `through`.
+    /// A backup needs a snapshot or a checkpoint that covers `through`.
     pub(crate) fn on_snapshot_wanted(&mut self, through: Index) {
         if self.raft.takes_checkpoints() {
-            self.on_export_wanted(through);
+            self.snapshot_policy.wanted |= self.snapshot_through() < through;
         } else {
             self.snapshot_policy.wanted |= self.raft.snapshot().index < through;
         }
     }
 
-    /// The last index of the newest full snapshot.
+    /// The last index of the newest snapshot or checkpoint that a backup can use.
     pub(crate) fn snapshot_through(&self) -> Index {
         if self.raft.takes_checkpoints() {
-            self.exports.newest().map_or(Index(0), |last| last.index)
+            self.checkpoints.newest.map_or(Index(0), |last| last.index)
         } else {
             self.raft.snapshot().index
         }
@@ -87,8 +87,8 @@ impl Replica {
     /// Takes a snapshot of all dispatched batches, if one is due.
     pub(crate) fn take_snapshot(&mut self) {
         if self.raft.takes_checkpoints() {
-            self.take_checkpoint();
-            return self.start_export();
+            self.start_export();
+            return self.take_checkpoint();
         }
         if self.apply.installing.is_none() && self.snapshot_policy.is_due(&self.config, self.tick) {
             self.snapshot_policy.on_started();

@@ -49,6 +49,13 @@ pub fn decode(kind: u8, body: Bytes) -> Result<PeerMessage, DecodeError> {
         11 => PeerMessage::SnapshotFetching { last: from.take()? },
         12 => PeerMessage::StateChecksums { checksums: from.take()? },
         13 => PeerMessage::MemberAddresses { members: from.take()? },
+        14 => PeerMessage::ScanRequest {
+            ticket: from.take()?,
+            index: from.take()?,
+            from: from.take()?,
+            to: from.take()?,
+        },
+        15 => PeerMessage::ScanResponse { ticket: from.take()?, entries: from.take()? },
         _ => return Err(DecodeError::new(format!("unknown message kind {kind}"))),
     };
     if from.0.is_empty() { Ok(message) } else { Err(DecodeError::new("trailing bytes")) }
@@ -87,6 +94,12 @@ impl PeerMessage {
             PeerMessage::SnapshotFetching { last } => out.variant(11).put(last),
             PeerMessage::StateChecksums { checksums } => out.variant(12).put(checksums),
             PeerMessage::MemberAddresses { members } => out.variant(13).put(members),
+            PeerMessage::ScanRequest { ticket, index, from, to } => {
+                out.variant(14).put(ticket).put(index).put(from).put(to)
+            }
+            PeerMessage::ScanResponse { ticket, entries } => {
+                out.variant(15).put(ticket).put(entries)
+            }
         };
     }
 }

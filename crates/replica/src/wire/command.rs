@@ -184,12 +184,13 @@ fn put_head(out: &mut BytesMut, tag: u8, len: usize) {
 
 /// The version of the envelope format that this binary writes and reads.
 const VERSION: u8 = 1;
-const KINDS: [CommandKind; 5] = [
+const KINDS: [CommandKind; 6] = [
     CommandKind::User,
     CommandKind::OpenSession,
     CommandKind::RaiseLevel,
     CommandKind::Wake,
     CommandKind::Group,
+    CommandKind::Maintenance,
 ];
 const TAG_BODY: u8 = 0;
 const TAG_SESSION: u8 = 1;

@@ -89,6 +89,25 @@ pub enum PeerMessage {
         /// The requested leadership transfer or membership change.
         request: AdminRequest,
     },
+    /// Asks for the first entries of the state with `from <= key < to`, to repair the sender's
+    /// storage. Handled by the runtime, not the replica.
+    ScanRequest {
+        /// Chosen by the sender, and echoed in the response.
+        ticket: Ticket,
+        /// The maintenance entry at whose checkpoint to read.
+        index: Index,
+        /// The first key.
+        from: Bytes,
+        /// The key before which the range ends.
+        to: Bytes,
+    },
+    /// The response to `ScanRequest`.
+    ScanResponse {
+        /// The ticket of the request.
+        ticket: Ticket,
+        /// Keys and values, or `None` if the node lacks the checkpoint or cannot read the range.
+        entries: Option<Vec<(Bytes, Bytes)>>,
+    },
 }
 
 impl PeerMessage {
@@ -99,6 +118,8 @@ impl PeerMessage {
             PeerMessage::SnapshotChunkRequest { .. }
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::SnapshotGone { .. }
+                | PeerMessage::ScanRequest { .. }
+                | PeerMessage::ScanResponse { .. }
         )
     }
 }

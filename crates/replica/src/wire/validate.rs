@@ -40,6 +40,8 @@ impl Replica {
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
             | PeerMessage::SnapshotFetching { .. }
+            | PeerMessage::ScanRequest { .. }
+            | PeerMessage::ScanResponse { .. }
             | PeerMessage::MemberAddresses { .. }
             | PeerMessage::AdminRequest { .. } => None,
         }
@@ -58,7 +60,10 @@ impl CommandEnvelope {
             CommandKind::OpenSession if !opens => {
                 invalid("a session is opened with its id and sequence 0")
             }
-            CommandKind::OpenSession | CommandKind::User | CommandKind::Group => Ok(()),
+            CommandKind::OpenSession
+            | CommandKind::User
+            | CommandKind::Group
+            | CommandKind::Maintenance => Ok(()),
         }
     }
 }

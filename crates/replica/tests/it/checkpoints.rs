@@ -1,5 +1,5 @@
-//! A leader that takes checkpoints: how much log it keeps for a peer, and when it writes and deletes
-//! a full snapshot.
+//! A leader that takes checkpoints: how much log it keeps for a peer, and when it pins and releases
+//! a snapshot.
 
 use quorate_raft::message::Message;
 use quorate_raft::snapshot::SnapshotId;
@@ -22,7 +22,7 @@ const PIN_TICKS: u64 = 1_000;
 struct Leader {
     node: SingleNode,
     base: u64,
-    /// The effects for full snapshots.
+    /// The effects for snapshots.
     snapshots: Vec<Effect>,
 }
 
@@ -63,7 +63,9 @@ impl Leader {
                         self.base = through.0;
                         self.node.turn(vec![Input::Compacted { base: EntryId::new(1, through.0) }]);
                     }
-                    Effect::TakeSnapshot { .. } | Effect::RemoveSnapshot { .. } => {
+                    Effect::TakeSnapshot { .. }
+                    | Effect::ExportSnapshot
+                    | Effect::RemoveSnapshot { .. } => {
                         self.snapshots.push(effect);
                     }
                     _ => {}
@@ -92,15 +94,12 @@ fn peer_that_is_down_gets_a_bounded_log_and_no_snapshot() {
 fn log_is_kept_until_the_peer_has_restored_the_snapshot_and_caught_up() {
     let mut leader = Leader::new();
     leader.run(20 * INTERVAL, false);
+    // The snapshot is a fresh checkpoint.
     leader.run(1, true);
     let name = leader.last();
-    // Writing it takes long, and one is enough.
+    // One is enough, however long it takes to pin it.
     leader.run(20 * INTERVAL, true);
-    assert!(
-        matches!(leader.snapshots[..], [Effect::TakeSnapshot { .. }]),
-        "{:?}",
-        leader.snapshots
-    );
+    assert!(matches!(leader.snapshots[..], [Effect::ExportSnapshot]), "{:?}", leader.snapshots);
     leader.snapshots.clear();
     let message = PeerMessage::SnapshotChunkRequest { last: name.last, chunk: 0 };
     leader.node.turn(vec![Input::SnapshotTaken { name }, Input::Received { from: LATE, message }]);

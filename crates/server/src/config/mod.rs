@@ -5,6 +5,7 @@
 //! - `load`: merges the file, environment variables and flags
 //! - `validate`: range checks, and rules that span several settings
 //! - `reference`: lists the settings, for `quorate config dump` and `docs/settings.md`
+//! - `memory`: scales the default sizes to a container's memory limit
 //! - `identity`: the node's id, certificates and advertised addresses
 //!
 //! To add a setting, add a documented field and its default in `sections`. Everything else is
@@ -13,6 +14,7 @@
 mod error;
 mod identity;
 mod load;
+mod memory;
 mod reference;
 mod sections;
 mod validate;
@@ -27,11 +29,12 @@ use serde::{Deserialize, Serialize};
 pub use self::error::{ConfigError, InvalidSetting};
 pub(crate) use self::identity::host_and_port;
 pub use self::load::{Origin, Override};
+pub(crate) use self::memory::memory_limit;
 pub use self::reference::EffectiveSetting;
 pub use self::sections::{
-    AccessSettings, AdvertiseSettings, ClusterSettings, LimitSettings, ListenSettings, LogFormat,
-    LogSettings, MemberSettings, NodeSettings, ReadSettings, StorageSettings, TimeoutSettings,
-    TlsSettings, TraceSettings, WebhookSettings,
+    AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, LimitSettings,
+    ListenSettings, LogFormat, LogSettings, MemberSettings, NodeSettings, ReadSettings,
+    StorageSettings, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
 };
 pub(crate) use self::validate::parse_log_filter;
 
@@ -63,8 +66,10 @@ pub struct ServerConfig {
     pub tls: TlsSettings,
     /// Access control.
     pub access: AccessSettings,
-    /// The memory for the state on disk.
+    /// The state on disk, and its memory.
     pub storage: StorageSettings,
+    /// Continuous backups.
+    pub backup: BackupSettings,
     /// Resource limits.
     pub limits: LimitSettings,
     /// Timeouts.
@@ -101,6 +106,10 @@ impl ServerConfig {
         config.max_uncommitted_bytes = limits.max_uncommitted_bytes;
         config.max_window_bytes = limits.max_window_bytes;
         config.max_unsaved_bytes = storage.max_unsaved_bytes;
+        config.scrub_bytes_per_second = storage.scrub_rate;
+        config.reserved_bytes = storage.reserved_space;
+        // Until the node knows what the archive has, the backup may need the whole log.
+        config.retain_log = self.backup.url.is_some();
         config.min_snapshot_entries = CHECKPOINT_COMMANDS;
         config.segment_bytes = limits.segment_bytes;
         config.min_snapshot_log_bytes = limits.min_snapshot_log_bytes;

@@ -10,7 +10,7 @@ use quorate::ReadMode;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::value::{self, List, Mode, Optional, Size, Time};
+use super::value::{self, List, Mode, Optional, OptionalSize, Size, Time};
 
 /// The `[node]` section.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -147,13 +147,21 @@ pub struct AccessSettings {
 #[non_exhaustive]
 pub struct StorageSettings {
     /// Memory for caching instances, indexes and events. It affects only speed, and may differ
-    /// between nodes.
+    /// between nodes. With less than 1 GiB of memory, as in a small container, the default shrinks in
+    /// proportion. So do those of `storage.max_unsaved_bytes` and `limits.max_http_bytes`.
     #[serde(with = "Size")]
     pub cache_size: u64,
     /// Memory for changes that no checkpoint has saved yet. More means fewer disk writes and a
     /// longer restart.
     #[serde(with = "Size")]
     pub max_unsaved_bytes: u64,
+    /// How much of the store is read each second in the background, to find damage early.
+    #[serde(with = "Size")]
+    pub scrub_rate: u64,
+    /// The watermark: the free disk space below which the cluster refuses new instances, so that
+    /// room is left to finish work and to delete. If unset, a tenth of the disk, and at most 4 GiB.
+    #[serde(with = "OptionalSize")]
+    pub reserved_space: Option<u64>,
 }
 
 impl Default for StorageSettings {
@@ -163,7 +171,37 @@ impl Default for StorageSettings {
             // With half as much, a checkpoint would come before 100,000 busy instances have each
             // changed once, and would write every change.
             max_unsaved_bytes: 96 << 20,
+            scrub_rate: quorate::Config::default().scrub_bytes_per_second,
+            reserved_space: None,
         }
+    }
+}
+
+/// The `[backup]` section. It should be the same on all nodes, because the leader uploads.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct BackupSettings {
+    /// Where the cluster continuously backs itself up: `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`,
+    /// `az://CONTAINER/PREFIX`, or a directory that all nodes share. Credentials come from the
+    /// provider's environment variables, such as `AWS_ACCESS_KEY_ID`.
+    #[serde(with = "Optional")]
+    pub url: Option<String>,
+    /// How often the new part of the log is uploaded. A restore can lose about this much.
+    #[serde(with = "Time")]
+    pub interval: Duration,
+    /// How often a new base is uploaded. A restore applies the log since the last base.
+    #[serde(with = "Time")]
+    pub base_interval: Duration,
+    /// How far back a restore can go. Older data is deleted after each new base.
+    #[serde(with = "Time")]
+    pub retention: Duration,
+}
+
+impl Default for BackupSettings {
+    fn default() -> Self {
+        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+        Self { url: None, interval: Duration::from_secs(5), base_interval: DAY, retention: 7 * DAY }
     }
 }
 

@@ -2,13 +2,15 @@
 
 use std::fmt;
 use std::net::ToSocketAddrs;
+use std::time::Duration;
 
 use quorate_api::access::check_principal;
 use tracing_subscriber::filter::Targets;
 
 use super::identity::host_and_port;
 use super::reference::closest;
-use super::{ConfigError, InvalidSetting, ServerConfig};
+use super::{BackupSettings, ConfigError, InvalidSetting, ServerConfig};
+use crate::backup::Location;
 use crate::net::url::parse_http_url;
 
 #[derive(Default)]
@@ -44,6 +46,7 @@ impl ServerConfig {
         self.validate_addresses(&mut errors);
         self.validate_access(&mut errors);
         self.validate_limits(&mut errors);
+        self.validate_backup(&mut errors);
         errors.check("log.level", parse_log_filter(&self.log.level));
         if let Some(endpoint) = &self.traces.endpoint {
             let url = parse_http_url(endpoint).map_err(|reason| format!("invalid URL: {reason}"));
@@ -136,6 +139,21 @@ impl ServerConfig {
         for name in &self.access.operators {
             errors.check("access.operators", check_principal(name));
         }
+    }
+
+    fn validate_backup(&self, errors: &mut Errors) {
+        let BackupSettings { url, interval, base_interval, .. } = &self.backup;
+        errors.check("backup.url", url.as_deref().map(Location::parse).transpose());
+        errors.require(
+            (Duration::from_millis(100)..=Duration::from_secs(3_600)).contains(interval),
+            "backup.interval",
+            "must be between 100ms and 1h",
+        );
+        errors.require(
+            base_interval >= interval,
+            "backup.base_interval",
+            "must be at least backup.interval",
+        );
     }
 
     fn validate_limits(&self, errors: &mut Errors) {

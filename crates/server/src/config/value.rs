@@ -48,6 +48,28 @@ impl Size {
     }
 }
 
+/// A [`Size`], or an empty string for none.
+pub(super) struct OptionalSize;
+
+impl OptionalSize {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        input: D,
+    ) -> Result<Option<u64>, D::Error> {
+        let text: Option<String> = Optional::deserialize(input)?;
+        text.map(|text| Size::deserialize(text.into_deserializer())).transpose()
+    }
+
+    pub(super) fn serialize<S: Serializer>(
+        bytes: &Option<u64>,
+        output: S,
+    ) -> Result<S::Ok, S::Error> {
+        match bytes {
+            Some(bytes) => Size::serialize(bytes, output),
+            None => output.serialize_none(),
+        }
+    }
+}
+
 /// A duration with a unit: `"500ms"` or `"1m 30s"`.
 pub(super) struct Time;
 
@@ -156,7 +178,14 @@ macro_rules! describe {
     )*};
 }
 
-describe!(Size => "size", Time => "duration", Optional => "string", List => "list", Mode => "string");
+describe!(
+    Size => "size",
+    OptionalSize => "size",
+    Time => "duration",
+    Optional => "string",
+    List => "list",
+    Mode => "string"
+);
 
 /// Reads an enum by name. Unlike the `config` crate's own error, serde's lists the valid names.
 pub(super) fn variant<'de, D: Deserializer<'de>, T: DeserializeOwned>(

@@ -196,20 +196,30 @@ impl Delivery {
             progress.failures = progress.failures.saturating_add(1);
             let delay = backoff(progress.failures).max(retry_after);
             let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
-            let (generation, event) = (self.generation, event.position.log);
-            self.propose(WebhookChange::Failed { generation, event, failure, delay_ms }).await;
+            let (generation, position) = (self.generation, event.position.log);
+            let change = WebhookChange::Failed { generation, event: position, failure, delay_ms };
+            self.propose(change).await;
             let webhook = self.reload().await?;
             // Also after parking: if all events fail, they must not be parked in quick succession.
             sleep(delay).await;
-            if webhook.position >= event {
-                if webhook.parked.positions(None).any(|parked| parked == event) {
+            if webhook.position >= position {
+                if webhook.parked.positions(None).any(|parked| parked == position) {
                     tracing::warn!(webhook = self.name, %id, "parked an event of a webhook");
                 }
+                return Ok(());
+            }
+            if self.is_purged(event).await? {
                 return Ok(());
             }
         }
         (progress.has_delivered, progress.failures) = (true, 0);
         Ok(())
+    }
+
+    /// Whether a purge has hidden an event since it was read.
+    async fn is_purged(&self, event: &FeedEvent) -> Result<bool> {
+        let event = event.clone();
+        self.sender.feed.query(&client(), move |view| view.is_purged(&event)).await
     }
 
     /// Sends each parked event whose redelivery an operator has requested.

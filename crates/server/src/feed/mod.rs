@@ -15,6 +15,7 @@ mod reader;
 mod request;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use quorate::Node;
 use quorate_api::feed::{Event, EventFilter, LogPosition, Position, Start};
@@ -42,15 +43,22 @@ pub(crate) struct Feed {
     reads: FairSemaphore,
     /// The server's memory budget, which covers the pages of readers that are catching up.
     memory: Arc<Quota>,
+    /// The number of purges that this node has applied.
+    purges: Arc<AtomicU64>,
 }
 
 impl Feed {
-    pub(crate) fn new(node: Node<Registry>, memory: Arc<Quota>) -> Arc<Feed> {
+    pub(crate) fn new(
+        node: Node<Registry>,
+        memory: Arc<Quota>,
+        purges: Arc<AtomicU64>,
+    ) -> Arc<Feed> {
         Arc::new(Feed {
             node,
             hub: Arc::default(),
             reads: FairSemaphore::new(MAX_CONCURRENT_READS),
             memory,
+            purges,
         })
     }
 

@@ -5,6 +5,7 @@
 //! the hub goes back to catching up.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_api::feed::{EventFilter, Position};
 use quorate_machine::{FeedEvent, FeedPage, QueryError, View};
@@ -29,6 +30,8 @@ pub(crate) struct Reader {
     /// Covers the memory of `events`.
     permit: Option<Permit>,
     state: State,
+    /// The number of purges before any of the waiting events was read.
+    purges: u64,
 }
 
 enum State {
@@ -49,6 +52,7 @@ impl Reader {
         filter: EventFilter,
         start: impl FnOnce(&View, &EventFilter) -> Result<Position, QueryError> + Send + 'static,
     ) -> Result<Reader> {
+        let purges = feed.purges.load(Ordering::Acquire);
         let read = feed.query(&client, move |view| {
             let position = start(view, &filter)?;
             Ok((position, view.feed_after(position.log, &filter, PAGE_LEN)?, filter))
@@ -56,7 +60,7 @@ impl Reader {
         let (position, page, filter) = read.await?;
         let (events, through, state) = (Vec::new().into_iter(), position, State::Unsubscribed);
         let mut reader =
-            Reader { feed, client, filter, position, events, through, permit: None, state };
+            Reader { feed, client, filter, position, events, through, permit: None, state, purges };
         reader.keep(page);
         Ok(reader)
     }
@@ -71,6 +75,13 @@ impl Reader {
     /// Fails with `compacted` if that event has been evicted, and with `stopping` if the node has
     /// stopped.
     pub(crate) async fn next(&mut self) -> Result<FeedEvent> {
+        // A slow reader can hold events for a long time. After a purge it must read them again.
+        let purges = self.feed.purges.load(Ordering::Acquire);
+        if std::mem::replace(&mut self.purges, purges) != purges {
+            self.events = Vec::new().into_iter();
+            self.through = self.position;
+            self.state = State::Unsubscribed;
+        }
         loop {
             if let Some(event) = self.events.next() {
                 self.position = event.position;

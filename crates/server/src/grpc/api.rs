@@ -159,13 +159,12 @@ impl Quorate for GrpcApi {
     }
 
     async fn delete(&self, request: Request<pb::DeleteRequest>) -> Reply<pb::Outcome> {
-        let (context, pb::DeleteRequest { machine, id, force, reason, timeout, etag }) =
+        let (context, pb::DeleteRequest { machine, id, force, reason, timeout, etag, purge }) =
             split(request)?;
         let context = context.with_options(timeout, None)?;
         let force_reason = force.unwrap_or_default().then(|| reason.unwrap_or_default());
-        reply(
-            self.0.delete_instance(&context, machine, id, force_reason, parse_token(etag)?).await?,
-        )
+        let etag = parse_token(etag)?;
+        reply(self.0.delete_instance(&context, machine, id, force_reason, etag, purge).await?)
     }
 
     async fn bulk(&self, request: Request<pb::BulkRequest>) -> Reply<pb::BulkOutcome> {
@@ -180,6 +179,7 @@ impl Quorate for GrpcApi {
             event: message.event,
             to: message.to,
             delete: message.delete,
+            purge: message.purge,
             force: message.force,
             data: parse_object("data", message.data)?,
             dry_run: message.dry_run,

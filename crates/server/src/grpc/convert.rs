@@ -524,8 +524,9 @@ impl From<HistoryRecord> for pb::Record {
             }
             HistoryKind::Forced { from, to } => record("forced", Some(from), Some(to)),
             HistoryKind::Migrated { to } => record("migrated", None, Some(to)),
-            HistoryKind::Deleted { from } => {
-                record("deleted", Some(from).filter(|from| !from.is_empty()), None)
+            HistoryKind::Deleted { from, purged } => {
+                let from = Some(from).filter(|from| !from.is_empty());
+                pb::Record { purged, ..record("deleted", from, None) }
             }
             HistoryKind::Defined => record("defined", None, None),
             HistoryKind::Other => record("other", None, None),
@@ -564,6 +565,7 @@ impl From<Event> for pb::Event {
             tasks,
             cause,
             deferred_ms,
+            purged,
         } = record.into();
         pb::Event {
             position: position.to_string(),
@@ -588,6 +590,7 @@ impl From<Event> for pb::Event {
             tasks,
             cause,
             deferred_ms,
+            purged,
         }
     }
 }

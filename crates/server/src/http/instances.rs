@@ -151,6 +151,10 @@ struct DeleteParams {
     /// Reject the deletion with `conflict` unless the instance still has this etag.
     #[param(value_type = Option<String>)]
     etag: Option<Etag>,
+    /// Also erase its events from the feed, and all its data from the disks at the next compaction.
+    /// This works for an instance that was deleted earlier, too. Requires the operator role.
+    #[serde(default, deserialize_with = "flag")]
+    purge: bool,
 }
 
 /// Delete an instance and its history
@@ -166,8 +170,9 @@ async fn delete_instance(
     Query(query): Query<DeleteParams>,
 ) -> Result<Response> {
     let force_reason = query.force.then(|| query.reason.unwrap_or_default());
-    let deletion =
-        service.delete_instance(&context, path.machine, path.id, force_reason, query.etag).await?;
+    let deletion = service
+        .delete_instance(&context, path.machine, path.id, force_reason, query.etag, query.purge)
+        .await?;
     Ok(response::outcome(deletion.status_codes(), &deletion))
 }
 

@@ -1,7 +1,7 @@
-//! `/v1/storage`: the storage quota and the retention of the feed.
+//! `/v1/storage`: the storage quota, the retention of the feed, and maintenance.
 
 use axum::extract::State;
-use quorate_api::storage::{StorageChange, StorageUsage};
+use quorate_api::storage::{MaintenanceStarted, StorageChange, StorageUsage};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -11,7 +11,10 @@ use crate::error::Result;
 use crate::service::{Read, RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
-    OpenApiRouter::default().routes(routes!(get_storage, set_storage))
+    OpenApiRouter::default()
+        .routes(routes!(get_storage, set_storage))
+        .routes(routes!(verify_storage))
+        .routes(routes!(compact_storage))
 }
 
 /// Get the storage settings and usage
@@ -37,4 +40,34 @@ async fn set_storage(
     Json(request): Json<StorageChange>,
 ) -> Result<Json<StorageUsage>> {
     service.set_storage(&context, request).await.map(Json)
+}
+
+/// Start to verify the files of all nodes
+///
+/// Each node reads its whole state at one log index, and repairs any damage from its peers. It is
+/// done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached `index`.
+#[utoipa::path(
+    post, path = "/v1/storage/verify", tag = "cluster", params(Timeout),
+    responses((status = 200, description = "The nodes have been asked.", body = MaintenanceStarted)),
+)]
+async fn verify_storage(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<MaintenanceStarted>> {
+    service.verify_storage(&context).await.map(Json)
+}
+
+/// Start to remove deleted and purged data from the files of all nodes
+///
+/// In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when its
+/// `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
+#[utoipa::path(
+    post, path = "/v1/storage/compact", tag = "cluster", params(Timeout, WriteHeaders),
+    responses((status = 200, description = "The compaction has started.", body = MaintenanceStarted)),
+)]
+async fn compact_storage(
+    State(service): State<Service>,
+    context: RequestContext,
+) -> Result<Json<MaintenanceStarted>> {
+    service.compact_storage(&context).await.map(Json)
 }

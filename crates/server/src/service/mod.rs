@@ -20,10 +20,13 @@ use std::sync::Arc;
 use futures_util::stream::BoxStream;
 use quorate::Node;
 use quorate_api::cluster::SettingValue;
+use quorate_api::storage::BackupStatus;
 use quorate_machine::{Principals, Registry};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::admin::monitoring;
+pub(crate) use self::admin::metadata::published_backup;
+use self::admin::{metadata, monitoring, watermark};
 pub(crate) use self::feed::watch::WatchItem;
 pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::instances::batch::{BatchKind, BatchLine};
@@ -88,6 +91,8 @@ pub(crate) struct ServiceState {
     apply_time: Arc<ApplyTime>,
     interrupts: interrupt::Interrupts,
     pub(crate) tasks: tasks::Tasks,
+    /// The state of the continuous backup, as far as this node knows. `None` without a `backup.url`.
+    pub(crate) backup: watch::Sender<Option<BackupStatus>>,
     samples: monitoring::Samples,
     members: Vec<MemberSettings>,
     /// All settings, with secrets masked.
@@ -106,7 +111,7 @@ impl Service {
     /// cancelled.
     pub(crate) fn start(
         node: Node<Registry>,
-        principals: tokio::sync::watch::Receiver<Principals>,
+        principals: watch::Receiver<Principals>,
         apply_time: Arc<ApplyTime>,
         task_observer: Arc<TaskObserver>,
         config: &ServerConfig,
@@ -119,7 +124,7 @@ impl Service {
                 config.access.operators.clone(),
             ),
             audit: AuditLog::default(),
-            feed: Feed::new(node.clone(), Arc::clone(&memory)),
+            feed: Feed::new(node.clone(), Arc::clone(&memory), Arc::clone(&task_observer.purges)),
             telemetry: Arc::new(Telemetry::new(&node)),
             read_rounds: read_rounds::ReadRounds::start(node.clone()),
             node,
@@ -139,13 +144,15 @@ impl Service {
             apply_time,
             interrupts: interrupt::Interrupts::default(),
             tasks: tasks::Tasks::new(task_observer),
+            backup: watch::Sender::new(config.backup.url.as_ref().map(|_| BackupStatus::default())),
             samples: monitoring::Samples::default(),
             members: config.cluster.members.clone(),
             settings: config.dump().into_iter().map(SettingValue::from).collect(),
         }));
         service.spawn(interrupt::monitor(service.clone(), principals));
         service.spawn(tasks::dispatch(service.clone()));
-        service.spawn(tasks::publish(service.clone()));
+        service.spawn(metadata::publish(service.clone()));
+        service.spawn(watermark::monitor(service.clone()));
         service.spawn(monitoring::sample(service.clone()));
         service
     }

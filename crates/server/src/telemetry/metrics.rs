@@ -12,11 +12,12 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry, Unit};
 use quorate::Node;
-use quorate_api::storage::StorageUsage;
+use quorate_api::storage::{BackupStatus, StorageUsage};
 
 use super::export::SPANS_DROPPED;
 use super::machines::MachineMetrics;
 use crate::feed::WebhookMetrics;
+use crate::service::now_ms;
 
 /// The media type of [`Telemetry::page`].
 pub(crate) const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -40,6 +41,10 @@ pub(crate) struct Telemetry {
     storage_quota: Gauge,
     feed: Gauge,
     feed_max: Gauge,
+    watermark_reached: Gauge,
+    pending_purges: Gauge,
+    backup_age: Gauge,
+    started_ms: u64,
     pub(crate) connections: Gauge,
     pub(crate) connections_refused: Counter,
     pub(crate) connections_evicted: Counter,
@@ -95,6 +100,13 @@ impl Telemetry {
             registry.register_with_unit(name, help, Unit::Bytes, gauge.clone());
             gauge
         });
+        let backup_age = Gauge::default();
+        registry.register_with_unit(
+            "backup_age",
+            "Age of the newest moment that the continuous backup can restore; 0 without `backup.url`",
+            Unit::Seconds,
+            backup_age.clone(),
+        );
         registry.register(
             "spans_dropped",
             "Sampled spans that could not be exported",
@@ -128,6 +140,18 @@ impl Telemetry {
                 "http_waiting_requests",
                 "Requests that wait or stream, which `limits.max_waiting_requests` limits",
             ),
+            watermark_reached: register(
+                registry,
+                "watermark_reached",
+                "1 while the disks are so full that new instances and definitions are rejected",
+            ),
+            pending_purges: register(
+                registry,
+                "pending_purges",
+                "Purged instances whose data waits for the next compaction",
+            ),
+            backup_age,
+            started_ms: now_ms(),
             durations,
             storage_used,
             storage_quota,
@@ -163,9 +187,17 @@ impl Telemetry {
             (&self.storage_quota, storage.settings.quota_bytes),
             (&self.feed, storage.feed_bytes),
             (&self.feed_max, storage.settings.feed_max_bytes),
+            (&self.watermark_reached, storage.watermark_reached.into()),
+            (&self.pending_purges, storage.pending_purges),
         ] {
             gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         }
+    }
+
+    /// Until a backup has succeeded, its age counts from the start of the node.
+    pub(crate) fn set_backup(&self, backup: &BackupStatus) {
+        let age_ms = now_ms().saturating_sub(backup.restorable_until_ms.unwrap_or(self.started_ms));
+        self.backup_age.set(i64::try_from(age_ms / 1_000).unwrap_or(i64::MAX));
     }
 
     /// Counts the outcome of a proposal or a creation.

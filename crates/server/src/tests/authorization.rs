@@ -72,6 +72,8 @@ const OPERATIONS: &str = r#"
     operator PUT    /v1/log-level                                   -                  {"level":"info"}
     operator POST   /v1/time-zones/update                           -
     operator PUT    /v1/storage                                     -                  {}
+    operator POST   /v1/storage/verify                              -
+    operator POST   /v1/storage/compact                             -
     operator POST   /v1/cluster/init                                -
     operator POST   /v1/cluster/transfer                            -
     operator POST   /v1/cluster/confirm-time                        -                  {"time_ms":0}

@@ -23,6 +23,7 @@ pub mod members;
 mod rejoin;
 pub(crate) mod replay;
 mod rounds;
+mod stores;
 pub(crate) mod user_machine;
 mod violation;
 
@@ -50,6 +51,7 @@ use self::members::Members;
 use self::rejoin::Rejoins;
 use self::replay::Replay;
 use self::rounds::Rounds;
+use self::stores::StoreContents;
 
 pub use self::violation::{NodeView, Violation, ViolationKind};
 
@@ -69,6 +71,7 @@ pub struct Checks {
     rounds: Rounds,
     acknowledged: Acknowledged,
     pub(crate) replay: Replay,
+    pub(crate) stores: StoreContents,
     /// The votes (voter, term, candidate) that were safe when the voter decided on them: they did
     /// not conflict with data that the voter had lost.
     safe_votes: BTreeSet<(NodeId, Term, NodeId)>,

@@ -7,6 +7,7 @@ mod corruption;
 mod forgery;
 pub mod heal;
 mod lease_attack;
+mod maintenance;
 mod refusals;
 mod stalled_checkpoint;
 mod store_damage;
@@ -110,6 +111,9 @@ impl FaultInjector {
         });
         if self.apply(env, members, class, anyone, target) {
             env.count(class.name());
+        }
+        if env.profile.limits.on_disk {
+            self.maintain(env, members);
         }
         // Cut links stay cut until they are healed. Schedule a `Heal` event with a probability of
         // 50%. Skip this for the fault `Class::LeaseAttack`, which heals its own links.

@@ -624,6 +624,13 @@ impl SimNode {
         }
     }
 
+    /// Gives an input from one of the runtime's background threads to the node, if it is running.
+    pub(crate) fn on_input(&mut self, env: &mut Env, input: Input) {
+        if let Some(running) = &mut self.running {
+            running.enqueue(env, input);
+        }
+    }
+
     /// Runs one chunk of the node's work. The work is postponed while the process is paused; disk
     /// work also while the disk hangs.
     ///
@@ -644,10 +651,10 @@ impl SimNode {
             | Work::SnapshotFinish
             | Work::CheckpointWrite
             | Work::CheckpointSave
-            | Work::RemoveSnapshot { .. }
+            | Work::CloseSegment { .. }
             | Work::Compact { .. }
             | Work::ReadChunk { .. }
-            | Work::StoreChunk => paused.max(stalled),
+            | Work::ChunkJob => paused.max(stalled),
         };
         if wait > env.now_us {
             env.at(wait, Event::Work(pid, work));
@@ -664,11 +671,11 @@ impl SimNode {
             Work::SnapshotWrite => running.snapshot_write(env),
             Work::SnapshotFinish => running.snapshot_finish(env),
             Work::CheckpointWrite => running.checkpoint_write(env),
-            Work::CheckpointSave => running.checkpoint_save(env),
-            Work::RemoveSnapshot { last } => running.remove_snapshot(env, last),
+            Work::CheckpointSave => running.checkpoint_save(env)?,
+            Work::CloseSegment { through } => running.close_segment(env, through),
             Work::Compact { through, keep } => running.compact(env, through, &keep),
             Work::ReadChunk { to, last, chunk } => running.read_chunk(env, to, last, chunk),
-            Work::StoreChunk => running.store_next(env),
+            Work::ChunkJob => running.run_chunk_job(env),
         };
         if compacts && stopped == Stopped::No {
             self.check_compaction(env)?;

@@ -50,7 +50,7 @@ const DISK_FAULTS: [(Fault, &str); 9] = [
 
 /// The names of coverage counters. Each counts one consequence of faults, and must be hit at least
 /// once over many runs.
-const CONSEQUENCES: [&str; 111] = [
+const CONSEQUENCES: [&str; 119] = [
     "checkpoint taken",
     "checkpoint: apply held back",
     "checkpoint: no space",
@@ -62,7 +62,13 @@ const CONSEQUENCES: [&str; 111] = [
     "state: no space to restore",
     "state: read failed",
     "state: snapshot installed",
-    "state: unused snapshot deleted",
+    "state: snapshot pinned",
+    "state: unused snapshot released",
+    "maintenance: damage found",
+    "maintenance: segment closed",
+    "maintenance: store compacted",
+    "maintenance: store repaired",
+    "maintenance: stores compared",
     "store: damage failed a read",
     "store: damage failed a snapshot",
     "store: damage stopped apply",
@@ -109,6 +115,8 @@ const CONSEQUENCES: [&str; 111] = [
     "feature level: an older binary stopped",
     "feature level: raised",
     "fetch of a snapshot resumed",
+    "fetch of a snapshot resumed among its files",
+    "fetch of a snapshot skipped a stored file",
     "stepped down: lost entries",
     "stepped down: lower priority",
     "stepped down: stalled disk",

@@ -402,7 +402,9 @@ impl Client {
         reply: Bytes,
         is_open: bool,
     ) -> Result<(), Violation> {
-        if let Some(first) = self.replies.get(&operation).filter(|first| **first != reply) {
+        let differs =
+            |first: &&Bytes| **first != reply && redacted(env, first) != redacted(env, &reply);
+        if let Some(first) = self.replies.get(&operation).filter(differs) {
             let (first, later) = (describe(first, self.formats), describe(&reply, self.formats));
             let what =
                 format!("operation {operation} of {}: first {first}; later {later}", self.label());
@@ -639,6 +641,19 @@ impl ResponseKind {
             ResponseKind::Read { saw, list_len } => format!("{list_len} values, as of {saw}"),
         }
     }
+}
+
+/// Returns `reply` without the data that the extension may have erased from it.
+fn redacted(env: &Env, reply: &Bytes) -> Bytes {
+    let redact = || {
+        let mut decoded = Combined::<Appended>::decode(reply).ok()?;
+        let own = decoded.builtin.reply.as_mut()?;
+        *own = env.extension.as_ref()?.redacted(own)?;
+        let mut encoded = Vec::new();
+        decoded.encode(&mut encoded);
+        Some(encoded.into())
+    };
+    redact().unwrap_or_else(|| reply.clone())
 }
 
 /// Formats the reply to a command as text.

@@ -3,15 +3,18 @@
 
 use std::io::{self, Read};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::state_machine::{
-    Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine,
+    Checkpoint, Codec, Context, DecodeError, Files, KeyValue, OnDisk, Snapshot, StateMachine,
+    Storage,
 };
 
 use crate::disk::SimDisk;
 use crate::rng::Rng;
+use crate::workload::combined_storage::{CombinedStorage, GUEST, LEDGER, Part};
 use crate::workload::extension::Extension;
 use crate::workload::ledger::{Append, Appended, Ledger, LedgerStorage};
 use crate::workload::user_machine::{UserFactory, UserMachine};
@@ -26,6 +29,8 @@ pub(crate) struct CombinedMachine {
     /// The unsaved bytes of the extension or the user's state machine cannot be asked for through a
     /// shared reference, so `on_disk` notes them here.
     guest_unsaved_bytes: u64,
+    /// The handle of the guest's storage, which is kept here for the same reason.
+    guest_storage: Option<Arc<dyn Storage>>,
 }
 
 /// A pair of commands or a pair of replies: one of the built-in state machine (`builtin`), and
@@ -55,7 +60,7 @@ impl CombinedMachine {
     ) -> CombinedMachine {
         let user = factory.map(|factory| UserMachine::new(factory.clone(), node.to_string()));
         let ledger = Ledger::new(extension.map(Extension::new_machine));
-        CombinedMachine { ledger, user, storage: None, guest_unsaved_bytes: 0 }
+        CombinedMachine { ledger, user, storage: None, guest_unsaved_bytes: 0, guest_storage: None }
     }
 
     /// A state machine in the state directory of `disk`, or `None` if the extension cannot run there.
@@ -79,12 +84,11 @@ impl CombinedMachine {
         });
         let storage = Some(LedgerStorage::new(stores.ledger.clone()));
         disk.set_stores(stores);
-        Some(CombinedMachine {
-            ledger: Ledger::new(extension),
-            user,
-            storage,
-            guest_unsaved_bytes: 0,
-        })
+        let ledger = Ledger::new(extension);
+        let mut machine =
+            CombinedMachine { ledger, user, storage, guest_unsaved_bytes: 0, guest_storage: None };
+        machine.guest_storage = machine.guest().map(|guest| guest.storage());
+        Some(machine)
     }
 
     /// Draws the sizes of the caches.
@@ -102,7 +106,7 @@ impl CombinedMachine {
         }
     }
 
-    fn storage(&mut self) -> (&mut LedgerStorage, &mut Ledger) {
+    fn saved_ledger(&mut self) -> (&mut LedgerStorage, &mut Ledger) {
         (self.storage.as_mut().expect("the state is on disk"), &mut self.ledger)
     }
 
@@ -129,6 +133,14 @@ impl StateMachine for CombinedMachine {
 
     fn is_entry_full(&self) -> bool {
         self.ledger.is_entry_full()
+    }
+
+    fn compaction_index(&self) -> u64 {
+        self.ledger.compaction_index()
+    }
+
+    fn redact(&self, reply: &mut Combined<Appended>) -> bool {
+        self.ledger.redact(&mut reply.builtin)
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -187,7 +199,7 @@ impl StateMachine for CombinedMachine {
 impl OnDisk for CombinedMachine {
     /// If the guest has lost its last checkpoint, the node finds its storage empty.
     fn open(&mut self, directory: &Path) -> io::Result<EntryId> {
-        let (storage, ledger) = self.storage();
+        let (storage, ledger) = self.saved_ledger();
         let id = storage.open(directory, ledger)?;
         let guest_id = self.guest().map_or(Ok(id), |guest| guest.open(directory))?;
         self.user.as_mut().map_or(Ok(()), UserMachine::reload)?;
@@ -195,15 +207,34 @@ impl OnDisk for CombinedMachine {
     }
 
     fn clear(&mut self) -> io::Result<()> {
-        let (storage, ledger) = self.storage();
+        let (storage, ledger) = self.saved_ledger();
         storage.clear(ledger)?;
         self.guest().map_or(Ok(()), OnDisk::clear)?;
         self.user.as_mut().map_or(Ok(()), UserMachine::reload)
     }
 
+    fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        let (storage, ledger) = self.saved_ledger();
+        let id = storage.install(&Part::of(files, LEDGER), ledger)?;
+        let files = &Part::of(files, GUEST);
+        let guest_id = match &mut self.user {
+            Some(user) => user.storage().install(files).and_then(|id| user.reload().map(|()| id)),
+            None => self.ledger.extension_mut().map_or(Ok(id), |machine| machine.install(files)),
+        };
+        Ok(if guest_id? == id { id } else { EntryId::ZERO })
+    }
+
+    fn put_record(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.saved_ledger().0.table.put_record(key, value);
+    }
+
+    fn records(&self) -> io::Result<Vec<KeyValue>> {
+        self.storage.as_ref().expect("the state is on disk").table.records()
+    }
+
     fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
         let guest = self.guest().map(|guest| guest.checkpoint(last));
-        let (storage, ledger) = self.storage();
+        let (storage, ledger) = self.saved_ledger();
         let ledger = storage.checkpoint(last, ledger);
         Box::new(|| guest.map_or(Ok(()), |save| save()).and_then(|()| ledger()))
     }
@@ -213,8 +244,9 @@ impl OnDisk for CombinedMachine {
         ledger + self.guest_unsaved_bytes
     }
 
-    fn is_damaged(&self) -> bool {
-        self.storage.as_ref().is_some_and(LedgerStorage::is_damaged)
+    fn storage(&self) -> Arc<dyn Storage> {
+        let ledger = self.storage.iter().map(|storage| storage.table.storage());
+        Arc::new(CombinedStorage(ledger.chain(self.guest_storage.clone()).collect()))
     }
 }
 

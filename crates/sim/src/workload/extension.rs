@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replica::state_machine::{Context, OnDisk, Snapshot};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Context, Files, OnDisk, Snapshot};
 use quorate_store::MemoryStore;
 
 use crate::check::Violation;
@@ -67,6 +68,11 @@ pub trait Extension: fmt::Debug {
         history: &mut History,
     ) -> Result<(), Violation>;
 
+    /// What a retry may get instead of `reply`, because data has been erased in this run.
+    fn redacted(&self, _reply: &Bytes) -> Option<Bytes> {
+        None
+    }
+
     /// Checks a node's state machine after it has applied a batch.
     fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation>;
 
@@ -100,6 +106,16 @@ pub trait ExtensionMachine: Any + Send + fmt::Debug {
         false
     }
 
+    /// The index of the last entry that has asked for a compaction, or 0.
+    fn compaction_index(&self) -> u64 {
+        0
+    }
+
+    /// Returns a cached reply without the data that has been erased since, if that changes it.
+    fn redact(&self, _reply: &Bytes) -> Option<Bytes> {
+        None
+    }
+
     /// When the next timer is due, in milliseconds since 1970.
     fn wake_at_ms(&self) -> Option<u64>;
 
@@ -118,6 +134,14 @@ pub trait ExtensionMachine: Any + Send + fmt::Debug {
     /// The storage of a machine from [`Extension::new_machine_on_disk`].
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
         None
+    }
+
+    /// Replaces the state of a machine on disk with the files of a peer's checkpoint.
+    ///
+    /// # Errors
+    /// As [`OnDisk::install`].
+    fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        self.on_disk().expect("the state is on disk").install(files)
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, Index};
 use quorate_replica::state_machine::{
-    Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine,
+    Checkpoint, Codec, Context, DecodeError, Files, OnDisk, Snapshot, StateMachine,
 };
 use quorate_store::{MemoryStore, Slice, Store, Table};
 
@@ -41,8 +41,9 @@ pub struct Ledger {
 #[derive(Debug)]
 pub(crate) struct LedgerStorage {
     store: MemoryStore,
-    /// Holds `HEAD_KEY`, the [`token`], and the values that each checkpoint has added to each list.
-    table: Table,
+    /// Holds `HEAD_KEY`, the [`token`], the node's records, and the lists in blocks. The blocks do
+    /// not depend on when checkpoints were taken, so all nodes have the same entries.
+    pub(super) table: Table,
     /// How many values of each list are in the table.
     lens: BTreeMap<u32, usize>,
     /// The length of `Ledger::fingerprints` at the last checkpoint.
@@ -66,6 +67,23 @@ impl LedgerStorage {
 
     pub(crate) fn open(&mut self, directory: &Path, ledger: &mut Ledger) -> io::Result<EntryId> {
         let id = self.table.open(directory)?;
+        self.load(ledger).map(|()| id)
+    }
+
+    pub(crate) fn install(
+        &mut self,
+        files: &dyn Files,
+        ledger: &mut Ledger,
+    ) -> io::Result<EntryId> {
+        let id = self.table.install(files)?;
+        *ledger = Ledger::new(ledger.extension.take());
+        self.load(ledger)?;
+        token::check(&self.table, ledger.fingerprint);
+        Ok(id)
+    }
+
+    /// Reads the table into an empty `ledger`.
+    fn load(&mut self, ledger: &mut Ledger) -> io::Result<()> {
         if let Some(head) = self.table.get(HEAD_KEY)? {
             ledger.read_head(&mut &head[..])?;
         }
@@ -75,7 +93,8 @@ impl LedgerStorage {
             list.extend(values.as_chunks().0.iter().copied().map(u64::from_le_bytes));
         }
         self.lens = ledger.lists.iter().map(|(client, list)| (*client, list.len())).collect();
-        Ok(id)
+        self.changes = 0;
+        Ok(())
     }
 
     pub(crate) fn clear(&mut self, ledger: &mut Ledger) -> io::Result<()> {
@@ -90,21 +109,20 @@ impl LedgerStorage {
         self.table.put(HEAD_KEY.into(), ledger.head().into());
         for (client, list) in &ledger.lists {
             let from = self.lens.insert(*client, list.len()).unwrap_or(0);
-            if from < list.len() {
-                let (client, position) =
-                    (u64::from(*client).to_le_bytes(), (from as u64).to_be_bytes());
-                let values: Vec<u8> = list[from..].iter().flat_map(|v| v.to_le_bytes()).collect();
-                self.table
-                    .put(Slice::from([&b"v"[..], &client, &position].concat()), values.into());
+            if from == list.len() {
+                continue;
+            }
+            for (number, block) in
+                (0_u64..).zip(list.chunks(BLOCK_VALUES)).skip(from / BLOCK_VALUES)
+            {
+                let key = [&b"v"[..], &u64::from(*client).to_le_bytes(), &number.to_be_bytes()];
+                let values: Vec<u8> = block.iter().flat_map(|v| v.to_le_bytes()).collect();
+                self.table.put(Slice::from(key.concat()), values.into());
             }
         }
         token::advance(&mut self.table, ledger.fingerprint);
         self.changes = ledger.fingerprints.len();
         self.table.checkpoint(last)
-    }
-
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.table.is_damaged()
     }
 
     pub(crate) fn unsaved_bytes(&self, ledger: &Ledger) -> u64 {
@@ -164,6 +182,10 @@ impl Ledger {
         if let Some(extension) = &mut self.extension {
             extension.tune(rng);
         }
+    }
+
+    pub(crate) fn extension_mut(&mut self) -> Option<&mut dyn ExtensionMachine> {
+        self.extension.as_deref_mut()
     }
 
     pub(crate) fn extension_on_disk(&mut self) -> Option<&mut dyn OnDisk> {
@@ -274,6 +296,16 @@ impl StateMachine for Ledger {
 
     fn is_entry_full(&self) -> bool {
         self.is_entry_full
+    }
+
+    fn compaction_index(&self) -> u64 {
+        self.extension().map_or(0, ExtensionMachine::compaction_index)
+    }
+
+    fn redact(&self, appended: &mut Appended) -> bool {
+        let both = self.extension().zip(appended.reply.as_ref());
+        let redacted = both.and_then(|(machine, reply)| machine.redact(reply));
+        redacted.map(|redacted| appended.reply = Some(redacted)).is_some()
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -441,6 +473,8 @@ const FULL_ENTRY_EVERY: u64 = 7;
 pub(crate) const HEAD_KEY: &[u8] = b"head";
 /// What each command and timer counts as unsaved.
 const CHANGE_BYTES: u64 = 100;
+/// How many values of a list one key of the table holds.
+const BLOCK_VALUES: usize = 8;
 /// How many list values are written to or read from a snapshot at a time.
 const VALUES_AT_ONCE: usize = 64;
 

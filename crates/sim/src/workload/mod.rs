@@ -5,6 +5,7 @@
 
 pub mod client;
 pub(crate) mod combined;
+mod combined_storage;
 pub mod extension;
 pub(crate) mod group;
 pub mod ledger;

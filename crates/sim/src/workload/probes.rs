@@ -2,11 +2,11 @@
 //! probe both sides of a partition that lasts only milliseconds. Normal clients cannot do that:
 //! each client runs one operation at a time, and may still be waiting for an earlier response.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_raft::types::Index;
-use quorate_replica::request::{CommandEnvelope, RequestId};
+use quorate_replica::request::{CommandEnvelope, Maintenance, RequestId};
 use quorate_replica::state_machine::Codec;
 
 use crate::check::Violation;
@@ -37,6 +37,8 @@ pub(crate) struct Probes {
     sent: u64,
     /// The lowest index that each unanswered read must see, by request number. Cleared by `begin`.
     floors: BTreeMap<u64, Index>,
+    /// The numbers of the unanswered requests for maintenance.
+    maintenance: BTreeSet<u64>,
     /// The number of the last request before the current fault.
     before: u64,
     /// Whether a write sent during the current fault was acknowledged.
@@ -80,6 +82,13 @@ impl Probes {
         write_request(self.next_name().operation)
     }
 
+    /// Builds the request for a maintenance entry.
+    pub(crate) fn next_maintenance(&mut self, maintenance: Maintenance) -> Request {
+        let name = self.next_name();
+        self.maintenance.insert(name.operation);
+        Request { name, kind: RequestKind::Propose(maintenance.command()) }
+    }
+
     /// Handles the response to a test read or write that the simulator sent during a fault.
     ///
     /// # Errors
@@ -91,6 +100,9 @@ impl Probes {
         response: Response,
     ) -> Result<(), Violation> {
         let operation = response.request.operation;
+        if self.maintenance.remove(&operation) {
+            return Ok(());
+        }
         match response.kind {
             ResponseKind::Read { saw, .. } => {
                 let Some(floor) = self.floors.remove(&operation) else { return Ok(()) };

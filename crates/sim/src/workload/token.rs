@@ -2,7 +2,7 @@
 //!
 //! Real data seldom returns to a key that was deleted, so a stale gap in that cache rarely hides
 //! anything. The ledger therefore keeps a *token*: one key out of a few, which moves at each
-//! checkpoint. Soon all other keys are known gaps, and a restore puts the token into one of them.
+//! checkpoint. Soon all other keys are known gaps, and an install puts the token into one of them.
 
 use std::io;
 
@@ -41,7 +41,8 @@ pub(super) fn restore(table: &mut Table, fingerprint: u64) -> io::Result<()> {
     Ok(())
 }
 
-fn check(table: &Table, fingerprint: u64) {
+/// Checks that the token is in the place for a state with this fingerprint, and nowhere else.
+pub(super) fn check(table: &Table, fingerprint: u64) {
     let found = find(table).expect("no fault hits these keys");
     assert_eq!(found, [key(fingerprint)], "a range of a table has exactly its keys");
 }

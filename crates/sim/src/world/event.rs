@@ -140,10 +140,10 @@ pub enum Work {
     CheckpointWrite,
     /// The state machine's store commits the changes of a checkpoint.
     CheckpointSave,
-    /// A full snapshot that no peer needs any more is deleted.
-    RemoveSnapshot {
-        /// The last entry that the snapshot covers.
-        last: EntryId,
+    /// The log starts a new segment, so that it can drop the current one.
+    CloseSegment {
+        /// The last entry that must leave the disk.
+        through: Index,
     },
     /// The log drops entries that a snapshot covers.
     Compact {
@@ -161,8 +161,8 @@ pub enum Work {
         /// The number of the requested chunk within the snapshot.
         chunk: u64,
     },
-    /// A received chunk of a snapshot is stored.
-    StoreChunk,
+    /// A received chunk of a snapshot is stored, or a checkpoint is pinned or released.
+    ChunkJob,
 }
 
 /// A request of the replica to read entries back from the log.

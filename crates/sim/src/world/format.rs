@@ -26,6 +26,8 @@ pub fn message(message: &PeerMessage) -> (&'static str, String) {
         }
         PeerMessage::StatusRequest { .. } => ("status", String::new()),
         PeerMessage::StatusResponse { .. } => ("status-reply", String::new()),
+        PeerMessage::ScanRequest { index, .. } => ("scan", format!("at {index}")),
+        PeerMessage::ScanResponse { .. } => ("scan-reply", String::new()),
         PeerMessage::AdminRequest { request, .. } => ("cluster", format!("{request:?}")),
         PeerMessage::SnapshotChunkRequest { last, chunk } => {
             ("snapshot-ask", format!("up to {last}, chunk {chunk}"))

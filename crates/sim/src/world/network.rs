@@ -113,6 +113,8 @@ impl MessageKind {
             PeerMessage::SnapshotChunkRequest { .. }
             | PeerMessage::SnapshotChunk { .. }
             | PeerMessage::SnapshotGone { .. }
+            | PeerMessage::ScanRequest { .. }
+            | PeerMessage::ScanResponse { .. }
             | PeerMessage::SnapshotFetching { .. } => MessageKind::Snapshot,
             PeerMessage::Forward { .. }
             | PeerMessage::ForwardResponses { .. }

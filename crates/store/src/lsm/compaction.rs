@@ -1,285 +1,344 @@
-//! The thread that merges runs and reclaims space.
+//! The thread that merges runs (size-tiered compaction).
 //!
-//! Leveled compaction keeps the number of runs small. It goes by the size of tables, so it does not
-//! see that a few tombstones free many large values. Commits therefore estimate the garbage that
-//! they create, and a major compaction runs when it is worth rewriting all tables.
+//! Two rules choose the runs of a tree to merge:
 //!
-//! A compaction that meets damage would meet it again each time, so compactions are then suspended.
-//! Commits merge the new runs with each other instead, which reads no old table.
+//! - A run is merged with all newer ones once they have twice its size. The number of runs, and how
+//!   often an entry is rewritten, then both grow with the logarithm of the size.
+//! - All runs are merged once a third of the tree is garbage. That bounds the space.
+//!
+//! A merge goes through the keys in *steps*. Each writes one file, and then a manifest in which the
+//! inputs begin after the last key of the output. So the inputs are freed as the merge goes, a crash
+//! loses only one step, and a small merge can overtake a large one. A file that overlaps no other is
+//! moved to the output as it is, so keys that only grow are written once.
 
 use std::io::{self, ErrorKind};
-use std::panic::resume_unwind;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use lsm_tree::compaction::filter::Context;
-use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Leveled, PullDown, Verdict};
-use lsm_tree::file::{BLOBS_FOLDER, fsync_directory};
-use lsm_tree::{AbstractTree, SeqNo};
+use quorate_raft::types::Index;
 
-use super::damage::Health;
-use super::tree::Tree;
-use super::{lock, space};
+use super::damage::is_damage;
+use super::directory::{Directory, RunWriter};
+use super::file::{TableFile, entry_bytes};
+use super::merge::Merge;
+use super::version::{Run, Version};
+use super::{lock, successor};
+use crate::Slice;
 
-const TABLE_BYTES: u64 = 16 << 20;
-/// The tables of commits are merged when there are this many.
-const MERGE_THRESHOLD: u8 = 6;
-/// Commits wait at this many unmerged runs. Every lookup has to visit each of them.
-const MAX_NEW_RUNS: usize = 48;
-const MIN_GARBAGE_BYTES: u64 = 1 << 20;
-/// How long to wait before retrying a compaction on a full disk, or the removal of pinned files.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Smaller runs count as this large, so that they do not form tiers of their own.
+const MIN_RUN_BYTES: u64 = 64 << 10;
+/// Less garbage than this is not worth a merge.
+const MIN_GARBAGE_BYTES: u64 = 256 << 10;
+/// Commits wait while a tree has this many runs. Every lookup has to visit each of them.
+const MAX_RUNS: usize = 64;
+/// A step ends after reading this many files' worth of entries, even if it has written little.
+const MAX_STEP_FILES: u64 = 8;
+/// How long to wait after a compaction has failed, and before the first one.
+const PAUSE: Duration = Duration::from_secs(2);
 
+/// Tells the compaction thread when to look for work, and commits when to wait for it.
+#[derive(Default)]
 pub(super) struct Schedule {
-    has_work: bool,
-    /// Until the first commit, no compaction starts before this time. After a restart it would
-    /// compete with the replay of the log.
-    not_before: Option<Instant>,
-    /// An estimate of the bytes that were replaced or deleted since the last major compaction.
-    garbage_bytes: u64,
-    /// Whether a write has found the disk full since the last major compaction.
-    is_space_short: bool,
-    /// When the last compaction failed, if it did so because the disk was full.
-    failed_at: Option<Instant>,
-    /// Whether a compaction has met damage.
-    is_suspended: bool,
-    /// Whether views have kept files that nothing else will remove.
-    pub(super) needs_sweep: bool,
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    has_changed: bool,
+    has_committed: bool,
+    /// Whether the last step has found the disk full.
+    is_full: bool,
+    /// The newest request for a full compaction.
+    request: Index,
 }
 
 impl Schedule {
-    pub(super) fn new(garbage_bytes: u64) -> Schedule {
-        Schedule {
-            has_work: true,
-            not_before: Some(Instant::now() + RETRY_INTERVAL),
-            garbage_bytes,
-            is_space_short: false,
-            failed_at: None,
-            is_suspended: false,
-            needs_sweep: false,
-        }
+    pub(super) fn request(&self, request: Index) {
+        self.update(|state| state.request = state.request.max(request));
     }
 
-    pub(super) fn on_commit(&mut self, garbage_bytes: u64) {
-        self.has_work = true;
-        self.not_before = None;
-        self.garbage_bytes = self.garbage_bytes.saturating_add(garbage_bytes);
+    /// The request was about other contents.
+    pub(super) fn on_replaced(&self) {
+        self.update(|state| state.request = Index(0));
     }
 
-    pub(super) fn on_full_disk(&mut self) {
-        self.has_work = true;
-        self.is_space_short = true;
+    pub(super) fn on_commit(&self) {
+        self.update(|state| state.has_committed = true);
     }
 
-    fn is_due(&self) -> bool {
-        self.has_work
-            && !self.is_suspended
-            && self.not_before.is_none_or(|at| Instant::now() >= at)
-            && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL)
+    pub(super) fn on_change(&self) {
+        self.update(|_| ());
     }
-}
 
-impl Tree {
-    pub(super) fn update_schedule(&self, update: impl FnOnce(&mut Schedule)) {
-        let mut schedule = lock(&self.schedule);
-        let before = schedule.garbage_bytes;
-        update(&mut schedule);
-        if schedule.garbage_bytes != before {
-            space::save_garbage_bytes(&self.health.directory, schedule.garbage_bytes);
-        }
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = lock(&self.state);
+        change(&mut state);
+        state.has_changed = true;
         self.changed.notify_all();
     }
 
     /// Slows commits down to the speed of compactions.
-    pub(super) fn wait_for_compactions(&self) -> io::Result<()> {
-        let mut schedule = lock(&self.schedule);
-        while self.latest().new_runs >= MAX_NEW_RUNS {
-            self.health.check()?;
-            if schedule.is_suspended {
-                drop(schedule);
-                return self.merge_new_runs();
+    pub(super) fn wait_for_compactions(&self, directory: &Directory) -> io::Result<()> {
+        let mut state = lock(&self.state);
+        loop {
+            directory.check()?;
+            // Waiting does not help with the runs that damage keeps from being merged.
+            if directory.latest()?.trees.values().all(|runs| intact(runs).len() < MAX_RUNS) {
+                return Ok(());
             }
-            if schedule.failed_at.is_some() {
+            if state.is_full {
                 return Err(io::Error::new(
                     ErrorKind::StorageFull,
                     "no space to compact the store",
                 ));
             }
-            schedule = self.changed.wait(schedule).unwrap_or_else(PoisonError::into_inner);
+            state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        Ok(())
     }
 
-    /// Merges the first level into one run. No commit may run meanwhile, because `lsm-tree` would
-    /// take the merged run for newer than that commit.
-    fn merge_new_runs(&self) -> io::Result<()> {
-        self.write(|| self.lsm.compact(Arc::new(PullDown(0, 0)), SeqNo::MAX))?;
-        if self.latest().new_runs >= MAX_NEW_RUNS {
-            // `lsm-tree` leaves the tables alone that it was merging when it panicked.
-            let message = "the store is damaged, and cannot be compacted any more";
-            return Err(io::Error::new(ErrorKind::InvalidData, message));
-        }
-        Ok(())
-    }
-
-    /// Runs until the store is closed or has failed.
-    pub(super) fn run_compactions(&self) {
-        while self.wait_for_work() {
-            let result = self.compact();
-            self.update_schedule(|schedule| match result {
-                Ok(has_changed) => {
-                    schedule.has_work |= has_changed;
-                    schedule.failed_at = None;
-                }
-                Err(error) if error.kind() == ErrorKind::Interrupted => schedule.has_work = true,
-                Err(error) if error.kind() == ErrorKind::StorageFull => {
-                    if schedule.failed_at.replace(Instant::now()).is_none() {
-                        tracing::warn!(%error, "there is no space to compact the store");
-                    }
-                }
-                Err(error) if error.kind() == ErrorKind::InvalidData => {
-                    // The store may have been cleared since the compaction failed.
-                    schedule.is_suspended = self.health.is_damaged();
-                    tracing::error!(%error, "a compaction has met damage; deleted data keeps its space from now on");
-                }
-                Err(error) => {
-                    tracing::error!(%error, "cannot compact the store");
-                    self.health.fail(&error);
-                }
-            });
-        }
-        // A commit may be waiting, and has to see the failure.
-        self.update_schedule(|_| ());
-    }
-
-    fn wait_for_work(&self) -> bool {
-        let mut schedule = lock(&self.schedule);
-        while !self.health.is_closed.load(Ordering::Acquire) && self.health.check().is_ok() {
-            if schedule.is_due() {
-                schedule.has_work = false;
-                return true;
-            }
-            let waited = self.changed.wait_timeout(schedule, RETRY_INTERVAL);
-            let (guard, wait) = waited.unwrap_or_else(PoisonError::into_inner);
-            schedule = guard;
-            schedule.has_work |= schedule.needs_sweep && wait.timed_out();
-        }
-        false
-    }
-
-    /// Does one step, and returns whether there may be more to do.
-    fn compact(&self) -> io::Result<bool> {
-        let needs_sweep = lock(&self.schedule).needs_sweep;
-        if needs_sweep && let Ok(files) = self.files.try_write() {
-            self.sweep(&files)?;
-        }
-        if self.reclaim()? {
-            return Ok(true);
-        }
-        let before = self.latest().id;
-        let leveled = Leveled::default()
-            .with_l0_threshold(MERGE_THRESHOLD)
-            .with_table_target_size(TABLE_BYTES);
-        // Older versions of keys are always dropped. Views read them from the files that they pin.
-        self.write(|| self.lsm.compact(Arc::new(leveled), SeqNo::MAX))?;
-        if self.latest().id == before && self.latest().new_runs >= MAX_NEW_RUNS {
-            // The strategy does nothing if it finds no small merge in the fullest level.
-            self.compact_everything()?;
-        }
-        Ok(self.latest().id != before)
-    }
-
-    /// Runs a major compaction if there is enough garbage, and space for the result.
-    fn reclaim(&self) -> io::Result<bool> {
-        let table_bytes = self.latest().table_bytes;
-        let blob_bytes = self.latest().blob_bytes;
-        let (garbage_bytes, is_space_short) = {
-            let schedule = lock(&self.schedule);
-            (schedule.garbage_bytes, schedule.is_space_short)
-        };
-        let threshold = if is_space_short {
-            table_bytes / 16
-        } else {
-            table_bytes.max(blob_bytes / 4).max(MIN_GARBAGE_BYTES)
-        };
-        if garbage_bytes <= threshold
-            || space::available_bytes(&self.health.directory)?
-                < table_bytes.saturating_sub(garbage_bytes)
+    /// Waits until `is_over`, the store has failed, or `timeout` has passed.
+    fn wait(&self, directory: &Directory, timeout: Duration, is_over: impl Fn(&State) -> bool) {
+        let deadline = Instant::now() + timeout;
+        let mut state = lock(&self.state);
+        while !is_over(&state)
+            && directory.check().is_ok()
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
         {
+            state =
+                self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        state.has_changed = false;
+    }
+}
+
+/// Runs until the store is closed or has failed.
+pub(super) fn run(directory: &Directory) {
+    let schedule = &directory.schedule;
+    // After a restart, compactions would compete with the replay of the log.
+    schedule.wait(directory, PAUSE, |state| state.has_committed);
+    let mut compactor = Compactor { directory, jobs: Vec::new(), request: None };
+    while directory.check().is_ok() {
+        let result = directory.check_space(compactor.step());
+        let is_full = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
+        let was_full = std::mem::replace(&mut lock(&schedule.state).is_full, is_full);
+        let error = match result {
+            Ok(true) => continue,
+            Ok(false) => {
+                schedule.wait(directory, Duration::from_secs(3_600), |state| state.has_changed);
+                continue;
+            }
+            Err(error) => error,
+        };
+        // The steps so far have left valid runs, from which new jobs can start.
+        compactor = Compactor { directory, jobs: Vec::new(), request: None };
+        if is_full && !was_full {
+            tracing::warn!(%error, "there is no space to compact the store");
+        }
+        if is_full || is_damage(&error) {
+            // A commit that waits for this thread need not wait any longer.
+            schedule.on_change();
+            schedule.wait(directory, PAUSE, |_| false);
+        } else if error.kind() != ErrorKind::Interrupted && directory.check().is_ok() {
+            tracing::error!(%error, "cannot compact the store");
+            directory.fail(&error);
+        }
+    }
+}
+
+struct Compactor<'a> {
+    directory: &'a Directory,
+    /// The merges that have begun. No two of them share a run.
+    jobs: Vec<Job>,
+    /// The request for a full compaction that is being carried out.
+    request: Option<Index>,
+}
+
+impl Compactor<'_> {
+    /// Does one step of the smallest job. Returns false if there is nothing to do.
+    fn step(&mut self) -> io::Result<bool> {
+        let Ok(version) = self.directory.latest() else { return Ok(false) };
+        let request = lock(&self.directory.schedule.state).request;
+        if self.request.is_none() && request > version.compacted && !self.directory.is_damaged() {
+            self.request = Some(request);
+            let all = |(tree, runs): (&u8, &Vec<Run>)| Job::new(self.directory, *tree, runs, true);
+            let jobs = version.trees.iter().filter(|(_, runs)| !runs.is_empty()).map(all);
+            self.jobs = jobs.map(|job| Job { is_requested: true, ..job }).collect();
+        }
+        self.plan(&version);
+        // It would keep the inputs of this step.
+        drop(version);
+
+        if let Some(at) = (0..self.jobs.len()).min_by_key(|at| self.jobs[*at].remaining_bytes) {
+            if self.jobs[at].step(self.directory)? {
+                self.jobs.swap_remove(at);
+            }
+        } else if self.request.is_none() {
             return Ok(false);
         }
-        self.compact_everything()?;
-        self.update_schedule(|schedule| {
-            schedule.garbage_bytes -= garbage_bytes.min(schedule.garbage_bytes);
-            schedule.is_space_short = false;
-        });
-        // A merge only acts on what earlier merges have found out about blob files. The cheapest
-        // one drops the dead files, and further major ones rewrite those that are partly dead.
-        if self.latest().stale_blob_bytes > 0 {
-            self.write(|| self.lsm.compact(Arc::new(PullDown(1, 1)), SeqNo::MAX))?;
-        }
-        let mut stale_bytes = u64::MAX;
-        while (self.latest().blob_bytes / 3 + 1..stale_bytes)
-            .contains(&self.latest().stale_blob_bytes)
+        if !self.jobs.iter().any(|job| job.is_requested)
+            && let Some(request) = self.request.take()
         {
-            stale_bytes = self.latest().stale_blob_bytes;
-            self.compact_everything()?;
+            self.directory.edit(|version| {
+                version.compacted = request;
+                Ok(())
+            })?;
         }
         Ok(true)
     }
 
-    fn compact_everything(&self) -> io::Result<()> {
-        self.write(|| self.lsm.major_compact(TABLE_BYTES, SeqNo::MAX))
+    /// Starts the merges that are due, among the runs that are newer than those of any job.
+    fn plan(&mut self, version: &Version) {
+        for (tree, all) in &version.trees {
+            let is_free = |run: &&Run| !self.jobs.iter().any(|job| job.inputs.contains(&run.id));
+            let runs = &all[..intact(all).iter().take_while(is_free).count()];
+            let len = if runs.len() == all.len() && has_much_garbage(runs) {
+                runs.len()
+            } else {
+                outgrown_len(runs)
+            };
+            if len > 0 {
+                self.jobs.push(Job::new(self.directory, *tree, &runs[..len], len == all.len()));
+            }
+        }
     }
 }
 
-/// A compaction filter that keeps everything. It is the only way to run code during a compaction.
-#[derive(Clone)]
-pub(super) struct Hooks {
-    interrupts: Arc<AtomicUsize>,
-    health: Arc<Health>,
+/// Returns the runs that are newer than any with a damaged file.
+fn intact(runs: &[Run]) -> &[Run] {
+    let is_intact = |run: &&Run| !run.files.iter().any(|file| file.is_damaged());
+    &runs[..runs.iter().take_while(is_intact).count()]
 }
 
-impl Hooks {
-    pub(super) fn new(health: &Arc<Health>) -> Hooks {
-        Hooks { interrupts: Arc::default(), health: Arc::clone(health) }
-    }
-
-    /// Makes compactions fail with `Interrupted` until the matching [`resume`](Self::resume).
-    pub(super) fn interrupt(&self) {
-        self.interrupts.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn resume(&self) {
-        self.interrupts.fetch_sub(1, Ordering::Relaxed);
-    }
+fn has_much_garbage(runs: &[Run]) -> bool {
+    let garbage_bytes: u64 = runs.iter().map(|run| run.garbage_bytes).sum();
+    garbage_bytes >= MIN_GARBAGE_BYTES.max(runs.iter().map(Run::entry_bytes).sum::<u64>() / 3)
 }
 
-impl Factory for Hooks {
-    fn name(&self) -> &'static str {
-        "hooks"
+/// Returns the number of runs up to the oldest one that the newer ones have outgrown, or 0.
+fn outgrown_len(runs: &[Run]) -> usize {
+    let (mut len, mut newer_bytes) = (0, 0);
+    for (at, run) in runs.iter().enumerate() {
+        let bytes = run.entry_bytes().max(MIN_RUN_BYTES);
+        if newer_bytes >= 2 * bytes {
+            len = at + 1;
+        }
+        newer_bytes += bytes;
     }
-
-    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(self.clone())
-    }
+    len
 }
 
-impl CompactionFilter for Hooks {
-    fn filter_item(&mut self, _: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        match self.interrupts.load(Ordering::Relaxed) {
-            0 => Ok(Verdict::Keep),
-            _ => Err(io::Error::from(ErrorKind::Interrupted).into()),
+/// A merge of adjacent runs. Its output is a run directly behind them.
+struct Job {
+    tree: u8,
+    inputs: Vec<u64>,
+    output: u64,
+    merge: Merge,
+    /// Whether there is no older run, so that tombstones have nothing left to hide.
+    is_oldest: bool,
+    is_requested: bool,
+    remaining_bytes: u64,
+}
+
+/// What one step has done.
+struct Step {
+    files: Vec<Arc<TableFile>>,
+    /// The key from which the inputs continue, or `None` if they are used up.
+    next: Option<Slice>,
+    freed_bytes: u64,
+}
+
+impl Job {
+    fn new(directory: &Directory, tree: u8, runs: &[Run], is_oldest: bool) -> Job {
+        Job {
+            tree,
+            inputs: runs.iter().map(|run| run.id).collect(),
+            output: directory.next_run_id(),
+            merge: Merge::all(runs),
+            is_oldest,
+            is_requested: false,
+            remaining_bytes: runs.iter().map(Run::entry_bytes).sum(),
         }
     }
 
-    /// Syncs the names of rewritten blob files before the manifest refers to them.
-    fn finish(self: Box<Self>) {
-        if let Err(error) = fsync_directory(&self.health.directory.join(BLOBS_FOLDER)) {
-            self.health.fail(&error);
-            // There is no other way to keep the result from being installed.
-            resume_unwind(Box::new(error));
+    /// Returns whether the job is complete.
+    fn step(&mut self, directory: &Directory) -> io::Result<bool> {
+        let step = self.write(directory)?;
+        let is_complete = step.next.is_none();
+        self.merge.release_files();
+        directory.edit(|version| self.apply(version.trees.entry(self.tree).or_default(), step))?;
+        Ok(is_complete)
+    }
+
+    fn write(&mut self, directory: &Directory) -> io::Result<Step> {
+        let mut writer = RunWriter::new(directory)?;
+        let file_bytes = writer.file_bytes();
+        let is_oldest = self.is_oldest;
+        // Small files are rewritten, or each commit would leave one behind for ever.
+        let may_move = |file: &TableFile| {
+            file.meta.entry_bytes >= file_bytes / 4 && !(is_oldest && file.meta.has_tombstones)
+        };
+        let (mut read_bytes, mut freed_bytes) = (0, 0);
+        let mut has_written = false;
+        let next = loop {
+            if let Some(file) = self.merge.take_file(may_move)? {
+                let next = successor(&file.meta.last_key);
+                self.remaining_bytes = self.remaining_bytes.saturating_sub(file.meta.entry_bytes);
+                writer.push(file)?;
+                if has_written {
+                    break Some(next);
+                }
+                continue;
+            }
+            let Some((key, value)) = self.merge.next().transpose()? else { break None };
+            let bytes = entry_bytes(&key, value.as_deref());
+            let files_before = writer.finished_len();
+            read_bytes += bytes;
+            if value.is_none() && is_oldest {
+                freed_bytes += bytes;
+            } else {
+                has_written = true;
+                writer.write(key.clone(), value)?;
+            }
+            if writer.finished_len() > files_before
+                || read_bytes + self.merge.shadowed_bytes >= MAX_STEP_FILES * file_bytes
+            {
+                break Some(successor(&key));
+            }
+        };
+        let shadowed_bytes = std::mem::take(&mut self.merge.shadowed_bytes);
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(read_bytes + shadowed_bytes);
+        Ok(Step { files: writer.finish()?, next, freed_bytes: freed_bytes + shadowed_bytes })
+    }
+
+    /// Moves the keys of a step from the inputs to the output.
+    fn apply(&self, runs: &mut Vec<Run>, step: Step) -> io::Result<()> {
+        let first = runs.iter().position(|run| run.id == self.inputs[0]);
+        let inputs = first.map(|first| first..first + self.inputs.len()).filter(|inputs| {
+            runs.get(inputs.clone())
+                .is_some_and(|runs| runs.iter().map(|run| &run.id).eq(&self.inputs))
+        });
+        // An install or a repair has replaced the inputs.
+        let inputs = inputs.ok_or(ErrorKind::Interrupted)?;
+        if runs.get(inputs.end).is_none_or(|run| run.id != self.output) {
+            let (files, from) = (Arc::default(), Slice::default());
+            runs.insert(inputs.end, Run { id: self.output, files, from, garbage_bytes: 0 });
         }
+        let (newer, older) = runs.split_at_mut(inputs.end);
+        let output = &mut older[0];
+        output.files = output.files.iter().cloned().chain(step.files).collect();
+        for input in &mut newer[inputs.start..] {
+            output.garbage_bytes += std::mem::take(&mut input.garbage_bytes);
+            step.next.iter().for_each(|next| input.trim(next));
+        }
+        output.garbage_bytes = output.garbage_bytes.saturating_sub(step.freed_bytes);
+        if step.next.is_none() {
+            if self.is_oldest {
+                output.garbage_bytes = 0;
+            }
+            let end = inputs.end + usize::from(output.files.is_empty());
+            runs.drain(inputs.start..end);
+        }
+        Ok(())
     }
 }

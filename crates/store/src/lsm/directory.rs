@@ -1,82 +1,426 @@
-//! Tells the files of a store from others in its directory.
+//! An open store, and the changes to it.
 
-use std::fs::{self, DirEntry};
-use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 
-use lsm_tree::file::{BLOBS_FOLDER, CURRENT_VERSION_FILE, TABLES_FOLDER, fsync_directory};
+use quorate_raft::types::Index;
+use quorate_raft::types::on_disk::Files;
 
-use super::damage::DAMAGE_FILE;
+use super::compaction::Schedule;
+use super::damage::{damaged, is_damage};
+use super::file::{self, FileWriter, Folder, TABLES_FOLDER, TableFile, entry_bytes};
+use super::manifest::{MANIFEST_FILE, Manifest, TEMPORARY_FILE};
+use super::version::{Run, Version};
+use super::{lock, sync_directory};
+use crate::store::read_file;
+use crate::{Changes, Reader, Slice};
 
-/// Whether `name` is an id as `lsm-tree` writes it in the names of its files.
-pub(super) fn is_id(name: &str) -> bool {
-    name.parse().is_ok_and(|id: u64| id.to_string() == name)
+/// Files have this share of the store's size, so that a compaction needs little free space.
+const FILES_PER_STORE: u64 = 64;
+const MIN_FILE_BYTES: u64 = 512 << 10;
+const MAX_FILE_BYTES: u64 = 32 << 20;
+/// To estimate the garbage that a commit creates, it looks up this many changes of each tree, and
+/// one in this many of the rest.
+const SAMPLE_INTERVAL: u64 = 61;
+/// Space that is set aside for committing and compacting deletions after the disk has filled up.
+const RESERVE_FILE: &str = "reserve";
+/// The size of that space, in files.
+const RESERVE_FILES: u64 = 4;
+
+pub(super) struct Directory {
+    path: PathBuf,
+    pub(super) folder: Arc<Folder>,
+    pub(super) schedule: Schedule,
+    /// The layout of an empty store.
+    has_tree_per_first_byte: bool,
+    /// `None` while the manifest is damaged.
+    latest: RwLock<Option<Arc<Version>>>,
+    /// Held while the manifest is replaced. Has the files that it no longer lists.
+    retired: Mutex<Vec<Retired>>,
+    /// The failure that has ended all writing.
+    failure: OnceLock<(ErrorKind, String)>,
+    next_run_id: AtomicU64,
+    /// The id from which scrubbing continues.
+    scrub_from: AtomicU64,
 }
 
-fn is_manifest(name: &str) -> bool {
-    name.strip_prefix('v').is_some_and(is_id)
+/// A file that exists only for as long as a view needs it.
+struct Retired {
+    file: Weak<TableFile>,
+    /// [`Version::compacted`] when the file was last listed.
+    compacted: Index,
 }
 
-/// Refuses a file that someone else has left where `lsm-tree` would not ignore it. Among the tables
-/// and blobs, it would take such a file for damage. Next to the manifests, it would delete any file
-/// whose name starts with `v`.
-pub(super) fn check_for_stray_files(directory: &Path) -> io::Result<()> {
-    for entry in list(directory)? {
-        let name = name_of(&entry);
-        if name.starts_with('v') && !is_manifest(&name) {
-            return Err(stray(&entry));
-        }
+impl Directory {
+    pub(super) fn new(
+        path: &Path,
+        cache_bytes: u64,
+        has_tree_per_first_byte: bool,
+    ) -> io::Result<Directory> {
+        let path = std::path::absolute(path)?;
+        fs::create_dir_all(&path)?;
+        path.parent().map_or(Ok(()), sync_directory)?;
+        Ok(Directory {
+            folder: Arc::new(Folder::new(&path, cache_bytes)?),
+            path,
+            schedule: Schedule::default(),
+            has_tree_per_first_byte,
+            latest: RwLock::new(None),
+            retired: Mutex::default(),
+            failure: OnceLock::new(),
+            next_run_id: AtomicU64::new(0),
+            scrub_from: AtomicU64::new(0),
+        })
     }
-    for folder in [TABLES_FOLDER, BLOBS_FOLDER] {
-        for entry in list(&directory.join(folder))? {
-            let name = name_of(&entry);
-            let is_own = is_id(&name) && !entry.file_type()?.is_dir();
-            // `lsm-tree` skips the files in which macOS keeps its metadata.
-            let is_skipped = name == ".DS_Store" || name.starts_with("._");
-            if !is_own && !is_skipped {
-                return Err(stray(&entry));
+
+    /// Opens the files that the manifest lists, or creates an empty store.
+    pub(super) fn load(&self) -> io::Result<()> {
+        let Some(manifest) = Manifest::read(&self.path)? else { return self.clear() };
+        let suspects = self.folder.damaged.read_list()?;
+        let version = manifest.into_version(
+            || self.next_run_id(),
+            |meta| TableFile::open(self.folder.listed_file(meta.id), meta),
+        )?;
+        // An operator may have put a good copy back, or the fault may have been in memory.
+        for file in version.files().filter(|file| suspects.contains(&file.meta.id)) {
+            file.verify().or_else(|error| if is_damage(&error) { Ok(()) } else { Err(error) })?;
+        }
+        self.folder.damaged.write_list();
+        self.prepare_folder(&version)?;
+        *self.latest.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(version));
+        Ok(())
+    }
+
+    /// Creates the folder, or removes the files from it that an earlier process has left behind.
+    fn prepare_folder(&self, version: &Version) -> io::Result<()> {
+        fs::create_dir_all(&self.folder.path)?;
+        // This also covers the manifest of a process that crashed before it could sync it. That must
+        // be durable before the files of its predecessor are removed.
+        sync_directory(&self.path)?;
+        let _ = fs::remove_file(self.path.join(TEMPORARY_FILE));
+        let listed = ids_of(version);
+        for id in self.folder.ids()?.into_iter().filter(|id| !listed.contains(id)) {
+            // It may have gone with a view of a store that this process had open before.
+            let _ = fs::remove_file(self.folder.path_of(id));
+        }
+        Ok(())
+    }
+
+    pub(super) fn close(&self) {
+        self.folder.damaged.close();
+        self.fail(&io::Error::other("the store is closed"));
+    }
+
+    pub(super) fn latest(&self) -> io::Result<Arc<Version>> {
+        let latest = self.latest.read().unwrap_or_else(PoisonError::into_inner).clone();
+        latest.ok_or_else(|| damaged(&self.path.join(MANIFEST_FILE), "it cannot be read"))
+    }
+
+    pub(super) fn is_damaged(&self) -> bool {
+        !self.folder.damaged.is_empty() || self.latest().is_err()
+    }
+
+    pub(super) fn next_run_id(&self) -> u64 {
+        self.next_run_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// A full compaction is complete only once no view keeps an older file.
+    pub(super) fn compacted(&self) -> Index {
+        let latest = self.latest().map_or(Index(0), |version| version.compacted);
+        let retired = lock(&self.retired);
+        let kept = retired.iter().filter(|retired| retired.file.strong_count() > 0);
+        kept.map(|retired| retired.compacted).fold(latest, Index::min)
+    }
+
+    /// Writes one new run for each tree that the changes touch.
+    pub(super) fn commit(&self, changes: &mut Changes<'_>) -> io::Result<()> {
+        self.schedule.wait_for_compactions(self)?;
+        let runs = self.check_space(self.write_runs(changes))?;
+        self.edit(|version| {
+            for (tree, run) in runs {
+                version.trees.entry(tree).or_default().insert(0, run);
+            }
+            Ok(())
+        })?;
+        let _ = self.grow_reserve();
+        self.schedule.on_commit();
+        Ok(())
+    }
+
+    fn write_runs(&self, changes: &mut Changes<'_>) -> io::Result<Vec<(u8, Run)>> {
+        let before = self.latest()?;
+        let mut changes = changes.peekable();
+        let mut runs = Vec::new();
+        while let Some(tree) = changes.peek().map(|(key, _)| before.tree_of(key)) {
+            let mut writer = RunWriter::new(self)?;
+            let mut garbage_bytes = 0;
+            for number in 0_u64.. {
+                let is_in_tree = |(key, _): &(Slice, _)| before.tree_of(key) == tree;
+                let Some((key, value)) = changes.next_if(is_in_tree) else { break };
+                if number < SAMPLE_INTERVAL {
+                    garbage_bytes += garbage_of(&before, &key, value.is_none());
+                } else if number.is_multiple_of(SAMPLE_INTERVAL) {
+                    garbage_bytes += SAMPLE_INTERVAL * garbage_of(&before, &key, value.is_none());
+                }
+                writer.write(key, value)?;
+            }
+            let (id, files) = (self.next_run_id(), writer.finish()?.into());
+            runs.push((tree, Run { id, files, from: Slice::default(), garbage_bytes }));
+        }
+        Ok(runs)
+    }
+
+    pub(super) fn clear(&self) -> io::Result<()> {
+        let has_tree_per_first_byte = self.has_tree_per_first_byte;
+        self.replace(Version { has_tree_per_first_byte, ..Version::default() })
+    }
+
+    /// Links the files into the folder under new ids. They come in the order of their manifest,
+    /// which is the last one.
+    pub(super) fn install(&self, files: &dyn Files) -> io::Result<()> {
+        let path = Path::new("the snapshot");
+        let (_, tables) = (files.list().split_last())
+            .filter(|(manifest, _)| manifest.name == MANIFEST_FILE)
+            .ok_or_else(|| damaged(path, "it has no manifest"))?;
+        let manifest = Manifest::decode(&read_file(files, tables.len())?, path)?;
+        let expected = manifest.files().map(|meta| (meta.bytes, meta.checksum));
+        if !expected.eq(tables.iter().map(|file| (file.bytes, file.checksum))) {
+            return Err(damaged(path, "its files are not those of its manifest"));
+        }
+        fs::create_dir_all(&self.folder.path)?;
+        let mut positions = 0..;
+        let version = manifest.into_version(
+            || self.next_run_id(),
+            |meta| {
+                let name = self.folder.new_file();
+                link_or_copy(files, positions.next().unwrap_or_default(), &name.path())?;
+                let file = TableFile::open(name, meta)?;
+                file.check_is_open().map(|()| file)
+            },
+        );
+        let version = self.check_space(version)?;
+        sync_directory(&self.folder.path)?;
+        self.replace(version)
+    }
+
+    fn replace(&self, new: Version) -> io::Result<()> {
+        let mut retired = lock(&self.retired);
+        let was_open = self.latest().is_ok();
+        self.schedule.on_replaced();
+        self.publish(new, &mut retired)?;
+        if was_open { Ok(()) } else { self.prepare_folder(&*self.latest()?) }
+    }
+
+    /// Changes the latest version, durably.
+    pub(super) fn edit(
+        &self,
+        change: impl FnOnce(&mut Version) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut retired = lock(&self.retired);
+        let mut version = Version::clone(&*self.latest()?);
+        change(&mut version)?;
+        self.publish(version, &mut retired)
+    }
+
+    fn publish(&self, new: Version, retired: &mut Vec<Retired>) -> io::Result<()> {
+        self.check()?;
+        self.check_space(Manifest::write(&new, &self.path))?;
+        new.files().for_each(|file| file.set_listed(true));
+        // After a failed sync, either manifest may survive a crash, so all files must stay.
+        sync_directory(&self.path)
+            .map_err(io::Error::other)
+            .inspect_err(|error| self.fail(error))?;
+
+        let listed = ids_of(&new);
+        let old =
+            self.latest.write().unwrap_or_else(PoisonError::into_inner).replace(Arc::new(new));
+        retired.retain(|retired| retired.file.strong_count() > 0);
+        if let Some(old) = &old {
+            for file in old.files().filter(|file| !listed.contains(&file.meta.id)) {
+                file.set_listed(false);
+                retired.push(Retired { file: Arc::downgrade(file), compacted: old.compacted });
             }
         }
+        self.folder.damaged.retain(|id| listed.contains(&id));
+        self.schedule.on_change();
+        Ok(())
     }
-    Ok(())
+
+    /// Verifies the next file. After the last one, verifies the manifest.
+    pub(super) fn scrub(&self) -> Option<u64> {
+        let from = self.scrub_from.load(Ordering::Relaxed);
+        let version = self.latest().ok()?;
+        let next = version.files().filter(|file| file.meta.id >= from);
+        let next = next.min_by_key(|file| file.meta.id).cloned();
+        drop(version);
+        self.scrub_from.store(next.as_ref().map_or(0, |file| file.meta.id + 1), Ordering::Relaxed);
+        let result = match &next {
+            Some(file) => file.scrub(),
+            None => self.scrub_manifest(),
+        };
+        // Damage has been logged already.
+        if let Some(error) = result.err().filter(|error| !is_damage(error)) {
+            tracing::warn!(%error, "cannot scrub the store");
+        }
+        next.map(|file| file.meta.bytes)
+    }
+
+    /// Memory has an intact copy of the manifest, so it needs no peer.
+    fn scrub_manifest(&self) -> io::Result<()> {
+        let Err(error) = Manifest::read(&self.path) else { return Ok(()) };
+        tracing::error!(%error, "writing the manifest of the store again");
+        self.edit(|_| Ok(()))
+    }
+
+    /// Returns the failure that has ended all writing.
+    pub(super) fn check(&self) -> io::Result<()> {
+        self.failure.get().map_or(Ok(()), |(kind, text)| Err(io::Error::new(*kind, text.clone())))
+    }
+
+    pub(super) fn fail(&self, error: &io::Error) {
+        self.failure.get_or_init(|| (error.kind(), error.to_string()));
+        self.schedule.on_change();
+    }
+
+    /// Releases the reserve if `result` shows that the disk is full.
+    pub(super) fn check_space<T>(&self, result: io::Result<T>) -> io::Result<T> {
+        result.map_err(|error| {
+            if ![ErrorKind::StorageFull, ErrorKind::QuotaExceeded].contains(&error.kind()) {
+                return error;
+            }
+            let _ = fs::remove_file(self.path.join(RESERVE_FILE));
+            io::Error::new(ErrorKind::StorageFull, error)
+        })
+    }
+
+    fn grow_reserve(&self) -> io::Result<()> {
+        let path = self.path.join(RESERVE_FILE);
+        let stored_bytes: u64 = self.latest()?.files().map(|file| file.meta.bytes).sum();
+        let bytes =
+            (RESERVE_FILES * file_bytes(stored_bytes)).min(stored_bytes).next_power_of_two();
+        if fs::metadata(&path).is_ok_and(|file| file.len() >= bytes) {
+            return Ok(());
+        }
+        let disk = rustix::fs::statvfs(&self.path)?;
+        if disk.f_bavail.saturating_mul(disk.f_frsize) >= 4 * bytes {
+            let flags = rustix::fs::FallocateFlags::empty();
+            rustix::fs::fallocate(File::create(path)?, flags, 0, bytes)?;
+        }
+        Ok(())
+    }
 }
 
-fn stray(entry: &DirEntry) -> io::Error {
-    io::Error::other(format!(
-        "{} does not belong to the store. Nothing was changed: move it elsewhere, and start again",
-        entry.path().display()
-    ))
+/// Writes ascending keys into as many files as they need.
+pub(super) struct RunWriter<'a> {
+    folder: &'a Arc<Folder>,
+    /// The size of the store with the files that are finished, before compression.
+    store_bytes: u64,
+    current: Option<FileWriter>,
+    finished: Vec<Arc<TableFile>>,
 }
 
-/// Deletes a store that cannot be opened. The directory itself stays, because it may be a mount
-/// point.
-pub(super) fn remove_store(directory: &Path) -> io::Result<()> {
-    // A store that has the folder for blobs but no `current` counts as damaged. So that folder goes
-    // last, and what a crash leaves behind cannot pass for an empty store.
-    let blobs = directory.join(BLOBS_FOLDER);
-    fs::create_dir_all(&blobs)?;
-    fsync_directory(directory)?;
-    for entry in list(directory)? {
-        let name = name_of(&entry);
-        if name == TABLES_FOLDER {
-            fs::remove_dir_all(entry.path())?;
-        } else if name == CURRENT_VERSION_FILE || name == DAMAGE_FILE || is_manifest(&name) {
-            fs::remove_file(entry.path())?;
+impl RunWriter<'_> {
+    pub(super) fn new(directory: &Directory) -> io::Result<RunWriter<'_>> {
+        directory.check()?;
+        let store_bytes = directory.latest()?.files().map(|file| file.meta.entry_bytes).sum();
+        Ok(RunWriter {
+            folder: &directory.folder,
+            store_bytes,
+            current: None,
+            finished: Vec::new(),
+        })
+    }
+
+    /// The size at which a file is finished, before compression.
+    pub(super) fn file_bytes(&self) -> u64 {
+        file_bytes(self.store_bytes)
+    }
+
+    pub(super) fn finished_len(&self) -> usize {
+        self.finished.len()
+    }
+
+    pub(super) fn write(&mut self, key: Slice, value: Option<Slice>) -> io::Result<()> {
+        let max_bytes = self.file_bytes();
+        let file = match &mut self.current {
+            Some(file) => file,
+            None => self.current.insert(FileWriter::create(self.folder)?),
+        };
+        file.write(key, value)?;
+        if file.entry_bytes() >= max_bytes { self.finish_file() } else { Ok(()) }
+    }
+
+    /// Appends a file that exists already.
+    pub(super) fn push(&mut self, file: Arc<TableFile>) -> io::Result<()> {
+        self.finish_file()?;
+        self.finished.push(file);
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<Vec<Arc<TableFile>>> {
+        self.finish_file()?;
+        Ok(self.finished)
+    }
+
+    fn finish_file(&mut self) -> io::Result<()> {
+        if let Some(file) = self.current.take() {
+            self.store_bytes += file.entry_bytes();
+            self.finished.push(file.finish()?);
+        }
+        Ok(())
+    }
+}
+
+fn file_bytes(store_bytes: u64) -> u64 {
+    (store_bytes / FILES_PER_STORE).clamp(MIN_FILE_BYTES, MAX_FILE_BYTES)
+}
+
+/// Returns what a change to `key` turns into garbage: the old entry, and a tombstone itself.
+fn garbage_of(version: &Version, key: &[u8], is_deleted: bool) -> u64 {
+    // An estimate is no reason to fail the commit if the old value is damaged.
+    let old = version.get(key).ok().flatten();
+    old.map_or(0, |old| entry_bytes(key, Some(&old)))
+        + if is_deleted { entry_bytes(key, None) } else { 0 }
+}
+
+fn ids_of(version: &Version) -> BTreeSet<u64> {
+    version.files().map(|file| file.meta.id).collect()
+}
+
+/// Linking fails if the store has a file system of its own.
+fn link_or_copy(files: &dyn Files, file: usize, to: &Path) -> io::Result<()> {
+    const BUFFER_BYTES: usize = 1 << 20;
+    if files.path(file).is_some_and(|from| fs::hard_link(from, to).is_ok()) {
+        return Ok(());
+    }
+    let mut copy = File::create_new(to)?;
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let bytes = files.list()[file].bytes;
+    for offset in (0..bytes).step_by(BUFFER_BYTES) {
+        let len = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(BUFFER_BYTES);
+        files.read(file, offset, &mut buffer[..len])?;
+        copy.write_all(&buffer[..len])?;
+    }
+    copy.sync_all()
+}
+
+/// Implements [`LsmStore::verify`](super::LsmStore::verify).
+pub(super) fn verify(directory: &Path) -> io::Result<u64> {
+    let Some(manifest) = Manifest::read(directory)? else { return Ok(0) };
+    let mut damage = Vec::new();
+    for meta in manifest.files() {
+        let path = directory.join(TABLES_FOLDER).join(meta.id.to_string());
+        match file::verify(&path, meta).map_err(|error| file::read_error(&path, error.into())) {
+            Err(error) if is_damage(&error) => damage.push(error.to_string()),
+            result => result?,
         }
     }
-    fsync_directory(directory)?;
-    fs::remove_dir_all(blobs)?;
-    fsync_directory(directory)
-}
-
-/// A missing directory has no entries.
-fn list(directory: &Path) -> io::Result<Vec<DirEntry>> {
-    match fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        entries => entries?.collect(),
+    if !damage.is_empty() {
+        return Err(io::Error::new(ErrorKind::InvalidData, damage.join("; ")));
     }
-}
-
-fn name_of(entry: &DirEntry) -> String {
-    entry.file_name().to_string_lossy().into_owned()
+    Ok(manifest.files().map(|meta| meta.bytes).sum())
 }

@@ -1,21 +1,35 @@
-//! A store on the `lsm-tree` crate (ADR 45).
+//! A log-structured merge tree, made of the table files of the `lsm-tree` crate (ADR 82).
 //!
-//! A commit is one ingestion: it writes sorted files, and then a new manifest that names them.
-//! There is no journal and no memtable, because the Raft log and the table play those roles.
+//! A commit writes a *run* of sorted files, and then a new manifest that names them. There is no
+//! journal and no memtable, because the Raft log and the table play those roles.
+//!
+//! - `file`: one immutable file. This is the only module that uses `lsm-tree`.
+//! - `version`, `merge`: a fixed set of runs, and reads from it.
+//! - `manifest`: the durable list of the files.
+//! - `directory`: an open store, and the changes to it.
+//! - `compaction`: the thread that merges runs.
+//! - `pinned`: a checkpoint for peers and backups, and the repair of damaged files.
+//! - `damage`: remembers which files are damaged.
 
 mod compaction;
 mod damage;
 mod directory;
-mod space;
-mod tree;
+mod file;
+mod manifest;
+mod merge;
+mod pinned;
 mod version;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread::JoinHandle;
 use std::{fmt, io, iter};
 
-use self::tree::Tree;
+use quorate_raft::types::Index;
+use quorate_raft::types::on_disk::{Files, Pinned, Storage};
+
+use self::directory::Directory;
+use self::pinned::PinnedVersion;
 use self::version::Version;
 use crate::{Changes, Reader, Records, Slice, Store};
 
@@ -24,9 +38,11 @@ use crate::{Changes, Reader, Records, Slice, Store};
 /// It runs one thread for compactions, and keeps up to 128 files open for reads. The caller must
 /// make sure that only one store uses a directory at a time.
 ///
+/// The files stay within about 1.5 times the size of the live entries. A compaction releases its
+/// inputs as it goes, so it needs free space only for a few files, of at most 32 MiB each.
+///
 /// A read that meets damage fails, and the store logs the name of the file. Other reads and commits
-/// go on. After a compaction has met damage, only new data is merged, so deleted data keeps its
-/// space.
+/// go on, but what is older than that file is not compacted until it has been repaired.
 ///
 /// # Examples
 ///
@@ -42,19 +58,18 @@ use crate::{Changes, Reader, Records, Slice, Store};
 /// ```
 pub struct LsmStore {
     cache_bytes: u64,
+    has_tree_per_first_byte: bool,
     open: RwLock<Option<Open>>,
-    /// The directory, if the last call to `open` has failed because of damage.
-    unopened: Mutex<Option<PathBuf>>,
 }
 
 struct Open {
-    tree: Arc<Tree>,
+    directory: Arc<Directory>,
     compactor: Option<JoinHandle<()>>,
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.tree.close();
+        self.directory.close();
         if let Some(compactor) = self.compactor.take() {
             // The panic hook has reported a panic already.
             let _ = compactor.join();
@@ -67,16 +82,38 @@ impl LsmStore {
     ///
     /// Looking up absent keys is fastest if the filters fit, which take 1.25 bytes per key.
     pub fn new(cache_bytes: u64) -> LsmStore {
-        LsmStore { cache_bytes, open: RwLock::new(None), unopened: Mutex::new(None) }
+        LsmStore { cache_bytes, has_tree_per_first_byte: false, open: RwLock::new(None) }
     }
 
-    fn with_tree<T>(&self, f: impl FnOnce(&Arc<Tree>) -> T) -> io::Result<T> {
+    /// Keeps keys with different first bytes in different files, like the column families of
+    /// RocksDB. Use it if the first byte tells a few kinds of data apart: a kind whose keys only
+    /// grow, such as a log, is then never rewritten because another kind has changed.
+    ///
+    /// A store that has data keeps the layout with which it was created.
+    #[must_use]
+    pub fn with_tree_per_first_byte(self) -> LsmStore {
+        LsmStore { has_tree_per_first_byte: true, ..self }
+    }
+
+    /// Reads all files of the store in `directory`, which no process may have open. It changes
+    /// nothing, and returns the number of bytes that it has read.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`io::ErrorKind::InvalidData`] if the store is damaged. The message names the
+    /// files.
+    pub fn verify(directory: &Path) -> io::Result<u64> {
+        directory::verify(directory)
+    }
+
+    fn directory(&self) -> io::Result<Arc<Directory>> {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
-        open.as_ref().map(|open| f(&open.tree)).ok_or_else(not_open)
+        open.as_ref().map(|open| Arc::clone(&open.directory)).ok_or_else(not_open)
     }
 
     fn latest(&self) -> io::Result<Arc<Version>> {
-        self.with_tree(|tree| tree.latest())
+        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        open.as_ref().ok_or_else(not_open)?.directory.latest()
     }
 }
 
@@ -86,46 +123,73 @@ impl Reader for LsmStore {
     }
 
     fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
-        View(self.latest().ok()).entries(from, to)
+        match self.latest() {
+            Ok(version) => version.merged(from, to),
+            Err(error) => Box::new(iter::once(Err(error))),
+        }
     }
 }
 
 impl Store for LsmStore {
-    fn open(&self, directory: &Path) -> io::Result<()> {
+    fn open(&self, path: &Path) -> io::Result<()> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
         *open = None;
-        let tree = Tree::open(directory, self.cache_bytes);
-        let is_damaged =
-            tree.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData);
-        *lock(&self.unopened) = is_damaged.then(|| directory.to_owned());
-        let tree = Arc::new(tree?);
+        let directory =
+            Arc::new(Directory::new(path, self.cache_bytes, self.has_tree_per_first_byte)?);
+        let loaded = directory.load();
+        // A damaged store stays open without contents, so that it can be replaced.
+        if loaded.as_ref().is_err_and(|error| !damage::is_damage(error)) {
+            return loaded;
+        }
         let compactor = std::thread::Builder::new().name("quorate-compact".into()).spawn({
-            let tree = Arc::clone(&tree);
-            move || tree.run_compactions()
+            let directory = Arc::clone(&directory);
+            move || compaction::run(&directory)
         })?;
-        *open = Some(Open { tree, compactor: Some(compactor) });
-        Ok(())
+        *open = Some(Open { directory, compactor: Some(compactor) });
+        loaded
     }
 
     fn view(&self) -> Arc<dyn Reader> {
-        Arc::new(View(self.latest().ok()))
+        match self.latest() {
+            Ok(version) => version,
+            Err(_) => Arc::new(NotOpen),
+        }
     }
 
     fn commit(&self, changes: &mut Changes<'_>) -> io::Result<()> {
-        self.with_tree(Arc::clone)?.commit(changes)
+        self.directory()?.commit(changes)
     }
 
     fn clear(&self) -> io::Result<()> {
-        let unopened = lock(&self.unopened).clone();
-        let Some(path) = unopened else { return self.with_tree(Arc::clone)?.clear() };
-        directory::remove_store(&path)?;
-        // If the disk is full, the caller repeats this call, which must then start over.
-        self.open(&path).inspect_err(|_| *lock(&self.unopened) = Some(path.clone()))
+        self.directory()?.clear()
+    }
+
+    fn install(&self, files: &dyn Files) -> io::Result<()> {
+        self.directory()?.install(files)
+    }
+}
+
+impl Storage for LsmStore {
+    fn pin(&self) -> io::Result<Arc<dyn Pinned>> {
+        Ok(Arc::new(PinnedVersion::new(self.directory()?)?))
     }
 
     fn is_damaged(&self) -> bool {
-        self.with_tree(|tree| tree.health.is_damaged())
-            .unwrap_or_else(|_| lock(&self.unopened).is_some())
+        self.directory().is_ok_and(|directory| directory.is_damaged())
+    }
+
+    fn scrub(&self) -> Option<u64> {
+        self.directory().ok()?.scrub()
+    }
+
+    fn compact(&self, request: Index) {
+        if let Ok(directory) = self.directory() {
+            directory.schedule.request(request);
+        }
+    }
+
+    fn compacted(&self) -> Index {
+        self.directory().map_or(Index(0), |directory| directory.compacted())
     }
 }
 
@@ -135,25 +199,16 @@ impl fmt::Debug for LsmStore {
     }
 }
 
-/// It is `None` if the store was not open.
-struct View(Option<Arc<Version>>);
+/// The view of a store that is not open.
+struct NotOpen;
 
-impl View {
-    fn entries(&self, from: &[u8], to: &[u8]) -> Records<'static> {
-        match &self.0 {
-            Some(version) => Arc::clone(version).records(from, to),
-            None => Box::new(iter::once(Err(not_open()))),
-        }
-    }
-}
-
-impl Reader for View {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
-        self.0.as_ref().ok_or_else(not_open)?.get(key)
+impl Reader for NotOpen {
+    fn get(&self, _key: &[u8]) -> io::Result<Option<Slice>> {
+        Err(not_open())
     }
 
-    fn records(&self, from: &[u8], to: &[u8]) -> Records<'_> {
-        self.entries(from, to)
+    fn records(&self, _from: &[u8], _to: &[u8]) -> Records<'_> {
+        Box::new(iter::once(Err(not_open())))
     }
 }
 
@@ -163,4 +218,13 @@ fn not_open() -> io::Error {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    std::fs::File::open(path)?.sync_all()
+}
+
+/// The least key after `key`.
+fn successor(key: &[u8]) -> Slice {
+    Slice::fused(key, &[0])
 }

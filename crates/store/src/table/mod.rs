@@ -16,19 +16,19 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::{fmt, io, iter};
 
 use quorate_raft::types::EntryId;
-use quorate_raft::types::on_disk::{Checkpoint, OnDisk, Snapshot};
+use quorate_raft::types::on_disk::{Checkpoint, Files, KeyValue, OnDisk, Snapshot, Storage};
 
 use self::gaps::{GapCache, Range};
 use self::layer::{Entry, Hashed, Layer, Write};
 use self::merge::{Merged, Overlay, has_hashed};
+use crate::store::{END, LAST_KEY, MAX_KEY_BYTES, last_checkpoint};
 use crate::{Reader, Records, Slice, Store};
 
 pub use self::tuning::Tuning;
 
-/// Holds the term and index of the last checkpoint. A store without it counts as empty.
-const LAST_KEY: &[u8] = b"\0last";
+/// The keys of the node's own records lie between these two.
+const RECORDS: [&[u8]; 2] = [b"\0r", b"\0s"];
 const FIRST_USER_KEY: &[u8] = &[1];
-const MAX_KEY_BYTES: usize = u16::MAX as usize;
 
 /// An ordered map of byte strings that a state machine keeps its state in.
 ///
@@ -295,10 +295,10 @@ impl Table {
     /// equal contents give equal bytes.
     pub fn snapshot(&self) -> Snapshot {
         let view = self.view();
-        // A transfer can take minutes, and should not keep an old cache alive.
+        // Writing it can take minutes, and should not keep an old cache alive.
         let unsaved = view.frozen().unsaved.clone();
         replace(&view.frozen, |_| Frozen { unsaved, cache: Vec::new() });
-        Box::new(move |out| stream::write(view.range(&[], &vec![0xff; MAX_KEY_BYTES + 1]), out))
+        Box::new(move |out| stream::write(view.range(&[], &END), out))
     }
 
     /// Replaces the contents with a [`snapshot`](Self::snapshot), and reads nothing after its end.
@@ -390,19 +390,30 @@ impl OnDisk for Table {
         self.forget_memory();
         let store = self.store()?;
         store.open(directory)?;
-        let Some(last) = store.get(LAST_KEY)? else {
-            // A restore may have been interrupted.
-            if store.range(&[], &vec![0xff; MAX_KEY_BYTES + 1]).next().transpose()?.is_some() {
-                store.clear()?;
-            }
-            return Ok(EntryId::ZERO);
-        };
-        match last.as_chunks() {
-            (&[term, index], []) => {
-                Ok(EntryId::new(u64::from_le_bytes(term), u64::from_le_bytes(index)))
-            }
-            _ => Err(io::Error::other("the checkpoint has no valid id")),
+        let last = last_checkpoint(&*store)?;
+        // A restore may have been interrupted.
+        if last == EntryId::ZERO && store.range(&[], &END).next().transpose()?.is_some() {
+            store.clear()?;
         }
+        Ok(last)
+    }
+
+    fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        let store = self.store()?;
+        store.install(files)?;
+        self.forget_memory();
+        last_checkpoint(&*store)
+    }
+
+    fn put_record(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let entry = Entry::new(Slice::fused(RECORDS[0], key), value.map(Slice::new), false);
+        self.write(Write::Change(entry));
+    }
+
+    fn records(&self) -> io::Result<Vec<KeyValue>> {
+        let [from, to] = RECORDS;
+        let convert = |(key, value): (Slice, Slice)| (key[from.len()..].to_vec(), value.to_vec());
+        self.store()?.range(from, to).map(|entry| entry.map(convert)).collect()
     }
 
     fn clear(&mut self) -> io::Result<()> {
@@ -447,8 +458,11 @@ impl OnDisk for Table {
         self.live.bytes() + self.frozen().unsaved.iter().map(|layer| layer.bytes()).sum::<u64>()
     }
 
-    fn is_damaged(&self) -> bool {
-        matches!(&self.base, Base::Store(store) if store.is_damaged())
+    /// # Panics
+    ///
+    /// Panics if the table is not [on disk](Table::is_on_disk).
+    fn storage(&self) -> Arc<dyn Storage> {
+        self.store().expect("only a table on disk has storage")
     }
 }
 

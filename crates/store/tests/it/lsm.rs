@@ -1,4 +1,4 @@
-//! The store on real files: compaction, damage and full disks.
+//! The store on real files: compaction, damage, repair, installs and full disks.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,16 +7,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use quorate_raft::types::Index;
+use quorate_raft::types::on_disk::{FileInfo, Files, Pinned, Storage};
 use quorate_store::{LsmStore, Reader, Slice, Store};
 
-type Model = BTreeMap<Slice, Slice>;
+pub(crate) type Model = BTreeMap<Slice, Slice>;
 
 fn try_open(directory: &Path) -> io::Result<LsmStore> {
     let store = LsmStore::new(1 << 20);
     store.open(directory).map(|()| store)
 }
 
-fn open(directory: &Path) -> LsmStore {
+pub(crate) fn open(directory: &Path) -> LsmStore {
     try_open(directory).unwrap()
 }
 
@@ -25,12 +27,12 @@ fn key(number: u32) -> Slice {
 }
 
 /// Bytes that cannot be compressed.
-fn noise(seed: u32, len: usize) -> Slice {
+pub(crate) fn noise(seed: u32, len: usize) -> Slice {
     let mut rng = fastrand::Rng::with_seed(seed.into());
     std::iter::repeat_with(|| rng.u8(..)).take(len).collect()
 }
 
-fn commit(
+pub(crate) fn commit(
     store: &LsmStore,
     model: &mut Model,
     changes: impl IntoIterator<Item = (u32, Option<Slice>)>,
@@ -69,11 +71,26 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, u64> {
     found
 }
 
-fn blob_bytes(directory: &Path) -> u64 {
-    files(&directory.join("blobs")).values().sum()
+fn tables(directory: &Path) -> BTreeMap<PathBuf, u64> {
+    files(&directory.join("tables"))
 }
 
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+fn table_bytes(directory: &Path) -> u64 {
+    tables(directory).values().sum()
+}
+
+fn live_bytes(model: &Model) -> u64 {
+    model.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum()
+}
+
+/// Runs a full compaction to its end.
+pub(crate) fn compact(store: &LsmStore) {
+    let request = Index(store.compacted().0 + 1);
+    store.compact(request);
+    wait_until("the compaction is complete", || store.compacted() == request);
+}
+
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(start.elapsed() < Duration::from_secs(120), "timed out until {what}");
@@ -103,7 +120,7 @@ fn compactions_bound_the_number_of_files_and_change_no_result() {
         }
     }
     compare(&store, &model).unwrap();
-    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() <= 6);
+    wait_until("the tables are merged", || tables(directory.path()).len() <= 6);
 }
 
 /// The sizes of the index and of the partitions of indexes and filters matter only here.
@@ -112,10 +129,9 @@ fn ranges_start_and_end_anywhere_in_a_large_table() {
     let directory = tempfile::tempdir().unwrap();
     let (store, mut model) = (open(directory.path()), Model::new());
     commit(&store, &mut model, (0..8_000).map(|n| (2 * n, Some(noise(n, 200))))).unwrap();
-    // Garbage causes a major compaction, whose tables have partitions.
     commit(&store, &mut model, (0..200).map(|n| (2 * n + 1, Some(noise(n, 20_000))))).unwrap();
     commit(&store, &mut model, (0..200).map(|n| (2 * n + 1, None))).unwrap();
-    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() == 1);
+    compact(&store);
     for from in (0..16_000).step_by(3) {
         assert_eq!(store.get(&key(from)).unwrap().as_ref(), model.get(&key(from)));
         let found = store.range(&key(from), &key(from + 3)).map(|entry| entry.unwrap().0);
@@ -124,43 +140,98 @@ fn ranges_start_and_end_anywhere_in_a_large_table() {
 }
 
 #[test]
-fn compactions_do_not_rewrite_live_large_values() {
-    let directory = tempfile::tempdir().unwrap();
+fn many_small_commits_leave_few_files() {
+    let directory = fast_directory();
     let (store, mut model) = (open(directory.path()), Model::new());
-    commit(&store, &mut model, (1..20).map(|n| (n, Some(noise(n, 16_000))))).unwrap();
-    let before = files(&directory.path().join("blobs"));
-    for round in 0..10 {
-        commit(&store, &mut model, [0, 99].map(|n| (n, Some(noise(round, 10))))).unwrap();
+    // No two commits overlap, so nothing but the size of their files is a reason to merge them.
+    for round in 0..500 {
+        commit(&store, &mut model, [(round, Some(noise(round, 100)))]).unwrap();
+        assert!(tables(directory.path()).len() < 140, "commits wait for compactions");
     }
-    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() <= 6);
-    assert_eq!(before.len(), 1);
-    assert_eq!(files(&directory.path().join("blobs")), before);
+    wait_until("the tables are merged", || tables(directory.path()).len() <= 3);
+    compare(&store, &model).unwrap();
 }
 
 #[test]
-fn deleted_large_values_are_reclaimed_when_no_view_needs_them() {
+fn compactions_do_not_rewrite_a_tree_whose_keys_only_grow() {
+    let directory = fast_directory();
+    let store = LsmStore::new(1 << 20).with_tree_per_first_byte();
+    store.open(directory.path()).unwrap();
+    let mut model = Model::new();
+    let mut log = BTreeMap::new();
+    for round in 0..8 {
+        let events = (round * 20..(round + 1) * 20).map(|n| (key(n), noise(n, 10_000)));
+        let others = ["a", "z"].map(|key| (key.into(), noise(round, 10)));
+        let changes: Model = events.chain(others).collect();
+        store.commit(&mut changes.clone().into_iter().map(|(k, value)| (k, Some(value)))).unwrap();
+        model.extend(changes);
+        log.extend(tables(directory.path()).into_iter().filter(|(_, bytes)| *bytes > 100_000));
+    }
+    compact(&store);
+    assert_eq!(log.len(), 8);
+    assert!(log.keys().all(|path| path.exists()));
+    assert_eq!(tables(directory.path()).len(), 8 + 2);
+    compare(&store, &model).unwrap();
+}
+
+#[test]
+fn deleted_values_are_reclaimed_when_no_view_needs_them() {
     // Files that are dead, and files that are partly dead.
-    for is_deleted in [|n| n < 300, |n| n % 4 != 0] {
-        let directory = tempfile::tempdir().unwrap();
+    for is_deleted in [|n| n < 900, |n| n % 10 != 0] {
+        let directory = fast_directory();
         let (store, mut model) = (open(directory.path()), Model::new());
-        for batch in (0..400).step_by(20).map(|start| start..start + 20) {
-            commit(&store, &mut model, batch.map(|n| (n, Some(noise(n, 8_000))))).unwrap();
+        for batch in (0..1_000).step_by(50).map(|start| start..start + 50) {
+            commit(&store, &mut model, batch.map(|n| (n, Some(noise(n, 4_000))))).unwrap();
         }
         let (view, old_model) = (store.view(), model.clone());
-        let old_blobs = files(&directory.path().join("blobs"));
-        commit(&store, &mut model, (0..400).filter(|&n| is_deleted(n)).map(|n| (n, None))).unwrap();
-        wait_until("the tombstones are merged", || {
-            let garbage = fs::read_to_string(directory.path().join("garbage")).unwrap();
-            garbage.parse() == Ok(0)
+        let deletions = (0..1_000).filter(|&n| is_deleted(n)).map(|n| (n, None));
+        commit(&store, &mut model, deletions).unwrap();
+        let bound = live_bytes(&model) * 3 / 2 + (256 << 10);
+        wait_until("the deletions are merged", || {
+            store.pin().unwrap().list().iter().map(|file| file.bytes).sum::<u64>() <= bound
         });
-        assert!(old_blobs.keys().all(|path| path.exists()));
+        assert!(table_bytes(directory.path()) > live_bytes(&old_model));
         compare(&*view, &old_model).unwrap();
         drop(view);
-        wait_until("the space is free", || blob_bytes(directory.path()) < 400 * 8_000 * 2 / 5);
+        wait_until("the space is free", || table_bytes(directory.path()) <= bound);
         compare(&store, &model).unwrap();
         drop(store);
         compare(&open(directory.path()), &model).unwrap();
     }
+}
+
+/// There is too little garbage here for the store to remove it by itself.
+#[test]
+fn compact_frees_the_space_at_once_and_leaves_deleted_data_in_no_file() {
+    let directory = fast_directory();
+    let (store, mut model) = (open(directory.path()), Model::new());
+    commit(&store, &mut model, (0..100).map(|n| (n, Some(noise(n, 2_000))))).unwrap();
+    let is_stored = |n| {
+        let marker = &noise(n, 2_000)[1_000..1_032];
+        let mut contents = files(directory.path()).into_keys().flat_map(fs::read);
+        contents.any(|bytes| bytes.windows(marker.len()).any(|window| window == marker))
+    };
+    let view = store.view();
+    commit(&store, &mut model, (0..100).filter(|n| n % 10 != 0).map(|n| (n, None))).unwrap();
+    assert!(is_stored(55));
+
+    store.compact(Index(7));
+    wait_until("the runs are merged", || store.pin().unwrap().list().len() == 2);
+    // The compaction thread has recorded the request once it has moved on to these.
+    for round in 0..3 {
+        commit(&store, &mut model, [(0, Some(noise(round, 10)))]).unwrap();
+    }
+    wait_until("the runs are merged", || store.pin().unwrap().list().len() <= 3);
+    assert_eq!(store.compacted(), Index(0), "the view keeps the old file");
+    drop(view);
+    wait_until("the compaction is complete", || store.compacted() == Index(7));
+    compact(&store);
+    assert!(!is_stored(55) && is_stored(50));
+    assert!(table_bytes(directory.path()) <= live_bytes(&model) * 3 / 2);
+    drop(store);
+    let store = open(directory.path());
+    assert_eq!(store.compacted(), Index(8));
+    compare(&store, &model).unwrap();
 }
 
 #[test]
@@ -169,7 +240,7 @@ fn clear_removes_the_files_when_no_view_needs_them() {
     let (store, mut model) = (open(directory.path()), Model::new());
     commit(&store, &mut model, [(1, Some(noise(1, 8_000)))]).unwrap();
     store.clear().unwrap();
-    assert_eq!(blob_bytes(directory.path()), 0);
+    assert_eq!(table_bytes(directory.path()), 0);
 
     commit(&store, &mut model, [(1, Some(noise(2, 8_000)))]).unwrap();
     let view = store.view();
@@ -177,10 +248,10 @@ fn clear_removes_the_files_when_no_view_needs_them() {
     compare(&*view, &model).unwrap();
     compare(&store, &Model::new()).unwrap();
     drop(view);
-    wait_until("the files are removed", || blob_bytes(directory.path()) == 0);
+    wait_until("the files are removed", || table_bytes(directory.path()) == 0);
 }
 
-/// Creates a store with two tables and a blob file, and returns its contents and its files.
+/// Creates a store with two tables, and returns its contents and its files.
 fn small_store(directory: &Path) -> (Model, BTreeMap<PathBuf, Vec<u8>>) {
     let (store, mut model) = (open(directory), Model::new());
     let large = |byte| Some(Slice::from(vec![byte; 5_000]));
@@ -206,7 +277,7 @@ fn is_detected(directory: &Path, model: &Model) -> bool {
     true
 }
 
-/// Flips a bit in the first block or blob of a file.
+/// Flips a bit in the first block of a file.
 fn flip_bit(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
     bytes[50] ^= 1;
@@ -218,7 +289,7 @@ fn fast_directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap()
 }
 
-/// lsm-tree 3.1.10 alone does not verify all parts of its files, such as the manifest.
+/// A read verifies only the parts of a file that it needs, but `verify` covers every byte.
 #[test]
 fn a_flipped_byte_is_detected_or_harmless() {
     let directory = fast_directory();
@@ -229,21 +300,23 @@ fn a_flipped_byte_is_detected_or_harmless() {
             let mut bytes = original.clone();
             bytes[at] ^= 1;
             fs::write(path, bytes).unwrap();
+            let error = LsmStore::verify(directory.path()).unwrap_err();
+            assert!(error.to_string().contains(path.to_str().unwrap()), "{error}");
             detected += u32::from(is_detected(directory.path(), &model));
             total += 1;
         }
         fs::write(path, original).unwrap();
     }
+    assert_eq!(LsmStore::verify(directory.path()).unwrap(), table_bytes(directory.path()));
     assert!(detected > total * 9 / 10, "{detected} of {total}");
     assert!(!is_detected(directory.path(), &model));
 }
 
-/// lsm-tree 3.1.10 alone opens as empty without `current`, and opens without `blobs`.
 #[test]
 fn a_missing_or_truncated_file_is_detected() {
     let directory = fast_directory();
     let (model, originals) = small_store(directory.path());
-    assert_eq!(originals.len(), 5, "{:?}", originals.keys());
+    assert_eq!(originals.len(), 3, "{:?}", originals.keys());
     for (path, original) in &originals {
         fs::remove_file(path).unwrap();
         assert!(is_detected(directory.path(), &model), "{path:?}");
@@ -253,11 +326,10 @@ fn a_missing_or_truncated_file_is_detected() {
         }
         fs::write(path, original).unwrap();
     }
-    for folder in ["tables", "blobs"].map(|name| directory.path().join(name)) {
-        fs::rename(&folder, directory.path().join("aside")).unwrap();
-        assert!(is_detected(directory.path(), &model), "{folder:?}");
-        fs::rename(directory.path().join("aside"), &folder).unwrap();
-    }
+    let (folder, aside) = (directory.path().join("tables"), directory.path().join("aside"));
+    fs::rename(&folder, &aside).unwrap();
+    assert!(is_detected(directory.path(), &model));
+    fs::rename(&aside, &folder).unwrap();
     assert!(!is_detected(directory.path(), &model));
 }
 
@@ -265,12 +337,12 @@ fn a_missing_or_truncated_file_is_detected() {
 fn damage_fails_only_its_reads_and_is_remembered_until_it_is_gone() {
     let directory = fast_directory();
     let (mut model, _) = small_store(directory.path());
-    let path = directory.path().join("blobs/0");
+    let path = directory.path().join("tables/0");
     flip_bit(&path);
     let store = open(directory.path());
     assert!(!store.is_damaged());
     let error = store.get(&key(2)).unwrap_err();
-    assert!(error.to_string().contains("blobs/0 is damaged"), "{error}");
+    assert!(error.to_string().contains("tables/0 is damaged"), "{error}");
     assert_eq!(store.get(&key(3)).unwrap().as_ref(), model.get(&key(3)));
     commit(&store, &mut model, [(5, Some("c".into()))]).unwrap();
     drop(store);
@@ -281,25 +353,26 @@ fn damage_fails_only_its_reads_and_is_remembered_until_it_is_gone() {
     assert!(!store.is_damaged(), "the file is intact again");
     compare(&store, &model).unwrap();
 
+    // The cache would hide the damage.
+    drop(store);
+    let store = open(directory.path());
     flip_bit(&path);
     assert!(store.get(&key(2)).is_err() && store.is_damaged());
     store.clear().unwrap();
     assert!(!store.is_damaged());
 }
 
-/// A commit used to fail at once, and would have to wait at 48 unmerged runs.
+/// Commits must not wait for the runs that damage keeps from being merged.
 #[test]
 fn commits_go_on_after_a_compaction_has_met_damage() {
     let directory = fast_directory();
     let mut model = Model::new();
     let store = open(directory.path());
     commit(&store, &mut model, (0..1_000).map(|n| (n, Some(noise(n, 100))))).unwrap();
-    // The first table moves to the last level.
-    wait_until("the store is idle", || !directory.path().join("v1").exists());
     let path = directory.path().join("tables/0");
     flip_bit(&path);
 
-    // Replacing this much makes a major compaction due. None of it is in the damaged block.
+    // Replacing this much makes a merge of all runs due. None of it is in the damaged block.
     for round in 0..130 {
         let replaced = (500..700).map(|n| (n, Some(noise(n + round, 100))));
         commit(&store, &mut model, replaced.chain([(700 + round, None)])).unwrap();
@@ -309,7 +382,7 @@ fn commits_go_on_after_a_compaction_has_met_damage() {
         let changes = [(500, Some(noise(round, 100))), (600, None), (900 + round, None)];
         commit(&store, &mut model, changes).unwrap();
     }
-    assert!(files(&directory.path().join("tables")).len() < 60);
+    wait_until("the newer runs are merged", || tables(directory.path()).len() < 10);
     let error = store.get(&key(0)).unwrap_err();
     assert!(error.to_string().contains("tables/0 is damaged"), "{error}");
 
@@ -322,7 +395,7 @@ fn commits_go_on_after_a_compaction_has_met_damage() {
 fn a_store_that_does_not_open_stays_as_it_is_until_it_is_cleared() {
     let directory = fast_directory();
     small_store(directory.path());
-    fs::remove_file(directory.path().join("tables/0")).unwrap();
+    fs::remove_file(directory.path().join("manifest")).unwrap();
     let before = files(directory.path());
     let store = LsmStore::new(1 << 20);
     assert_eq!(store.open(directory.path()).unwrap_err().kind(), ErrorKind::InvalidData);
@@ -338,30 +411,125 @@ fn a_store_that_does_not_open_stays_as_it_is_until_it_is_cleared() {
 }
 
 #[test]
-fn a_stray_file_is_ignored_or_refused_by_name_and_changes_nothing() {
+fn a_stray_file_is_ignored_and_left_alone() {
     let directory = fast_directory();
     let (model, _) = small_store(directory.path());
-    let refused = ["blobs/0.bak", "blobs/00", "tables/.nfs0001", "tables/9/file", "v2.bak"];
-    let ignored = ["notes.txt", "lost+found/file", "tables/.DS_Store"];
-    for name in refused.into_iter().chain(ignored) {
+    let in_tables = ["tables/0.bak", "tables/00", "tables/.nfs0001", "tables/9/file"];
+    for name in in_tables.into_iter().chain(["manifest.bak", "notes.txt", "lost+found/file"]) {
         let path = directory.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "").unwrap();
         let before = files(directory.path());
-        match try_open(directory.path()) {
-            Ok(_) => assert!(ignored.contains(&name), "{name}"),
-            Err(error) => {
-                assert!(refused.contains(&name), "{error}");
-                assert_eq!(error.kind(), ErrorKind::Other, "{error}");
-                assert!(error.to_string().contains(name.trim_end_matches("/file")), "{error}");
-            }
-        }
-        assert_eq!(files(directory.path()), before, "{name}");
-        fs::remove_file(&path).unwrap();
-        if name.ends_with("/file") {
-            fs::remove_dir(path.parent().unwrap()).unwrap();
-        }
         compare(&open(directory.path()), &model).unwrap();
+        assert_eq!(files(directory.path()), before, "{name}");
+    }
+}
+
+#[test]
+fn a_scrub_finds_a_flipped_bit_that_no_read_has_met_and_rewrites_a_bad_manifest() {
+    let directory = fast_directory();
+    let (model, _) = small_store(directory.path());
+    let store = open(directory.path());
+    let scrub = || std::iter::from_fn(|| store.scrub()).sum::<u64>();
+    assert_eq!(scrub(), table_bytes(directory.path()));
+    flip_bit(&directory.path().join("manifest"));
+    scrub();
+    assert!(!store.is_damaged());
+    LsmStore::verify(directory.path()).unwrap();
+    compare(&store, &model).unwrap();
+
+    flip_bit(&directory.path().join("tables/1"));
+    assert!(!store.is_damaged());
+    scrub();
+    assert!(store.is_damaged());
+    let pinned = store.pin().unwrap();
+    assert_eq!((0..3).filter(|file| pinned.verify(*file).is_err()).count(), 1);
+}
+
+/// The damaged file may be the older or the newer run, or both, and hold values and tombstones.
+#[test]
+fn a_repair_restores_the_entries_of_damaged_files_from_a_peer() {
+    for damaged in [&["0"][..], &["1"], &["0", "1"]] {
+        for is_missing in [false, true] {
+            let directories = [(); 2].map(|()| fast_directory());
+            let mut model = Model::new();
+            for directory in &directories {
+                let store = open(directory.path());
+                commit(&store, &mut model, (0..600).map(|n| (n, Some(noise(n, 100))))).unwrap();
+                let change = |n: u32| (n, n.is_multiple_of(2).then(|| noise(n + 1_000, 100)));
+                commit(&store, &mut model, (100..700).step_by(3).map(change)).unwrap();
+            }
+            let directory = directories[0].path();
+            for path in damaged.iter().map(|id| directory.join("tables").join(id)) {
+                if is_missing { fs::remove_file(path).unwrap() } else { flip_bit(&path) }
+            }
+            let (store, peer) = (open(directory), open(directories[1].path()).pin().unwrap());
+            while store.scrub().is_some() {}
+            let pinned = store.pin().unwrap();
+            // The repair must not undo what is committed after its checkpoint.
+            commit(&store, &mut model, [(1, None), (103, Some("new".into()))]).unwrap();
+
+            pinned.repair(&mut |_, _| Err(io::Error::other("no peer"))).unwrap_err();
+            assert!(store.is_damaged());
+            pinned.repair(&mut |from, to| peer.scan(from, Some(to), 1_000)).unwrap();
+            assert!(!store.is_damaged());
+            compare(&store, &model).unwrap();
+            drop(pinned);
+            compact(&store);
+            drop(store);
+            LsmStore::verify(directory).unwrap();
+            compare(&open(directory), &model).unwrap();
+        }
+    }
+}
+
+/// The files of a checkpoint on another host, of which one may be unreadable.
+pub(crate) struct Remote<'a>(pub(crate) &'a dyn Pinned, pub(crate) Option<usize>);
+
+impl Files for Remote<'_> {
+    fn list(&self) -> &[FileInfo] {
+        self.0.list()
+    }
+
+    fn read(&self, file: usize, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        if self.1 == Some(file) {
+            return Err(io::Error::other("unreadable"));
+        }
+        self.0.read(file, offset, buffer)
+    }
+}
+
+#[test]
+fn an_install_replaces_everything_or_nothing() {
+    let (source, directory) = (fast_directory(), fast_directory());
+    let (peer, mut new) = (open(source.path()), Model::new());
+    commit(&peer, &mut new, (3..300).map(|n| (n, Some(noise(n, 4_000))))).unwrap();
+    commit(&peer, &mut new, [(4, None)]).unwrap();
+    let pinned = peer.pin().unwrap();
+    // The pin keeps its files.
+    peer.clear().unwrap();
+
+    let (old, originals) = small_store(directory.path());
+    for failing in 0..pinned.list().len() {
+        let store = open(directory.path());
+        store.install(&Remote(&*pinned, Some(failing))).unwrap_err();
+        compare(&store, &old).unwrap();
+        assert!(files(directory.path()).keys().eq(originals.keys()));
+    }
+    for is_linked in [false, true] {
+        let store = open(directory.path());
+        let (view, copied) = (store.view(), Remote(&*pinned, None));
+        store.install(if is_linked { &*pinned } else { &copied }).unwrap();
+        compare(&store, &new).unwrap();
+        compare(&*view, &old).unwrap();
+        drop((view, store));
+        compare(&open(directory.path()), &new).unwrap();
+        assert_eq!(tables(directory.path()).len(), pinned.list().len() - 1);
+
+        // This is the state just before the manifest is replaced.
+        originals.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+        compare(&open(directory.path()), &old).unwrap();
+        assert!(files(directory.path()).keys().eq(originals.keys()));
     }
 }
 
@@ -372,13 +540,11 @@ fn files_of_an_unfinished_commit_are_ignored_and_removed() {
     let store = open(directory.path());
     commit(&store, &mut model.clone(), [(2, None), (5, Some(noise(5, 8_000)))]).unwrap();
     drop(store);
-    // This is the state just before `current` is replaced.
+    // This is the state just before the manifest is replaced.
     originals.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
-    fs::write(directory.path().join(".tmpAbc"), "").unwrap();
+    fs::write(directory.path().join("manifest.tmp"), "").unwrap();
     fs::write(directory.path().join("tables/77"), &*noise(7, 100)).unwrap();
-    for name in ["reserve", "garbage"] {
-        fs::remove_file(directory.path().join(name)).unwrap();
-    }
+    fs::remove_file(directory.path().join("reserve")).unwrap();
 
     let store = open(directory.path());
     assert!(files(directory.path()).keys().eq(originals.keys()));
@@ -390,27 +556,23 @@ fn files_of_an_unfinished_commit_are_ignored_and_removed() {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_commit_on_a_full_disk_leaves_no_files_and_can_be_retried() {
-    for next_file in ["blobs/1", "v3"] {
-        let directory = tempfile::tempdir().unwrap();
-        let (store, mut model) = (open(directory.path()), Model::new());
-        commit(&store, &mut model, [(1, Some(noise(1, 8_000)))]).unwrap();
-        // The first table moves to the last level.
-        wait_until("the store is idle", || !directory.path().join("v1").exists());
-        let mut before = files(directory.path());
-        assert!(before.remove(&directory.path().join("reserve")).is_some());
+    let directory = tempfile::tempdir().unwrap();
+    let (store, mut model) = (open(directory.path()), Model::new());
+    commit(&store, &mut model, [(1, Some(noise(1, 8_000)))]).unwrap();
+    let mut before = files(directory.path());
+    assert!(before.remove(&directory.path().join("reserve")).is_some());
 
-        std::os::unix::fs::symlink("/dev/full", directory.path().join(next_file)).unwrap();
-        let changes = [(1, None), (2, Some(noise(2, 80_000)))];
-        let error = commit(&store, &mut model, changes.clone()).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
-        assert_eq!(files(directory.path()), before);
-        compare(&store, &model).unwrap();
+    std::os::unix::fs::symlink("/dev/full", directory.path().join("manifest.tmp")).unwrap();
+    let changes = [(1, None), (2, Some(noise(2, 80_000)))];
+    let error = commit(&store, &mut model, changes.clone()).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
+    assert_eq!(files(directory.path()), before);
+    compare(&store, &model).unwrap();
 
-        commit(&store, &mut model, changes).unwrap();
-        assert!(directory.path().join("reserve").exists());
-        drop(store);
-        compare(&open(directory.path()), &model).unwrap();
-    }
+    commit(&store, &mut model, changes).unwrap();
+    assert!(directory.path().join("reserve").exists());
+    drop(store);
+    compare(&open(directory.path()), &model).unwrap();
 }
 
 #[test]
@@ -419,14 +581,11 @@ fn a_compaction_on_a_full_disk_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let (store, mut model) = (open(directory.path()), Model::new());
     commit(&store, &mut model, [(1, Some(noise(1, 10)))]).unwrap();
-    wait_until("the store is idle", || !directory.path().join("v1").exists());
-    let next_manifest = directory.path().join("v9");
+    commit(&store, &mut model, [(1, Some(noise(2, 10)))]).unwrap();
+    let next_manifest = directory.path().join("manifest.tmp");
     std::os::unix::fs::symlink("/dev/full", &next_manifest).unwrap();
-    // These write the manifests v3 to v8, and make a merge due.
-    for round in 0..6 {
-        commit(&store, &mut model, [(1, Some(noise(round, 10)))]).unwrap();
-    }
-    wait_until("the tables are merged", || files(&directory.path().join("tables")).len() == 1);
+    compact(&store);
+    assert_eq!(tables(directory.path()).len(), 1);
     assert!(!next_manifest.is_symlink());
     compare(&store, &model).unwrap();
     drop(store);

@@ -4,5 +4,6 @@
 
 mod lsm;
 mod model;
+mod syncs;
 mod table;
 mod tombstones;

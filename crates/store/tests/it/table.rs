@@ -42,12 +42,12 @@ fn a_read_that_meets_damage_fails_no_other_read_and_no_checkpoint() {
     assert_eq!(save(&mut table), Ok(()));
     store.set_damaged_key(Some("a".into()));
     table.put("b".into(), "2".into());
-    assert!(!table.is_damaged());
+    assert!(!table.storage().is_damaged());
 
     let view = table.view();
     assert_eq!(view.get(b"a").unwrap_err().kind(), ErrorKind::InvalidData);
     assert!(matches!(view.range(b"a", b"z").collect::<Vec<_>>()[..], [Err(_)]));
-    assert!(table.is_damaged());
+    assert!(table.storage().is_damaged());
     assert_eq!(save(&mut table), Ok(()));
     assert_eq!(store.get(b"b").unwrap(), Some("2".into()));
 }

@@ -6,7 +6,8 @@ use std::io;
 
 use bytes::Bytes;
 use quorate_machine::{Command, Limits, LogPosition, Registry, StorageChange};
-use quorate_replica::state_machine::{Codec, Context, OnDisk, Snapshot, StateMachine};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Codec, Context, Files, OnDisk, Snapshot, StateMachine};
 use quorate_sim::rng::Rng;
 use quorate_sim::runner::tuning::{draw_limit, draw_table};
 use quorate_sim::workload::extension::ExtensionMachine;
@@ -76,6 +77,20 @@ impl ObservedRegistry {
         ObservedRegistry { registry, observer, feed_max_bytes, has_applied: false }
     }
 
+    /// The first audit fills the caches from the old state, and the second shows whether any of them
+    /// has survived.
+    fn replace_state<T>(
+        &mut self,
+        replace: impl FnOnce(&mut Registry) -> io::Result<T>,
+    ) -> io::Result<T> {
+        if std::mem::take(&mut self.has_applied) {
+            self.observer.get_mut().audit(&self.registry);
+        }
+        let result = replace(&mut self.registry)?;
+        self.observer.get_mut().audit(&self.registry);
+        Ok(result)
+    }
+
     fn feed_end(&self) -> LogPosition {
         self.registry.feed_end().map(|end| end.log).unwrap_or_default()
     }
@@ -113,6 +128,16 @@ impl ExtensionMachine for ObservedRegistry {
         self.registry.is_entry_full()
     }
 
+    fn compaction_index(&self) -> u64 {
+        self.registry.compaction_index()
+    }
+
+    fn redact(&self, reply: &Bytes) -> Option<Bytes> {
+        let (mut reply, mut encoded) = (super::decode(reply), Vec::new());
+        self.registry.redact(&mut reply).then(|| reply.encode(&mut encoded))?;
+        Some(encoded.into())
+    }
+
     fn wake_at_ms(&self) -> Option<u64> {
         self.registry.wake_at_ms()
     }
@@ -130,14 +155,11 @@ impl ExtensionMachine for ObservedRegistry {
     }
 
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        // The first audit fills the caches from the old state, and the second shows whether any of
-        // them has survived.
-        if std::mem::take(&mut self.has_applied) {
-            self.observer.get_mut().audit(&self.registry);
-        }
-        self.registry.restore(source)?;
-        self.observer.get_mut().audit(&self.registry);
-        Ok(())
+        self.replace_state(|registry| registry.restore(source))
+    }
+
+    fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        self.replace_state(|registry| registry.install(files))
     }
 
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {

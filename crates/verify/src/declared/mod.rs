@@ -16,7 +16,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_machine::{Command, Registry, Reply, Trigger};
-use quorate_replica::state_machine::Codec;
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Codec, Context, StateMachine};
 use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
 use quorate_sim::check::linearizable::history::{History, Kind, Object, Output};
@@ -174,6 +175,18 @@ impl Extension for DeclaredMachines {
         Ok(())
     }
 
+    fn redacted(&self, reply: &Bytes) -> Option<Bytes> {
+        if !self.generated.has_purged() {
+            return None;
+        }
+        // What a purge removes from a reply depends only on their order.
+        let mut registry = Registry::with_limits(self.settings.limits.clone());
+        let last = Context::new(EntryId::new(1, u32::MAX.into()), 1);
+        let (machine, id) = (LIFECYCLE.to_owned(), "any".to_owned());
+        registry.apply(&last, Command::Purge { machine, id, force: false, etag: None });
+        self.observe(registry).redact(reply)
+    }
+
     fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation> {
         self.generated.check(&mut downcast(machine).observer.borrow_mut())
     }
@@ -232,9 +245,6 @@ fn format_reply(bytes: &Bytes) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_raft::types::EntryId;
-    use quorate_replica::state_machine::Context;
-
     use super::*;
 
     /// Applies random commands to one registry, and returns the coverage counters.

@@ -74,7 +74,10 @@ impl Clients {
             41..49 => propose(LISTENER, id, pick(rng, &["turn", "turn", "turn", "close"]), None),
             49 => delete(LISTENER, id),
             50 => propose(ECHO, id, "hop", Some(json!({ "left": rng.below(6) }))),
-            51..75 if !self.open_children.is_empty() => self.act_on_child(rng),
+            // Most of the time, there is room.
+            51..54 => Command::Watermark { is_reached: rng.chance(150) },
+            54 if rng.chance(300) => Command::Compact,
+            54..75 if !self.open_children.is_empty() => self.act_on_child(rng),
             _ => self.work(rng),
         }
     }

@@ -66,11 +66,28 @@ pub(super) fn check(
         }
     }
     for (pair, channel) in &checker.channels {
-        if channel.delivered.len() + channel.rejected != channel.sent.len() {
+        let rejected = channel.rejected + count_unhandled_rejections(registry, pair)?;
+        if channel.delivered.len() + rejected != channel.sent.len() {
             return Err(Violation::safety(ONCE_AND_IN_ORDER, format!("{pair:?}: {channel:?}")));
         }
     }
     Ok(checker.counters)
+}
+
+/// Above the watermark, a talker that is in a loop takes no transition for `send.rejected`. The event
+/// is then only in its history.
+fn count_unhandled_rejections(
+    registry: &Registry,
+    (talker, listener): &(String, String),
+) -> Result<usize, Violation> {
+    let page = registry.history(TALKER, talker, None, usize::MAX).map_err(|it| unreadable(&it))?;
+    let is_unhandled = |record: &&HistoryRecord<String>| {
+        matches!(&record.kind, HistoryKind::Rejected { event: Some(event), .. } if event == "send.rejected")
+            && record.data.as_ref().is_some_and(|data| {
+                serde_json::from_str::<Value>(data).is_ok_and(|data| data["id"] == **listener)
+            })
+    };
+    Ok(page.records.iter().filter(is_unhandled).count())
 }
 
 fn key(machine: &str, id: &str) -> Key {

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_machine::{Command, Limits, Registry, Reply};
+use quorate_machine::{Command, Limits, Reason, Registry, Reply};
 use quorate_replica::state_machine::Codec;
 use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
@@ -43,7 +43,7 @@ use self::definitions::Definitions;
 use self::node::Node;
 
 /// What many runs together must have done at least once.
-pub const COUNTERS: [&str; 12] = [
+pub const COUNTERS: [&str; 13] = [
     "message delivered",
     "message deferred",
     "message rejected",
@@ -56,7 +56,9 @@ pub const COUNTERS: [&str; 12] = [
     "parent failed",
     "parent stopped",
     "parent migrated",
+    REFUSED_AT_WATERMARK,
 ];
+const REFUSED_AT_WATERMARK: &str = "command refused at the watermark";
 
 /// An upper bound on the size of a command that defines a machine.
 const DEFINITION_BYTES: usize = 8 << 10;
@@ -75,6 +77,8 @@ struct Relations {
     clients: Clients,
     /// The result of the final checks. They run once, because all nodes have the same state.
     counters: RefCell<Option<Counters>>,
+    /// How many commands were rejected because of the watermark.
+    refused: u64,
 }
 
 impl Relations {
@@ -88,19 +92,37 @@ impl Relations {
             max_deferred_events: draw_limit(rng, 3, ordinary.max_deferred_events),
             max_stopped_tasks: draw_limit(rng, 3, ordinary.max_stopped_tasks),
             max_instances_per_timer_step: draw_limit(rng, 3, ordinary.max_instances_per_timer_step),
+            // The final checks count the rejections in the histories of talkers.
+            max_rejections_per_instance: 1 << 20,
+            max_rejection_bytes_per_instance: 1 << 30,
             ..ordinary
         };
         let definitions = Arc::new(Definitions::draw(rng));
-        Relations { limits, definitions, clients: Clients::default(), counters: RefCell::default() }
+        Relations {
+            limits,
+            definitions,
+            clients: Clients::default(),
+            counters: RefCell::default(),
+            refused: 0,
+        }
     }
 
     fn node(&self, registry: Registry) -> Box<dyn ExtensionMachine> {
         Box::new(Node::new(registry, Arc::clone(&self.definitions)))
     }
 
+    fn note_reply(&mut self, command: &Command, reply: Reply) {
+        let is_refused =
+            matches!(&reply, Reply::Rejected(it) if matches!(it.reason, Reason::DiskSpaceLow));
+        self.refused += u64::from(is_refused);
+        self.clients.on_reply(command, reply);
+    }
+
     fn check_run(&self, node: &Node) -> Result<Counters, Violation> {
         let registry = settle::settle(&node.registry, &self.limits)?;
-        history::check(&registry, &self.definitions, &self.clients.abandoned)
+        let mut counters = history::check(&registry, &self.definitions, &self.clients.abandoned)?;
+        counters.extend((self.refused > 0).then_some((REFUSED_AT_WATERMARK, self.refused)));
+        Ok(counters)
     }
 }
 
@@ -147,7 +169,7 @@ impl Extension for Relations {
         _: &mut History,
     ) -> Result<(), Violation> {
         let command = decode(append.command.as_ref().expect("a reply has a command"));
-        self.clients.on_reply(&command, decode(reply));
+        self.note_reply(&command, decode(reply));
         Ok(())
     }
 
@@ -208,7 +230,7 @@ mod tests {
             } else {
                 let command = relations.clients.next_command(&relations.definitions, rng);
                 let reply = machine.apply(&context, &encode(&command));
-                relations.clients.on_reply(&command, decode(&reply));
+                relations.note_reply(&command, decode(&reply));
             }
             relations.on_applied(&*machine)?;
         }

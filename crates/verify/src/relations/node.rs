@@ -7,8 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_api::instance::Instance;
 use quorate_api::relations::FanOutStatus;
-use quorate_machine::{Command, Filter, QueryError, Registry, StorageChange};
-use quorate_replica::state_machine::{Context, OnDisk, Snapshot, StateMachine};
+use quorate_machine::{Command, Filter, QueryError, Registry, Reply, StorageChange};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Context, Files, OnDisk, Snapshot, StateMachine};
 use quorate_sim::check::Violation;
 use quorate_sim::rng::Rng;
 use quorate_sim::runner::tuning::draw_table;
@@ -110,11 +111,27 @@ impl ExtensionMachine for Node {
                 self.registry.apply(&context, define.clone());
             }
         }
-        encode(&self.registry.apply(&context, decode(command)))
+        let reply = self.registry.apply(&context, decode(command));
+        let has_created = matches!(&reply, Reply::Committed(it) if it.created)
+            || matches!(&reply, Reply::Ignored(it) if it.created);
+        if has_created && self.registry.storage_usage().watermark_reached {
+            let rule = "nothing is created above the watermark";
+            self.violation.replace(Some(Violation::safety(rule, format!("{reply:?}"))));
+        }
+        encode(&reply)
     }
 
     fn is_entry_full(&self) -> bool {
         self.registry.is_entry_full()
+    }
+
+    fn compaction_index(&self) -> u64 {
+        self.registry.compaction_index()
+    }
+
+    fn redact(&self, reply: &Bytes) -> Option<Bytes> {
+        let mut reply = decode(reply);
+        self.registry.redact(&mut reply).then(|| encode(&reply))
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
@@ -151,6 +168,11 @@ impl ExtensionMachine for Node {
     fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
         self.wakes_without_turn = 0;
         self.registry.restore(source)
+    }
+
+    fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        self.wakes_without_turn = 0;
+        self.registry.install(files)
     }
 
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {

@@ -32,6 +32,7 @@ pub(super) fn settle(original: &Registry, limits: &Limits) -> Result<Registry, V
     let mut copy =
         Settling { registry, index: newest.index + (1 << 32), now_ms: newest.time_ms + 3_600_000 };
 
+    copy.apply(Command::Watermark { is_reached: false });
     copy.wait()?;
     copy.check_waits_are_explained()?;
     for (machine, state, event) in [

@@ -7,6 +7,7 @@ pub(crate) mod overlay;
 pub(crate) mod real;
 
 use std::io;
+use std::path::PathBuf;
 
 /// A directory of files. Names are relative to it and contain at most one `/`.
 ///
@@ -50,4 +51,8 @@ pub trait Disk {
     /// Locks the file `name` until the returned handle is dropped. Fails with `WouldBlock` if
     /// another process holds the lock.
     fn lock(&self, name: &str) -> io::Result<Self::File>;
+    /// The path of the file `name`, if the operating system has it.
+    fn real_path(&self, _name: &str) -> Option<PathBuf> {
+        None
+    }
 }

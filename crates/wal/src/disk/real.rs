@@ -81,6 +81,10 @@ impl RealDisk {
 impl Disk for RealDisk {
     type File = File;
 
+    fn real_path(&self, name: &str) -> Option<PathBuf> {
+        Some(self.path(name))
+    }
+
     fn create_dir(&self, name: &str) -> io::Result<()> {
         make_dir(&self.path(name))
     }

@@ -19,7 +19,7 @@ use crate::recovery::open::{LogOptions, LogReset, StateStorage, reset_log};
 use crate::recovery::snapshot_selection;
 use crate::snapshot;
 use crate::snapshot::file::{Origin, file_name};
-use crate::snapshot::incoming;
+use crate::snapshot::{attachment, incoming};
 
 impl<D: Disk> Log<D> {
     /// Deletes the segments that contain only entries up to `through`, and all snapshots except the
@@ -46,6 +46,22 @@ impl<D: Disk> Log<D> {
         compacted
     }
 
+    /// Starts a new segment if the current one has entries up to `through`. Only whole segments are
+    /// deleted, so those entries would otherwise stay on the disk until the segment is full.
+    ///
+    /// # Errors
+    /// [`LogError::Full`] if there is no space for a segment; the call can be retried.
+    /// [`LogError::Io`] poisons the log.
+    pub fn close_segment(&mut self, through: Index) -> Result<(), LogError> {
+        self.check_healthy()?;
+        let current = self.summaries.back().expect("there is always a last segment");
+        if self.install_pending || current.previous.index >= through.min(self.last().index) {
+            return Ok(());
+        }
+        self.begin_changes()?;
+        self.rotate(0)
+    }
+
     fn compact_with(&mut self, through: Index, keep: &[EntryId]) -> Result<EntryId, LogError> {
         let snapshots = snapshot::list(self.dir.disk())?;
         let on_disk = matches!(self.options.storage, StateStorage::OnDisk(_));
@@ -64,14 +80,16 @@ impl<D: Disk> Log<D> {
             let is_obsolete = match origin {
                 _ if !on_disk => last != newest && !keep.contains(&last),
                 Origin::Checkpoint => last.index < newest.index,
-                Origin::Received => last.index <= newest.index,
-                Origin::Taken => false,
+                Origin::Received | Origin::Taken => last.index <= newest.index,
             };
             if is_obsolete {
                 let name = file_name(last, origin);
                 let removed = self.dir.disk().remove(&name);
                 removed.map_err(|error| LogError::io("cannot remove", &name, error))?;
             }
+        }
+        if on_disk {
+            attachment::remove_orphans(self.dir.disk())?;
         }
         if let Some((place, base)) = self.first_to_keep(through) {
             let first_segment = self.summaries[place].segment;

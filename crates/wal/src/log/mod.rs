@@ -265,7 +265,7 @@ impl<D: Disk> Log<D> {
         self.begin_changes()?;
         self.encode(requests);
         if !self.fits(requests) {
-            self.rotate()?;
+            self.rotate(self.encoder.bytes().len())?;
             self.encode(requests);
             assert!(self.fits(requests), "a new segment is large enough for its first batch");
         }
@@ -464,13 +464,13 @@ impl<D: Disk> Log<D> {
         self.end.offset + self.encoder.bytes().len() as u64 + reserve <= self.segment_len
     }
 
-    /// Moves to a new segment that is large enough for the encoded batch.
+    /// Moves to a new segment that is large enough for a batch of this size.
     ///
     /// The old segment is synced, the new one is created, and only then is the old one sealed. A
     /// crash at any point leaves no gap, and the seal lets recovery notice a missing last segment.
-    fn rotate(&mut self) -> Result<(), LogError> {
+    fn rotate(&mut self, batch_bytes: usize) -> Result<(), LogError> {
         let _ = self.sync()?;
-        let needed = (SECTOR + self.encoder.bytes().len()) as u64;
+        let needed = (SECTOR + batch_bytes) as u64;
         let mut len = self.options.segment_bytes;
         if needed + reserve_bytes(len) > len {
             len = needed + reserve_bytes(u64::MAX);

@@ -162,7 +162,7 @@ pub(crate) fn open<D: Disk + Clone>(
     }
     selection.quarantine(disk)?;
     if let StateStorage::OnDisk(_) = options.storage {
-        selection.remove_exports(disk)?;
+        snapshot::attachment::remove_orphans(disk)?;
     }
     if selection.snapshot.is_some() {
         // Sync the snapshot directory, because its last sync may have failed or been interrupted.

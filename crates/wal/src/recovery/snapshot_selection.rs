@@ -17,7 +17,6 @@ use crate::snapshot::file::{Origin, SNAPSHOT_DIR, SnapshotFile, SnapshotOptions,
 pub(crate) struct SnapshotSelection {
     /// The newest intact snapshot that leaves no gap before the log.
     pub(crate) snapshot: Option<SnapshotMeta>,
-    origin: Option<Origin>,
     /// Whether the snapshot came from a peer and a crash interrupted its install.
     pub(crate) unfinished: bool,
     /// The last entry that a lost snapshot is known to have covered. `None` unless the log is
@@ -45,12 +44,8 @@ impl SnapshotSelection {
             check_taken(last, index)?;
             covered = newer(covered, last);
         }
-        let mut files = snapshot::list(disk)?;
+        let files = snapshot::list(disk)?;
         let has_checkpoints = files.iter().any(|(_, origin)| *origin == Origin::Checkpoint);
-        if has_checkpoints && storage != StateStorage::InMemory {
-            // A snapshot that was written for a peer is the last resort: it takes long to read.
-            files.sort_by_key(|(_, origin)| *origin != Origin::Taken);
-        }
         for (last, origin) in files.into_iter().rev() {
             if origin != Origin::Received {
                 check_taken(last, index)?;
@@ -105,7 +100,7 @@ impl SnapshotSelection {
                     format!("the log does not contain {last}, the last entry of this snapshot"); // Case D18 in docs/log-format.md.
                 return Err(LogError::corrupt(&file_name(last, origin), 0, reason));
             }
-            (selection.snapshot, selection.origin) = (Some(meta), Some(origin));
+            selection.snapshot = Some(meta);
             return Ok(selection);
         }
         if base.index > Index(0) {
@@ -122,23 +117,6 @@ impl SnapshotSelection {
             selection.lost = Some(covered);
         }
         Ok(selection)
-    }
-
-    /// For a state machine on disk: removes the full snapshots that were written for peers and
-    /// backups. If the node starts from one, it is renamed instead, and kept like a received one
-    /// until a checkpoint covers it.
-    pub(crate) fn remove_exports<D: Disk>(&self, disk: &D) -> Result<(), LogError> {
-        let failed = |error| LogError::io("cannot clean up", SNAPSHOT_DIR, error);
-        if let (Some(meta), Some(Origin::Taken)) = (&self.snapshot, self.origin) {
-            let [from, to] = [Origin::Taken, Origin::Received].map(|of| file_name(meta.last, of));
-            disk.rename(&from, &to).map_err(failed)?;
-        }
-        for (last, origin) in snapshot::list(disk)? {
-            if origin == Origin::Taken {
-                disk.remove(&file_name(last, origin)).map_err(failed)?;
-            }
-        }
-        snapshot::writer::remove_unfinished(disk, Origin::Taken).map_err(failed)
     }
 
     /// Renames unusable snapshots so that they are not read again. They are kept for investigation
@@ -166,7 +144,7 @@ pub(crate) fn remove_quarantined<D: Disk>(disk: &D, newest: EntryId) -> Result<(
     Ok(())
 }
 
-/// Reads and checks a whole snapshot, and returns its metadata.
+/// Reads and checks a snapshot, and returns its metadata.
 fn verify<D: Disk + Clone>(
     disk: &D,
     options: &SnapshotOptions,
@@ -175,7 +153,7 @@ fn verify<D: Disk + Clone>(
 ) -> Result<SnapshotMeta, LogError> {
     let found = SnapshotFile::open_as(disk, options, last, origin)?;
     let meta = found.meta().clone();
-    found.check()?;
+    found.check_up_to(MAX_CHECKED_ATTACHMENT_BYTES)?;
     Ok(meta)
 }
 
@@ -218,4 +196,7 @@ fn list_quarantined<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, LogErro
         .collect())
 }
 
+/// Reading all attachments would keep a node with a large state from answering for a long time. They
+/// were verified when they arrived, and the storage checks whatever it reads.
+const MAX_CHECKED_ATTACHMENT_BYTES: u64 = 1 << 20;
 const QUARANTINE_SUFFIX: &str = ".quarantined";

@@ -7,23 +7,29 @@
 //!  └────────────────────┴────────┴─────────┴───────┴────────┴─────────┴───────┴─ ─ ─
 //!  header fields, with their sizes in bytes:
 //!    magic (8), version (4), group (4), cluster id (16), header length (4), chunk length (4),
-//!    length of the state machine's data (8), CRC-32C over the lengths and checksums of all chunks (4),
-//!    length of the metadata (4), metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
+//!    length of the data (8), CRC-32C over the lengths and checksums of all chunks (4),
+//!    length of the metadata (4), length of the list of attachments (8), their chunks (8), their bytes (8),
+//!    metadata (a SnapshotMeta), zero padding, CRC-32C of the header (4)
 //! ```
 //!
 //! The chunks are also the unit of transfer between nodes, and both sender and receiver verify
 //! them. Each checksum is seeded with the cluster id, the snapshot's last entry and the chunk
 //! number, so a misplaced chunk or one from another snapshot fails it.
 
+use std::io;
+use std::path::PathBuf;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::{LevelTooNew, SnapshotId, SnapshotMeta};
+use quorate_raft::types::on_disk::{FileInfo, Files};
 use quorate_raft::types::{ClusterId, EntryId, GroupId};
 
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::version;
 use crate::log::read::read_chunk;
+use crate::snapshot::attachment::{self, Attachments, MAX_LIST_BYTES, Stored, read_verified};
 
 /// The settings that all snapshots of a node share.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -70,8 +76,12 @@ pub(crate) struct Header {
     pub(crate) meta: SnapshotMeta,
     pub(crate) header_len: u32,
     pub(crate) chunk_bytes: u32,
+    /// The length of the data: the list of attachments, and then the state.
     pub(crate) content_bytes: u64,
     pub(crate) check: u32,
+    pub(crate) list_bytes: u64,
+    pub(crate) attached_chunks: u64,
+    pub(crate) attached_bytes: u64,
 }
 
 /// An open snapshot with a valid header. It stays readable when the file is removed.
@@ -82,6 +92,9 @@ pub struct SnapshotFile<D: Disk> {
     name: String,
     header: Header,
     cluster: ClusterId,
+    attachments: Attachments,
+    /// Whether the attachments are in this file, as in a backup.
+    is_backup: bool,
 }
 
 impl<D: Disk + Clone> SnapshotFile<D> {
@@ -151,14 +164,14 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         }
         let options = SnapshotOptions { cluster, group: GroupId(0), chunk_bytes: 1, max_level };
         let header = Header::read(disk, &file, name, &options)?;
-        let whole = header.file_bytes();
+        let whole = header.name().bytes;
         if len != whole {
             let reason = format!(
                 "the file has {len} bytes, but the complete backup has {whole}; copy it again"
             );
             return Err(LogError::corrupt(name, len.min(whole), reason));
         }
-        Ok(SnapshotFile { disk: disk.clone(), file, name: name.to_owned(), header, cluster })
+        SnapshotFile::new(disk, file, name.to_owned(), header, cluster, true)
     }
 
     pub(crate) fn open_as(
@@ -179,7 +192,19 @@ impl<D: Disk + Clone> SnapshotFile<D> {
             );
             return Err(LogError::corrupt(&name, len, reason));
         }
-        Ok(SnapshotFile { disk: disk.clone(), file, name, header, cluster: options.cluster })
+        SnapshotFile::new(disk, file, name, header, options.cluster, false)
+    }
+
+    fn new(
+        disk: &D,
+        file: D::File,
+        name: String,
+        header: Header,
+        cluster: ClusterId,
+        is_backup: bool,
+    ) -> Result<SnapshotFile<D>, LogError> {
+        let attachments = header.read_attachments(disk, &file, &name, cluster)?;
+        Ok(SnapshotFile { disk: disk.clone(), file, name, header, cluster, attachments, is_backup })
     }
 
     /// The metadata: what the snapshot covers.
@@ -197,8 +222,8 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         self.header.name()
     }
 
-    /// The number of chunks in which the snapshot is stored and sent. The header counts as one
-    /// chunk.
+    /// The number of chunks in the snapshot file, without those of attachments. The header counts as
+    /// one chunk.
     pub fn chunks(&self) -> u64 {
         1 + self.header.chunks()
     }
@@ -210,27 +235,55 @@ impl<D: Disk + Clone> SnapshotFile<D> {
     /// [`LogError::Corrupt`] if the disk no longer holds the bytes that were written;
     /// [`LogError::Io`].
     pub fn chunk(&self, number: u64) -> Result<Option<Bytes>, LogError> {
-        let Some((offset, len)) = self.header.chunk_range(number) else { return Ok(None) };
-        let bytes = read_chunk(&self.disk, &self.file, offset, len)
-            .map_err(|error| LogError::io("cannot read", &self.name, error))?;
-        if number > 0 && self.header.check_chunk(self.cluster, number, &bytes).is_none() {
-            let reason = format!("checksum mismatch in snapshot chunk {number}");
-            return Err(LogError::corrupt(&self.name, offset, reason));
-        }
-        Ok(Some(bytes))
+        let read = |range| {
+            self.header.read_chunk(&self.disk, &self.file, &self.name, self.cluster, number, range)
+        };
+        self.header.chunk_range(number).map(read).transpose()
     }
 
-    /// Reads the whole snapshot and checks it.
+    /// Reads the whole snapshot with its attachments, and checks it.
     ///
     /// # Errors
     /// [`LogError::Corrupt`], [`LogError::Io`].
     pub fn check(&self) -> Result<(), LogError> {
+        self.check_up_to(u64::MAX)
+    }
+
+    /// As [`check`](Self::check), but of the attachments above `max_bytes` it reads only the end.
+    pub(crate) fn check_up_to(&self, max_bytes: u64) -> Result<(), LogError> {
         let (mut number, mut check) = (1, 0);
         while let Some(chunk) = self.chunk(number)? {
             check = extend_checksum(check, &chunk);
             number += 1;
         }
-        self.verify_checksum(check)
+        self.verify_checksum(check)?;
+        for (file, info) in self.list().iter().enumerate() {
+            let checked = if info.bytes <= max_bytes {
+                read_verified(self, file, |_, _| Ok(()))
+            } else {
+                self.read(file, info.bytes - 1, &mut [0])
+            };
+            checked.map_err(|error| self.attachment_error(info, error))?;
+        }
+        Ok(())
+    }
+
+    fn attachment_error(&self, file: &FileInfo, error: io::Error) -> LogError {
+        use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+        if !self.is_backup && [InvalidData, NotFound, UnexpectedEof].contains(&error.kind()) {
+            let reason = "a file of the snapshot is missing or damaged";
+            return LogError::corrupt(&attachment::file_name(&self.name, file), 0, reason);
+        }
+        error.downcast().unwrap_or_else(|error| LogError::io("cannot read", &self.name, error))
+    }
+
+    /// Reads the whole state into memory.
+    pub(crate) fn read_state(&self) -> Result<Bytes, LogError> {
+        let mut state = Vec::new();
+        io::Read::read_to_end(&mut self.reader(), &mut state).map_err(|error| {
+            error.downcast().unwrap_or_else(|error| LogError::io("cannot read", &self.name, error))
+        })?;
+        Ok(state.into())
     }
 
     /// Compares `check` with the checksum in the header of the snapshot file. The caller computes
@@ -242,42 +295,83 @@ impl<D: Disk + Clone> SnapshotFile<D> {
         Err(LogError::corrupt(&self.name, 0, "snapshot chunks do not match the header"))
     }
 
-    /// Returns a reader for the state machine's data in this snapshot. The reader verifies the
-    /// checksum of each chunk of the file before it returns bytes from that chunk.
-    pub fn into_reader(self) -> SnapshotReader<D> {
-        SnapshotReader { file: self, next: 1, rest: Bytes::new(), check: 0 }
+    /// Returns a reader for the state in this snapshot. It verifies the checksum of each chunk
+    /// before it returns bytes from that chunk.
+    pub fn reader(&self) -> SnapshotReader<'_, D> {
+        let skip = self.header.list_bytes;
+        SnapshotReader { file: self, next: 1, rest: Bytes::new(), skip, check: 0 }
     }
+}
+
+/// The attachments. Only the snapshot of a state machine on disk has any.
+impl<D: Disk + Clone> Files for SnapshotFile<D> {
+    fn list(&self) -> &[FileInfo] {
+        &self.attachments.files
+    }
+
+    fn read(&self, file: usize, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+        let SnapshotFile { disk, name, header, attachments, .. } = self;
+        if !self.is_backup {
+            return Stored { disk, snapshot: name, files: self.list() }.read(file, offset, buffer);
+        }
+        while !buffer.is_empty() {
+            let number = attachments.chunk_at(file, offset);
+            let piece = attachments.piece(number).filter(|piece| piece.file == file);
+            let piece = piece.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let range = (piece.backup_offset, CHUNK_HEADER_BYTES + piece.len);
+            let chunk = header.read_chunk(disk, &self.file, name, self.cluster, number, range);
+            let chunk = chunk.map_err(into_io_error)?;
+            let skip = usize::try_from(offset - piece.offset).map_err(io::Error::other)?;
+            let rest = chunk.get(CHUNK_HEADER_BYTES + skip..).filter(|rest| !rest.is_empty());
+            let len = io::Write::write(&mut buffer, rest.ok_or(io::ErrorKind::UnexpectedEof)?)?;
+            offset += len as u64;
+        }
+        Ok(())
+    }
+
+    fn path(&self, file: usize) -> Option<PathBuf> {
+        let name = attachment::file_name(&self.name, &self.list()[file]);
+        self.disk.real_path(&name).filter(|_| !self.is_backup)
+    }
+}
+
+/// Damage gets the kind `InvalidData`, and keeps its [`LogError`] inside.
+fn into_io_error(error: LogError) -> io::Error {
+    if let LogError::Io { source, .. } = error {
+        return source;
+    }
+    io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
 /// Reads the state of a snapshot from beginning to end. An error of kind `InvalidData` means damage
 /// and holds the [`LogError`].
-pub struct SnapshotReader<D: Disk> {
-    file: SnapshotFile<D>,
+pub struct SnapshotReader<'a, D: Disk> {
+    file: &'a SnapshotFile<D>,
     next: u64,
     rest: Bytes,
+    /// What is left of the list of attachments, which precedes the state.
+    skip: u64,
     check: u32,
 }
 
-impl<D: Disk> std::fmt::Debug for SnapshotReader<D> {
+impl<D: Disk> std::fmt::Debug for SnapshotReader<'_, D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SnapshotReader").field("file", &self.file.name).finish_non_exhaustive()
     }
 }
 
-impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        if self.rest.is_empty() {
-            let damaged =
-                |error: LogError| std::io::Error::new(std::io::ErrorKind::InvalidData, error);
-            let chunk = self.file.chunk(self.next).map_err(|error| {
-                if let LogError::Io { source, .. } = error { source } else { damaged(error) }
-            })?;
-            let Some(chunk) = chunk else {
-                return self.file.verify_checksum(self.check).map(|()| 0).map_err(damaged);
+impl<D: Disk + Clone> io::Read for SnapshotReader<'_, D> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            let Some(chunk) = self.file.chunk(self.next).map_err(into_io_error)? else {
+                return self.file.verify_checksum(self.check).map(|()| 0).map_err(into_io_error);
             };
             self.check = extend_checksum(self.check, &chunk);
             self.rest = chunk.slice(CHUNK_HEADER_BYTES..);
             self.next += 1;
+            let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(self.rest.len());
+            self.rest.advance(skipped);
+            self.skip -= skipped as u64;
         }
         let len = buffer.len().min(self.rest.len());
         buffer[..len].copy_from_slice(&self.rest[..len]);
@@ -287,6 +381,24 @@ impl<D: Disk + Clone> std::io::Read for SnapshotReader<D> {
 }
 
 impl Header {
+    /// The header of a snapshot without data.
+    pub(crate) fn new(meta: SnapshotMeta, options: &SnapshotOptions) -> Header {
+        assert!(
+            (1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes),
+            "a chunk fits into one frame"
+        );
+        Header {
+            header_len: header_len(&meta),
+            meta,
+            chunk_bytes: u32::try_from(options.chunk_bytes).expect("the limit fits in 32 bits"),
+            content_bytes: 0,
+            check: 0,
+            list_bytes: 0,
+            attached_chunks: 0,
+            attached_bytes: 0,
+        }
+    }
+
     /// The number of chunks into which the snapshot's state is split. The header is not counted.
     pub(crate) fn chunks(&self) -> u64 {
         self.content_bytes.div_ceil(u64::from(self.chunk_bytes))
@@ -297,7 +409,9 @@ impl Header {
     }
 
     pub(crate) fn name(&self) -> SnapshotId {
-        SnapshotId { last: self.meta.last, bytes: self.file_bytes(), checksum: self.check }
+        let attached = self.attached_bytes + self.attached_chunks * CHUNK_HEADER_BYTES as u64;
+        let bytes = self.file_bytes() + attached;
+        SnapshotId { last: self.meta.last, bytes, checksum: self.check }
     }
 
     /// The file offset and the length of chunk `number` of the snapshot. The length includes the
@@ -318,23 +432,58 @@ impl Header {
         Some((offset, CHUNK_HEADER_BYTES + len))
     }
 
-    /// Checks one chunk of the snapshot and returns its payload; `None` if the length or the
-    /// checksum of the chunk is wrong.
-    pub(crate) fn check_chunk(
+    /// Whether `chunk` is the chunk `number` of this snapshot, whose length is `len`.
+    pub(crate) fn is_chunk(
         &self,
         cluster: ClusterId,
         number: u64,
-        chunk: &Bytes,
-    ) -> Option<Bytes> {
-        let (_, len) = self.chunk_range(number)?;
-        if chunk.len() != len || number == 0 {
-            return None;
-        }
-        let mut header = &chunk[..CHUNK_HEADER_BYTES];
-        let content = chunk.slice(CHUNK_HEADER_BYTES..);
+        len: usize,
+        chunk: &[u8],
+    ) -> bool {
+        let Some((mut header, content)) = chunk.split_at_checked(CHUNK_HEADER_BYTES) else {
+            return false;
+        };
         let stored = (header.get_u32_le() as usize, header.get_u32_le());
-        (stored == (content.len(), chunk_checksum(cluster, self.meta.last, number, &content)))
-            .then_some(content)
+        chunk.len() == len
+            && stored == (content.len(), chunk_checksum(cluster, self.meta.last, number, content))
+    }
+
+    /// Reads and checks the chunk `number`, which has this offset and length in `file`.
+    fn read_chunk<D: Disk>(
+        &self,
+        disk: &D,
+        file: &D::File,
+        name: &str,
+        cluster: ClusterId,
+        number: u64,
+        (offset, len): (u64, usize),
+    ) -> Result<Bytes, LogError> {
+        let bytes = read_chunk(disk, file, offset, len)
+            .map_err(|error| LogError::io("cannot read", name, error))?;
+        if number > 0 && !self.is_chunk(cluster, number, len, &bytes) {
+            let reason = format!("checksum mismatch in snapshot chunk {number}");
+            return Err(LogError::corrupt(name, offset, reason));
+        }
+        Ok(bytes)
+    }
+
+    /// Reads the list of attachments from the first chunks of `file`.
+    pub(crate) fn read_attachments<D: Disk>(
+        &self,
+        disk: &D,
+        file: &D::File,
+        name: &str,
+        cluster: ClusterId,
+    ) -> Result<Attachments, LogError> {
+        let mut list = Vec::new();
+        for number in 1..=self.list_bytes.div_ceil(self.chunk_bytes.into()) {
+            let range = self.chunk_range(number).expect("the list is part of the data");
+            let chunk = self.read_chunk(disk, file, name, cluster, number, range)?;
+            list.extend_from_slice(&chunk[CHUNK_HEADER_BYTES..]);
+        }
+        list.truncate(usize::try_from(self.list_bytes).unwrap_or(usize::MAX));
+        let invalid = || LogError::corrupt(name, 0, "the list of the snapshot's files is invalid");
+        Attachments::decode(&list, self).ok_or_else(invalid)
     }
 
     pub(crate) fn encode(&self, options: &SnapshotOptions) -> Bytes {
@@ -349,6 +498,9 @@ impl Header {
         out.put_u32_le(self.check);
         let meta_len = u32::try_from(self.meta.encoded_len()).expect("a membership is bounded");
         out.put_u32_le(meta_len);
+        out.put_u64_le(self.list_bytes);
+        out.put_u64_le(self.attached_chunks);
+        out.put_u64_le(self.attached_bytes);
         self.meta.encode(&mut out);
         assert!(out.len() + 4 <= self.header_len as usize, "the metadata fits in the header");
         out.put_bytes(0, self.header_len as usize - 4 - out.len());
@@ -388,11 +540,16 @@ impl Header {
         let (header_len, chunk_bytes) = (fields.get_u32_le(), fields.get_u32_le());
         let (content_bytes, check) = (fields.get_u64_le(), fields.get_u32_le());
         let meta_len = fields.get_u32_le() as usize;
+        let (list_bytes, attached_chunks, attached_bytes) =
+            (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
         let is_valid = group == options.group
             && bytes.len() <= MAX_HEADER_BYTES
             && header_len as usize == bytes.len()
             && (1..=MAX_CHUNK_BYTES).contains(&(chunk_bytes as usize))
             && content_bytes <= MAX_CONTENT_BYTES
+            && list_bytes <= content_bytes.min(MAX_LIST_BYTES)
+            && attached_chunks <= attached_bytes
+            && attached_bytes <= MAX_CONTENT_BYTES
             && meta_len <= fields.len();
         if !is_valid {
             return Err(damage("snapshot header is inconsistent or belongs to another group"));
@@ -400,7 +557,16 @@ impl Header {
         let meta = SnapshotMeta::decode(&mut fields.split_to(meta_len))
             .map_err(|error| damage(&format!("invalid snapshot metadata: {error}")))?;
         LevelTooNew::check(meta.level, options.max_level).map_err(LogError::LevelTooNew)?;
-        Ok(Header { meta, header_len, chunk_bytes, content_bytes, check })
+        Ok(Header {
+            meta,
+            header_len,
+            chunk_bytes,
+            content_bytes,
+            check,
+            list_bytes,
+            attached_chunks,
+            attached_bytes,
+        })
     }
 
     fn read<D: Disk>(
@@ -427,19 +593,21 @@ impl Header {
 }
 
 /// The length of the header for this metadata.
-pub(crate) fn header_len(meta: &SnapshotMeta) -> u32 {
+fn header_len(meta: &SnapshotMeta) -> u32 {
     let len = (HEADER_FIXED_BYTES + meta.encoded_len() + 4).next_multiple_of(512);
     assert!(len <= MAX_HEADER_BYTES, "a membership is bounded");
     u32::try_from(len).expect("the limit fits in 32 bits")
 }
 
+/// Fills in the length and the checksum at the start of `chunk`.
+pub(crate) fn seal_chunk(cluster: ClusterId, last: EntryId, number: u64, chunk: &mut [u8]) {
+    let (mut header, content) = chunk.split_at_mut(CHUNK_HEADER_BYTES);
+    header.put_u32_le(u32::try_from(content.len()).expect("a chunk is at most a few MiB"));
+    header.put_u32_le(chunk_checksum(cluster, last, number, content));
+}
+
 /// Computes the checksum of one chunk of a snapshot.
-pub(crate) fn chunk_checksum(
-    cluster: ClusterId,
-    last: EntryId,
-    number: u64,
-    content: &[u8],
-) -> u32 {
+fn chunk_checksum(cluster: ClusterId, last: EntryId, number: u64, content: &[u8]) -> u32 {
     let words = [last.term.0, last.index.0, number].map(u64::to_le_bytes);
     let seed = crc32c::crc32c_append(crc32c::crc32c(&cluster.0), words.as_flattened());
     crc32c::crc32c_append(seed, content)
@@ -467,21 +635,6 @@ pub(crate) fn list_full<D: Disk>(disk: &D) -> Result<Vec<(EntryId, Origin)>, Log
     let mut found = list(disk)?;
     found.retain(|(_, origin)| *origin != Origin::Checkpoint);
     Ok(found)
-}
-
-/// Removes the full snapshot that this node took at `last`, if it exists. Only for a node that
-/// takes checkpoints, because its log does not depend on such a snapshot.
-///
-/// # Errors
-/// [`LogError::Io`].
-pub fn remove_export<D: Disk>(disk: &D, last: EntryId) -> Result<(), LogError> {
-    let name = file_name(last, Origin::Taken);
-    match disk.remove(&name) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(LogError::io("cannot remove", &name, error))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
 }
 
 /// The name of a snapshot's file.
@@ -512,8 +665,8 @@ pub(crate) const CHUNK_HEADER_BYTES: usize = 8;
 pub(crate) const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The maximum size of the state in a snapshot, in bytes. The limit prevents an overflow when file
 /// offsets are computed.
-const MAX_CONTENT_BYTES: u64 = 1 << 60;
-const HEADER_FIXED_BYTES: usize = 56;
+const MAX_CONTENT_BYTES: u64 = 1 << 56;
+const HEADER_FIXED_BYTES: usize = 80;
 /// The offset of the cluster id in the header.
 const CLUSTER_AT: usize = 16;
 const ENDS_EARLY: &str = "file ends within its header";

@@ -3,15 +3,16 @@
 
 use std::io;
 
-use bytes::BufMut;
 use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
+use quorate_raft::types::on_disk::Files;
 
 use crate::disk::Disk;
 use crate::error::LogError;
 use crate::format::segment::TMP_SUFFIX;
+use crate::snapshot::attachment::{self, Attachments};
 use crate::snapshot::file::{
-    CHUNK_HEADER_BYTES, Header, MAX_CHUNK_BYTES, Origin, SNAPSHOT_DIR, SnapshotOptions,
-    chunk_checksum, extend_checksum, file_name, header_len,
+    CHUNK_HEADER_BYTES, Header, Origin, SNAPSHOT_DIR, SnapshotOptions, extend_checksum, file_name,
+    seal_chunk,
 };
 
 /// A snapshot being written. Stream the state into it through [`io::Write`], which buffers at most
@@ -67,10 +68,6 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         origin: Origin,
     ) -> Result<SnapshotWriter<D>, LogError> {
         assert!(
-            (1..=MAX_CHUNK_BYTES).contains(&options.chunk_bytes),
-            "a chunk fits into one frame"
-        );
-        assert!(
             meta.membership_index <= meta.last.index,
             "a snapshot covers the membership that it carries"
         );
@@ -78,16 +75,18 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
         let failed = |error| failed(&tmp_name, error);
         remove_unfinished(&disk, origin).map_err(failed)?;
         let file = disk.create(&tmp_name).map_err(failed)?;
-        let header = Header {
-            header_len: header_len(&meta),
-            meta,
-            chunk_bytes: u32::try_from(options.chunk_bytes).expect("the limit fits in 32 bits"),
-            content_bytes: 0,
-            check: 0,
-        };
+        let header = Header::new(meta, &options);
         let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + options.chunk_bytes);
         chunk.resize(CHUNK_HEADER_BYTES, 0);
         Ok(SnapshotWriter { disk, file, options, header, chunk, chunks: 0, origin, tmp_name })
+    }
+
+    /// Copies `files` to the attachments of the snapshot file `owner`, which is the name that this
+    /// snapshot will have in the end. Call it before writing the state.
+    pub(crate) fn attach(&mut self, files: &dyn Files, owner: &str) -> io::Result<()> {
+        let list = Attachments::encode(files.list(), &mut self.header);
+        io::Write::write_all(self, &list)?;
+        attachment::copy(files, &self.disk, owner)
     }
 
     /// Makes the snapshot durable under its final name.
@@ -138,13 +137,8 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
 
     fn put_chunk(&mut self) -> io::Result<()> {
         let number = self.chunks + 1;
-        let content = &self.chunk[CHUNK_HEADER_BYTES..];
-        let len = u32::try_from(content.len()).expect("a chunk is at most a few MiB");
-        let check = chunk_checksum(self.options.cluster, self.header.meta.last, number, content);
-        let mut header = &mut self.chunk[..CHUNK_HEADER_BYTES];
-        header.put_u32_le(len);
-        header.put_u32_le(check);
-        self.header.content_bytes += u64::from(len);
+        seal_chunk(self.options.cluster, self.header.meta.last, number, &mut self.chunk);
+        self.header.content_bytes += (self.chunk.len() - CHUNK_HEADER_BYTES) as u64;
         let (offset, _) = self
             .header
             .chunk_range(number)

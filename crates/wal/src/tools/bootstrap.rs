@@ -17,6 +17,7 @@ use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::stored::Stored;
+use quorate_raft::types::on_disk::Files;
 use quorate_raft::types::{EntryId, GroupId, WriteNumber};
 
 use crate::disk::Disk;
@@ -25,7 +26,8 @@ use crate::log::{Log, WriteRequest};
 use crate::meta::data_dir::DataDir;
 use crate::meta::identity::{self, Owner};
 use crate::recovery::open::LogOptions;
-use crate::snapshot::file::{Origin, SnapshotFile, SnapshotOptions};
+use crate::snapshot::file::{Origin, SnapshotFile, SnapshotOptions, file_name};
+use crate::snapshot::incoming::INCOMING_FILE;
 use crate::snapshot::writer::SnapshotWriter;
 use crate::snapshot::{self, incoming};
 
@@ -42,6 +44,8 @@ pub struct BootstrapPlan {
     /// The membership entry that lists the members of the new cluster. It is appended after all
     /// copied entries.
     pub entry: Entry,
+    /// Entries in the term of `entry` that directly follow it.
+    pub first_entries: Vec<Entry>,
     /// The length of a segment, in bytes.
     pub segment_bytes: u64,
     /// The length of a chunk of the snapshot, in bytes.
@@ -90,7 +94,9 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
                 continue;
             }
             let file = SnapshotFile::open_as(source.disk(), &options, last, origin);
-            let copied = file.and_then(|file| new.copy(&file.meta().clone(), file, origin));
+            let owner = file_name(last, origin);
+            let copied = file
+                .and_then(|file| new.copy(file.meta(), &mut file.reader(), &file, origin, &owner));
             match copied {
                 Err(LogError::Corrupt { .. }) if !is_selected => {}
                 copied => drop(copied?),
@@ -100,22 +106,34 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
         let file = SnapshotFile::open(source.disk(), &options, meta.last)?;
         let file =
             file.expect("the log was opened with this snapshot, and the directory is locked");
-        new.install(file, meta)?;
+        new.install(meta, &mut file.reader(), &file)?;
     }
     while new.log.last() < source.last() {
         let from = new.log.last().index.next();
         let read_plan = source.plan(from, source.last().index, MAX_COPY_BYTES);
         let read_plan = read_plan.expect("the source contains every entry after its snapshot");
-        let mut entries = read_plan.read(source.disk())?;
-        for entry in &mut entries {
-            if let Payload::Membership(members) = &mut entry.payload {
-                *members = Arc::clone(new.members());
-            }
-        }
-        new.write(WriteRequest { entries: &entries, ..EMPTY })?;
+        new.append(read_plan.read(source.disk())?)?;
     }
     assert!(new.log.last() == source.last(), "all entries were copied");
     new.finish()
+}
+
+/// What a new cluster is restored from: a snapshot, and any entries that followed it.
+pub struct BackupContents<'a> {
+    /// What the snapshot covers.
+    pub meta: SnapshotMeta,
+    /// The state in the snapshot.
+    pub state: &'a mut dyn io::Read,
+    /// The attachments of the snapshot.
+    pub files: &'a dyn Files,
+    /// The committed entries after the snapshot, in batches of a few MiB.
+    pub log: &'a mut dyn Iterator<Item = io::Result<Vec<Entry>>>,
+}
+
+impl std::fmt::Debug for BackupContents<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BackupContents").field("meta", &self.meta).finish_non_exhaustive()
+    }
 }
 
 /// Creates a log from the state in `backup`, in an empty directory, and appends the entry with the
@@ -130,16 +148,23 @@ pub fn bootstrap_from_log<S: Disk + Clone, T: Disk + Clone>(
 /// # Panics
 /// If the target is not empty, or if the entry is not a membership in a later term directly after
 /// the last entry of the backup.
-pub fn bootstrap_from_backup<S: Disk + Clone, T: Disk + Clone>(
-    backup: SnapshotFile<S>,
+pub fn bootstrap_from_backup<T: Disk + Clone>(
+    backup: BackupContents<'_>,
     target: &T,
     plan: &BootstrapPlan,
 ) -> Result<(), LogError> {
+    let BackupContents { mut meta, state, files, log } = backup;
     let mut new = NewLog::create(target, plan)?;
-    let mut meta = backup.meta().clone();
     meta.timestamp_ms = meta.timestamp_ms.min(plan.entry.timestamp_ms);
-    new.install(backup, &meta)?;
+    new.install(&meta, state, files)?;
+    for entries in log {
+        new.append(entries.map_err(copy_error)?)?;
+    }
     new.finish()
+}
+
+fn copy_error(error: io::Error) -> LogError {
+    error.downcast().unwrap_or_else(|error| LogError::io_or_full("cannot copy", "the data", error))
 }
 
 impl BootstrapPlan {
@@ -187,36 +212,46 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         self.log.write(&[WriteRequest { number: self.number, ..content }])
     }
 
+    /// Appends entries of the old cluster.
+    fn append(&mut self, mut entries: Vec<Entry>) -> Result<(), LogError> {
+        for entry in &mut entries {
+            if let Payload::Membership(members) = &mut entry.payload {
+                *members = Arc::clone(self.members());
+            }
+        }
+        self.write(WriteRequest { entries: &entries, ..EMPTY })
+    }
+
     /// Copies a snapshot and installs it like one from a peer.
-    fn install<S: Disk + Clone>(
+    fn install(
         &mut self,
-        file: SnapshotFile<S>,
         meta: &SnapshotMeta,
+        state: &mut dyn io::Read,
+        files: &dyn Files,
     ) -> Result<(), LogError> {
-        let meta = &self.copy(meta, file, Origin::Taken)?;
+        let meta = &self.copy(meta, state, files, Origin::Taken, INCOMING_FILE)?;
         incoming::stage_as_incoming(self.target, meta)?;
         let hard_state = Some(self.plan.hard_state);
         self.write(WriteRequest { hard_state, install: Some(meta), ..EMPTY })
     }
 
-    /// Copies a snapshot or a checkpoint, and returns the metadata of the copy.
-    fn copy<S: Disk + Clone>(
+    /// Copies a snapshot or a checkpoint, and returns the metadata of the copy. The attachments are
+    /// named after the file `owner`.
+    fn copy(
         &self,
         meta: &SnapshotMeta,
-        file: SnapshotFile<S>,
+        state: &mut dyn io::Read,
+        files: &dyn Files,
         origin: Origin,
+        owner: &str,
     ) -> Result<SnapshotMeta, LogError> {
         // The term in the copied snapshot must not exceed the term in which the new cluster begins.
         let term = meta.term.min(self.plan.hard_state.term);
         let meta = SnapshotMeta { term, membership: Arc::clone(self.members()), ..meta.clone() };
         let (target, options) = (self.target.clone(), self.plan.snapshot_options());
         let mut writer = SnapshotWriter::begin_as(target, options, meta.clone(), origin)?;
-        let copied = io::copy(&mut file.into_reader(), &mut writer);
-        copied.map_err(|error| {
-            let damage = error.downcast::<LogError>();
-            damage
-                .unwrap_or_else(|error| LogError::io_or_full("cannot copy", "the snapshot", error))
-        })?;
+        writer.attach(files, owner).map_err(copy_error)?;
+        io::copy(state, &mut writer).map_err(copy_error)?;
         writer.finish()?;
         Ok(meta)
     }
@@ -224,13 +259,16 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
     /// Appends the entry with the new members. Writes `NODE` last, so that no node starts on an
     /// incomplete directory.
     fn finish(mut self) -> Result<(), LogError> {
-        let BootstrapPlan { owner, incarnation, hard_state, entry, .. } = self.plan;
+        let BootstrapPlan { owner, incarnation, hard_state, entry, first_entries, .. } = self.plan;
         let last = self.log.last();
         assert!(entry.id.index == last.index.next(), "the plan's entry must follow the last entry");
         assert!(entry.id.term > last.term, "the plan's entry must have a new term");
         assert!(entry.id.term == hard_state.term, "the term of the node is that of its last entry");
         let entries = std::slice::from_ref(entry);
         self.write(WriteRequest { hard_state: Some(*hard_state), entries, ..EMPTY })?;
+        for entries in first_entries.chunks(MAX_BATCH_ENTRIES) {
+            self.write(WriteRequest { entries, ..EMPTY })?;
+        }
         self.log.sync()?;
         let founders = [(owner.node, bootstrap::fingerprint(*incarnation))].into();
         let record = ClusterRecord { id: owner.cluster, founders };
@@ -248,3 +286,5 @@ const EMPTY: WriteRequest<'static> = WriteRequest {
 };
 /// The size of the buffer while the log is copied, in bytes.
 const MAX_COPY_BYTES: usize = 4 << 20;
+/// The most of the plan's own entries in one write.
+const MAX_BATCH_ENTRIES: usize = 1_024;

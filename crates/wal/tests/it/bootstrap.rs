@@ -61,6 +61,7 @@ pub(crate) fn plan_after(last: EntryId) -> BootstrapPlan {
     let id = EntryId { term: Term(9), index: last.index.next() };
     let members = Membership { max_used_id: 3, ..Membership::from_voters([FOUNDER.node]) };
     BootstrapPlan {
+        first_entries: Vec::new(),
         owner: FOUNDER,
         incarnation: 99,
         hard_state: vote(9, 2),
@@ -145,7 +146,7 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
             let file = SnapshotFile::newest(&new, &options).unwrap().unwrap();
             assert_eq!((file.meta().term, &file.meta().membership), (Term(9), members));
             let (last, mut content) = (file.meta().last, Vec::new());
-            std::io::Read::read_to_end(&mut file.into_reader(), &mut content).unwrap();
+            std::io::Read::read_to_end(&mut file.reader(), &mut content).unwrap();
             assert_eq!((last, content), (EntryId::new(2, 30), state(EntryId::new(2, 30), 3000)));
             assert_eq!(log.base(), last, "the log begins after the snapshot");
         }

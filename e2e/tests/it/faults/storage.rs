@@ -10,6 +10,10 @@ use std::time::{Duration, Instant};
 use quorate_e2e::fault::disk::TestDisk;
 use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT, http};
 
+use crate::disks::support::{
+    DOCUMENTS, Standalone, body_of, create_documents, define_documents, feed, files_below,
+    files_with, offline, run, send, status, text, wait_for_backup, wait_until,
+};
 use crate::faults::single_node::{CLIENTS, FEW_WRITES, SOME_WRITES, start_load, verify};
 use crate::workload::load::Load;
 use crate::workload::random::{Random, env_number};
@@ -18,6 +22,7 @@ const SETTINGS: &str = r#"
 [storage]
 cache_size = "16KiB"
 max_unsaved_bytes = "16KiB"
+scrub_rate = "1"
 [limits]
 max_command_bytes = "16KiB"
 segment_bytes = "96KiB"
@@ -43,10 +48,6 @@ fn has_unfinished_file(directory: &Path) -> bool {
     })
 }
 
-fn wait_until(what: &str, condition: impl FnMut() -> bool) {
-    quorate_e2e::wait_until(what, condition).unwrap();
-}
-
 /// Polls often, for conditions that hold only for milliseconds.
 fn spin_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
@@ -60,17 +61,25 @@ fn spin_until(what: &str, mut condition: impl FnMut() -> bool) {
 enum Moment {
     Checkpoint,
     Compaction,
-    Install,
+    Transfer,
+    Upload,
 }
 
 impl Moment {
-    /// Tells from the files in `state` whether a checkpoint or a compaction is writing. A checkpoint
-    /// always opens a blob file, and a compaction starts when there are six new tables.
-    fn is_writing(self, state: &Path) -> bool {
-        let (tables, blobs) = (state.join("tables"), state.join("blobs"));
-        has_unfinished_file(&tables)
-            && has_unfinished_file(&blobs) == (self == Moment::Checkpoint)
-            && (self == Moment::Checkpoint || files(&tables).len() > 6)
+    /// Tells from the files whether a node is in the middle of this work.
+    fn is_running(self, cluster: &Cluster, node: usize, archive: &Path) -> bool {
+        let data = cluster.data_dir(node);
+        let has_name = |directory: &Path, part: &str| {
+            files_below(directory).iter().any(|path| path.to_string_lossy().contains(part))
+        };
+        match self {
+            Moment::Checkpoint | Moment::Compaction => {
+                has_unfinished_file(&data.join("state/tables"))
+            }
+            Moment::Transfer => has_name(&data.join("snapshot"), "incoming"),
+            // The name of an object that is being written.
+            Moment::Upload => has_name(archive, "#"),
+        }
     }
 }
 
@@ -80,54 +89,73 @@ fn count_in_log(cluster: &Cluster, node: usize, text: &str) -> usize {
 
 /// Kills `victim` at `moment` or up to `delay` later, and restarts it. Returns whether the kill is
 /// known to have interrupted that work.
-fn kill_at(cluster: &mut Cluster, victim: usize, moment: Moment, delay: Duration) -> bool {
-    const RESUMED: &str = "restoring the state from a snapshot";
-    let state = cluster.data_dir(victim).join("state");
-    if moment == Moment::Install {
-        cluster.kill(victim).unwrap();
-        let others = [(victim + 1) % 3, (victim + 2) % 3];
-        let metric = |node, name| cluster.metric(node, name).unwrap();
-        let last = others.map(|node| metric(node, "quorate_last_index")).into_iter().max();
-        // The others keep their logs for minutes after an interrupted transfer. A node that has
-        // lost its store needs a snapshot too, and the test does not have to wait for that.
-        let (killed_at, mut is_behind) = (Instant::now(), false);
-        while !is_behind && killed_at.elapsed() < Duration::from_secs(1) {
-            std::thread::sleep(Duration::from_millis(50));
-            is_behind =
-                others.iter().all(|&node| Some(metric(node, "quorate_log_base_index")) > last);
+fn kill_at(
+    cluster: &mut Cluster,
+    victim: usize,
+    moment: Moment,
+    delay: Duration,
+    archive: &Path,
+) -> bool {
+    let victim = if moment == Moment::Upload { cluster.leader().unwrap() } else { victim };
+    let compacted = |cluster: &Cluster| {
+        let status = status(cluster)?;
+        let member = status.members.iter().find(|it| it.id.get() == victim as u64 + 1)?;
+        Some((status.storage?.compaction_index, member.storage.as_ref()?.compacted_index))
+    };
+    match moment {
+        Moment::Transfer => {
+            cluster.kill(victim).unwrap();
+            // A node that has lost its store needs a snapshot at once.
+            fs::remove_dir_all(cluster.data_dir(victim).join("state")).unwrap();
+            cluster.start_node(victim).unwrap();
         }
-        if !is_behind {
-            fs::remove_dir_all(&state).unwrap();
+        Moment::Compaction => {
+            let before = compacted(cluster).unwrap_or_default().0;
+            wait_until("it is requested", || {
+                send(cluster.api(victim), "POST", "/v1/storage/compact", "").0 == 200
+            });
+            spin_until("the files are rewritten", || {
+                compacted(cluster).is_some_and(|it| it.0 > before)
+            });
         }
-        let old_tables = files(&state.join("tables"));
-        cluster.start_node(victim).unwrap();
-        // An install clears the store, and then writes it in one commit.
-        spin_until("the store is replaced", || {
-            let tables = files(&state.join("tables"));
-            !tables.is_empty() && !tables.iter().any(|table| old_tables.contains(table))
-        });
-    } else {
-        spin_until("the store is written", || moment.is_writing(&state));
+        Moment::Checkpoint | Moment::Upload => {}
     }
+    // The work can be over between two looks. The kill then counts as a miss.
+    let deadline = Instant::now() + Duration::from_secs(10);
+    spin_until("it runs", || {
+        moment.is_running(cluster, victim, archive) || Instant::now() > deadline
+    });
     std::thread::sleep(delay);
     cluster.kill(victim).unwrap();
-    let (was_writing, resumed) =
-        (moment.is_writing(&state), count_in_log(cluster, victim, RESUMED));
+    let was_running = moment.is_running(cluster, victim, archive);
+    for path in files_below(archive).iter().filter(|path| path.to_string_lossy().contains('#')) {
+        // Otherwise the next round would take it for a running upload.
+        if moment == Moment::Upload {
+            let _ = fs::remove_file(path);
+        }
+    }
     cluster.start_node(victim).unwrap();
     cluster.wait_ready(victim).unwrap();
-    match moment {
-        Moment::Checkpoint | Moment::Compaction => was_writing,
-        Moment::Install => count_in_log(cluster, victim, RESUMED) > resumed,
-    }
+    was_running
 }
 
 /// Set `E2E_KILL_ROUNDS` for a longer run.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run under load"]
-async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_installs() {
-    const MOMENTS: [Moment; 3] = [Moment::Checkpoint, Moment::Compaction, Moment::Install];
-    let rounds = env_number("E2E_KILL_ROUNDS").unwrap_or(3);
-    let env = vec![("QUORATE_STORAGE__MAX_UNSAVED_BYTES".to_owned(), "4KiB".to_owned())];
+async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_transfers_and_uploads() {
+    const MOMENTS: [Moment; 4] =
+        [Moment::Checkpoint, Moment::Compaction, Moment::Transfer, Moment::Upload];
+    let rounds = env_number("E2E_KILL_ROUNDS").unwrap_or(4);
+    let archive = tempfile::tempdir().unwrap();
+    let url = archive.path().to_str().unwrap();
+    let env = [
+        ("QUORATE_STORAGE__MAX_UNSAVED_BYTES", "4KiB"),
+        ("QUORATE_BACKUP__URL", url),
+        ("QUORATE_BACKUP__INTERVAL", "100ms"),
+        ("QUORATE_BACKUP__BASE_INTERVAL", "1s"),
+        ("QUORATE_BACKUP__RETENTION", "10s"),
+    ];
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let options = ClusterOptions { settings: SETTINGS, env, ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with(options).unwrap();
     let load = Load::start(&cluster, CLIENTS);
@@ -136,7 +164,7 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_instal
         // After the planned rounds, it continues until each kind of work has been interrupted.
         let missing = MOMENTS.into_iter().find(|moment| !hits.contains_key(moment));
         let planned = (round < rounds).then(|| MOMENTS[random.below(MOMENTS.len())]);
-        let Some(moment) = missing.filter(|_| round < 3).or(planned).or(missing) else {
+        let Some(moment) = missing.filter(|_| round < 4).or(planned).or(missing) else {
             println!("{round} kills; known to have interrupted: {hits:?}");
             break;
         };
@@ -146,87 +174,56 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_and_instal
         let delay = Duration::from_micros(if is_late { random.below(20_000) as u64 } else { 0 });
         let victim = random.below(3);
         println!("round {round}: node {}, {moment:?}, {delay:?} later", victim + 1);
-        if kill_at(&mut cluster, victim, moment, delay) {
+        if kill_at(&mut cluster, victim, moment, delay, archive.path()) {
             *hits.entry(moment).or_default() += 1;
         }
         load.progress(FEW_WRITES).await;
     }
     verify(&cluster, load).await;
+    run(&cluster.endpoints(), &["storage", "verify"]);
+    wait_for_backup(&cluster);
+    let events = feed(&cluster.endpoints()).await;
     for node in 0..3 {
-        assert_eq!(
-            count_in_log(&cluster, node, AWAITS_REPLACEMENT),
-            0,
-            "{}",
-            cluster.log_text(node).unwrap()
-        );
+        cluster.kill(node).unwrap();
+        let log = cluster.log_text(node).unwrap();
+        assert!(!log.contains(AWAITS_REPLACEMENT), "{log}");
     }
-}
-
-const DOCUMENT: &str = r#"
-format = 1
-machine = "doc"
-version = 1
-initial = "Open"
-[context]
-body = { type = "json" }
-[states.Open]
-on.touch = "Open"
-"#;
-const DOCUMENTS: &str = "/v1/machines/doc/instances";
-
-fn send(cluster: &Cluster, node: usize, method: &str, path: &str, body: &str) -> (u16, String) {
-    let media_type = if method == "PUT" { "application/toml" } else { "application/json" };
-    let headers = [("Content-Type", media_type)];
-    let response = http::request(cluster.api(node), method, path, &headers, body).unwrap();
-    (http::status(&response).unwrap_or_default(), response)
+    let verified = offline(&[], &["backup", "verify", url]);
+    assert!(verified.status.success(), "{}", text(&verified));
+    assert!(feed(&Standalone::restore(&[], url, &[]).api).await == events);
 }
 
 fn get(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
-    send(cluster, node, "GET", path, "")
-}
-
-/// Text that cannot be compressed, so that it can be found in the files of the store.
-fn body_of(id: usize) -> String {
-    let mut random = Random::new(id as u64 + 1);
-    (0..6_000).map(|_| char::from(b'#' + u8::try_from(random.below(56)).unwrap())).collect()
+    send(cluster.api(node), "GET", path, "")
 }
 
 /// Creates documents until no node can rebuild its state from its own log.
 fn fill(cluster: &Cluster) {
-    let (status, response) = send(cluster, 0, "PUT", "/v1/machines/doc", DOCUMENT);
-    assert!(status < 300, "{response}");
+    define_documents(cluster.api(0));
     let has_compacted = |node| cluster.metric(node, "quorate_log_base_index").unwrap() > 30;
-    for id in 0.. {
-        let body = serde_json::json!({ "id": id.to_string(), "context": { "body": body_of(id) } });
-        let (status, response) = send(cluster, 0, "POST", DOCUMENTS, &body.to_string());
-        assert_eq!(status, 201, "{response}");
-        if id % 10 == 0 && (0..cluster.size()).all(has_compacted) {
+    for first in (0..).step_by(10) {
+        create_documents(cluster.api(0), first..first + 10);
+        if (0..cluster.size()).all(has_compacted) {
             break;
         }
     }
+    // After this, no compaction replaces a file while a test damages it.
+    run(&cluster.endpoints(), &["storage", "compact"]);
 }
 
 /// Flips one bit in the record of a document, or in the event of its creation. Returns the name of
 /// the file.
 fn flip_bit(cluster: &Cluster, node: usize, id: usize, is_event: bool) -> String {
-    // The first byte of a blob's key tells the large context of an event from an instance.
-    const HEADER_BYTES: usize = 38;
-    let kind = if is_event { 20 } else { 3 };
     let text = body_of(id);
-    for path in files(&cluster.data_dir(node).join("state/blobs")) {
-        // A compaction may just have removed it.
-        let Ok(bytes) = fs::read(&path) else { continue };
-        let mut blob = 0;
-        for at in 0..bytes.len() {
-            if bytes[at..].starts_with(b"BLOB") {
-                blob = at;
-            }
-            let is_text = text.as_bytes().chunks(16).take(8).any(|it| bytes[at..].starts_with(it));
-            if is_text && bytes[blob + HEADER_BYTES] == kind {
-                let file = File::options().write(true).open(&path).unwrap();
-                file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
-                return format!("blobs/{}", path.file_name().unwrap().display());
-            }
+    for path in files_with(&cluster.data_dir(node).join("state/tables"), &text) {
+        let bytes = fs::read(&path).unwrap();
+        let find = |text: &[u8]| bytes.windows(text.len()).position(|window| window == text);
+        // The large contexts of events have files of their own, without ids.
+        if find(b"document-").is_none() == is_event {
+            let at = text.as_bytes().chunks(16).find_map(find).unwrap();
+            let file = File::options().write(true).open(&path).unwrap();
+            file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+            return format!("tables/{}", path.file_name().unwrap().display());
         }
     }
     panic!("node {} has not saved document {id}", node + 1);
@@ -243,61 +240,47 @@ fn expect(cluster: &Cluster, node: usize, path: &str, expected: u16) -> String {
     response
 }
 
-/// One read used to stop node 1, whose request for a snapshot then stopped the two others.
+/// Every record still has two good copies. A read, the scrub and `storage verify` each find one bit.
 #[test]
-fn a_flipped_bit_in_an_old_event_on_each_node_stops_nobody() {
+fn a_cluster_with_a_flipped_bit_on_each_node_repairs_itself() {
     let mut cluster = start(3);
     fill(&cluster);
     let ids = [1, 9, 17];
-    let history = |node: usize| format!("{DOCUMENTS}/{}/history", ids[node]);
+    let history = |node: usize| format!("{DOCUMENTS}/document-{}/history", ids[node]);
+    (0..3).for_each(|node| cluster.stop(node).unwrap());
     let names: Vec<String> = (0..3).map(|node| flip_bit(&cluster, node, ids[node], true)).collect();
+    let verify_directory = |cluster: &Cluster| {
+        offline(&[], &["storage", "verify", cluster.data_dir(0).to_str().unwrap()])
+    };
+    let output = verify_directory(&cluster);
+    assert!(!output.status.success() && text(&output).contains(&names[0]), "{}", text(&output));
+    (0..3).for_each(|node| cluster.start_node(node).unwrap());
+    (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
+    let wait_for_repair = |cluster: &Cluster, node: usize| {
+        cluster.wait_log(node, &format!("{} is damaged", names[node])).unwrap();
+        cluster.wait_log(node, "repaired the store").unwrap();
+        expect(cluster, node, &history(node), 200);
+    };
 
-    for (node, name) in names.iter().enumerate() {
-        for path in [&history(node), "/v1/backup"] {
-            let response = expect(&cluster, node, path, 503);
-            assert!(response.contains("not_ready") && response.contains("storage"), "{response}");
-        }
-        expect(&cluster, (node + 1) % 3, &history(node), 200);
-        cluster.wait_log(node, &format!("{name} is damaged")).unwrap();
-        wait_until("it is reported", || {
-            cluster.metric(node, "quorate_store_damaged").unwrap() == 1
-        });
-    }
-    // The doctor leaves out a node that is slow to respond.
-    wait_until("the doctor finds the damage", || {
-        let doctor = cluster.cli(&["doctor"]).unwrap();
-        String::from_utf8_lossy(&doctor.stdout).contains("the store of node 2 is damaged")
-    });
-    for id in ids {
-        let output = cluster.cli(&["history", &format!("doc/{id}")]).unwrap();
-        assert!(output.status.success(), "the client tries another node: {output:?}");
-    }
+    let response = expect(&cluster, 0, &history(0), 503);
+    assert!(response.contains("not_ready") && response.contains("storage"), "{response}");
+    wait_for_repair(&cluster, 0);
 
-    // A restart costs no node its store, and a node without one harms nobody by asking for it.
-    cluster.kill(0).unwrap();
-    cluster.start_node(0).unwrap();
-    cluster.wait_ready(0).unwrap();
-    wait_until("it is remembered", || cluster.metric(0, "quorate_store_damaged").unwrap() == 1);
-    cluster.kill(2).unwrap();
-    let failed =
-        |cluster: &Cluster, node| cluster.metric(node, "quorate_snapshots_failed_total").unwrap();
-    let before = [failed(&cluster, 0), failed(&cluster, 1)];
-    let marker = cluster.data_dir(2).join("STATE_DAMAGED");
-    fs::write(&marker, "").unwrap();
-    cluster.start_node(2).unwrap();
-    wait_until("both have tried", || (0..2).all(|node| failed(&cluster, node) > before[node]));
-    for node in 0..2 {
-        cluster.wait_ready(node).unwrap();
-        let output = cluster.cli(&["propose", &format!("doc/{node}"), "touch"]).unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
+    let scrubbing = SETTINGS.replace(r#"scrub_rate = "1""#, r#"scrub_rate = "64MiB""#);
+    cluster.reconfigure(1, scrubbing.leak()).unwrap();
+    wait_for_repair(&cluster, 1);
 
-    // No replacement has arrived, so node 3 can go back to its store.
-    cluster.kill(2).unwrap();
-    fs::remove_file(marker).unwrap();
-    cluster.start_node(2).unwrap();
-    cluster.wait_ready(2).unwrap();
-    expect(&cluster, 2, &history(0), 200);
+    let output = cluster.cli(&["storage", "verify"]).unwrap();
+    assert!(!output.status.success() && text(&output).contains(&names[2]), "{}", text(&output));
+    wait_for_repair(&cluster, 2);
+
+    run(&cluster.endpoints(), &["storage", "verify"]);
+    for node in 0..3 {
+        wait_until("all is well", || cluster.metric(node, "quorate_store_damaged").unwrap() == 0);
+        assert_eq!(count_in_log(&cluster, node, "fetching a snapshot"), 0);
+    }
+    cluster.stop(0).unwrap();
+    assert!(verify_directory(&cluster).status.success());
 }
 
 #[test]
@@ -306,7 +289,7 @@ fn damage_in_apply_stops_one_node_and_a_peer_replaces_its_store() {
     fill(&cluster);
     let victim = (cluster.leader().unwrap() + 1) % 3;
     flip_bit(&cluster, victim, 1, false);
-    let output = cluster.cli(&["propose", "doc/1", "touch"]).unwrap();
+    let output = cluster.cli(&["propose", "doc/document-1", "touch"]).unwrap();
     assert!(output.status.success(), "{output:?}");
     let (status, log) = cluster.wait_exit(victim).unwrap();
     assert!(!status.success() && log.contains("is damaged"), "{status}: {log}");
@@ -316,13 +299,13 @@ fn damage_in_apply_stops_one_node_and_a_peer_replaces_its_store() {
         cluster.start_node(victim).unwrap();
         cluster.wait_ready(victim).unwrap();
         assert_eq!(count_in_log(&cluster, victim, AWAITS_REPLACEMENT), round);
-        let history = expect(&cluster, victim, &format!("{DOCUMENTS}/1/history"), 200);
+        let history = expect(&cluster, victim, &format!("{DOCUMENTS}/document-1/history"), 200);
         assert!(history.contains(r#""touch""#), "{history}");
         let directory = cluster.data_dir(victim);
         wait_until("the marker is removed", || !directory.join("STATE_DAMAGED").exists());
         wait_until("all is well", || cluster.metric(victim, "quorate_store_damaged").unwrap() == 0);
         cluster.kill(victim).unwrap();
-        fs::remove_file(directory.join("state/current")).unwrap();
+        fs::remove_file(directory.join("state/manifest")).unwrap();
     }
 }
 
@@ -332,28 +315,22 @@ fn a_single_node_loses_nothing_to_a_stray_file_or_a_missing_one() {
     fill(&cluster);
     cluster.kill(0).unwrap();
     let state = cluster.data_dir(0).join("state");
-    fs::write(state.join("blobs/0.bak"), "").unwrap();
-    cluster.start_node(0).unwrap();
-    let (status, log) = cluster.wait_exit(0).unwrap();
-    assert!(!status.success() && log.contains("blobs/0.bak does not belong"), "{status}: {log}");
-    fs::remove_file(state.join("blobs/0.bak")).unwrap();
-
     let aside = cluster.data_dir(0).join("aside");
     fs::rename(state.join("tables"), &aside).unwrap();
     cluster.start_node(0).unwrap();
     wait_until("it listens", || http::is_ok(cluster.api(0), "/livez"));
     assert!(!http::is_ok(cluster.api(0), "/readyz"));
-    let (status, response) = get(&cluster, 0, &format!("{DOCUMENTS}/1?consistency=stale"));
+    let (status, response) = get(&cluster, 0, &format!("{DOCUMENTS}/document-1?consistency=stale"));
     assert!(status == 503 && response.contains("has lost its state"), "{response}");
     cluster.kill(0).unwrap();
     fs::rename(aside, state.join("tables")).unwrap();
 
-    for directory in ["", "wal", "snapshot", "state"] {
+    for directory in ["", "wal", "snapshot", "state", "state/tables"] {
         fs::write(cluster.data_dir(0).join(directory).join("0.bak"), "").unwrap();
     }
     cluster.start_node(0).unwrap();
     cluster.wait_ready(0).unwrap();
-    expect(&cluster, 0, &format!("{DOCUMENTS}/1/history"), 200);
+    expect(&cluster, 0, &format!("{DOCUMENTS}/document-1/history"), 200);
 }
 
 /// Only the store is on the small disk, so the log is never the first to run out of space.

@@ -217,9 +217,12 @@ class AsyncOperations:
         *,
         force: str | None = None,
         etag: str | None = None,
+        purge: bool = False,
         key: str | None = None,
     ) -> types.DeletionDeletedDeleted:
         """Deletes an instance and its history.
+
+        With `purge`, an operator also erases its events and data, even if it was deleted earlier.
 
         Raises:
             ConflictError: Its state is not final, and `force` does not give an operator's reason.
@@ -227,7 +230,7 @@ class AsyncOperations:
         """
         route, forced = _machine(machine, "instances", id), None if force is None else True
         result = await self._write(
-            "DELETE", route, None, key, force=forced, reason=force, etag=etag
+            "DELETE", route, None, key, force=forced, reason=force, etag=etag, purge=purge or None
         )
         return cast(types.DeletionDeletedDeleted, result)
 
@@ -779,6 +782,14 @@ class AsyncOperations:
     async def set_storage(self, change: types.StorageChange) -> types.StorageUsage:
         """Changes the storage settings that `change` names."""
         return cast(types.StorageUsage, await self._write("PUT", path("storage"), change))
+
+    async def verify_storage(self) -> types.MaintenanceStarted:
+        """Makes every node read and repair its files. `get_cluster` shows the results."""
+        return cast(types.MaintenanceStarted, await self._admin("POST", path("storage", "verify")))
+
+    async def compact_storage(self) -> types.MaintenanceStarted:
+        """Makes every node remove deleted data from its files. `get_cluster` shows the progress."""
+        return cast(types.MaintenanceStarted, await self._admin("POST", path("storage", "compact")))
 
     async def time_zones(self) -> types.TimeZoneRules:
         """Returns the version of the cluster's time zone rules, and the newest that a node has."""

@@ -218,16 +218,21 @@ class Operations:
         *,
         force: str | None = None,
         etag: str | None = None,
+        purge: bool = False,
         key: str | None = None,
     ) -> types.DeletionDeletedDeleted:
         """Deletes an instance and its history.
+
+        With `purge`, an operator also erases its events and data, even if it was deleted earlier.
 
         Raises:
             ConflictError: Its state is not final, and `force` does not give an operator's reason.
                 Or it has changed since it had `etag`.
         """
         route, forced = _machine(machine, "instances", id), None if force is None else True
-        result = self._write("DELETE", route, None, key, force=forced, reason=force, etag=etag)
+        result = self._write(
+            "DELETE", route, None, key, force=forced, reason=force, etag=etag, purge=purge or None
+        )
         return cast(types.DeletionDeletedDeleted, result)
 
     def get(
@@ -770,6 +775,14 @@ class Operations:
     def set_storage(self, change: types.StorageChange) -> types.StorageUsage:
         """Changes the storage settings that `change` names."""
         return cast(types.StorageUsage, self._write("PUT", path("storage"), change))
+
+    def verify_storage(self) -> types.MaintenanceStarted:
+        """Makes every node read and repair its files. `get_cluster` shows the results."""
+        return cast(types.MaintenanceStarted, self._admin("POST", path("storage", "verify")))
+
+    def compact_storage(self) -> types.MaintenanceStarted:
+        """Makes every node remove deleted data from its files. `get_cluster` shows the progress."""
+        return cast(types.MaintenanceStarted, self._admin("POST", path("storage", "compact")))
 
     def time_zones(self) -> types.TimeZoneRules:
         """Returns the version of the cluster's time zone rules, and the newest that a node has."""

@@ -48,6 +48,10 @@ pub(crate) enum BulkCommand {
         /// Why --force is needed; written to the node's log
         #[arg(long, value_name = "TEXT", requires = "force")]
         reason: Option<String>,
+        /// Also erase their events from the feed, and their data from the disks at the next
+        /// compaction. No restore undoes it, so try --dry-run first (operators only)
+        #[arg(long)]
+        purge: bool,
     },
 }
 
@@ -100,8 +104,8 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
             let data = data.as_deref().map(|text| json_object("--data", text)).transpose()?;
             (args, Bulk { event, to, data, force: reason, ..Bulk::default() })
         }
-        BulkCommand::Delete { args, reason, .. } => {
-            (args, Bulk { delete: true, force: reason, ..Bulk::default() })
+        BulkCommand::Delete { args, reason, purge, .. } => {
+            (args, Bulk { delete: true, purge, force: reason, ..Bulk::default() })
         }
     };
     let BulkArgs { machine, state, condition, older_than, all, dry_run, cursor, .. } = args;

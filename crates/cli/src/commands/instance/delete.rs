@@ -10,6 +10,7 @@ use crate::commands::instance::write::{
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::entry;
+use crate::output::stderr::note;
 use crate::target;
 
 #[derive(clap::Args, Debug)]
@@ -23,21 +24,26 @@ pub(crate) struct DeleteArgs {
     /// Why --force is needed; written to the node's log
     #[arg(long, value_name = "TEXT", requires = "force")]
     reason: Option<String>,
+    /// Also erase its events from the feed, and its data from the disks at the next compaction.
+    /// Works for an instance that was deleted earlier, too. No restore undoes it (operators only)
+    #[arg(long)]
+    purge: bool,
     #[command(flatten)]
     write: WriteArgs,
 }
 
 pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit, CliError> {
-    let DeleteArgs { target, force, reason, write } = args;
+    let DeleteArgs { target, force, reason, purge, write } = args;
     let (machine, id) = target::split(&target)?;
     let key = write.choose_key();
     let Some(id) = id else {
-        if force {
+        if force || purge {
+            let flag = if force { "--force" } else { "--purge" };
             let hint = format!(
-                "use {machine}/ID, or omit --force to delete a machine that has no instances"
+                "use {machine}/ID, or omit {flag} to delete a machine that has no instances"
             );
             return Err(CliError::usage(format!(
-                "--force only applies to instances, but `{target}` is a machine"
+                "{flag} only applies to instances, but `{target}` is a machine"
             ))
             .hint(hint));
         }
@@ -50,10 +56,18 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
     if let Some(reason) = reason {
         request = request.force(reason);
     }
+    if purge {
+        request = request.purge();
+    }
     let deletion = decision(request.await).map_err(|failure| with_key(failure, &key))?;
     let deletion = deletion.map_or_else(Deletion::Rejected, Deletion::Deleted);
     if !context.output.is_table() {
         context.output.value(&deletion).map_err(CliError::after_applied)?;
+    }
+    if matches!(&deletion, Deletion::Deleted(deleted) if deleted.revision == 0) {
+        note(&format!(
+            "{target} does not exist; any events of an earlier instance with this id were purged"
+        ));
     }
     match &deletion {
         Deletion::Deleted(deleted) if context.output.is_table() => {

@@ -123,9 +123,12 @@ pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
         HistoryKind::Migrated { to } => {
             ["migrated".to_owned(), String::new(), String::new(), to.clone()]
         }
-        HistoryKind::Deleted { from } => {
-            ["deleted".to_owned(), String::new(), from.clone(), String::new()]
-        }
+        HistoryKind::Deleted { from, purged } => [
+            if *purged { "purged" } else { "deleted" }.to_owned(),
+            String::new(),
+            from.clone(),
+            String::new(),
+        ],
         HistoryKind::Other => ["other".to_owned(), String::new(), String::new(), String::new()],
         HistoryKind::Defined => ["defined".to_owned(), String::new(), String::new(), String::new()],
         HistoryKind::Rejected { event, to, state, code } => [

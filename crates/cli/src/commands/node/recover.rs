@@ -12,6 +12,7 @@ use quorate::ClusterId;
 use quorate::recovery::{DataLoss, NodeData, Recovered, Survey, Survivor};
 use quorate_api::diagnosis::MIN_LOG_TIME_OFFSET_MS;
 use quorate_api::status_codes::Exit;
+use quorate_server::verify_store;
 use serde::Serialize;
 
 use crate::error::CliError;
@@ -78,7 +79,11 @@ struct RecoveredJson {
 }
 
 pub(crate) fn run(output: &mut Output, args: &RecoverArgs) -> Result<Exit, CliError> {
-    let survey = Survey::open(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL);
+    let survey = Survey::open_verified(&args.dirs, quorate_machine::MAX_FEATURE_LEVEL, |state| {
+        // A store that is missing shows in the table anyway.
+        let verified = verify_store(state).map(drop);
+        verified.inspect_err(|error| warn(&format!("{}: {error}", state.display())))
+    });
     let Some(into) = &args.into else { return print_survey(output, &survey, &args.dirs) };
     let named = args.abandon.as_deref().unwrap_or_default();
     let abandon = named.parse::<ClusterId>().map_err(|_| {

@@ -4,7 +4,7 @@ use quorate_api::feed::{EventFilter, LogPosition, Position};
 
 use super::View;
 use crate::error::{QueryError, reading};
-use crate::events::{FeedEvent, FeedPage};
+use crate::events::{FeedEvent, FeedPage, Purge, is_purged_after};
 
 impl View {
     /// The position of the newest event. `None` until the first command is applied.
@@ -91,6 +91,29 @@ impl View {
         let position =
             reading(|| self.db.feed().position_at(time_ms, filter).ok_or(QueryError::Gone))?;
         Ok(self.feed_end().map(|_| self.position(position)))
+    }
+
+    /// Whether an event that was read earlier has been purged since, within the last week.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn is_purged(&self, event: &FeedEvent) -> Result<bool, QueryError> {
+        let FeedEvent { machine, id, position, .. } = event;
+        reading(|| Ok(is_purged_after(&self.db.storage, machine, id, position.log)))
+    }
+
+    /// The number of purges so far.
+    pub fn purge_count(&self) -> u64 {
+        self.db.events.purges.count
+    }
+
+    /// Returns at most `limit` purges, from the one with the number `from`. Each is listed for a
+    /// week.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn purges(&self, from: u64, limit: usize) -> Result<Vec<Purge>, QueryError> {
+        reading(|| Ok(self.db.events.purges_from(&self.db.storage, from).take(limit).collect()))
     }
 
     /// Returns the number of events in the feed after `after`. If the filter names a machine, only

@@ -172,7 +172,7 @@ impl View {
     }
 
     /// Returns the storage settings, and how much is stored.
-    pub fn storage(&self) -> StorageUsage {
+    pub fn storage_usage(&self) -> StorageUsage {
         self.db.storage_usage()
     }
 

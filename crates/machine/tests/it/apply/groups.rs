@@ -67,10 +67,10 @@ impl Node {
     /// Like `apply`. Returns how many commands fitted, and by how many bytes memory has grown.
     fn measure(&mut self, commands: &[Command]) -> (usize, u64) {
         let before = self.0.state().unsaved_bytes();
-        let feed_before = self.0.state().storage().feed_bytes;
+        let feed_before = self.0.state().storage_usage().feed_bytes;
         let fitted = self.apply(commands).len();
         // Small events are in the open block, which is not among the unsaved changes yet.
-        let event_bytes = self.0.state().storage().feed_bytes - feed_before;
+        let event_bytes = self.0.state().storage_usage().feed_bytes - feed_before;
         (fitted, event_bytes.max(self.0.state().unsaved_bytes() - before))
     }
 }

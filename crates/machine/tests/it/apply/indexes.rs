@@ -76,9 +76,9 @@ fn a_build_proceeds_in_steps_and_counts_towards_the_quota() {
     jobs.add("j", 500, |_| json!({}));
     jobs.define(&[BY_TOPIC]);
     assert!(jobs.driver.registry.is_building_indexes("m"));
-    let before = jobs.driver.registry.storage().used_bytes;
+    let before = jobs.driver.registry.storage_usage().used_bytes;
     assert_eq!(jobs.driver.fire_timeouts(), 9);
-    assert!(jobs.driver.registry.storage().used_bytes > before + 450 * 20);
+    assert!(jobs.driver.registry.storage_usage().used_bytes > before + 450 * 20);
     jobs.define(&[BY_TOPIC]);
     assert!(!jobs.driver.registry.is_building_indexes("m"), "the indexes have not changed");
 }

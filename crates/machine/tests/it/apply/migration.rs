@@ -126,7 +126,10 @@ fn a_machine_is_deleted_when_its_last_instance_is_gone() {
         (drop("order"), drop("order").as_str()),
         ("dropped".to_owned(), "machine_not_found: machine \"order\" not found")
     );
-    assert_eq!(driver.registry.storage().used_bytes, Registry::new().storage().used_bytes);
+    assert_eq!(
+        driver.registry.storage_usage().used_bytes,
+        Registry::new().storage_usage().used_bytes
+    );
     assert_eq!(driver.define(ORDER), "order 1: new");
 }
 

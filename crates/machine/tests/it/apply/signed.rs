@@ -277,7 +277,7 @@ fn the_signed_text_counts_towards_the_memory_limit() {
     let bytes_with = |key: &str| {
         let mut driver = cluster();
         apply(&mut driver, &sign(&SignedText { key: key.to_owned(), ..start() }, 1));
-        driver.registry.storage().used_bytes
+        driver.registry.storage_usage().used_bytes
     };
     assert_eq!(bytes_with("k1234567890") - bytes_with("k"), 10);
 }

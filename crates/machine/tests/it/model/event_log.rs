@@ -243,7 +243,7 @@ proptest! {
         steps in prop::collection::vec((0..19u8, 0..2usize, 0..3u8, 0..12u8), 50..200),
     ) {
         let mut pair = Pair::new(feed_max_bytes, feed_max_age_ms);
-        let empty = pair.disk.storage().used_bytes;
+        let empty = pair.disk.storage_usage().used_bytes;
         MACHINES.into_iter().for_each(|machine| pair.run(define(machine, 1)));
         for (kind, machine, id, fault) in steps {
             let machine = MACHINES[machine];
@@ -269,7 +269,7 @@ proptest! {
             pair.run(command(13, machine, 0));
         }
         (0..102).for_each(|_| pair.run(command(13, "a", 0)));
-        prop_assert_eq!(pair.disk.storage().used_bytes, empty);
+        prop_assert_eq!(pair.disk.storage_usage().used_bytes, empty);
         prop_assert_eq!(pair.disk.event_log_bytes(), 0);
     }
 }

@@ -304,8 +304,8 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
         world.checkpoint();
         assert_eq!(world.store.range(&[7], &[8]).count(), 0);
         assert_eq!(
-            world.driver.registry.storage().used_bytes,
-            Registry::new().storage().used_bytes
+            world.driver.registry.storage_usage().used_bytes,
+            Registry::new().storage_usage().used_bytes
         );
         assert!(world.driver.registry.wake_at_ms().is_none());
     }

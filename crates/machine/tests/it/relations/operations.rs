@@ -68,7 +68,7 @@ fn forcing_cancels_starts_and_ends_children_like_a_transition() {
 #[test]
 fn deleting_everything_cancels_the_children_and_frees_all_space() {
     let mut machines = Machines::new(&[("child", CHILD), ("parent", &parent(""))]);
-    let used = |machines: &Machines| machines.driver.registry.storage().used_bytes;
+    let used = |machines: &Machines| machines.driver.registry.storage_usage().used_bytes;
     machines.create("parent/warm-up", json!({ "n": 0 }));
     machines.delete("parent/warm-up");
     let before = used(&machines);

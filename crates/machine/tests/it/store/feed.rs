@@ -20,7 +20,7 @@ fn text(event: &FeedEvent) -> String {
         HistoryKind::TimedOut { from, to, .. } => format!("{from} -> {to}"),
         HistoryKind::Forced { from, to } => format!("{from} => {to}"),
         HistoryKind::Migrated { to } => format!("migrated {to}"),
-        HistoryKind::Deleted { from } => format!("deleted {from}"),
+        HistoryKind::Deleted { from, .. } => format!("deleted {from}"),
         HistoryKind::Defined => "defined".to_owned(),
         HistoryKind::Other => unreachable!("only clients see unknown kinds"),
         HistoryKind::Rejected { .. } => panic!("the feed has no rejections"),
@@ -136,7 +136,7 @@ fn the_traffic_of_one_machine_does_not_evict_the_events_of_another() {
     for id in 0..200 {
         driver.line(&format!("create lifecycle/{id}"));
     }
-    assert!(driver.registry.storage().feed_bytes <= 2_000);
+    assert!(driver.registry.storage_usage().feed_bytes <= 2_000);
     let paid = EventFilter { state: Some("Paid".into()), ..EventFilter::default() };
     let registry = &driver.registry;
     assert_eq!(read(registry, first, &of_machine("order")).len(), 2);
@@ -196,7 +196,7 @@ fn deleted_machines_do_not_pile_up_in_the_feed() {
         assert!(driver.define(&source).ends_with("new"));
         driver.apply(&Command::Drop { machine });
     }
-    assert!(driver.registry.storage().feed_bytes < 1_000);
+    assert!(driver.registry.storage_usage().feed_bytes < 1_000);
     assert_eq!(driver.registry.feed_start(&of_machine("lifecycle")).unwrap().log.index, 1);
 }
 

@@ -39,11 +39,11 @@ fn a_small_change_to_a_large_context_adds_little_to_the_log() {
     let mut driver = Driver::new(Limits::default());
     driver.define(DOCUMENT);
     create(&mut driver);
-    let before = driver.registry.storage().feed_bytes;
+    let before = driver.registry.storage_usage().feed_bytes;
     for _ in 0..3_000 {
         driver.line("propose doc/1 count");
     }
-    let average = (driver.registry.storage().feed_bytes - before) / 3_000;
+    let average = (driver.registry.storage_usage().feed_bytes - before) / 3_000;
     println!("{average} bytes for each transition");
     assert!(average < 160, "{average} bytes for each transition");
 }

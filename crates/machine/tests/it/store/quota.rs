@@ -26,7 +26,7 @@ fn fill(driver: &mut Driver) -> usize {
 fn the_quota_stops_new_work_until_instances_are_deleted() {
     let mut driver = driver();
     driver.set_quota(20_000);
-    let (empty, created) = (driver.registry.storage().used_bytes, fill(&mut driver));
+    let (empty, created) = (driver.registry.storage_usage().used_bytes, fill(&mut driver));
     assert!((50..100).contains(&created), "{created}");
     let rejected = create(&mut driver, "more", CUSTOMER);
     assert!(
@@ -39,7 +39,10 @@ fn the_quota_stops_new_work_until_instances_are_deleted() {
         assert!(driver.line(&format!("propose order/{id} cancel")).starts_with("New -cancel->"));
         delete(&mut driver, &id.to_string(), false);
     }
-    assert_eq!((driver.registry.instances(), driver.registry.storage().used_bytes), (0, empty));
+    assert_eq!(
+        (driver.registry.instances(), driver.registry.storage_usage().used_bytes),
+        (0, empty)
+    );
     assert!(create(&mut driver, "more", CUSTOMER).starts_with("created"));
 }
 
@@ -49,9 +52,9 @@ fn above_the_quota_instances_can_finish_in_several_steps() {
     driver.set_quota(20_000);
     fill(&mut driver);
     driver.set_quota(1);
-    let used = driver.registry.storage().used_bytes;
+    let used = driver.registry.storage_usage().used_bytes;
     assert!(driver.line("propose order/0 ship").starts_with("no_transition"));
-    assert_eq!(driver.registry.storage().used_bytes, used, "rejections are not recorded");
+    assert_eq!(driver.registry.storage_usage().used_bytes, used, "rejections are not recorded");
     assert!(driver.line(r#"propose order/0 pay data={"amount":9}"#).starts_with("New -pay->"));
     assert!(driver.line("propose order/0 pack").starts_with("Paid -pack->"));
     assert!(driver.line("propose order/0 ship").starts_with("Packing -ship->"));

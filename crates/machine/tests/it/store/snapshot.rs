@@ -65,7 +65,7 @@ pub(crate) fn contents(registry: &Registry) -> Vec<(Slice, Slice)> {
 /// Dumps all machines, definitions, counts, instances and histories as text, so that tests can
 /// compare two registries.
 fn everything(registry: &Registry) -> String {
-    let mut summary = format!("{:?}\n{:?}\n", registry.machines(), registry.storage());
+    let mut summary = format!("{:?}\n{:?}\n", registry.machines(), registry.storage_usage());
     for machine in registry.machines() {
         summary += &format!("{:?}\n", registry.count(&machine.machine));
         summary += &format!("{:?}\n", registry.statistics(&machine.machine, 0));
@@ -145,7 +145,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "31b7f0f135ea118f0e26c49e5e7b5836e2f0210b1b30de507d0a1749984befd4",
+        "07c109db3df659a83333a16b5f78dce383ffd10ba8f64dc3c1406546e9c1022a",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

@@ -202,7 +202,7 @@ fn attempts_and_renewals_leave_the_instance_alone_and_copy_no_payload() {
     // The driver takes a checkpoint after every third entry.
     jobs.update(json!({}));
     let before = jobs.get("a");
-    let storage = jobs.driver.registry.storage();
+    let storage = jobs.driver.registry.storage_usage();
     for _ in 0..4 {
         let lease = jobs.start();
         for step in 0..50 {
@@ -214,8 +214,8 @@ fn attempts_and_renewals_leave_the_instance_alone_and_copy_no_payload() {
     }
     assert_eq!(jobs.get("a").etag, before.etag);
     assert_eq!(jobs.get("a").since_ms, before.since_ms);
-    assert_eq!(jobs.driver.registry.storage().feed_bytes, storage.feed_bytes);
-    assert!(jobs.driver.registry.storage().used_bytes < storage.used_bytes + 1_000);
+    assert_eq!(jobs.driver.registry.storage_usage().feed_bytes, storage.feed_bytes);
+    assert!(jobs.driver.registry.storage_usage().used_bytes < storage.used_bytes + 1_000);
     assert_eq!(jobs.queue().wait.total_ms, 0);
     assert_eq!(jobs.queue().run.total_ms, 200_000);
 }

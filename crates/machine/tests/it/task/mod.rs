@@ -5,6 +5,7 @@ mod attempts;
 mod cancellation;
 mod flow_control;
 mod operations;
+mod purges;
 mod random;
 
 use quorate_api::history::HistoryRecord;

@@ -178,7 +178,7 @@ fn a_backlog_that_has_filled_the_quota_can_be_worked_off() {
     let is_created = |id: &u64| jobs.create(&id.to_string(), &context).starts_with("created");
     let backlog = (0..).take_while(is_created).last().unwrap() + 1;
     jobs.drain(10);
-    assert!(jobs.driver.registry.storage().used_bytes > 120_000);
+    assert!(jobs.driver.registry.storage_usage().used_bytes > 120_000);
     assert_eq!(jobs.driver.registry.count("m").unwrap().states["Done"], backlog);
 }
 
@@ -194,7 +194,7 @@ fn a_loop_of_tasks_slows_down_beyond_the_quota() {
     jobs.add("a");
     while let [task] = &jobs.poll(1)[..] {
         jobs.complete(task.lease);
-        assert!(jobs.driver.registry.storage().used_bytes < 25_000);
+        assert!(jobs.driver.registry.storage_usage().used_bytes < 25_000);
     }
     for report in [success(json!({})), permanent("broken")] {
         jobs.wait(59_999);
@@ -253,7 +253,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "6e005b5a4ecc2105d9f7e6c7a0531cd98ac7c122721f7ffd1450648268e02bb1",
+        "4f1ea0c38bd747e5457976f56c5b4f440922ed2c3d5da086b7f79beb5a39e7eb",
         "the format has changed; see \"How to change a format\" in docs/compatibility.md"
     );
 }

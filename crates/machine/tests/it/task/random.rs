@@ -132,8 +132,8 @@ fn run(seed: u64, restores: bool) -> Vec<u8> {
     jobs.wait(5_000);
     assert_eq!(jobs.stored_keys(), 0, "seed {seed}");
     jobs.driver.apply(&Command::Drop { machine: "m".into() });
-    let empty = quorate_machine::Registry::new().storage();
-    assert_eq!(jobs.driver.registry.storage().used_bytes, empty.used_bytes, "seed {seed}");
+    let empty = quorate_machine::Registry::new().storage_usage();
+    assert_eq!(jobs.driver.registry.storage_usage().used_bytes, empty.used_bytes, "seed {seed}");
     snapshot
 }
 

@@ -15,7 +15,7 @@ use quorate_wal::{LogError, RealDisk, SnapshotFile, SnapshotOptions, StateStorag
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::snapshot::SnapshotJob;
+use super::snapshot::{SnapshotJob, request_compaction};
 use super::{Cancellable, enqueue};
 use crate::error::{NodeError, classify_restore_error};
 use crate::runtime::clock::Clock;
@@ -45,6 +45,8 @@ pub(crate) enum ApplierJob {
     TakeSnapshot { term: Term },
     /// Replace the state with the snapshot that ends at `last`.
     Restore { last: EntryId },
+    /// Tell the replica whether the storage is damaged, as after every other job.
+    ReportDamage,
 }
 
 pub(crate) struct ApplierWorker<S: StateMachine> {
@@ -68,9 +70,11 @@ impl<S: StateMachine> ApplierWorker<S> {
     /// Runs until the event loop has exited and the queue is empty.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         self.report_damage();
+        self.resume_compaction();
         while let Some(job) = self.jobs.blocking_recv() {
             match job {
                 ApplierJob::ReadStale(_)
+                | ApplierJob::ReportDamage
                 | ApplierJob::TakeCheckpoint { .. }
                 | ApplierJob::CheckpointFinished { .. } => self.execute(job)?,
                 ApplierJob::Apply { .. }
@@ -84,6 +88,13 @@ impl<S: StateMachine> ApplierWorker<S> {
             self.report_damage();
         }
         Ok(())
+    }
+
+    /// A restart may have interrupted the last compaction.
+    fn resume_compaction(&self) {
+        if let Some(storage) = self.applier.storage() {
+            request_compaction(&**storage, &self.inbox, self.applier.compaction());
+        }
     }
 
     fn report_damage(&mut self) {
@@ -136,6 +147,7 @@ impl<S: StateMachine> ApplierWorker<S> {
                 serve_read(&mut self.applier, read, 0);
                 return Ok(());
             }
+            ApplierJob::ReportDamage => {}
             ApplierJob::TakeSnapshot { term } => self.take_snapshot(term)?,
             ApplierJob::TakeCheckpoint { term } => {
                 let start = Instant::now();
@@ -191,9 +203,8 @@ impl<S: StateMachine> ApplierWorker<S> {
             let file =
                 SnapshotFile::open(&self.disk, &self.options, last).map_err(NodeError::storage)?;
             let file = file.expect("an installed snapshot exists until a newer one is taken");
-            let meta = file.meta().clone();
-            let mut source = io::BufReader::new(Cancellable(file.into_reader(), &self.stop));
-            self.applier.restore(&meta, &mut source)
+            let mut source = io::BufReader::new(Cancellable(file.reader(), &self.stop));
+            self.applier.install(file.meta(), &mut source, &file)
         };
         let input = match restored {
             Ok(()) => {

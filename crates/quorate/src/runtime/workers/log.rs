@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::enqueue;
 use crate::error::NodeError;
 use crate::net::peers::{Peers, SendFailure};
-use crate::runtime::event::{Event, report};
+use crate::runtime::event::{Event, LogPlan, LogRequest, report};
 use crate::telemetry::metrics::Counters;
 
 const MAX_WRITES_PER_SYNC: usize = 1_024;
@@ -32,6 +32,10 @@ pub(crate) enum LogJob {
     Fetch { purpose: FetchPurpose, from: Index, through: Index, max_bytes: usize },
     /// Delete the entries and snapshots that a new snapshot has made obsolete.
     Compact { through: Index, keep: Vec<EntryId> },
+    /// Start a new segment, so that the entries up to `through` can be deleted.
+    CloseSegment { through: Index },
+    /// Tell the application where the applied entries up to `through` are.
+    Plan { request: LogRequest, through: Index },
 }
 
 pub(super) struct ReadJob {
@@ -121,6 +125,18 @@ impl LogWorker {
                         report(&self.inbox, Input::Fetched { purpose, entries: Vec::new() });
                     }
                 }
+            }
+            LogJob::CloseSegment { through } => {
+                self.flush(batch)?;
+                match self.log.close_segment(through) {
+                    // The replica asks again.
+                    Err(LogError::Full { .. }) => {}
+                    result => result.map_err(NodeError::storage)?,
+                }
+            }
+            LogJob::Plan { request: LogRequest { from, max_bytes, reply }, through } => {
+                let plan = self.log.plan(from, through, max_bytes);
+                let _ = reply.send(plan.map_or(LogPlan::Gone, LogPlan::Read));
             }
             LogJob::Compact { through, keep } => {
                 self.flush(batch)?;

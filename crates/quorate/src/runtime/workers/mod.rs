@@ -3,12 +3,13 @@
 
 pub(crate) mod applier;
 pub(super) mod log;
-pub(super) mod snapshot;
+pub(crate) mod snapshot;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc as blocking};
 
+use quorate_raft::types::Index;
 use quorate_replica::apply::Applier;
 use quorate_replica::state_machine::StateMachine;
 use quorate_wal::{Log, RealDisk, SnapshotOptions, StateStorage};
@@ -19,8 +20,13 @@ use self::applier::{ApplierJob, ApplierWorker, MAX_APPLIER_QUEUE_LEN};
 use self::log::{LogJob, LogWorker, Preallocator, ReaderWorker};
 use self::snapshot::{CheckpointWorker, ChunkJob, ChunkWorker, SnapshotWorker};
 use super::clock::Clock;
-use super::event::Event;
+use super::event::{Event, LogRequest};
+use super::maintenance::repair::{RepairWorker, ScanResponse};
+use super::maintenance::scrub::ScrubWorker;
+use super::maintenance::space::SpaceWorker;
+use super::maintenance::{Shared, Sleeper};
 use super::state_dir::StateDir;
+use crate::config::Config;
 use crate::error::NodeError;
 use crate::net::peers::Peers;
 use crate::telemetry::metrics::Counters;
@@ -31,12 +37,17 @@ const MAX_LOG_QUEUE_LEN: usize = 65_536;
 const MAX_READER_QUEUE_LEN: usize = 256;
 /// The replica requests only a few chunks at a time.
 const MAX_CHUNK_QUEUE_LEN: usize = 1_024;
+/// Each job of the repair thread pins a checkpoint, and each response holds a page.
+const MAX_REPAIR_QUEUE_LEN: usize = 8;
 
 /// The event loop's ends of the job queues.
 pub(super) struct Jobs {
     log: mpsc::Sender<LogJob>,
     pub(super) applier: mpsc::Sender<ApplierJob>,
     chunks: mpsc::Sender<ChunkJob>,
+    pub(super) scan_responses: blocking::SyncSender<ScanResponse>,
+    /// Dropping these ends the threads that take no jobs.
+    _running: [blocking::Sender<()>; 2],
 }
 
 /// The workers' ends of the job queues.
@@ -44,16 +55,33 @@ pub(super) struct Queues {
     log: mpsc::Receiver<LogJob>,
     pub(super) applier: mpsc::Receiver<ApplierJob>,
     chunks: mpsc::Receiver<ChunkJob>,
+    scan_responses: blocking::Receiver<ScanResponse>,
+    space: Sleeper,
+    scrub: Sleeper,
 }
 
 pub(super) fn queues() -> (Jobs, Queues) {
     let log = mpsc::channel(MAX_LOG_QUEUE_LEN);
     let applier = mpsc::channel(MAX_APPLIER_QUEUE_LEN);
     let chunks = mpsc::channel(MAX_CHUNK_QUEUE_LEN);
-    (
-        Jobs { log: log.0, applier: applier.0, chunks: chunks.0 },
-        Queues { log: log.1, applier: applier.1, chunks: chunks.1 },
-    )
+    let scan_responses = blocking::sync_channel(MAX_REPAIR_QUEUE_LEN);
+    let (space, scrub) = (blocking::channel(), blocking::channel());
+    let jobs = Jobs {
+        log: log.0,
+        applier: applier.0,
+        chunks: chunks.0,
+        scan_responses: scan_responses.0,
+        _running: [space.0, scrub.0],
+    };
+    let queues = Queues {
+        log: log.1,
+        applier: applier.1,
+        chunks: chunks.1,
+        scan_responses: scan_responses.1,
+        space: Sleeper(space.1),
+        scrub: Sleeper(scrub.1),
+    };
+    (jobs, queues)
 }
 
 impl Jobs {
@@ -68,6 +96,23 @@ impl Jobs {
     pub(super) fn chunks(&self, job: ChunkJob) -> Result<(), NodeError> {
         enqueue("chunks", &self.chunks, job)
     }
+
+    /// Queues a peer's scan, unless the queue is busy. The peer then asks again.
+    pub(super) fn scan(&self, job: ChunkJob) {
+        offer(&self.chunks, job);
+    }
+
+    /// Queues the application's read of the log. If the queue is busy, that read fails.
+    pub(super) fn plan_read(&self, request: LogRequest, through: Index) {
+        offer(&self.log, LogJob::Plan { request, through });
+    }
+}
+
+/// Queues a job that the replica does not limit. It must leave room for those that it does.
+fn offer<T>(queue: &mpsc::Sender<T>, job: T) {
+    if queue.capacity() > queue.max_capacity() / 2 {
+        let _ = queue.try_send(job);
+    }
 }
 
 /// Queues a job without blocking. If the worker has exited, the supervisor knows why.
@@ -81,29 +126,12 @@ fn enqueue<T>(component: &'static str, queue: &mpsc::Sender<T>, job: T) -> Resul
 /// A snapshot stream that fails once the node is stopping, which should not take minutes.
 struct Cancellable<'a, T>(T, &'a CancellationToken);
 
-impl<T> Cancellable<'_, T> {
-    fn check(&mut self) -> io::Result<&mut T> {
-        if self.1.is_cancelled() {
-            Err(io::Error::other(NodeError::Stopped))
-        } else {
-            Ok(&mut self.0)
-        }
-    }
-}
-
 impl<T: io::Read> io::Read for Cancellable<'_, T> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.check()?.read(buffer)
-    }
-}
-
-impl<T: io::Write> io::Write for Cancellable<'_, T> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.check()?.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        if self.1.is_cancelled() {
+            return Err(io::Error::other(NodeError::Stopped));
+        }
+        self.0.read(buffer)
     }
 }
 
@@ -119,6 +147,8 @@ pub(super) struct WorkerContext {
     pub(super) clock: Clock,
     pub(super) counters: Arc<Counters>,
     pub(super) queues: Queues,
+    pub(super) config: Config,
+    pub(super) maintenance: Arc<Shared>,
 }
 
 /// The workers of a node, ready to be run on threads.
@@ -128,8 +158,12 @@ pub(super) struct Workers<S: StateMachine> {
     pub(super) preallocator: Preallocator,
     pub(super) applier: ApplierWorker<S>,
     pub(super) snapshots: SnapshotWorker,
-    pub(super) checkpoints: CheckpointWorker,
     pub(super) chunks: ChunkWorker,
+    pub(super) space: SpaceWorker,
+    /// These three exist only if the state is on disk.
+    pub(super) checkpoints: Option<CheckpointWorker>,
+    pub(super) repair: Option<RepairWorker>,
+    pub(super) scrub: Option<ScrubWorker>,
 }
 
 impl WorkerContext {
@@ -149,7 +183,12 @@ impl WorkerContext {
             clock,
             counters,
             queues,
+            config,
+            maintenance: shared,
         } = self;
+        let storage = applier.storage().cloned();
+        let data_dir = state_dir.0.clone();
+        let (repairs, repair_queue) = blocking::sync_channel(MAX_REPAIR_QUEUE_LEN);
         let (reader_jobs, reader_queue) = mpsc::channel(MAX_READER_QUEUE_LEN);
         // Only one snapshot, checkpoint and preallocation are in progress at a time.
         let (checkpoint_jobs, checkpoint_queue) = mpsc::channel(1);
@@ -163,7 +202,7 @@ impl WorkerContext {
                 reader: reader_jobs,
                 preallocate,
                 preallocated,
-                peers,
+                peers: Arc::clone(&peers),
                 inbox: inbox.clone(),
                 counters: Arc::clone(&counters),
                 disk_full: false,
@@ -185,24 +224,62 @@ impl WorkerContext {
                 backlog: VecDeque::new(),
                 held_since: None,
             },
-            checkpoints: CheckpointWorker {
+            checkpoints: storage.clone().map(|storage| CheckpointWorker {
                 disk: disk.clone(),
                 options,
                 state_dir,
+                storage,
+                shared: Arc::clone(&shared),
+                repairs,
                 jobs: checkpoint_queue,
                 inbox: inbox.clone(),
                 counters: Arc::clone(&counters),
+            }),
+            repair: storage.clone().map(|storage| RepairWorker {
+                storage,
+                jobs: repair_queue,
+                responses: queues.scan_responses,
+                peers: Arc::clone(&peers),
+                inbox: inbox.clone(),
+                shared: Arc::clone(&shared),
+                counters: Arc::clone(&counters),
+                stop,
+            }),
+            scrub: storage.clone().filter(|_| config.scrub_bytes_per_second > 0).map(|storage| {
+                ScrubWorker {
+                    storage,
+                    bytes_per_second: config.scrub_bytes_per_second,
+                    shared: Arc::clone(&shared),
+                    counters,
+                    sleeper: queues.scrub,
+                }
+            }),
+            space: SpaceWorker {
+                data_dir: data_dir.clone(),
+                reserved_bytes: config.reserved_bytes,
+                shared: Arc::clone(&shared),
+                inbox: inbox.clone(),
+                sleeper: queues.space,
             },
             snapshots: SnapshotWorker {
                 disk: disk.clone(),
                 options,
-                state,
-                stop,
                 jobs: snapshot_queue,
                 inbox: inbox.clone(),
-                counters,
             },
-            chunks: ChunkWorker { disk, options, jobs: queues.chunks, inbox, incoming: None },
+            chunks: ChunkWorker {
+                disk,
+                options,
+                jobs: queues.chunks,
+                inbox,
+                incoming: None,
+                has_space: false,
+                data_dir,
+                storage,
+                exports: BTreeMap::new(),
+                shared,
+                peers,
+            },
         }
     }
 }

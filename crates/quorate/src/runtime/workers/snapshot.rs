@@ -1,29 +1,33 @@
-//! The three snapshot threads. One writes this node's full snapshots, one its checkpoints, and one
-//! reads and stores the chunks of transfers. They are separate because writing a large snapshot
-//! takes minutes, and neither a checkpoint nor a transfer must wait for that.
+//! The three snapshot threads. One writes the snapshots of a state in memory, one the checkpoints of
+//! a state on disk, and one reads and stores the chunks of transfers. They are separate because
+//! writing a large snapshot takes minutes, and a transfer must not wait for that.
 
-use std::io::{self, BufWriter, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
-use quorate_raft::types::{EntryId, NodeId};
+use quorate_raft::types::{EntryId, Index, NodeId};
 use quorate_replica::apply::PendingCheckpoint;
-use quorate_replica::input::{Chunk, Input};
-use quorate_replica::state_machine::{Snapshot, StorageFailure};
+use quorate_replica::input::{Chunk, Input, Ticket};
+use quorate_replica::request::Maintenance;
+use quorate_replica::state_machine::{Snapshot, Storage};
+use quorate_replica::wire::PeerMessage;
 use quorate_wal::{
-    IncomingSnapshot, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter,
-    StateStorage, incoming, remove_export,
+    Export, IncomingSnapshot, LogError, RealDisk, SnapshotFile, SnapshotOptions, SnapshotWriter,
+    incoming,
 };
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
-use super::Cancellable;
 use crate::error::NodeError;
+use crate::net::peers::Peers;
 use crate::runtime::event::{Event, report};
+use crate::runtime::maintenance::Shared;
+use crate::runtime::maintenance::repair::RepairJob;
+use crate::runtime::maintenance::space::Space;
 use crate::runtime::state_dir::{self, StateDir};
 use crate::telemetry::metrics::Counters;
 
@@ -39,19 +43,20 @@ pub(crate) enum ChunkJob {
     Store { chunk: u64, bytes: Bytes },
     /// Delete the partially received snapshot.
     Discard,
-    /// Delete a snapshot that was written for peers or a backup.
+    /// Pin the newest checkpoint for peers.
+    Export,
+    /// Release a checkpoint that was pinned for peers.
     Remove { last: EntryId },
+    /// Read a range of keys for a peer that is repairing its storage.
+    Scan { peer: NodeId, ticket: Ticket, index: Index, from: Bytes, to: Bytes },
 }
 
 /// Writes snapshots of this node's state.
 pub(crate) struct SnapshotWorker {
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
-    pub(super) state: StateStorage,
-    pub(super) stop: CancellationToken,
     pub(super) jobs: mpsc::Receiver<SnapshotJob>,
     pub(super) inbox: mpsc::Sender<Event>,
-    pub(super) counters: Arc<Counters>,
 }
 
 enum WriteError {
@@ -83,8 +88,6 @@ impl SnapshotWorker {
                 }
                 Err(WriteError::Retry(error)) => {
                     tracing::warn!(%last, %error, "cannot write a snapshot, will retry");
-                    let is_damage = matches!(error, LogError::StateDamaged { .. });
-                    self.counters.snapshot_met_damage.store(is_damage, Ordering::Release);
                     Input::SnapshotFailed
                 }
                 Err(WriteError::Fatal(error)) => return Err(NodeError::storage(error)),
@@ -97,16 +100,8 @@ impl SnapshotWorker {
     fn write(&self, meta: SnapshotMeta, write: Snapshot) -> Result<SnapshotId, WriteError> {
         let mut writer = SnapshotWriter::begin(self.disk.clone(), self.options, meta)?;
         // The error may come from the disk or from the state machine.
-        let written = if self.state == StateStorage::InMemory {
-            write(&mut writer)
-        } else {
-            let mut out = BufWriter::new(Cancellable(&mut writer, &self.stop));
-            catch_storage_failure(|| write(&mut out)).and_then(|()| out.flush())
-        };
-        if let Err(error) = written {
-            let is_damage =
-                self.state != StateStorage::InMemory && error.kind() == io::ErrorKind::InvalidData;
-            let error = if is_damage { state_dir::error(error) } else { writer.failure(error) };
+        if let Err(error) = write(&mut writer) {
+            let error = writer.failure(error);
             writer.discard()?;
             return Err(WriteError::Retry(error));
         }
@@ -114,19 +109,14 @@ impl SnapshotWorker {
     }
 }
 
-/// Runs `write`, and turns a call to `storage_failed` in it into an error.
-fn catch_storage_failure(write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(|panic| {
-        let failure = panic.downcast::<StorageFailure>();
-        Err(failure.unwrap_or_else(|panic| resume_unwind(panic)).0)
-    })
-}
-
 /// Saves the checkpoints of a state machine on disk.
 pub(crate) struct CheckpointWorker {
     pub(super) disk: RealDisk,
     pub(super) options: SnapshotOptions,
     pub(super) state_dir: StateDir,
+    pub(super) storage: Arc<dyn Storage>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) repairs: std::sync::mpsc::SyncSender<RepairJob>,
     pub(super) jobs: mpsc::Receiver<PendingCheckpoint>,
     pub(super) inbox: mpsc::Sender<Event>,
     pub(super) counters: Arc<Counters>,
@@ -137,11 +127,16 @@ impl CheckpointWorker {
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(checkpoint) = self.jobs.blocking_recv() {
             let (last, start) = (checkpoint.meta.last, Instant::now());
+            let PendingCheckpoint { maintenance, compaction, .. } = checkpoint;
             match self.save(checkpoint) {
                 Ok(name) => {
                     self.counters.checkpoint.observe(start.elapsed());
                     tracing::debug!(%last, duration = ?start.elapsed(), "saved a checkpoint");
+                    if let Some(maintenance) = maintenance {
+                        self.begin_maintenance(maintenance, last.index);
+                    }
                     report(&self.inbox, Input::CheckpointTaken { name });
+                    request_compaction(&*self.storage, &self.inbox, compaction);
                     // If the state was damaged, this checkpoint completes its replacement.
                     if let Err(error) = self.state_dir.unmark_damaged() {
                         tracing::warn!(%error, "cannot remove the marker of a damaged state");
@@ -157,8 +152,20 @@ impl CheckpointWorker {
         Ok(())
     }
 
+    /// This must precede the report of the checkpoint, after which the storage may change again.
+    fn begin_maintenance(&self, maintenance: Maintenance, index: Index) {
+        if maintenance == Maintenance::Compact {
+            return self.shared.release_pins();
+        }
+        if let Ok(pinned) = self.storage.pin() {
+            self.shared.add_pin(index, Arc::clone(&pinned));
+            // If the thread is that far behind, whoever wants the result asks again.
+            let _ = self.repairs.try_send(RepairJob { maintenance, index, pinned });
+        }
+    }
+
     fn save(&self, checkpoint: PendingCheckpoint) -> Result<SnapshotId, LogError> {
-        let PendingCheckpoint { meta, write, save } = checkpoint;
+        let PendingCheckpoint { meta, write, save, .. } = checkpoint;
         let mut writer = SnapshotWriter::begin_checkpoint(self.disk.clone(), self.options, meta)?;
         if let Err(error) = write(&mut writer) {
             let error = writer.failure(error);
@@ -177,6 +184,32 @@ impl CheckpointWorker {
     }
 }
 
+/// Starts the compaction that the entry `through` has asked for, unless that is done already. The
+/// storage must have saved that entry.
+pub(super) fn request_compaction(
+    storage: &dyn Storage,
+    inbox: &mpsc::Sender<Event>,
+    through: Index,
+) {
+    if through > Index(0) {
+        storage.compact(through);
+        report(inbox, Input::CompactionWanted { through });
+    }
+}
+
+/// Pins the newest checkpoint of `storage` as a snapshot. See [`Export::open`].
+pub(crate) fn export(
+    disk: &RealDisk,
+    options: SnapshotOptions,
+    storage: &dyn Storage,
+) -> Result<Option<Export>, LogError> {
+    if storage.is_damaged() {
+        let source = io::Error::new(io::ErrorKind::InvalidData, "it has not been repaired yet");
+        return Err(LogError::StateDamaged { source });
+    }
+    Export::open(disk, options, storage.pin().map_err(state_dir::error)?)
+}
+
 /// Reads the snapshot chunks that peers request, and stores those that they send.
 pub(crate) struct ChunkWorker {
     pub(super) disk: RealDisk,
@@ -184,6 +217,14 @@ pub(crate) struct ChunkWorker {
     pub(super) jobs: mpsc::Receiver<ChunkJob>,
     pub(super) inbox: mpsc::Sender<Event>,
     pub(super) incoming: Option<IncomingSnapshot<RealDisk>>,
+    /// Whether `incoming` is known to fit on the disk.
+    pub(super) has_space: bool,
+    pub(super) data_dir: PathBuf,
+    /// Set if the state is on disk.
+    pub(super) storage: Option<Arc<dyn Storage>>,
+    pub(super) exports: BTreeMap<EntryId, Export>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) peers: Arc<Peers>,
 }
 
 impl ChunkWorker {
@@ -198,11 +239,18 @@ impl ChunkWorker {
                     self.store(chunk, &bytes).or_else(|error| self.on_store_error(error))?
                 }
                 ChunkJob::Remove { last } => {
-                    remove_export(&self.disk, last).map_err(NodeError::storage)?;
+                    self.exports.remove(&last);
+                    continue;
+                }
+                ChunkJob::Export => self.export(),
+                ChunkJob::Scan { peer, ticket, index, from, to } => {
+                    let entries = self.shared.scan(index, &from, &to);
+                    let _ = self.peers.send(peer, &PeerMessage::ScanResponse { ticket, entries });
                     continue;
                 }
                 ChunkJob::Discard => {
                     self.incoming = None;
+                    self.shared.status().snapshot_needs_bytes = None;
                     incoming::remove(&self.disk).map_err(NodeError::storage)?;
                     continue;
                 }
@@ -212,7 +260,43 @@ impl ChunkWorker {
         Ok(())
     }
 
+    fn export(&mut self) -> Input {
+        let storage = self.storage.as_deref().expect("only a state on disk is exported");
+        match export(&self.disk, self.options, storage) {
+            Ok(Some(export)) => {
+                let name = export.name();
+                tracing::info!(last = %name.last, bytes = name.bytes, "pinned a snapshot for a peer");
+                self.exports.insert(name.last, export);
+                Input::SnapshotTaken { name }
+            }
+            Ok(None) => Input::SnapshotFailed,
+            Err(error) => {
+                tracing::warn!(%error, "cannot offer a snapshot to a peer");
+                if let LogError::Corrupt { .. } = error {
+                    // A new checkpoint replaces the damaged file.
+                    report(&self.inbox, Input::CheckpointWanted);
+                }
+                Input::SnapshotFailed
+            }
+        }
+    }
+
+    fn read_export(&self, last: EntryId, chunk: u64) -> Chunk {
+        let Some(export) = self.exports.get(&last) else { return Chunk::Gone };
+        match export.chunk(chunk) {
+            Ok(Some(bytes)) => Chunk::Found { name: export.name(), chunk, bytes },
+            Ok(None) => Chunk::Gone,
+            Err(error) => {
+                tracing::warn!(%error, "cannot send a snapshot to a peer");
+                Chunk::Damaged
+            }
+        }
+    }
+
     fn read(&self, last: EntryId, chunk: u64) -> Result<Chunk, NodeError> {
+        if self.storage.is_some() {
+            return Ok(self.read_export(last, chunk));
+        }
         let result = SnapshotFile::open(&self.disk, &self.options, last).and_then(|file| {
             let Some(file) = file else { return Ok(Chunk::Gone) };
             let name = file.name();
@@ -236,7 +320,7 @@ impl ChunkWorker {
             let snapshot = IncomingSnapshot::begin(&self.disk, self.options, bytes)?;
             let (name, reused_chunks) = (snapshot.name(), snapshot.next() - 1);
             tracing::info!(last = %name.last, bytes = name.bytes, reused_chunks, "fetching a snapshot");
-            self.incoming = Some(snapshot);
+            (self.incoming, self.has_space) = (Some(snapshot), false);
         } else {
             let Some(snapshot) = &mut self.incoming else { return Ok(Input::ChunkInvalid) };
             if !snapshot.take(chunk, bytes)? {
@@ -244,6 +328,7 @@ impl ChunkWorker {
             }
         }
         let snapshot = self.incoming.take().expect("a transfer is in progress");
+        self.check_space(&snapshot)?;
         let (name, next, chunks) = (snapshot.name(), snapshot.next(), snapshot.chunks());
         let meta = if next == chunks {
             Some(snapshot.finish()?)
@@ -252,6 +337,18 @@ impl ChunkWorker {
             None
         };
         Ok(Input::ChunkStored { name, next, chunks, meta })
+    }
+
+    /// Refuses a snapshot whose files do not fit, rather than filling the disk with a part of them.
+    fn check_space(&mut self, snapshot: &IncomingSnapshot<RealDisk>) -> Result<(), LogError> {
+        if self.has_space {
+            return Ok(());
+        }
+        let Some(bytes) = snapshot.missing_bytes()? else { return Ok(()) };
+        self.has_space =
+            Space::of(&self.data_dir).ok().is_none_or(|space| space.available >= bytes);
+        self.shared.status().snapshot_needs_bytes = (!self.has_space).then_some(bytes);
+        if self.has_space { Ok(()) } else { Err(LogError::Full { file: "snapshot".into(), bytes }) }
     }
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "any other error is the fault of the chunk")]

@@ -2,6 +2,7 @@
 
 mod backups;
 mod damage;
+mod maintenance;
 mod on_disk;
 mod recovery;
 mod rollback;

@@ -1,6 +1,7 @@
-//! State machines on disk in a running node: checkpoints, snapshots on demand, and every way in
+//! State machines on disk in a running node: checkpoints, snapshots of pinned files, and every way in
 //! which the storage can fail.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -11,9 +12,11 @@ use std::time::Duration;
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
-    BackupError, Checkpoint, Config, Context, EntryId, Node, NodeError, NodeId, OnDisk, Proposal,
-    ReadError, RequestId, Snapshot, StateMachine, WasApplied, storage_failed,
+    BackupError, Checkpoint, Config, Context, EntryId, FileInfo, Files, Index, KeyValue, Node,
+    NodeError, NodeId, OnDisk, PeerScan, Pinned, Proposal, ReadError, RequestId, Snapshot,
+    StateMachine, Storage, WasApplied, storage_failed,
 };
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::recovery::copy;
 use crate::support::{applied_index, bounded, elect_quickly, failure, n, shutdown};
@@ -27,13 +30,17 @@ const MAX_UNSAVED_BYTES: u64 = 20 * CHANGE_BYTES;
 struct Probe {
     /// The error of every write to the storage.
     write_error: Mutex<Option<ErrorKind>>,
-    /// Checkpoints wait for this lock, and so do full snapshots for the next.
+    /// Checkpoints wait for this lock, and so does sending a file for the next.
     checkpoint_gate: tokio::sync::Mutex<()>,
     snapshot_gate: tokio::sync::Mutex<()>,
     /// Whether the storage is damaged, which snapshots and the command `fail` then find.
     is_damaged: AtomicBool,
     applied: AtomicU64,
+    /// How often a snapshot has been installed.
     restores: AtomicU64,
+    pins: AtomicU64,
+    /// The file of the newest checkpoint.
+    stored: Mutex<String>,
     max_unsaved_bytes: AtomicU64,
 }
 
@@ -57,6 +64,7 @@ impl Probe {
 #[derive(Default)]
 struct Count {
     count: u64,
+    records: BTreeMap<Vec<u8>, Vec<u8>>,
     saved: Arc<AtomicU64>,
     file: PathBuf,
     probe: Arc<Probe>,
@@ -66,6 +74,33 @@ impl Count {
     fn with(probe: &Arc<Probe>) -> Count {
         Count { probe: Arc::clone(probe), ..Count::default() }
     }
+
+    /// The file has the term, the index and the count, and then the records in hex.
+    fn load(&mut self, text: &str) -> io::Result<EntryId> {
+        let (last, count) = parse(text)?;
+        let record = |line: &str| {
+            let (key, value) = line.split_once(' ')?;
+            hex::decode(key).ok().zip(hex::decode(value).ok())
+        };
+        self.records = text.lines().skip(1).filter_map(record).collect();
+        self.count = count;
+        self.saved.store(count, SeqCst);
+        *self.probe.stored.lock().expect("no test panics with it") = text.to_owned();
+        Ok(last)
+    }
+
+    fn replace(&mut self, text: &str) -> io::Result<EntryId> {
+        self.probe.write()?;
+        fs::write(&self.file, text)?;
+        self.probe.is_damaged.store(false, SeqCst);
+        self.load(text)
+    }
+}
+
+fn parse(text: &str) -> io::Result<(EntryId, u64)> {
+    let numbers: Vec<u64> = text.split([' ', '\n']).take(3).flat_map(str::parse).collect();
+    let [term, index, count] = numbers[..] else { return Err(ErrorKind::InvalidData.into()) };
+    Ok((EntryId::new(term, index), count))
 }
 
 impl StateMachine for Count {
@@ -83,20 +118,11 @@ impl StateMachine for Count {
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
-        let (count, probe) = (self.count, Arc::clone(&self.probe));
-        Box::new(move |out| {
-            drop(probe.snapshot_gate.blocking_lock());
-            probe.read();
-            write!(out, "{count}")
-        })
+        unreachable!("a snapshot is the file of a checkpoint")
     }
 
-    fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
-        self.probe.restores.fetch_add(1, SeqCst);
-        self.clear()?;
-        self.count = io::read_to_string(source)?.parse().map_err(io::Error::other)?;
-        self.saved.store(self.count, SeqCst);
-        Ok(())
+    fn restore(&mut self, _source: &mut dyn io::Read) -> io::Result<()> {
+        unreachable!("the state has never been in memory")
     }
 
     fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
@@ -108,29 +134,43 @@ impl OnDisk for Count {
     fn open(&mut self, directory: &Path) -> io::Result<EntryId> {
         fs::create_dir_all(directory)?;
         self.file = directory.join("count");
-        let text = fs::read_to_string(&self.file).unwrap_or_else(|_| "0 0 0".to_owned());
-        let numbers: Vec<u64> = text.split(' ').flat_map(str::parse).collect();
-        let [term, index, count] = numbers[..] else { return Err(ErrorKind::InvalidData.into()) };
-        self.count = count;
-        self.saved.store(count, SeqCst);
-        Ok(EntryId::new(term, index))
+        self.load(&fs::read_to_string(&self.file).unwrap_or_else(|_| "0 0 0".to_owned()))
     }
 
     fn clear(&mut self) -> io::Result<()> {
-        self.probe.write()?;
-        self.probe.is_damaged.store(false, SeqCst);
-        self.count = 0;
-        self.saved.store(0, SeqCst);
-        fs::write(&self.file, "0 0 0")
+        self.replace("0 0 0").map(drop)
+    }
+
+    fn install(&mut self, files: &dyn Files) -> io::Result<EntryId> {
+        self.probe.restores.fetch_add(1, SeqCst);
+        let mut bytes = vec![0; files.list()[0].bytes.try_into().map_err(io::Error::other)?];
+        files.read(0, 0, &mut bytes)?;
+        self.replace(&String::from_utf8_lossy(&bytes))
+    }
+
+    fn put_record(&mut self, key: &[u8], value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.records.insert(key.to_vec(), value.to_vec()),
+            None => self.records.remove(key),
+        };
+    }
+
+    fn records(&self) -> io::Result<Vec<KeyValue>> {
+        Ok(self.records.clone().into_iter().collect())
     }
 
     fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
         let (count, file) = (self.count, self.file.clone());
         let (saved, probe) = (Arc::clone(&self.saved), Arc::clone(&self.probe));
+        let mut text = format!("{} {} {count}", last.term.0, last.index.0);
+        for (key, value) in &self.records {
+            text = format!("{text}\n{} {}", hex::encode(key), hex::encode(value));
+        }
         Box::new(move || {
             drop(probe.checkpoint_gate.blocking_lock());
             probe.write()?;
-            fs::write(file, format!("{} {} {count}", last.term.0, last.index.0))?;
+            fs::write(file, &text)?;
+            *probe.stored.lock().expect("no test panics with it") = text;
             saved.store(count, SeqCst);
             Ok(())
         })
@@ -140,8 +180,71 @@ impl OnDisk for Count {
         (self.count - self.saved.load(SeqCst)) * CHANGE_BYTES
     }
 
+    fn storage(&self) -> Arc<dyn Storage> {
+        Arc::new(CountStorage(Arc::clone(&self.probe)))
+    }
+}
+
+struct CountStorage(Arc<Probe>);
+
+impl Storage for CountStorage {
+    fn pin(&self) -> io::Result<Arc<dyn Pinned>> {
+        let text = self.0.stored.lock().expect("no test panics with it").clone();
+        let (bytes, checksum) = (text.len() as u64, xxh3_128(text.as_bytes()));
+        let list = [FileInfo { name: "count".to_owned(), bytes, checksum }];
+        self.0.pins.fetch_add(1, SeqCst);
+        Ok(Arc::new(PinnedCount { text, list, probe: Arc::clone(&self.0) }))
+    }
+
     fn is_damaged(&self) -> bool {
-        self.probe.is_damaged.load(SeqCst)
+        self.0.is_damaged.load(SeqCst)
+    }
+
+    fn scrub(&self) -> Option<u64> {
+        None
+    }
+
+    fn compact(&self, _request: Index) {}
+
+    fn compacted(&self) -> Index {
+        Index(0)
+    }
+}
+
+struct PinnedCount {
+    text: String,
+    list: [FileInfo; 1],
+    probe: Arc<Probe>,
+}
+
+impl Files for PinnedCount {
+    fn list(&self) -> &[FileInfo] {
+        &self.list
+    }
+
+    fn read(&self, _file: usize, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let offset = usize::try_from(offset).map_err(io::Error::other)?;
+        io::Read::read_exact(&mut &self.text.as_bytes()[offset..], buffer)
+    }
+}
+
+impl Pinned for PinnedCount {
+    fn last(&self) -> io::Result<EntryId> {
+        parse(&self.text).map(|(last, _)| last)
+    }
+
+    fn verify(&self, _file: usize) -> io::Result<()> {
+        drop(self.probe.snapshot_gate.blocking_lock());
+        if self.probe.is_damaged.load(SeqCst) { Err(ErrorKind::InvalidData.into()) } else { Ok(()) }
+    }
+
+    fn scan(&self, _from: &[u8], _to: Option<&[u8]>, _max: usize) -> io::Result<Vec<KeyValue>> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    /// These tests are about damage that stays.
+    fn repair(&self, _peers: &mut PeerScan<'_>) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
     }
 }
 
@@ -199,7 +302,7 @@ async fn count(node: &Node<Count>) -> u64 {
     bounded(node.read(|machine| machine.count)).await.expect("a quorum is running")
 }
 
-async fn until(condition: impl Fn() -> bool) {
+pub(super) async fn until(condition: impl Fn() -> bool) {
     bounded(async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -280,7 +383,7 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lagging_node_gets_a_snapshot_that_is_written_on_demand_under_load() {
+async fn lagging_node_gets_a_snapshot_that_is_pinned_on_demand_under_load() {
     let cluster = new_cluster(3);
     let mut nodes = start_all(&cluster).await;
     let (late, _) = nodes.pop().expect("three nodes");
@@ -288,18 +391,20 @@ async fn lagging_node_gets_a_snapshot_that_is_written_on_demand_under_load() {
     assert_eq!(count(&late).await, 0);
     shutdown(&late).await;
     let mut total = propose_until_compacted(&running, 100).await;
-    assert!(running.iter().all(|node| !has_file(&cluster.data_dir(node.id()), "taken")));
+    let is_pinned = || nodes.iter().any(|(_, probe)| probe.pins.load(SeqCst) > 0);
+    assert!(!is_pinned());
 
     let gates = (nodes[0].1.snapshot_gate.lock().await, nodes[1].1.snapshot_gate.lock().await);
     let probe = Arc::default();
     let late = start(&cluster, late.id(), Count::with(&probe)).await;
-    until(|| running.iter().any(|node| has_file(&cluster.data_dir(node.id()), "tmp"))).await;
+    until(is_pinned).await;
     // Far more than the log that is normally kept. This also needs checkpoints to go on.
     propose(running[0], 1_000).await;
     total += 1_000;
     drop(gates);
     assert_eq!(count(&late).await, total);
     assert_eq!(probe.restores.load(SeqCst), 1, "the log after the snapshot was kept");
+    assert!(running.iter().all(|node| !has_file(&cluster.data_dir(node.id()), "taken")));
     until(|| !has_file(&cluster.data_dir(late.id()), "received")).await;
     for node in running.into_iter().chain([&late]) {
         shutdown(node).await;
@@ -474,7 +579,8 @@ async fn backup_and_lost_quorum_recovery_keep_the_state() {
     let total = propose_until_compacted(&[survivor], 100).await;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let backup = bounded(survivor.backup()).await.expect("a quorum is running");
-    let bytes = backup.collect::<Result<Vec<_>, _>>().expect("it is intact").concat();
+    let chunks = tokio::task::spawn_blocking(|| backup.collect::<Result<Vec<_>, _>>()).await;
+    let bytes = chunks.expect("it does not panic").expect("it is intact").concat();
     fs::write(dir.path().join("backup"), bytes).expect("it is writable");
     propose(survivor, 30).await;
     assert_eq!(count(survivor).await, total + 30);

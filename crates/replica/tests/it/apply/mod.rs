@@ -4,4 +4,5 @@ pub(crate) mod applier;
 mod divergence;
 mod feature_levels;
 mod groups;
+mod on_disk;
 mod timers;

@@ -490,6 +490,8 @@ impl Cluster {
             | Effect::Compact { .. }
             | Effect::TakeCheckpoint { .. }
             | Effect::CheckpointFinished { .. }
+            | Effect::ExportSnapshot
+            | Effect::CloseSegment { .. }
             | Effect::RemoveSnapshot { .. }
             | Effect::Restore { .. }
             | Effect::ReadChunk { .. }

@@ -198,6 +198,8 @@ impl SingleNode {
                     | Effect::Compact { .. }
                     | Effect::TakeCheckpoint { .. }
                     | Effect::CheckpointFinished { .. }
+                    | Effect::ExportSnapshot
+                    | Effect::CloseSegment { .. }
                     | Effect::RemoveSnapshot { .. }
                     | Effect::Restore { .. }
                     | Effect::ReadChunk { .. }

@@ -13,7 +13,7 @@ use quorate_replica::apply::StateChecksum;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::{CommandError, ProposeError, ReplyError};
 use quorate_replica::input::Ticket;
-use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
+use quorate_replica::request::{CommandEnvelope, CommandKind, Maintenance, PrincipalId, RequestId};
 use quorate_replica::state_machine::{Codec, DecodeError};
 use quorate_replica::trace::{Step, StepKind};
 use quorate_replica::wire;
@@ -55,6 +55,7 @@ fn envelopes() -> Vec<CommandEnvelope> {
             body: Bytes::from_static(b"x"),
             ..CommandEnvelope::default()
         },
+        Maintenance::Compact.command(),
     ]
 }
 
@@ -136,6 +137,17 @@ fn messages() -> Vec<PeerMessage> {
         },
         PeerMessage::SnapshotGone { last: EntryId::new(3, 9) },
         PeerMessage::SnapshotFetching { last: EntryId::new(3, 9) },
+        PeerMessage::ScanRequest {
+            ticket: Ticket(4),
+            index: Index(9),
+            from: Bytes::from_static(b"a"),
+            to: Bytes::from_static(b"z"),
+        },
+        PeerMessage::ScanResponse { ticket: Ticket(4), entries: None },
+        PeerMessage::ScanResponse {
+            ticket: Ticket(4),
+            entries: Some(vec![(Bytes::from_static(b"key"), Bytes::from_static(b"value"))]),
+        },
         PeerMessage::StateChecksums {
             checksums: vec![
                 StateChecksum { index: Index(64), hash: 7 },

@@ -511,6 +511,9 @@ pub struct DeleteRequest {
     /// Rejects the deletion unless the instance still has this etag.
     #[prost(string, optional, tag = "6")]
     pub etag: ::core::option::Option<::prost::alloc::string::String>,
+    /// Also erases its events and its data, even if it was deleted earlier. For operators.
+    #[prost(bool, tag = "7")]
+    pub purge: bool,
 }
 /// One step of a bulk operation. Set a filter (`state`, `where`, `older_than`) or `all`, and one of
 /// `event`, `to` and `delete`.
@@ -548,6 +551,9 @@ pub struct BulkRequest {
     /// Only instances whose id starts with this text.
     #[prost(string, optional, tag = "15")]
     pub prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// With `delete`: also erases the events and the data of the instances. For operators.
+    #[prost(bool, tag = "16")]
+    pub purge: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BulkOutcome {
@@ -983,6 +989,9 @@ pub struct Record {
     /// If the event was deferred, when it arrived.
     #[prost(uint64, optional, tag = "21")]
     pub deferred_ms: ::core::option::Option<u64>,
+    /// For `deleted`: whether the instance was purged.
+    #[prost(bool, tag = "22")]
+    pub purged: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryPage {
@@ -1099,6 +1108,9 @@ pub struct Event {
     pub cause: ::core::option::Option<Cause>,
     #[prost(uint64, optional, tag = "22")]
     pub deferred_ms: ::core::option::Option<u64>,
+    /// For `deleted`: the instance was purged, so a consumer should erase its own copies too.
+    #[prost(bool, tag = "23")]
+    pub purged: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventsRequest {

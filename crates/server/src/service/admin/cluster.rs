@@ -14,6 +14,7 @@ use quorate_api::cluster::{
 };
 use quorate_api::problem::{HintCode, ProblemCode, WasApplied};
 
+use super::storage::node_storage;
 use crate::config::host_and_port;
 use crate::error::{ApiError, Result};
 use crate::feed::failing_webhooks;
@@ -105,6 +106,7 @@ impl Service {
             task_problems: queues.iter().filter_map(|it| it.problems(log_time_ms)).collect(),
             blocked_fan_outs: blocked.and_then(Result::ok).unwrap_or_default(),
             storage: usage.map(|(_, storage)| storage),
+            backup: self.backup_status(statuses().collect()),
             time_zones,
             // Only a node without TLS serves requests that have no caller.
             tokens_ignored: context.caller.is_none() && self.auth.has_principals(),
@@ -277,6 +279,7 @@ impl Service {
             damaged_entries: status.damaged_entries,
             snapshot_lost: status.snapshot_lost,
             store_damaged: status.store_damaged,
+            storage: node_storage(&status.storage),
             term: status.term,
             last: status.last_index,
             commit: status.commit_index,

@@ -4,15 +4,19 @@
 //! - `monitoring`: elections, recent metrics and findings
 //! - `health`: liveness and readiness
 //! - `principals`: tokens, roles and signing keys
-//! - `storage`: the storage quota and the retention of the feed
+//! - `metadata`: what the server adds to the status of its node
+//! - `storage`: the storage quota, the retention of the feed, verification and compaction
+//! - `watermark`: refuses new work before the disks are full
 //! - `time_zones`: the rules of time zones
 
 pub(super) mod cluster;
 pub(super) mod health;
+pub(super) mod metadata;
 pub(super) mod monitoring;
 pub(super) mod principals;
 pub(super) mod storage;
 pub(super) mod time_zones;
+pub(super) mod watermark;
 
 use std::time::Duration;
 
@@ -112,6 +116,9 @@ impl Service {
         if let Some((instances, storage)) = usage {
             self.telemetry.set_usage(instances, &storage);
         }
+        if let Some(backup) = &*self.backup.borrow() {
+            self.telemetry.set_backup(backup);
+        }
         let waiting = self.waiting_requests.used();
         self.telemetry.waiting_requests.set(waiting.try_into().unwrap_or(i64::MAX));
         self.telemetry.page(|machine| context.may_monitor(machine)).map_err(ApiError::internal)
@@ -139,7 +146,7 @@ async fn send_backup(mut backup: Backup, sender: &mpsc::Sender<Bytes>) {
         tokio::task::spawn_blocking(move || (backup.next(), backup)).await
     {
         let chunk = chunk.inspect_err(|error| {
-            tracing::error!(%error, "cannot read the snapshot for a backup; the node will take a new one");
+            tracing::error!(%error, "cannot read the state for a backup");
         });
         let Ok(chunk) = chunk else { return };
         if sender.send(chunk).await.is_err() {

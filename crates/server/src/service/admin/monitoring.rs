@@ -109,7 +109,7 @@ impl Service {
         let read = self.node.read(|registry| Reading {
             at: Instant::now(),
             activity: registry.activity(),
-            used_bytes: registry.storage().used_bytes,
+            used_bytes: registry.storage_usage().used_bytes,
         });
         let reading = timeout(MAX_READ_TIME, read).await.ok()?.ok()?;
         // After a pause, the result may be ready before the timeout is noticed.

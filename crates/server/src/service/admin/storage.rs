@@ -1,19 +1,23 @@
-//! The replicated storage settings: the quota, and the retention of the feed.
+//! The replicated storage settings, and the maintenance of the nodes' files.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use quorate::StorageStatus;
 use quorate_api::access::Role;
 use quorate_api::problem::WasApplied;
-use quorate_api::storage::{StorageChange, StorageUsage};
+use quorate_api::storage::{
+    MaintenanceStarted, NodeStorage, StorageChange, StorageUsage, Verification,
+};
 use quorate_machine::{Command, Reply};
 
 use crate::error::{ApiError, Result};
+use crate::service::request::read::with_timeout;
 use crate::service::{Read, RequestContext, Service};
 
 impl Service {
     pub(crate) async fn get_storage(&self, context: &RequestContext) -> Result<Read<StorageUsage>> {
         self.authorize(context, Role::Reader)?;
-        self.read(context, |registry, _| Ok(registry.storage())).await
+        self.read(context, |registry, _| Ok(registry.storage_usage())).await
     }
 
     /// Changes the settings that `change` names, and returns all of them.
@@ -32,8 +36,32 @@ impl Service {
         let Reply::Table(_) = self.execute_admin(context, Command::Configure(change)).await? else {
             return Err(ApiError::unexpected_reply());
         };
-        let read = self.read(context, |registry, _| Ok(registry.storage())).await;
+        let read = self.read(context, |registry, _| Ok(registry.storage_usage())).await;
         Ok(read.map_err(|error| error.with_applied(WasApplied::Yes))?.value)
+    }
+
+    /// Makes every node read and hash its whole state. Each reports the result in its status.
+    pub(crate) async fn verify_storage(
+        &self,
+        context: &RequestContext,
+    ) -> Result<MaintenanceStarted> {
+        self.authorize_operator(context, "storage")?;
+        let interrupt = self.register_interrupt(context)?;
+        let started = interrupt.guard(with_timeout(context.timeout, self.node.verify_storage()));
+        let index = started.await?.unwrap_or(Err(quorate::ProposeError::TimedOut))?;
+        Ok(MaintenanceStarted { index })
+    }
+
+    /// Starts to remove deleted and purged data from the files of every node.
+    pub(crate) async fn compact_storage(
+        &self,
+        context: &RequestContext,
+    ) -> Result<MaintenanceStarted> {
+        self.authorize_operator(context, "storage")?;
+        let Reply::Table(changed) = self.execute_admin(context, Command::Compact).await? else {
+            return Err(ApiError::unexpected_reply());
+        };
+        Ok(MaintenanceStarted { index: changed.index })
     }
 
     /// The number of instances and the storage usage in this node's state. Needs no leader. `None`
@@ -42,7 +70,37 @@ impl Service {
         &self,
         timeout: Duration,
     ) -> Option<(u64, StorageUsage)> {
-        let read = self.node.read_stale(|registry| (registry.instances(), registry.storage()));
+        let read =
+            self.node.read_stale(|registry| (registry.instances(), registry.storage_usage()));
         Some(tokio::time::timeout(timeout, read).await.ok()?.ok()?.value)
     }
+}
+
+/// A shorter trend says little: a node's files grow and shrink with each checkpoint.
+const MIN_TREND_PERIOD: Duration = Duration::from_secs(10 * 60);
+
+/// Converts the status of a node's disk. `None` until the node has measured it.
+pub(super) fn node_storage(status: &StorageStatus) -> Option<NodeStorage> {
+    let unix_ms = |time: SystemTime| {
+        u64::try_from(time.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_millis()).ok()
+    };
+    let verification = status.verification.clone().map(|verification| Verification {
+        index: verification.index,
+        bytes: verification.bytes,
+        hash: verification.hash.map(|hash| format!("{hash:016x}")),
+        error: verification.error,
+    });
+    // Once little room is left, a rough estimate is better than none.
+    let is_tight = status.available_bytes / 2 < status.reserved_bytes;
+    let is_reliable = is_tight || status.trend_period >= MIN_TREND_PERIOD;
+    (status.total_bytes > 0).then(|| NodeStorage {
+        total_bytes: status.total_bytes,
+        available_bytes: status.available_bytes,
+        reserved_bytes: status.reserved_bytes,
+        full_in_s: status.time_until_full.filter(|_| is_reliable).map(|time| time.as_secs()),
+        snapshot_needs_bytes: status.snapshot_needs_bytes,
+        scrubbed_ms: status.scrubbed_at.and_then(unix_ms),
+        compacted_index: status.compacted_index,
+        verification,
+    })
 }

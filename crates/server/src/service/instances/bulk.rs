@@ -18,11 +18,13 @@ impl Service {
         machine: String,
         request: Bulk,
     ) -> Result<BulkOutcome> {
-        self.authorize_machine(context, Role::Proposer, &machine)?;
+        let role = if request.purge { Role::Operator } else { Role::Proposer };
+        self.authorize_machine(context, role, &machine)?;
         if let Some(reason) = &request.force {
             self.authorize_force(context, &machine, reason)?;
         }
         let audited = request.force.clone().filter(|_| request.delete && !request.dry_run);
+        let purges = request.purge && !request.dry_run;
         let command = Command::Bulk(bulk_command(context, machine.clone(), request)?);
         let result = self.execute(context.write_options()?, command).await?;
         let BulkReply { counts, rejections, total, cursor, index, term } =
@@ -31,8 +33,11 @@ impl Service {
                 Ok(_) => return Err(ApiError::unexpected_reply()),
                 Err(rejection) => return Ok(BulkOutcome::Rejected(rejection)),
             };
-        if let Some(reason) = audited.filter(|_| counts.committed > 0) {
-            let (by, count) = (context.caller.as_ref().map(|it| &*it.name), counts.committed);
+        let (by, count) = (context.caller.as_ref().map(|it| &*it.name), counts.committed);
+        if purges && count > 0 {
+            tracing::warn!(target: "audit", machine, count, index, by, "instances were purged");
+        }
+        if let Some(reason) = audited.filter(|_| count > 0) {
             tracing::warn!(target: "audit", machine, count, index, by, reason, "instances were deleted by force");
         }
         let rejections = (rejections.into_iter())
@@ -44,7 +49,7 @@ impl Service {
 
 fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Result<BulkCommand> {
     let Bulk { state, condition, older_than, all, dry_run, limit, cursor, .. } = request;
-    let Bulk { prefix, event, to, delete, force, data, .. } = request;
+    let Bulk { prefix, event, to, delete, purge, force, data, .. } = request;
     let condition = match prefix {
         Some(prefix) => Some(with_prefix(prefix, condition)?),
         None => condition,
@@ -55,9 +60,18 @@ fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Res
             r#"send `state`, `prefix`, `where` or `older_than`, or else {"all": true} for every instance"#,
         ));
     }
+    if purge && !delete {
+        let hint = r#"send {"delete": true, "purge": true}"#;
+        return Err(ApiError::invalid_argument("`purge` requires `delete`", hint));
+    }
     let action = if delete {
         let is_alone = event.is_none() && to.is_none() && data.is_none();
-        is_alone.then_some(BulkAction::Delete { force: force.is_some() })
+        let force = force.is_some();
+        is_alone.then_some(if purge {
+            BulkAction::Purge { force }
+        } else {
+            BulkAction::Delete { force }
+        })
     } else {
         let (propose, roles) =
             (Propose { event, to, force, data, ..Propose::default() }, context.roles_for(&machine));

@@ -179,7 +179,8 @@ impl Service {
     }
 
     /// Deletes an instance with its history. With a `force_reason`, an operator may delete an
-    /// instance that is not in a final state.
+    /// instance that is not in a final state. Only an operator may `purge`, because that changes
+    /// what the feed has recorded.
     pub(crate) async fn delete_instance(
         &self,
         context: &RequestContext,
@@ -187,12 +188,19 @@ impl Service {
         id: String,
         force_reason: Option<String>,
         etag: Option<Etag>,
+        purge: bool,
     ) -> Result<Deletion> {
-        self.authorize_machine(context, Role::Proposer, &machine)?;
+        let role = if purge { Role::Operator } else { Role::Proposer };
+        self.authorize_machine(context, role, &machine)?;
         if let Some(reason) = &force_reason {
             self.authorize_force(context, &machine, reason)?;
         }
-        let command = Command::Delete { machine, id, force: force_reason.is_some(), etag };
+        let force = force_reason.is_some();
+        let command = if purge {
+            Command::Purge { machine, id, force, etag }
+        } else {
+            Command::Delete { machine, id, force, etag }
+        };
         let deleted = match self
             .execute(context.write_options()?, command)
             .await?
@@ -206,6 +214,12 @@ impl Service {
             let (machine, id, state) = (&deleted.machine, &deleted.id, &deleted.state);
             let by = context.caller.as_ref().map(|caller| &*caller.name);
             tracing::warn!(target: "audit", machine, id, state, by, reason, "an instance was deleted by force");
+        }
+        if purge {
+            // Without the id, which may itself be what had to be erased.
+            let by = context.caller.as_ref().map(|caller| &*caller.name);
+            let (machine, index) = (&deleted.machine, deleted.index);
+            tracing::warn!(target: "audit", machine, index, by, "an instance was purged");
         }
         Ok(Deletion::Deleted(deleted.into()))
     }

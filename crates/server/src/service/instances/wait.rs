@@ -161,7 +161,7 @@ impl Goal {
             | HistoryKind::TimedOut { to, .. }
             | HistoryKind::Forced { to, .. }
             | HistoryKind::Migrated { to } => to,
-            HistoryKind::Deleted { from } => return Some(WaitOutcome::Deleted { state: from }),
+            HistoryKind::Deleted { from, .. } => return Some(WaitOutcome::Deleted { state: from }),
             HistoryKind::Defined | HistoryKind::Rejected { .. } | HistoryKind::Other => {
                 return None;
             }

@@ -378,6 +378,11 @@ fn was_created(defined: &Defined) -> Result<bool> {
             ),
             format!("run `quorate migrate {machine}` first"),
         ),
+        DefineOutcome::DiskSpaceLow => (
+            ProblemCode::QuotaExceeded,
+            "the disks of the cluster are almost full".to_owned(),
+            "delete instances, or add disk space; `quorate doctor` has the details".to_owned(),
+        ),
         DefineOutcome::Full { max_bytes } => {
             let error = ApiError::new(
                 ProblemCode::QuotaExceeded,

@@ -27,7 +27,6 @@ use quorate_machine::{Command, Reply};
 pub(crate) use self::observer::TaskObserver;
 pub(crate) use self::poll::{completion, parse_json_value};
 pub(super) use self::waiters::dispatch;
-pub(super) use self::workers::publish;
 use super::request::context::{MAX_TIMEOUT, parse_duration};
 use super::{RequestContext, Service};
 use crate::error::{ApiError, Result};

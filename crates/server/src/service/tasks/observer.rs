@@ -6,6 +6,7 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate::{Context, RequestId};
@@ -20,6 +21,8 @@ pub(crate) struct TaskObserver {
     pub(super) changed: Notify,
     /// An id has several subscribers if a retry arrives before its first attempt has ended.
     polls: Mutex<HashMap<RequestId, Vec<Subscriber>>>,
+    /// The number of purges, for the readers of the feed. A registry has only one observer.
+    pub(in crate::service) purges: Arc<AtomicU64>,
 }
 
 struct Subscriber {
@@ -63,6 +66,7 @@ impl TaskObserver {
 impl StateObserver for TaskObserver {
     fn applied(&self, view: &View, context: &Context, reply: &Reply) {
         self.changed.notify_one();
+        self.purges.store(view.purge_count(), Ordering::Release);
         let Reply::Task(TaskReply::Polled { leases, .. }) = reply else { return };
         let subscribers = context.request_id.as_ref().and_then(|id| self.polls().remove(id));
         // Only one subscriber gets the tasks, so that retries cannot multiply the work on this

@@ -8,19 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate::{MAX_METADATA_BYTES, MemberStatus};
+use quorate::MemberStatus;
 use quorate_api::task::{Lease, TaskQueue, WorkerInfo};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::error::Result;
 use crate::query;
+use crate::service::admin::metadata::published_workers;
 use crate::service::{RequestContext, Service, now_ms};
 
 /// How long a worker is listed after its last request has ended.
 const MAX_SILENCE: Duration = Duration::from_secs(60);
 /// Beyond this, a new worker replaces the one that has been silent the longest.
 const MAX_WORKERS_PER_MACHINE: usize = 1_000;
-const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps the lookups after renewals from piling up while the disk is slow.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -121,7 +121,7 @@ impl Service {
         let mut workers = self.tasks.workers.list(self.node.id().get(), Instant::now());
         let others = members.iter().filter(|member| member.node != self.node.id());
         for status in others.filter_map(|member| member.status.as_ref().ok()) {
-            workers.extend(decode(&status.metadata));
+            workers.extend(decode(published_workers(status)));
         }
         workers.sort_by_key(|worker| std::cmp::Reverse(worker.last_seen_ms));
         workers.sort_by(|a, b| a.machine.cmp(&b.machine).then(a.worker.cmp(&b.worker)));
@@ -136,6 +136,11 @@ impl Service {
             is_same
         });
         workers
+    }
+
+    /// Encodes this node's workers for its status.
+    pub(in crate::service) fn encode_workers(&self, max_bytes: usize) -> Vec<u8> {
+        encode(&self.workers(&[]), max_bytes)
     }
 
     /// Fills in [`TaskQueue::workers`], which the state machine cannot know.
@@ -182,17 +187,9 @@ impl Service {
     }
 }
 
-/// Keeps this node's workers in its status.
-pub(in crate::service) async fn publish(service: Service) {
-    loop {
-        sleep(PUBLISH_INTERVAL).await;
-        service.node.set_metadata(encode(&service.workers(&[])).into());
-    }
-}
-
 /// Encodes as many workers as fit, as a sequence of JSON objects. The kinds of workers take turns,
 /// so that a large fleet does not make another queue seem to have none.
-fn encode(workers: &[WorkerInfo]) -> Vec<u8> {
+fn encode(workers: &[WorkerInfo], max_bytes: usize) -> Vec<u8> {
     let mut counts = BTreeMap::new();
     let mut turns = BTreeMap::<usize, Vec<&WorkerInfo>>::new();
     for worker in workers {
@@ -202,7 +199,7 @@ fn encode(workers: &[WorkerInfo]) -> Vec<u8> {
     }
     let mut bytes = Vec::new();
     for json in turns.values().flatten().flat_map(serde_json::to_vec) {
-        if bytes.len() + json.len() > MAX_METADATA_BYTES {
+        if bytes.len() + json.len() > max_bytes {
             break;
         }
         bytes.extend(json);
@@ -216,9 +213,9 @@ fn decode(bytes: &[u8]) -> impl Iterator<Item = WorkerInfo> {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        Instant, MAX_METADATA_BYTES, MAX_SILENCE, MAX_WORKERS_PER_MACHINE, Workers, decode, encode,
-    };
+    use quorate::MAX_METADATA_BYTES;
+
+    use super::{Instant, MAX_SILENCE, MAX_WORKERS_PER_MACHINE, Workers, decode, encode};
     use crate::tests::TestServer;
 
     #[tokio::test]
@@ -245,7 +242,7 @@ mod tests {
         }
         let list = workers.list(1, Instant::now());
         assert_eq!(list.len(), MAX_WORKERS_PER_MACHINE + 1);
-        let encoded = encode(&list);
+        let encoded = encode(&list, MAX_METADATA_BYTES);
         assert!(encoded.len() <= MAX_METADATA_BYTES);
         assert!(decode(&encoded).count() < list.len());
         assert!(decode(&encoded).any(|worker| worker.machine == "quiet"));

@@ -71,7 +71,7 @@ fn block(language: &str) -> Vec<String> {
 
 /// Removes values that differ from run to run: log indices, times, addresses, the leader.
 fn mask(value: &mut Value) {
-    const MASKED: [&str; 28] = [
+    const MASKED: [&str; 31] = [
         "expires_in_ms",
         "timeout_ms",
         "etag",
@@ -79,6 +79,9 @@ fn mask(value: &mut Value) {
         "position",
         "used_bytes",
         "feed_bytes",
+        "total_bytes",
+        "available_bytes",
+        "reserved_bytes",
         "cluster",
         "checksum",
         "since_ms",
@@ -113,6 +116,8 @@ fn mask(value: &mut Value) {
             // Only a node that has recently received proposals reports commit latencies.
             fields.remove("commit_p50_us");
             fields.remove("commit_p99_us");
+            // This appears some seconds after the start.
+            fields.remove("scrubbed_ms");
             for (name, value) in fields {
                 let is_task_id = value.as_str().is_some_and(|text| text.starts_with("t-"));
                 if is_task_id || MASKED.contains(&name.as_str()) {

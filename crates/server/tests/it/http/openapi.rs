@@ -267,6 +267,8 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("migrate", 200, get(&job("/migration")).method("POST")),
         ("open_session", 200, post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),
         ("set_storage", 200, put("/v1/storage", r#"{"feed_max_age_ms":3600000}"#)),
+        ("verify_storage", 200, post("/v1/storage/verify", "")),
+        ("compact_storage", 200, post("/v1/storage/compact", "")),
         ("get_storage", 200, get("/v1/storage")),
         ("update_time_zones", 200, post("/v1/time-zones/update", "")),
         ("get_time_zones", 200, get("/v1/time-zones")),
@@ -364,6 +366,7 @@ async fn the_document_suits_code_generators() {
             matches!(method, "post" | "put" | "patch")
                 && !path.ends_with("init")
                 && !path.ends_with("time-zones/update")
+                && !path.starts_with("/v1/storage/")
                 && !path.ends_with("promote")
                 && !path.ends_with("abandon")
                 && !path.ends_with("migration"),

@@ -4,11 +4,14 @@
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use quorate_raft::types::{EntryId, Term};
+use quorate_raft::snapshot::SnapshotId;
+use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::apply::{ApplyResult, PendingCheckpoint};
 use quorate_replica::effect::ApplyBatch;
 use quorate_replica::input::Input;
-use quorate_wal::{LogError, SnapshotWriter, remove_export};
+use quorate_replica::request::Maintenance;
+use quorate_replica::state_machine::Checkpoint;
+use quorate_wal::{LogError, SnapshotWriter};
 
 use crate::check::Violation;
 use crate::disk::StoreDamage;
@@ -23,6 +26,14 @@ pub(super) struct Stall {
     installs: u64,
     /// Until when the node receives no messages, in microseconds.
     deaf_until_us: u64,
+}
+
+/// What is left of a [`PendingCheckpoint`] once its file is durable.
+pub(super) struct WrittenCheckpoint {
+    name: SnapshotId,
+    save: Checkpoint,
+    maintenance: Option<Maintenance>,
+    compaction: Index,
 }
 
 impl Process {
@@ -118,7 +129,7 @@ impl Process {
     }
 
     pub(crate) fn checkpoint_write(&mut self, env: &mut Env) -> Stopped {
-        let PendingCheckpoint { meta, write, save } =
+        let PendingCheckpoint { meta, write, save, maintenance, compaction } =
             self.snapshots.checkpoint.take().expect("a checkpoint was taken");
         let options = self.snapshot_options(env);
         let written = SnapshotWriter::begin_checkpoint(self.disk.clone(), options, meta)
@@ -129,7 +140,8 @@ impl Process {
         }
         match written.and_then(SnapshotWriter::finish) {
             Ok(name) => {
-                self.snapshots.unsaved = Some((name, save));
+                self.snapshots.unsaved =
+                    Some(WrittenCheckpoint { name, save, maintenance, compaction });
                 let delay = env.delays.between(10, 20_000);
                 env.after(delay, Event::Work(self.pid, Work::CheckpointSave));
                 Stopped::No
@@ -139,17 +151,18 @@ impl Process {
         }
     }
 
-    pub(crate) fn checkpoint_save(&mut self, env: &mut Env) -> Stopped {
+    pub(crate) fn checkpoint_save(&mut self, env: &mut Env) -> Result<Stopped, Violation> {
         if let Some(delay_us) = self.stalled_us(env) {
             env.after(delay_us, Event::Work(self.pid, Work::CheckpointSave));
-            return Stopped::No;
+            return Ok(Stopped::No);
         }
-        let (name, save) = self.snapshots.unsaved.take().expect("a checkpoint was written");
+        let WrittenCheckpoint { name, save, maintenance, compaction } =
+            self.snapshots.unsaved.take().expect("a checkpoint was written");
         if is_unlucky(env) {
             env.count("checkpoint: power lost before the store committed");
-            return Stopped::Power;
+            return Ok(Stopped::Power);
         }
-        match self.write_store(env, |_| save()) {
+        Ok(match self.write_store(env, |_| save()) {
             Ok(()) if is_unlucky(env) => {
                 env.count("checkpoint: power lost after the store committed");
                 Stopped::Power
@@ -158,12 +171,16 @@ impl Process {
                 env.count("checkpoint taken");
                 self.disk.set_store_marked(false);
                 env.log(self.pid.node, || format!("saves the checkpoint up to {}", name.last));
+                if let Some(maintenance) = maintenance {
+                    self.maintain(env, maintenance, name.last.index)?;
+                }
                 self.enqueue(env, Input::CheckpointTaken { name });
+                self.request_compaction(env, compaction);
                 Stopped::No
             }
             Err(error) if error.kind() == io::ErrorKind::StorageFull => self.checkpoint_full(env),
             Err(error) => self.stops(env, &store_error(error)),
-        }
+        })
     }
 
     fn checkpoint_full(&mut self, env: &mut Env) -> Stopped {
@@ -184,12 +201,6 @@ impl Process {
         let error = self.disk.store_write_error();
         let error = error.or_else(|| is_unlucky(env).then_some(io::ErrorKind::StorageFull));
         stores.with_fault(error, || write(self))
-    }
-
-    pub(crate) fn remove_snapshot(&mut self, env: &mut Env, last: EntryId) -> Stopped {
-        env.count("state: unused snapshot deleted");
-        remove_export(&self.disk, last)
-            .map_or_else(|error| self.stops(env, &error), |()| Stopped::No)
     }
 }
 

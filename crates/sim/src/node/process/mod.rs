@@ -5,6 +5,7 @@
 
 mod checkpoints;
 mod damage;
+mod exports;
 mod handshake;
 mod log_worker;
 mod rollback;
@@ -13,12 +14,11 @@ mod snapshots;
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
 
-use bytes::Bytes;
 use quorate_raft::config::Config;
 use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
 use quorate_raft::ready::{RaftEvent, Write};
-use quorate_raft::snapshot::{SnapshotId, SnapshotMeta};
+use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::status::Role;
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId, Term, WriteNumber};
 use quorate_replica::admin::AdminRequest;
@@ -28,16 +28,17 @@ use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::CommandKind;
-use quorate_replica::state_machine::{Checkpoint, Snapshot};
+use quorate_replica::state_machine::Snapshot;
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
 use quorate_wal::{
-    Identity, IncomingSnapshot, Log, LogError, Owner, PreallocatedSegment, ReadPlan,
+    Export, Identity, IncomingSnapshot, Log, LogError, Owner, PreallocatedSegment, ReadPlan,
     SnapshotWriter, StateStorage,
 };
 
-use self::checkpoints::Stall;
+use self::checkpoints::{Stall, WrittenCheckpoint};
 use self::rollback::RollbackMonitor;
+use self::snapshots::ChunkJob;
 use crate::check::user_machine::UserMachineCheck;
 use crate::check::{NodeView, Violation};
 use crate::disk::{SimDisk, SimFile, StoreDamage};
@@ -121,14 +122,15 @@ pub(crate) struct SnapshotWork {
     /// A checkpoint that was taken and is not written yet.
     pub(crate) checkpoint: Option<PendingCheckpoint>,
     /// A checkpoint whose file is durable, and whose changes are not saved yet.
-    pub(crate) unsaved: Option<(SnapshotId, Checkpoint)>,
+    unsaved: Option<WrittenCheckpoint>,
     /// The fault that keeps the checkpoint from being saved.
     stall: Option<Stall>,
-    /// The received snapshot chunks that wait to be stored, in order. `None` is a request to
-    /// discard the chunks stored so far.
-    pub(crate) to_store: VecDeque<Option<(u64, Bytes)>>,
-    /// Whether an event is already scheduled to store the next received snapshot chunk.
-    pub(crate) storing: bool,
+    /// The queue of the chunk thread.
+    jobs: VecDeque<ChunkJob>,
+    /// Whether an event is already scheduled for the next job.
+    is_job_due: bool,
+    /// The checkpoints that are pinned for peers.
+    exports: BTreeMap<EntryId, Export>,
     /// The snapshot that the node is receiving from a peer, chunk by chunk.
     pub(crate) incoming: Option<IncomingSnapshot<SimDisk>>,
 }
@@ -263,6 +265,9 @@ impl Process {
         running.load_state(env, resumes)?;
         running.check_store_is_kept(env, damaged_store).map_err(StartError::Violation)?;
         running.report_damage(env);
+        if id.is_some() {
+            running.request_compaction(env, running.applier.compaction());
+        }
         running.connect(env);
         Ok(running)
     }
@@ -517,8 +522,10 @@ impl Process {
                 let delay = env.delays.between(20, 500);
                 env.after(delay, Event::Work(self.pid, Work::ReadChunk { to, last, chunk }));
             }
-            Effect::StoreChunk { chunk, bytes } => self.store_chunk(env, Some((chunk, bytes))),
-            Effect::DiscardSnapshot => self.store_chunk(env, None),
+            Effect::StoreChunk { chunk, bytes } => {
+                self.queue_chunk_job(env, ChunkJob::Store { chunk, bytes })
+            }
+            Effect::DiscardSnapshot => self.queue_chunk_job(env, ChunkJob::Discard),
             Effect::Respond { ticket, response } => {
                 self.respond(env, ticket, ResponseKind::Proposed(response.outcome));
             }
@@ -549,9 +556,11 @@ impl Process {
             Effect::CheckpointFinished { saved } => {
                 self.hand_to_applier(env, ToApply::CheckpointFinished { saved })
             }
-            Effect::RemoveSnapshot { last } => {
+            Effect::ExportSnapshot => self.queue_chunk_job(env, ChunkJob::Export),
+            Effect::RemoveSnapshot { last } => self.queue_chunk_job(env, ChunkJob::Remove { last }),
+            Effect::CloseSegment { through } => {
                 let delay = env.delays.between(10, 2_000);
-                env.after(delay, Event::Work(self.pid, Work::RemoveSnapshot { last }));
+                env.after(delay, Event::Work(self.pid, Work::CloseSegment { through }));
             }
             Effect::Traced(_) => {}
             Effect::RaftEvent(event) => self.on_event(env, &event)?,

@@ -8,10 +8,10 @@ use std::io;
 use bytes::Bytes;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::input::{Chunk, Input};
-use quorate_replica::state_machine::Snapshot;
+use quorate_replica::state_machine::{FileInfo, Files, Snapshot};
 use quorate_wal::{
     IncomingSnapshot, LogError, SnapshotFile, SnapshotOptions, SnapshotReader, SnapshotWriter,
-    incoming,
+    incoming, read_verified,
 };
 
 use crate::check::Violation;
@@ -22,6 +22,20 @@ use crate::node::process::{Process, StartError, Stopped};
 use crate::node::storage;
 use crate::world::env::Env;
 use crate::world::event::{Event, Work};
+
+/// The jobs that the runtime's chunk thread carries out in order.
+pub(super) enum ChunkJob {
+    Store {
+        chunk: u64,
+        bytes: Bytes,
+    },
+    /// Delete the chunks stored so far.
+    Discard,
+    Export,
+    Remove {
+        last: EntryId,
+    },
+}
 
 impl Process {
     /// The node's snapshot settings: the chunk size, and the highest feature level that its binary
@@ -52,7 +66,7 @@ impl Process {
             found = SnapshotFile::open(&self.disk, &options, last).map_err(StartError::Disk)?;
         }
         let name = found.as_ref().map(SnapshotFile::name);
-        if !self.load(env, found, resumes, STARTED)? {
+        if !self.load(env, found.as_ref(), resumes, STARTED)? {
             return Ok(());
         }
         match name {
@@ -76,18 +90,20 @@ impl Process {
     fn load(
         &mut self,
         env: &mut Env,
-        file: Option<SnapshotFile<SimDisk>>,
+        file: Option<&SnapshotFile<SimDisk>>,
         resumes: bool,
         when: &'static str,
     ) -> Result<bool, StartError> {
-        let last = file.as_ref().map_or(EntryId::ZERO, |file| file.meta().last);
-        let mut source = file.map(|file| {
-            (file.meta().clone(), Source { reader: file.into_reader(), failed: false })
-        });
+        let last = file.map_or(EntryId::ZERO, |file| file.meta().last);
+        let attachments = file.map(|file| Attachments::read(file)).transpose();
+        let attachments = attachments.map_err(|error| StartError::Disk(unreadable(error)))?;
+        let attachments = attachments.unwrap_or_default();
+        let mut source =
+            file.map(|file| (file.meta(), Source { reader: file.reader(), failed: false }));
         let loaded = match &mut source {
             Some((meta, source)) if resumes => self.applier.resume(meta, source),
             Some((meta, source)) => {
-                self.write_store(env, |node| node.applier.restore(meta, source))
+                self.write_store(env, |node| node.applier.install(meta, source, &attachments))
             }
             None => self.write_store(env, |node| node.applier.clear()),
         };
@@ -142,9 +158,7 @@ impl Process {
         }
         env.log(self.pid.node, || format!("takes a snapshot up to {}", meta.last));
         self.snapshots.taken = Some((meta, write));
-        // A state on disk may be large: checkpoints and restores overtake its snapshot.
-        let max_us = if self.raft().takes_checkpoints() { 500_000 } else { 5_000 };
-        let delay = env.delays.between(10, max_us);
+        let delay = env.delays.between(10, 5_000);
         env.after(delay, Event::Work(self.pid, Work::SnapshotWrite));
         Ok(())
     }
@@ -152,11 +166,6 @@ impl Process {
     /// Writes the snapshot that was taken to a new file. A later event makes it durable.
     pub(crate) fn snapshot_write(&mut self, env: &mut Env) -> Stopped {
         let (meta, write) = self.snapshots.taken.take().expect("a snapshot was taken");
-        if self.disk.store_damage().is_some_and(|damage| self.disk.meets_store_damage(damage)) {
-            env.count("store: damage failed a snapshot");
-            self.enqueue(env, Input::SnapshotFailed);
-            return Stopped::No;
-        }
         let options = self.snapshot_options(env);
         let written = SnapshotWriter::begin(self.disk.clone(), options, meta)
             .and_then(|writer| fill(writer, write));
@@ -231,7 +240,7 @@ impl Process {
             found.is_some() || last == EntryId::ZERO,
             "a snapshot that was installed is there until a newer one is taken"
         );
-        match self.load(env, found, false, INSTALLED) {
+        match self.load(env, found.as_ref(), false, INSTALLED) {
             Ok(true) => {}
             Ok(false) => return Ok(Stopped::No),
             Err(StartError::Violation(violation)) => return Err(violation),
@@ -256,6 +265,11 @@ impl Process {
         last: EntryId,
         chunk: u64,
     ) -> Stopped {
+        if self.raft().takes_checkpoints() {
+            let found = self.read_export(env, last, chunk);
+            self.enqueue(env, Input::ChunkRead { to, last, found });
+            return Stopped::No;
+        }
         let options = self.snapshot_options(env);
         let read = SnapshotFile::open(&self.disk, &options, last).and_then(|file| {
             let Some(file) = file else { return Ok(Chunk::Gone) };
@@ -274,33 +288,38 @@ impl Process {
         Stopped::No
     }
 
-    /// Queues a received snapshot chunk for storing. `None` discards the chunks stored so far.
-    pub(crate) fn store_chunk(&mut self, env: &mut Env, chunk: Option<(u64, Bytes)>) {
-        self.snapshots.to_store.push_back(chunk);
-        self.wake_store(env);
+    pub(super) fn queue_chunk_job(&mut self, env: &mut Env, job: ChunkJob) {
+        self.snapshots.jobs.push_back(job);
+        self.wake_chunk_thread(env);
     }
 
-    fn wake_store(&mut self, env: &mut Env) {
-        if !self.snapshots.storing && !self.snapshots.to_store.is_empty() {
-            self.snapshots.storing = true;
+    fn wake_chunk_thread(&mut self, env: &mut Env) {
+        if !self.snapshots.is_job_due && !self.snapshots.jobs.is_empty() {
+            self.snapshots.is_job_due = true;
             let delay = env.delays.between(5, 200);
-            env.after(delay, Event::Work(self.pid, Work::StoreChunk));
+            env.after(delay, Event::Work(self.pid, Work::ChunkJob));
         }
     }
 
-    /// Stores the next queued chunk of an incoming snapshot.
-    pub(crate) fn store_next(&mut self, env: &mut Env) -> Stopped {
-        self.snapshots.storing = false;
-        let stored = match self.snapshots.to_store.pop_front() {
-            Some(Some((chunk, bytes))) => self.store(env, chunk, &bytes).map(Some),
-            Some(None) => {
+    /// Carries out the next job of the chunk thread.
+    pub(crate) fn run_chunk_job(&mut self, env: &mut Env) -> Stopped {
+        self.snapshots.is_job_due = false;
+        let done = match self.snapshots.jobs.pop_front() {
+            Some(ChunkJob::Store { chunk, bytes }) => self.store(env, chunk, &bytes).map(Some),
+            Some(ChunkJob::Discard) => {
                 self.snapshots.incoming = None;
                 incoming::remove(&self.disk).map(|()| None)
             }
+            Some(ChunkJob::Export) => Ok(Some(self.export(env))),
+            Some(ChunkJob::Remove { last }) => {
+                env.count("state: unused snapshot released");
+                self.snapshots.exports.remove(&last);
+                Ok(None)
+            }
             None => Ok(None),
         };
-        self.wake_store(env);
-        match stored {
+        self.wake_chunk_thread(env);
+        match done {
             Ok(input) => {
                 if let Some(input) = input {
                     self.enqueue(env, input);
@@ -334,13 +353,20 @@ impl Process {
             if begun.next() > 1 {
                 env.count("fetch of a snapshot resumed");
             }
+            if begun.missing_bytes()?.is_some() && self.raft().takes_checkpoints() {
+                env.count("fetch of a snapshot resumed among its files");
+            }
             self.snapshots.incoming = Some(begun);
         } else {
             let Some(arriving) = &mut self.snapshots.incoming else {
                 return Ok(Input::ChunkInvalid);
             };
+            let before = arriving.next();
             if !arriving.take(chunk, bytes)? {
                 return Ok(Input::ChunkInvalid);
+            }
+            if arriving.next() > before + 1 {
+                env.count("fetch of a snapshot skipped a stored file");
             }
         }
         let arriving =
@@ -382,14 +408,45 @@ const INSTALLED: &str = "installed a snapshot";
 const COMPARED_EVERY: u64 = 16;
 
 /// A snapshot reader that records whether a read from the disk failed.
-struct Source {
-    reader: SnapshotReader<SimDisk>,
+struct Source<'a> {
+    reader: SnapshotReader<'a, SimDisk>,
     failed: bool,
 }
 
-impl io::Read for Source {
+impl io::Read for Source<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.reader.read(buffer).inspect_err(|_| self.failed = true)
+    }
+}
+
+/// The attachments of a snapshot, read in advance. No fault of the disk can then come between the
+/// installs of a node's two stores, which must act as one.
+#[derive(Default)]
+struct Attachments {
+    files: Vec<FileInfo>,
+    contents: Vec<Vec<u8>>,
+}
+
+impl Attachments {
+    fn read(source: &dyn Files) -> io::Result<Attachments> {
+        let files = source.list().to_vec();
+        let mut contents = vec![Vec::new(); files.len()];
+        for (file, content) in contents.iter_mut().enumerate() {
+            read_verified(source, file, |_, piece| io::Write::write_all(content, piece))?;
+        }
+        Ok(Attachments { files, contents })
+    }
+}
+
+impl Files for Attachments {
+    fn list(&self) -> &[FileInfo] {
+        &self.files
+    }
+
+    fn read(&self, file: usize, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let mut content = io::Cursor::new(&self.contents[file]);
+        content.set_position(offset);
+        io::Read::read_exact(&mut content, buffer)
     }
 }
 

@@ -86,8 +86,15 @@ impl Client {
             return self.task_command(machine, model);
         }
         match self.rng.below(100) {
-            0..72 => self.step(model),
-            72..78 => Command::Delete {
+            0..69 => self.step(model),
+            69..70 => Command::Compact,
+            70..73 => Command::Purge {
+                machine: machine.to_owned(),
+                id: pick(&mut self.rng, &IDS).to_owned(),
+                force: self.rng.chance(600),
+                etag: None,
+            },
+            73..78 => Command::Delete {
                 machine: machine.to_owned(),
                 id: pick(&mut self.rng, &IDS).to_owned(),
                 force: self.rng.chance(600),
@@ -183,7 +190,12 @@ impl Client {
     fn bulk(&mut self, machine: &'static str, model: &Model) -> Command {
         let key = self.key(machine);
         let action = if self.rng.chance(200) {
-            BulkAction::Delete { force: self.rng.chance(300) }
+            let force = self.rng.chance(300);
+            if self.rng.chance(400) {
+                BulkAction::Purge { force }
+            } else {
+                BulkAction::Delete { force }
+            }
         } else {
             let trigger = Trigger::Event(self.plain_event(key, model));
             BulkAction::Propose { trigger, data: None, roles: None }

@@ -80,7 +80,7 @@ pub(super) struct Generated {
     model: Model,
     /// The last entry that the model has applied.
     compared: Arc<AtomicU64>,
-    /// The events so far, without those that were evicted by their own entry.
+    /// The events so far, including purged ones, but without those that were evicted by their own entry.
     feed: Vec<(LogPosition, Change)>,
 }
 
@@ -106,6 +106,10 @@ impl Generated {
 
     pub(super) fn next_command(&self, client: &mut Client) -> Command {
         client.next_command(&self.catalog, &self.model)
+    }
+
+    pub(super) fn has_purged(&self) -> bool {
+        self.model.has_purged()
     }
 
     pub(super) fn counters(&self) -> BTreeMap<&'static str, u64> {
@@ -159,7 +163,9 @@ impl Generated {
         let wake_at_ms = entry.wake_at_ms.unwrap_or(u64::MAX);
         // The registry also wakes at once if it has indexes to build or garbage to collect. A queue
         // wakes it for its rate, and for leases that have been renewed or have ended since.
-        let may_be_early = wake_at_ms == entry.now_ms || self.model.queues().next().is_some();
+        let may_be_early = wake_at_ms == entry.now_ms
+            || self.model.is_purge_deadline(wake_at_ms)
+            || self.model.queues().next().is_some();
         if wake_at_ms == due_ms || (wake_at_ms < due_ms && may_be_early) {
             return Ok(());
         }
@@ -195,13 +201,17 @@ impl Generated {
     /// A reader must be able to continue on any node.
     fn check_feed(&self, part: &FeedPart) -> Result<(), Violation> {
         let FeedPart { machine, after, through, events } = part;
-        let expected = self.feed.iter().filter(|(position, change)| {
-            position > after && position <= through && change.machine == *machine
-        });
-        if expected.clone().eq(events) {
+        let mut expected: Vec<&(LogPosition, Change)> = Vec::new();
+        for event @ (position, change) in &self.feed {
+            if position > after && position <= through && change.machine == *machine {
+                expected.retain(|(_, earlier)| !change.hides(earlier));
+                expected.push(event);
+            }
+        }
+        if expected.iter().copied().eq(events) {
             return Ok(());
         }
-        let what = format!("a node has {part:?}, not {:?}", expected.collect::<Vec<_>>());
+        let what = format!("a node has {part:?}, not {expected:?}");
         Err(Violation::safety("all nodes have the same feed", what))
     }
 }

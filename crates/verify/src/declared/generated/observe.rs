@@ -93,15 +93,26 @@ pub(super) struct Change {
     /// `None` for a new version, and for a deletion.
     leaf: Option<String>,
     revision: u64,
+    is_purge: bool,
 }
 
 impl Change {
     pub(super) fn new(key: Key, leaf: Option<&str>, revision: u64) -> Change {
-        Change { machine: key.machine, id: Some(key.id), leaf: leaf.map(str::to_owned), revision }
+        let leaf = leaf.map(str::to_owned);
+        Change { machine: key.machine, id: Some(key.id), leaf, revision, is_purge: false }
+    }
+
+    pub(super) fn purge(key: Key, revision: u64) -> Change {
+        Change { is_purge: true, ..Change::new(key, None, revision) }
+    }
+
+    /// Whether this event takes an `earlier` one out of the feed.
+    pub(super) fn hides(&self, earlier: &Change) -> bool {
+        self.is_purge && (self.machine, self.id) == (earlier.machine, earlier.id)
     }
 
     pub(super) fn definition(machine: &'static str) -> Change {
-        Change { machine, id: None, leaf: None, revision: 0 }
+        Change { machine, id: None, leaf: None, revision: 0, is_purge: false }
     }
 }
 
@@ -309,7 +320,7 @@ fn read_feed(registry: &Registry, after: LogPosition) -> Result<Vec<FeedPart>, Q
                 | HistoryKind::TimedOut { to, .. }
                 | HistoryKind::Forced { to, .. }
                 | HistoryKind::Migrated { to } => change(Some(to.as_str())),
-                HistoryKind::Deleted { .. } => change(None),
+                HistoryKind::Deleted { purged, .. } => Change { is_purge: *purged, ..change(None) },
                 HistoryKind::Defined => Change::definition(machine),
                 HistoryKind::Rejected { .. } | HistoryKind::Other => {
                     unreachable!("the feed has only changes")

@@ -4,7 +4,10 @@ use quorate_raft::level::Level;
 use quorate_raft::types::EntryId;
 use quorate_sim::disk::SimDisk;
 use quorate_sim::rng::Rng;
-use quorate_wal::{LogError, SnapshotFile, SnapshotOptions, bootstrap_from_backup, owner_of};
+use quorate_wal::{
+    BackupContents, BootstrapPlan, LogError, SnapshotFile, SnapshotOptions, bootstrap_from_backup,
+    owner_of,
+};
 
 use crate::bootstrap::{NEW, plan_after, start};
 use crate::support::fixtures::{CHUNK_BYTES, snapshot_options, state, take};
@@ -21,10 +24,20 @@ fn backup() -> Vec<u8> {
     disk.contents(&name).unwrap()
 }
 
-fn open(bytes: &[u8]) -> Result<SnapshotFile<SimDisk>, LogError> {
+pub(super) fn open(bytes: &[u8]) -> Result<SnapshotFile<SimDisk>, LogError> {
     let disk = SimDisk::new(Rng::new(2));
     disk.overwrite(NAME, bytes);
     SnapshotFile::open_backup(&disk, NAME, Level::FIRST)
+}
+
+pub(super) fn restore(
+    backup: &SnapshotFile<SimDisk>,
+    disk: &SimDisk,
+    plan: &BootstrapPlan,
+) -> Result<(), LogError> {
+    let (meta, state) = (backup.meta().clone(), &mut backup.reader());
+    let contents = BackupContents { meta, state, files: backup, log: &mut std::iter::empty() };
+    bootstrap_from_backup(contents, disk, plan)
 }
 
 /// Checks `bytes` as a backup, expects damage, and returns its offset and description.
@@ -76,19 +89,19 @@ fn truncated_oversized_or_foreign_backup_is_refused() {
 fn a_new_log_begins_with_the_state_of_the_backup() {
     let plan = plan_after(LAST);
     let disk = SimDisk::new(Rng::new(3));
-    bootstrap_from_backup(open(&backup()).unwrap(), &disk, &plan).unwrap();
+    restore(&open(&backup()).unwrap(), &disk, &plan).unwrap();
     disk.crash_losing_all();
     let stored = start(&disk).unwrap();
     assert_eq!((stored.last, stored.hard_state), (plan.entry.id, plan.hard_state));
     let options = SnapshotOptions { cluster: NEW, ..snapshot_options(1) };
     let (mut content, file) = (Vec::new(), SnapshotFile::newest(&disk, &options).unwrap().unwrap());
-    std::io::Read::read_to_end(&mut file.into_reader(), &mut content).unwrap();
+    std::io::Read::read_to_end(&mut file.reader(), &mut content).unwrap();
     assert_eq!(content, state(LAST, LEN));
 
     let mut damaged = backup();
     *damaged.last_mut().unwrap() ^= 1;
     let disk = SimDisk::new(Rng::new(4));
-    let refused = bootstrap_from_backup(open(&damaged).unwrap(), &disk, &plan);
+    let refused = restore(&open(&damaged).unwrap(), &disk, &plan);
     assert!(matches!(refused, Err(LogError::Corrupt { .. })), "{refused:?}");
     assert_eq!(owner_of(&disk).unwrap(), None, "no node starts there");
 }

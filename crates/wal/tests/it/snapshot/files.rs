@@ -87,7 +87,7 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
         disk.overwrite(name, &changed);
         let read = SnapshotFile::newest(&disk, &snapshot_options(1)).map(|found| {
             let mut content = Vec::new();
-            found.unwrap().into_reader().read_to_end(&mut content).map(|_| content)
+            found.unwrap().reader().read_to_end(&mut content).map(|_| content)
         });
         assert!(!matches!(read, Ok(Ok(_))), "byte {at}");
     }

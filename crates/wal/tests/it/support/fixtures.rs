@@ -183,7 +183,7 @@ pub(crate) fn take<D: Disk + Clone>(
 pub(crate) fn newest<D: Disk + Clone>(disk: &D) -> Option<(EntryId, Vec<u8>)> {
     let found = SnapshotFile::newest(disk, &snapshot_options(1)).unwrap()?;
     let (last, mut state) = (found.meta().last, Vec::new());
-    found.into_reader().read_to_end(&mut state).unwrap();
+    found.reader().read_to_end(&mut state).unwrap();
     Some((last, state))
 }
 

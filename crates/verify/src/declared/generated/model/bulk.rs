@@ -109,11 +109,14 @@ impl Model {
     fn act(&mut self, key: Key, bulk: &BulkCommand, operation: u64) -> Result<bool, RejectionCode> {
         let instance = &self.instances[&key];
         match &bulk.action {
-            BulkAction::Delete { force: false } if !instance.has_ended() => {
+            BulkAction::Delete { force: false } | BulkAction::Purge { force: false }
+                if !instance.has_ended() =>
+            {
                 return Err(RejectionCode::Conflict);
             }
-            BulkAction::Delete { .. } if bulk.dry_run => {}
+            BulkAction::Delete { .. } | BulkAction::Purge { .. } if bulk.dry_run => {}
             BulkAction::Delete { .. } => self.remove(key),
+            BulkAction::Purge { .. } => self.erase(key),
             BulkAction::Propose { trigger: Trigger::Event(event), .. } => {
                 let Some(mut step) = self.select(instance, event, None)? else { return Ok(false) };
                 if !bulk.dry_run {

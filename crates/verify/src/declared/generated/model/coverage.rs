@@ -2,13 +2,14 @@
 //! rare cases.
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 45] = [
+pub const COUNTERS: [&str; 49] = [
     ALREADY_PAST,
     ASSIGNMENT_FAILED,
     ATTEMPT_TIMED_OUT,
     BULK_RESUMED,
     BULK_SKIPPED,
     CHILD_MOVED,
+    COMPACTED,
     CRON_FIRED,
     HELD_BY_CONCURRENCY,
     HELD_BY_ORDER,
@@ -29,6 +30,8 @@ pub const COUNTERS: [&str; 45] = [
     MIGRATION_RESUMED,
     PLACE_YIELDED,
     PRIORITY_DECIDED,
+    PURGED,
+    PURGED_AGAIN,
     REPORT_UNPROCESSED,
     REVIVED,
     ROLLED_BACK,
@@ -40,6 +43,7 @@ pub const COUNTERS: [&str; 45] = [
     TASK_HANDLED,
     TASK_IN_TRANSACTION,
     TASK_MIGRATED,
+    TASK_PURGED,
     TASK_RESOLVED,
     TASK_RETRIED,
     TASK_SUCCESS_KEPT,
@@ -56,6 +60,7 @@ pub(super) const ATTEMPT_TIMED_OUT: &str = "machine: attempt timed out";
 pub(super) const BULK_RESUMED: &str = "machine: bulk operation resumed";
 pub(super) const BULK_SKIPPED: &str = "machine: bulk operation skipped an instance";
 pub(super) const CHILD_MOVED: &str = "machine: child changed while a parent's timer ran";
+pub(super) const COMPACTED: &str = "machine: compaction after a purge";
 pub(super) const CRON_FIRED: &str = "machine: cron timer fired";
 pub(super) const HELD_BY_CONCURRENCY: &str = "machine: task held by a concurrency limit";
 pub(super) const HELD_BY_ORDER: &str = "machine: task held by `ordered`";
@@ -76,6 +81,8 @@ pub(super) const MIGRATION_FAILED: &str = "machine: instance could not migrate";
 pub(super) const MIGRATION_RESUMED: &str = "machine: migration resumed";
 pub(super) const PLACE_YIELDED: &str = "machine: poll for one key left a place to others";
 pub(super) const PRIORITY_DECIDED: &str = "machine: poll chose by priority";
+pub(super) const PURGED: &str = "machine: purged";
+pub(super) const PURGED_AGAIN: &str = "machine: purged after its deletion";
 pub(super) const REPORT_UNPROCESSED: &str = "machine: report left for a later entry";
 pub(super) const REVIVED: &str = "machine: forced out of a final state";
 pub(super) const ROLLED_BACK: &str = "machine: transaction rolled back";
@@ -87,6 +94,7 @@ pub(super) const TASK_COMPLETED: &str = "machine: task completed";
 pub(super) const TASK_HANDLED: &str = "machine: `onError` taken";
 pub(super) const TASK_IN_TRANSACTION: &str = "machine: task completed in a transaction";
 pub(super) const TASK_MIGRATED: &str = "machine: task kept by a migration";
+pub(super) const TASK_PURGED: &str = "machine: purge ended a lease";
 pub(super) const TASK_RESOLVED: &str = "machine: failed task resolved";
 pub(super) const TASK_RETRIED: &str = "machine: task retried";
 pub(super) const TASK_SUCCESS_KEPT: &str = "machine: success kept for an operator";

@@ -8,6 +8,7 @@ mod bulk;
 pub(in crate::declared) mod coverage;
 mod macrostep;
 mod migration;
+mod purge;
 mod task;
 pub(in crate::declared) mod text;
 mod timers;
@@ -68,6 +69,8 @@ pub(super) struct Model {
     /// The meaning of each cursor that a reply has contained.
     bulk_cursors: BTreeMap<String, BulkCursor>,
     migration_cursors: BTreeMap<String, MigrationCursor>,
+    /// The times for which purges and compactions have set timers.
+    purge_deadlines_ms: BTreeSet<u64>,
     pub(super) counters: BTreeMap<&'static str, u64>,
 }
 
@@ -198,6 +201,8 @@ impl Model {
             Command::Delete { machine, id, force, .. } => {
                 self.delete(Key::new(machine, id), *force)
             }
+            Command::Purge { machine, id, force, .. } => self.purge(Key::new(machine, id), *force),
+            Command::Compact => Ok(self.compact()),
             Command::Task(command) => self.task_command(command, reply),
             Command::Bulk(bulk) => self.bulk(bulk, reply),
             Command::Migrate { machine, after, .. } => {
@@ -209,6 +214,7 @@ impl Model {
             | Command::Webhook { .. }
             | Command::Configure(_)
             | Command::UpdateTimeZones { .. }
+            | Command::Watermark { .. }
             | Command::Abandon { .. }
             | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
         };

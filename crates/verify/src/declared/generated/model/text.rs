@@ -2,10 +2,11 @@
 
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::task::TaskReply;
-use quorate_machine::{DefineOutcome, Reply};
+use quorate_machine::{DefineOutcome, Reply, TableOutcome};
 
 pub(super) const DEFINED: &str = "defined";
 pub(super) const DELETED: &str = "deleted";
+pub(super) const DONE: &str = "done";
 pub(super) const IGNORED: &str = "ignored";
 pub(super) const UPDATED: &str = "updated";
 
@@ -26,6 +27,7 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
         Reply::Task(TaskReply::Renewed(results)) => renewed(results.iter().map(|it| it.status)),
         Reply::Task(TaskReply::Resolved(step)) => resolved(step.resolved, step.skipped.len()),
         Reply::Task(TaskReply::Done) => UPDATED.to_owned(),
+        Reply::Table(it) if it.outcome == TableOutcome::Done => DONE.to_owned(),
         Reply::Deleted(_) => DELETED.to_owned(),
         Reply::Transacted(it) => {
             transacted(it.failed, &it.replies.iter().map(of_reply).collect::<Vec<_>>())

@@ -131,6 +131,13 @@ impl Tasks {
         self.open.insert(task.id.number, task);
     }
 
+    /// Removes the tasks of all instances with this id. Returns whether there were any.
+    pub(super) fn purge(&mut self, key: Key) -> bool {
+        let before = self.open.len();
+        self.open.retain(|_, task| task.instance != key);
+        self.open.len() < before
+    }
+
     fn find_queue(&self, machine: &str, task: &str) -> Result<QueueName, RejectionCode> {
         let found = self.queues.keys().find(|name| name.machine == machine && name.task == task);
         found.copied().ok_or(RejectionCode::TaskNotFound)

@@ -1,5 +1,7 @@
-//! `quorate backup`: creates, verifies and restores backups. A backup is a snapshot file; it is
-//! always streamed.
+//! `quorate backup`: creates, verifies and restores backups. A backup is either one file, which
+//! is always streamed, or the archive of a continuous backup.
+
+mod archive;
 
 use std::fs::{File, Metadata};
 use std::io;
@@ -9,10 +11,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate::Level;
 use quorate::recovery::RecoveryError;
+use quorate::{Files, Level, read_verified};
 use quorate_api::status_codes::Exit;
 use quorate_machine::{MAX_FEATURE_LEVEL, snapshot_totals};
+use quorate_server::RestorePoint;
 use quorate_wal::{LogError, RealDisk, SnapshotFile};
 use serde::Serialize;
 
@@ -27,23 +30,34 @@ use crate::output::{Output, entry, number, timestamp};
 pub(crate) enum BackupCommand {
     /// Back up a running cluster, including every write acknowledged before this command
     Create {
-        /// Where to write the backup [default: quorate-TIME.backup]
+        /// Where to write the backup; - for standard output [default: quorate-TIME.backup]
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Replace the file if it exists
         #[arg(long)]
         overwrite: bool,
     },
-    /// Verify a backup's checksums and show a summary
+    /// Show which moments a continuous backup can restore
+    List {
+        /// Its backup.url, e.g. s3://backups/orders
+        url: String,
+    },
+    /// Read a whole backup, verify its checksums and show a summary
     Verify {
-        /// The backup file
+        /// A backup file, or the backup.url of a continuous backup
+        #[arg(value_name = "FILE|URL")]
         file: PathBuf,
     },
     /// Create a new cluster from a backup
     Restore {
-        /// The backup file
+        /// A backup file, or the backup.url of a continuous backup
+        #[arg(value_name = "FILE|URL")]
         file: PathBuf,
-        /// Data directory for the new cluster's first node; must not exist
+        /// For a continuous backup: the last moment or log index to restore, e.g.
+        /// 2026-01-31T08:00:00Z or 41873. UTC unless it has an offset [default: the newest]
+        #[arg(long, value_name = "TIME|INDEX", value_parser = archive::parse_point)]
+        to: Option<RestorePoint>,
+        /// Data directory for the new cluster's first node; must be empty or absent
         #[arg(long, value_name = "NEW-DIR")]
         data_dir: PathBuf,
         /// Id of the first node; with TLS, one that you have a certificate for [default: the lowest
@@ -63,12 +77,19 @@ pub(crate) async fn run(
     command: BackupCommand,
 ) -> Result<Exit, CliError> {
     match command {
+        BackupCommand::Create { file: Some(file), .. } if file.as_os_str() == "-" => {
+            stream(&Context::new(global)?, global).await
+        }
         BackupCommand::Create { file, overwrite } => {
             create(&mut Context::new(global)?, global, file, overwrite).await
         }
-        BackupCommand::Verify { file } => verify(output, &file),
-        BackupCommand::Restore { file, data_dir, id, reset_time } => {
-            restore(output, &file, &data_dir, id, reset_time)
+        BackupCommand::List { url } => archive::list(output, &url).await,
+        BackupCommand::Verify { file } => match archive::url_of(&file) {
+            Some(url) => archive::verify(output, url).await,
+            None => verify(output, &file),
+        },
+        BackupCommand::Restore { file, to, data_dir, id, reset_time } => {
+            restore(output, &file, to, &data_dir, id, reset_time).await
         }
     }
 }
@@ -107,8 +128,9 @@ async fn create(
     partial.push(".part");
     let partial = PathBuf::from(partial);
     let locked = lock(&partial)?;
-    let downloaded = download(context, &locked, &partial, timeout).await;
+    let downloaded = download(context, &mut &locked, &partial, timeout).await;
     let saved = downloaded.and_then(|()| {
+        locked.sync_all().map_err(|error| CliError::file(&partial, "write", &error))?;
         // The backup is valid even if the cluster is newer than this binary.
         let summary = read(&partial, Level::MAX)?;
         check_name()?;
@@ -129,13 +151,26 @@ async fn create(
     show(&mut context.output, &summary)
 }
 
+/// Writes a backup to standard output. It cannot be read back, so the node's checks have to do.
+async fn stream(context: &Context, global: &GlobalArgs) -> Result<Exit, CliError> {
+    let mut stdout = io::stdout();
+    if stdout.is_terminal() {
+        let error = CliError::usage("a backup is binary, and is not written to a terminal");
+        return Err(error.hint("redirect the output, or name a file with --file"));
+    }
+    let timeout = global.timeout(DEFAULT_TIMEOUT)?;
+    download(context, &mut stdout, Path::new("standard output"), timeout).await?;
+    Ok(Exit::Ok)
+}
+
 fn verify(output: &mut Output, path: &Path) -> Result<Exit, CliError> {
     show(output, &read(path, Level::supported_with(MAX_FEATURE_LEVEL))?)
 }
 
-fn restore(
+async fn restore(
     output: &mut Output,
     path: &Path,
+    to: Option<RestorePoint>,
     data_dir: &Path,
     id: Option<u64>,
     reset_time: bool,
@@ -148,12 +183,15 @@ fn restore(
     options.node = id.map(checked).transpose()?;
     options.max_feature_level = MAX_FEATURE_LEVEL;
     options.reset_time = reset_time;
-    let restored = quorate::recovery::restore(path, data_dir, &options).map_err(|error| {
-        if let RecoveryError::Backup(error) = &error {
-            return unusable(error);
+    let restored = match (archive::url_of(path), to) {
+        (Some(url), _) => archive::restore(url, to, data_dir, options).await?,
+        (None, Some(_)) => {
+            let error = CliError::usage("--to needs a continuous backup; a file holds one moment");
+            return Err(error.hint("pass the backup.url of the cluster, or omit --to"));
         }
-        CliError::new(Exit::Error, error.to_string())
-    })?;
+        (None, None) => quorate::recovery::restore(path, data_dir, &options)
+            .map_err(|error| not_restored(&error))?,
+    };
     match (time_ahead(&restored), reset_time) {
         (Some(ahead), true) => note(&format!(
             "log time was set back by {ahead}, to this host's clock.\n  \
@@ -175,6 +213,13 @@ fn restore(
         &restored,
         "This is a new cluster; the old one is unaffected. Tokens revoked after the backup are valid again: check `quorate token list`.",
     )
+}
+
+fn not_restored(error: &RecoveryError) -> CliError {
+    if let RecoveryError::Backup(error) = error {
+        return unusable(error);
+    }
+    CliError::new(Exit::Error, error.to_string())
 }
 
 /// Opens and locks the `.part` file of a download, so that no other process writes it at the same
@@ -202,10 +247,10 @@ fn lock(path: &Path) -> Result<File, CliError> {
     })
 }
 
-/// Downloads a backup into `file` and syncs it.
+/// Downloads a backup into `file`.
 async fn download(
     context: &Context,
-    mut file: &File,
+    file: &mut impl Write,
     path: &Path,
     timeout: Duration,
 ) -> Result<(), CliError> {
@@ -214,7 +259,7 @@ async fn download(
     let mut backup = tokio::select! {
         opened = &mut opening => opened?,
         () = tokio::time::sleep(REPORT_INTERVAL) => {
-            note("no data received yet; the node may still be writing a snapshot");
+            note("no data received yet; the node may still be writing a checkpoint");
             opening.await?
         }
     };
@@ -223,7 +268,7 @@ async fn download(
         file.write_all(&bytes).map_err(failed)?;
         progress.add(bytes.len());
     }
-    file.sync_all().map_err(failed)
+    file.flush().map_err(failed)
 }
 
 /// Reads and checks a whole backup.
@@ -236,12 +281,18 @@ fn read(path: &Path, max_level: Level) -> Result<BackupSummary, CliError> {
     let (meta, cluster, bytes) = (file.meta().clone(), file.cluster(), file.name().bytes);
     let mut end =
         TailBuffer { last: Vec::new(), progress: ByteProgress::new("checking", Some(bytes)) };
-    io::copy(&mut file.into_reader(), &mut end).map_err(|error| {
-        match error.downcast::<LogError>() {
-            Ok(damage) => unusable(&damage),
-            Err(error) => CliError::file(path, "read", &error),
-        }
-    })?;
+    let failed = |error: io::Error| match error.downcast::<LogError>() {
+        Ok(damage) => unusable(&damage),
+        Err(error) => CliError::file(path, "read", &error),
+    };
+    io::copy(&mut file.reader(), &mut end).map_err(failed)?;
+    for attachment in 0..file.list().len() {
+        let count = |_, piece: &[u8]| {
+            end.progress.add(piece.len());
+            Ok(())
+        };
+        read_verified(&file, attachment, count).map_err(failed)?;
+    }
     let totals = snapshot_totals(&end.last);
     Ok(BackupSummary {
         file: path.display().to_string(),
@@ -366,8 +417,8 @@ fn default_name() -> PathBuf {
     PathBuf::from(format!("quorate-{}.backup", now.replace(':', "")))
 }
 
-/// The default idle timeout of a download. It is long, because a node may write a snapshot of many
-/// GiB before it sends the first byte.
+/// The default idle timeout of a download. It is long, because a node takes a checkpoint
+/// before it sends the first byte.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often progress is printed when stderr is not a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);

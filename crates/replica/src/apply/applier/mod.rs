@@ -1,8 +1,9 @@
 //! Applies committed commands to the state machine in log order, exactly once each (thesis 6.3).
 
+mod on_disk;
+
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -12,17 +13,19 @@ use quorate_raft::level::Level;
 use quorate_raft::snapshot::{LevelTooNew, SnapshotMeta};
 use quorate_raft::types::{EntryId, Index, Term};
 
+pub use self::on_disk::PendingCheckpoint;
+use self::on_disk::StorageState;
 use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum};
 use crate::apply::skip::SkippedEntry;
 use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
 use crate::error::{CommandError, ProposeError};
 use crate::hash::{mix, mix_bytes};
 use crate::input::{Input, Ticket};
-use crate::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
+use crate::request::{CommandEnvelope, CommandKind, Maintenance, PrincipalId, RequestId};
 use crate::session::codec as session_codec;
 use crate::session::table::{CachedReply, SessionLimits, Sessions};
 use crate::state_machine::{
-    Checkpoint, Codec, Context, DecodeError, OnDisk, Snapshot, StateMachine, StorageFailure,
+    Codec, Context, DecodeError, Files, KeyValue, Snapshot, StateMachine, StorageFailure,
 };
 use crate::trace::Trace;
 use crate::wire::fixed::Writer;
@@ -42,6 +45,8 @@ pub struct Applier<S: StateMachine> {
     /// The epoch in the last no-op.
     epoch: u64,
     state_hash: u64,
+    /// The index of the last entry that has asked for a compaction, or 0.
+    compaction: Index,
     /// The newest committed membership and the index of its entry.
     membership: Option<(Index, Arc<Membership>)>,
     /// The cluster's feature level. Never decreases.
@@ -58,44 +63,7 @@ pub struct Applier<S: StateMachine> {
     /// Entries that an operator wants skipped.
     skipped: Vec<SkippedEntry>,
     /// Set once a state machine on disk is opened.
-    storage: Option<Storage>,
-}
-
-/// What the applier knows about the storage of a state machine on disk.
-struct Storage {
-    /// A checkpoint is due at this many unsaved bytes, and entries are held back at twice as many.
-    max_unsaved_bytes: u64,
-    /// Whether the machine's state is that after `applied`. After opening, it may hold anything.
-    is_valid: bool,
-    /// The last index of the newest complete checkpoint.
-    saved: Index,
-    /// The last index of the checkpoint that is running.
-    saving: Option<Index>,
-    /// Whether the replica has been asked for a checkpoint.
-    requested: bool,
-    /// Whether the last checkpoint failed on a full disk.
-    is_full: bool,
-    /// The damage that makes the storage unusable, until a snapshot or the log has replaced it.
-    fatal_damage: Option<io::Error>,
-    /// What the replica was last told about damage.
-    is_damage_reported: bool,
-}
-
-/// A captured checkpoint. Make its file durable first, and then call `save`: storage that has no
-/// matching file is useless.
-pub struct PendingCheckpoint {
-    /// The metadata of the file.
-    pub meta: SnapshotMeta,
-    /// Writes the contents of the file.
-    pub write: Snapshot,
-    /// Saves the state machine's changes.
-    pub save: Checkpoint,
-}
-
-impl fmt::Debug for PendingCheckpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PendingCheckpoint").field("meta", &self.meta).finish_non_exhaustive()
-    }
+    storage: Option<StorageState>,
 }
 
 impl<S: StateMachine> fmt::Debug for Applier<S> {
@@ -155,6 +123,7 @@ impl<S: StateMachine> Applier<S> {
             uptime_ms: 0,
             epoch: 0,
             state_hash: 0,
+            compaction: Index(0),
             membership: None,
             level: Level::FIRST,
             supported,
@@ -173,7 +142,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Applies a batch and produces one response for each of its waiters. Stops early, but after at
-    /// least one entry, if a state machine on disk has too many unsaved changes.
+    /// least one entry, if a state machine on disk must [wait for a checkpoint](Self::is_held).
     ///
     /// # Panics
     ///
@@ -288,6 +257,9 @@ impl<S: StateMachine> Applier<S> {
                 let applied = self.apply_command(bytes);
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
                 self.state_hash = mix_outcome(mix(self.state_hash, entry.id.index.0), outcome);
+                if self.machine.compaction_index() == entry.id.index.0 {
+                    self.begin_maintenance(Maintenance::Compact);
+                }
                 Some(applied)
             }
         };
@@ -309,6 +281,8 @@ impl<S: StateMachine> Applier<S> {
         } = envelope;
         match kind {
             CommandKind::User | CommandKind::Group => {}
+            // Repeating it does no harm, so its reply is not cached.
+            CommandKind::Maintenance => return self.maintain(&body),
             CommandKind::OpenSession => return self.open_session(request_id.as_ref(), principal),
             CommandKind::RaiseLevel => return self.raise_level(&body),
             CommandKind::Wake => {
@@ -336,6 +310,7 @@ impl<S: StateMachine> Applier<S> {
         // The hash detects a request id that is reused for a different command. A node never reuses
         // the ids it generates, so those need no hash.
         let command_hash = if node_session { 0 } else { mix_bytes(COMMAND_HASH_SEED, &body) };
+        let command_hash = command_hash & !GROUP_BIT | u64::from(kind == CommandKind::Group);
         let cached = match self.sessions.look_up(
             &request,
             principal,
@@ -369,7 +344,8 @@ impl<S: StateMachine> Applier<S> {
             }
             Some(cached) => {
                 if let CachedReply::Reply(reply) = &cached {
-                    self.reply.extend_from_slice(reply);
+                    let redacted = redact(&self.machine, command_hash, reply);
+                    self.reply.extend_from_slice(redacted.as_deref().unwrap_or(reply));
                 }
                 cached
             }
@@ -415,6 +391,25 @@ impl<S: StateMachine> Applier<S> {
             }
             Some(RequestId::Session { sequence: 0, .. }) => Err(ProposeError::RequestIdExpired),
             Some(_) | None => Err(invalid_entry("a session is opened with its id and sequence 0")),
+        }
+    }
+
+    fn maintain(&mut self, body: &Bytes) -> Result<(), ProposeError> {
+        let maintenance = Maintenance::ALL.into_iter().find(|kind| body[..] == [*kind as u8]);
+        let maintenance =
+            maintenance.ok_or_else(|| invalid_entry("unknown kind of maintenance"))?;
+        self.begin_maintenance(maintenance);
+        self.applied.index.0.encode(&mut self.reply);
+        Ok(())
+    }
+
+    fn begin_maintenance(&mut self, maintenance: Maintenance) {
+        if maintenance == Maintenance::Compact {
+            self.compaction = self.applied.index;
+            self.sessions.redact(|command_hash, reply| redact(&self.machine, command_hash, reply));
+        }
+        if let Some(storage) = &mut self.storage {
+            storage.maintenance = Some(maintenance);
         }
     }
 
@@ -488,13 +483,13 @@ impl<S: StateMachine> Applier<S> {
     ///
     /// Panics if no entry has been applied, since the membership is then unknown.
     pub fn snapshot(&self, term: Term) -> (SnapshotMeta, Snapshot) {
-        let (meta, own) = self.capture(term);
+        let (meta, own) = self.capture(term, true);
         let machine = self.machine.snapshot(self.level.machine);
         (meta, Box::new(move |out| own(out).and_then(|()| machine(out))))
     }
 
     /// Captures everything but the state machine.
-    fn capture(&self, term: Term) -> (SnapshotMeta, Snapshot) {
+    fn capture(&self, term: Term, with_keys: bool) -> (SnapshotMeta, Snapshot) {
         assert!(
             term >= self.applied.term,
             "applied entries are not of a later term than the node's"
@@ -511,12 +506,13 @@ impl<S: StateMachine> Applier<S> {
             membership,
             level: self.level,
         };
-        let state_hash = self.state_hash;
+        let (state_hash, compaction) = (self.state_hash, self.compaction);
         let sessions = self.sessions.clone();
         let write = move |out: &mut dyn io::Write| {
             session_codec::write_number(out, FORMAT_VERSION)?;
             session_codec::write_number(out, state_hash)?;
-            session_codec::write(&sessions, out)
+            session_codec::write_number(out, compaction.0)?;
+            session_codec::write(&sessions, with_keys, out)
         };
         (meta, Box::new(write))
     }
@@ -532,15 +528,41 @@ impl<S: StateMachine> Applier<S> {
     /// The kind `Unsupported` means that the snapshot is intact but needs a newer binary. A feature
     /// level that is too new ([`LevelTooNew`]) is detected before anything is read.
     pub fn restore(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
-        self.load(meta, source, S::restore)
+        self.begin_load(meta, source)?;
+        self.load_own(source, None)?;
+        self.machine.restore(source)?;
+        if source.read(&mut [0])? > 0 {
+            let what = "the state machine left a part of its snapshot unread";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        }
+        self.finish_load(meta);
+        Ok(())
     }
 
-    fn load(
+    /// Loads a snapshot of either kind: a checkpoint with the `files` of its storage, or, if there
+    /// are none, what [`snapshot`](Self::snapshot) wrote.
+    ///
+    /// # Errors
+    ///
+    /// As [`restore`](Self::restore) and [`OnDisk::install`](crate::state_machine::OnDisk::install).
+    pub fn install(
         &mut self,
         meta: &SnapshotMeta,
         source: &mut dyn io::Read,
-        restore: impl FnOnce(&mut S, &mut dyn io::Read) -> io::Result<()>,
+        files: &dyn Files,
     ) -> io::Result<()> {
+        if files.list().is_empty() {
+            return self.restore(meta, source);
+        }
+        self.begin_load(meta, source)?;
+        let records = self.install_files(meta, files)?;
+        self.load_own(source, Some(records))?;
+        self.finish_load(meta);
+        Ok(())
+    }
+
+    /// Checks that this binary can read the state, before anything is replaced.
+    fn begin_load(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
         self.set_valid(false);
         assert!(meta.last.index > self.applied.index, "a snapshot never replaces a newer state");
         LevelTooNew::check(meta.level, self.supported)
@@ -556,20 +578,32 @@ impl<S: StateMachine> Applier<S> {
             );
             return Err(io::Error::new(kind, what));
         }
-        self.level = meta.level;
+        Ok(())
+    }
+
+    /// Reads what [`capture`](Self::capture) wrote. For a checkpoint, `records` has the keys.
+    fn load_own(
+        &mut self,
+        source: &mut dyn io::Read,
+        records: Option<Vec<KeyValue>>,
+    ) -> io::Result<()> {
+        let are_keys_saved = records.is_some();
         self.state_hash = session_codec::read_number(source)?;
-        self.sessions = session_codec::read(self.sessions.limits.clone(), source)?;
-        restore(&mut self.machine, source)?;
-        if source.read(&mut [0])? > 0 {
-            let what = "the state machine left a part of its snapshot unread";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        self.compaction = Index(session_codec::read_number(source)?);
+        self.sessions = session_codec::read(self.sessions.limits.clone(), source, records)?;
+        if let Some(storage) = self.storage.as_mut().filter(|_| are_keys_saved) {
+            storage.saved_keys.update(&self.sessions.keys, |_, _| ());
         }
+        Ok(())
+    }
+
+    fn finish_load(&mut self, meta: &SnapshotMeta) {
+        self.level = meta.level;
         (self.applied, self.epoch) = (meta.last, meta.epoch);
         (self.timestamp_ms, self.uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
         self.membership = Some((meta.membership_index, Arc::clone(&meta.membership)));
         self.checksums.clear();
         self.set_valid(true);
-        Ok(())
     }
 
     /// Returns the report for the replica after a [`restore`](Self::restore) or a
@@ -589,159 +623,23 @@ impl<S: StateMachine> Applier<S> {
     }
 }
 
-/// # State machines on disk
-impl<S: StateMachine> Applier<S> {
-    /// Opens the state machine's storage and returns the [`SnapshotMeta::checkpoint_id`] that it
-    /// holds, or `None` if the state is in memory. One of [`resume`](Self::resume),
-    /// [`restore`](Self::restore) and [`clear`](Self::clear) must succeed before the state is used.
-    ///
-    /// Storage that is too damaged to be opened counts as empty, but is not changed. So does
-    /// storage that is still damaged after it has stopped the node (`was_stopped_by_damage`),
-    /// because the same entry would stop the node again. See [`fatal_damage`](Self::fatal_damage).
-    ///
-    /// # Errors
-    ///
-    /// As [`OnDisk::open`], except for `InvalidData`.
-    pub fn open(
-        &mut self,
-        directory: &Path,
-        max_unsaved_bytes: u64,
-        was_stopped_by_damage: bool,
-    ) -> io::Result<Option<EntryId>> {
-        let Some(machine) = self.machine.on_disk() else { return Ok(None) };
-        let mut opened = machine.open(directory);
-        if opened.is_ok() && was_stopped_by_damage && machine.is_damaged() {
-            let message = "the damage that has stopped this node is still there";
-            opened = Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
-        let (id, fatal_damage) = match opened {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                (EntryId::ZERO, Some(error))
-            }
-            opened => (opened?, None),
-        };
-        self.storage = Some(Storage {
-            max_unsaved_bytes,
-            is_valid: false,
-            saved: id.index,
-            saving: None,
-            requested: false,
-            is_full: false,
-            fatal_damage,
-            is_damage_reported: false,
-        });
-        Ok(Some(id))
+/// Returns a cached reply without the data that `machine` has erased since, if that changes it.
+fn redact<S: StateMachine>(machine: &S, command_hash: u64, reply: &[u8]) -> Option<Vec<u8>> {
+    let redact_one = |reply: &Bytes| {
+        let (mut reply, mut redacted) = (S::Reply::decode(reply).ok()?, Vec::new());
+        machine.redact(&mut reply).then(|| reply.encode(&mut redacted))?;
+        Some(redacted)
+    };
+    let reply = Bytes::copy_from_slice(reply);
+    if command_hash & GROUP_BIT == 0 {
+        return redact_one(&reply);
     }
-
-    /// The damage that makes the opened storage unusable, until it has been restored or cleared.
-    pub fn fatal_damage(&self) -> Option<&io::Error> {
-        self.storage.as_ref()?.fatal_damage.as_ref()
+    let mut results = Writer(BytesMut::new());
+    for result in group::decode_results(&reply).ok()? {
+        let result = result.map(|reply| redact_one(&reply).map_or(reply, Bytes::from));
+        group::put_result(&mut results, result.as_deref().map_err(Clone::clone));
     }
-
-    /// Returns the input that tells the replica that damage was found or is gone, once for each
-    /// change. Call it after the start, and after each batch, read and restore.
-    pub fn poll_damage(&mut self) -> Option<Input> {
-        let storage = self.storage.as_mut()?;
-        let is_damaged = storage.fatal_damage.is_some() || self.machine.on_disk()?.is_damaged();
-        let was_reported = std::mem::replace(&mut storage.is_damage_reported, is_damaged);
-        (is_damaged != was_reported).then_some(Input::StateDamaged(is_damaged))
-    }
-
-    /// Reads the file of the checkpoint that the opened storage holds.
-    ///
-    /// # Errors
-    ///
-    /// As [`restore`](Self::restore).
-    pub fn resume(&mut self, meta: &SnapshotMeta, source: &mut dyn io::Read) -> io::Result<()> {
-        self.load(meta, source, |_, _| Ok(()))?;
-        self.on_disk().1.saved = meta.last.index;
-        Ok(())
-    }
-
-    /// Empties the opened storage, so that the log can be applied from its first entry.
-    ///
-    /// # Errors
-    ///
-    /// As [`OnDisk::clear`].
-    pub fn clear(&mut self) -> io::Result<()> {
-        assert!(self.applied == EntryId::ZERO, "the state is cleared before any entry is applied");
-        self.on_disk().0.clear()?;
-        self.set_valid(true);
-        Ok(())
-    }
-
-    /// Whether the state may be read. False while the storage holds a state that does not belong to
-    /// the log, or a part of a snapshot.
-    pub fn is_valid(&self) -> bool {
-        self.storage.as_ref().is_none_or(|storage| storage.is_valid)
-    }
-
-    /// Whether the last checkpoint failed on a full disk.
-    pub fn is_full(&self) -> bool {
-        self.storage.as_ref().is_some_and(|storage| storage.is_full)
-    }
-
-    /// Whether further entries must wait until a checkpoint has finished. That bounds the memory of
-    /// unsaved changes, so it also holds while the disk is full.
-    pub fn is_held(&mut self) -> bool {
-        self.has_unsaved(2)
-    }
-
-    /// Returns the input that asks the replica for a checkpoint, once, when one is due. Call it
-    /// after each batch and each finished checkpoint.
-    pub fn poll_checkpoint(&mut self) -> Option<Input> {
-        let is_due = self.has_unsaved(1);
-        let storage = self.storage.as_mut()?;
-        (is_due && storage.saving.is_none() && !std::mem::replace(&mut storage.requested, true))
-            .then_some(Input::CheckpointWanted)
-    }
-
-    /// Captures a checkpoint, for another thread to write while applying continues.
-    ///
-    /// # Panics
-    ///
-    /// Panics if the state is in memory or not valid, or if a checkpoint is running.
-    pub fn checkpoint(&mut self, term: Term) -> PendingCheckpoint {
-        let (meta, write) = self.capture(term);
-        let (machine, storage) = self.on_disk();
-        assert!(storage.is_valid, "only a valid state is saved");
-        assert!(storage.saving.is_none(), "one checkpoint runs at a time");
-        (storage.saving, storage.requested) = (Some(meta.last.index), false);
-        PendingCheckpoint { save: machine.checkpoint(meta.checkpoint_id()), meta, write }
-    }
-
-    /// Records the end of the running checkpoint. `saved` is false if the disk was full.
-    pub fn on_checkpoint_finished(&mut self, saved: bool) {
-        let (_, storage) = self.on_disk();
-        let index = storage.saving.take().expect("a checkpoint was running");
-        storage.is_full = !saved;
-        if saved {
-            storage.saved = index;
-        }
-    }
-
-    /// Whether the unsaved changes have reached `times` the limit, and a checkpoint would save some.
-    fn has_unsaved(&mut self, times: u64) -> bool {
-        let (Some(storage), Some(machine)) = (&self.storage, self.machine.on_disk()) else {
-            return false;
-        };
-        storage.is_valid
-            && self.applied.index > storage.saved
-            && machine.unsaved_bytes() >= storage.max_unsaved_bytes.saturating_mul(times)
-    }
-
-    fn set_valid(&mut self, is_valid: bool) {
-        if let Some(storage) = &mut self.storage {
-            (storage.is_valid, storage.saved, storage.is_full) = (is_valid, Index(0), false);
-            if is_valid {
-                storage.fatal_damage = None;
-            }
-        }
-    }
-
-    fn on_disk(&mut self) -> (&mut dyn OnDisk, &mut Storage) {
-        self.machine.on_disk().zip(self.storage.as_mut()).expect("the storage has been opened")
-    }
+    (results.0 != reply).then(|| results.0.into())
 }
 
 /// Passes on a failure of this node's storage: it is no fault of the entry.
@@ -791,6 +689,8 @@ fn mix_outcome(state: u64, outcome: Result<&[u8], &ProposeError>) -> u64 {
 
 /// The capacity to which the reply buffer shrinks after a long reply, in bytes.
 const REPLY_BUFFER_BYTES: usize = 64 << 10;
+/// Set in the hash of a command if it is a group, whose cached reply holds several replies.
+const GROUP_BIT: u64 = 1;
 const COMMAND_HASH_SEED: u64 = 0x7175_6f72_6174_6501;
 /// The format of the snapshots that this binary writes and reads.
 const FORMAT_VERSION: u64 = 1;

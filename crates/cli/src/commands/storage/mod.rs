@@ -1,5 +1,9 @@
-//! `quorate storage`: the storage quota and the retention of the feed.
+//! `quorate storage`: the storage quota, the retention of the feed, and the maintenance of the
+//! nodes' files.
 
+mod maintenance;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytesize::ByteSize;
@@ -8,8 +12,9 @@ use quorate_api::storage::{StorageChange, StorageUsage};
 
 use crate::context::Context;
 use crate::error::CliError;
-use crate::options::duration;
-use crate::output::stderr::warn;
+use crate::options::{GlobalArgs, duration};
+use crate::output::stderr::{note, warn};
+use crate::output::{Output, pluralize};
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum StorageCommand {
@@ -28,15 +33,35 @@ pub(crate) enum StorageCommand {
         #[arg(long, value_name = "SIZE", group = "setting")]
         feed_max_size: Option<ByteSize>,
     },
+    /// Read all files of every node, and compare their states. The nodes repair any damage
+    Verify {
+        /// Instead, check the data directory of a stopped node, without changing it
+        #[arg(value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+    },
+    /// Remove deleted and purged data from the files of every node, and wait for that
+    Compact,
 }
 
-pub(crate) async fn run(context: &mut Context, command: StorageCommand) -> Result<Exit, CliError> {
+pub(crate) async fn run(
+    output: &mut Output,
+    global: &GlobalArgs,
+    command: StorageCommand,
+) -> Result<Exit, CliError> {
+    let context = || Context::new(global);
     match command {
+        StorageCommand::Verify { data_dir: Some(directory) } => {
+            maintenance::verify_directory(output, &directory)
+        }
+        StorageCommand::Verify { data_dir: None } => maintenance::verify(&mut context()?).await,
+        StorageCommand::Compact => maintenance::compact(&mut context()?).await,
         StorageCommand::Show => {
+            let context = &mut context()?;
             let usage = context.client.storage().await?;
             print(context, &usage)
         }
         StorageCommand::Set { quota, feed_max_age, feed_max_size } => {
+            let context = &mut context()?;
             let change = StorageChange {
                 quota_bytes: quota.map(|size| size.as_u64()),
                 feed_max_age_ms: feed_max_age
@@ -57,7 +82,7 @@ fn print(context: &mut Context, usage: &StorageUsage) -> Result<Exit, CliError> 
         context.output.value(usage)?;
         return Ok(Exit::Ok);
     }
-    let StorageUsage { settings, used_bytes, feed_bytes } = *usage;
+    let StorageUsage { settings, used_bytes, feed_bytes, .. } = *usage;
     let row = |name: &str, bytes, max_bytes, max_age: String| {
         vec![name.to_owned(), ByteSize(bytes).to_string(), ByteSize(max_bytes).to_string(), max_age]
     };
@@ -67,5 +92,14 @@ fn print(context: &mut Context, usage: &StorageUsage) -> Result<Exit, CliError> 
         row("feed", feed_bytes, settings.feed_max_bytes, max_age.to_string()),
     ];
     context.output.table(&["DATA", "USED", "LIMIT", "MAX AGE"], rows)?;
+    if usage.watermark_reached {
+        warn(
+            "the disks are almost full, so the cluster rejects new instances; see `quorate doctor`",
+        );
+    }
+    if usage.pending_purges > 0 {
+        let instances = pluralize(usage.pending_purges, "purged instance", "purged instances");
+        note(&format!("the data of {instances} stays in the files until the next compaction"));
+    }
     Ok(Exit::Ok)
 }

@@ -2,6 +2,8 @@
 //! advice. The readiness probe, `quorate doctor` and the warnings of the command line all use this
 //! module, so that they agree.
 
+mod storage;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -10,7 +12,6 @@ use serde::Serialize;
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
 use crate::monitoring::FindingSeverity;
 use crate::relations::BlockedFanOut;
-use crate::storage::StorageUsage;
 use crate::task::TaskQueueProblems;
 use crate::webhooks::WebhookState;
 
@@ -31,12 +32,20 @@ pub enum FindingCode {
     Diverged,
     /// The disk of a node is full.
     DiskFull,
+    /// So many disks are almost full that the cluster refuses new instances.
+    WatermarkReached,
+    /// A node needs a snapshot, and has no room for it.
+    NoSpaceForSnapshot,
     /// The wall clocks have leapt ahead, and log time has not followed them.
     LogTimeBehind,
     /// Log time is ahead of the wall clocks.
     LogTimeAhead,
     /// The cluster has used up its storage quota, or most of it.
     StorageQuota,
+    /// The disk of a node is almost full, or will be within a day.
+    DiskSpaceLow,
+    /// The continuous backup fails, has a gap that no base has healed yet, or is not set on all voters.
+    BackupFailing,
     /// Two nodes reach each other, but one rejects the other's identity or certificate.
     Rejected,
     /// A node does not respond.
@@ -93,6 +102,8 @@ impl FindingCode {
             | FindingCode::DifferentClusters
             | FindingCode::Diverged
             | FindingCode::DiskFull
+            | FindingCode::WatermarkReached
+            | FindingCode::NoSpaceForSnapshot
             | FindingCode::LogTimeBehind
             | FindingCode::LogTimeAhead
             | FindingCode::Rejected
@@ -101,6 +112,8 @@ impl FindingCode {
             | FindingCode::StoreDamaged => FindingSeverity::Error,
             FindingCode::Bootstrapping
             | FindingCode::StorageQuota
+            | FindingCode::DiskSpaceLow
+            | FindingCode::BackupFailing
             | FindingCode::PartialPartition
             | FindingCode::TokensIgnored
             | FindingCode::CertificateExpiry
@@ -167,7 +180,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(best.task_problems.iter().flat_map(task_problems));
     findings.extend(best.blocked_fan_outs.iter().map(blocked_fan_out));
-    findings.extend(best.storage.as_ref().and_then(storage_quota));
+    findings.extend(storage::of_cluster(best));
     findings.extend(outdated_time_zones(&views));
     findings.extend(tokens_ignored(best));
     findings.extend(two_voters(best));
@@ -309,22 +322,6 @@ fn broken_link(from: NodeId, failed: &MemberFailure, both_ways: bool) -> Finding
         ),
         "check the address, the network and the firewall between these two nodes. A node that is cut off from the leader receives no entries",
     )
-}
-
-fn storage_quota(usage: &StorageUsage) -> Option<Finding> {
-    /// The alert `QuorateStorageQuotaNear` uses the same share.
-    const WARNING_PERCENT: u128 = 80;
-    let percent =
-        u128::from(usage.used_bytes) * 100 / u128::from(usage.settings.quota_bytes.max(1));
-    let effect = if percent < 100 { "; at 100 % it will reject" } else { ", so it rejects" };
-    (percent >= WARNING_PERCENT).then(|| {
-        finding(
-            FindingCode::StorageQuota,
-            None,
-            format!("the cluster uses {percent} % of its storage quota{effect} new instances and definitions"),
-            "delete finished instances (`retain` does this automatically), or check the free disk space and raise the quota with `quorate storage set --quota`",
-        )
-    })
 }
 
 /// Names the node with the newest rules, because an update takes them from the node that it asks.
@@ -513,7 +510,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
             format!(
                 "the store of node {id} is damaged: requests and backups that need the damaged data fail on this node"
             ),
-            "take a backup from another node, and check the disk; the node's log names the file. To replace the store, stop the node, create an empty file STATE_DAMAGED in its data directory, and start it",
+            "keep the other nodes running: the node repairs the file from them. Check the disk; the node's log names the file. To replace the whole store, stop the node, create an empty file STATE_DAMAGED in its data directory, and start it",
         ),
         (
             member.catching_up,
@@ -547,6 +544,7 @@ pub fn of_member(member: &Member) -> Vec<Finding> {
         .map(|(_, code, detail, action)| finding(code, Some(*id), detail, action))
         .chain(bootstrapping(member))
         .chain(expiring(member))
+        .chain(storage::of_member(member))
         .collect()
 }
 

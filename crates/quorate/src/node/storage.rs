@@ -1,0 +1,96 @@
+//! Maintenance of the storage, and access to the log for continuous backups.
+
+use std::io;
+
+use quorate_raft::entry::Entry;
+use quorate_raft::types::Index;
+use quorate_replica::error::ProposeError;
+use quorate_replica::input::Input;
+use quorate_replica::request::Maintenance;
+use quorate_replica::state_machine::StateMachine;
+use quorate_wal::LogError;
+use tokio::sync::oneshot;
+
+use super::Node;
+use crate::error::NodeError;
+use crate::runtime::event::{Event, LogPlan, LogRequest};
+
+/// # Storage
+///
+/// These calls are for a state machine that is [`OnDisk`](crate::OnDisk).
+impl<S: StateMachine> Node<S> {
+    /// Makes all nodes read their whole storage at one log index, and returns that index at once.
+    ///
+    /// Each node reports the result in [`StorageStatus::verification`](crate::StorageStatus), with
+    /// a hash of its state, and repairs any damage that it has found.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`propose`](Self::propose).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn verify(node: quorate::Node<quorate::testing::Counter>) -> Result<(), quorate::BoxError> {
+    /// let index = node.verify_storage().await?;
+    /// let is_done = |it: &quorate::Verification| it.index >= index;
+    /// let status = node.wait(|status| status.storage.verification.as_ref().is_some_and(is_done));
+    /// println!("{:?}", status.await?.storage.verification);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn verify_storage(&self) -> Result<u64, ProposeError> {
+        self.propose_internal(Maintenance::Verify.command()).await
+    }
+
+    /// Makes all nodes remove the data that has been deleted or replaced so far from their files,
+    /// both of the storage and of the log. Returns the index of the request at once.
+    ///
+    /// A node is finished when its [`StorageStatus::compacted_index`](crate::StorageStatus) has
+    /// reached that index. A node that is down does the work when it returns, and then needs a
+    /// snapshot, because the others no longer have the log.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`propose`](Self::propose).
+    pub async fn compact_storage(&self) -> Result<u64, ProposeError> {
+        self.propose_internal(Maintenance::Compact.command()).await
+    }
+
+    /// Reads committed entries from this node's log, starting at the index `from`: at least one,
+    /// and about `max_bytes` of them. The result is empty if `from` has not been applied here yet.
+    /// It is `None` if the log no longer has that entry; see [`retain_log`](Self::retain_log).
+    ///
+    /// Together with [`export`](Self::export) and
+    /// [`restore_parts`](crate::recovery::restore_parts), this is enough for a continuous backup.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log cannot be read, or if the node has stopped.
+    pub async fn read_log(&self, from: u64, max_bytes: usize) -> io::Result<Option<Vec<Entry>>> {
+        let stopped = || io::Error::other(NodeError::Stopped);
+        let (reply, plan) = oneshot::channel();
+        let request = LogRequest { from: Index(from), max_bytes, reply };
+        self.inner.inbox.send(Event::ReadLog(request)).await.map_err(|_| stopped())?;
+        let plan = match plan.await.map_err(|_| stopped())? {
+            LogPlan::NotYet => return Ok(Some(Vec::new())),
+            LogPlan::Gone => return Ok(None),
+            LogPlan::Read(plan) => plan,
+        };
+        let disk = self.inner.backups.disk.clone();
+        match tokio::task::spawn_blocking(move || plan.read(&disk)).await? {
+            Ok(entries) => Ok(Some(entries)),
+            Err(LogError::Compacted { .. }) => Ok(None),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+
+    /// Keeps the entries after the index `after` in this node's log, until the next call. `None`
+    /// ends that, and so does a restart; see [`Config::retain_log`](crate::Config::retain_log).
+    ///
+    /// The node gives the entries up if they exceed 8 GiB, or if its disk is nearly full.
+    pub async fn retain_log(&self, after: Option<u64>) {
+        // A node that has stopped removes nothing.
+        let _ = self.inner.inbox.send(Event::Input(Input::RetainLog(after.map(Index)))).await;
+    }
+}

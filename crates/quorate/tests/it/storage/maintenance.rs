@@ -1,0 +1,289 @@
+//! Nodes with the real store: snapshots of its files, verification, repair, compaction, and the
+//! parts of a continuous backup.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use quorate::recovery::{
+    BackupContents, Damage, Recovered, RestoreOptions, Survey, restore, restore_parts,
+};
+use quorate::testing::TestCluster;
+use quorate::{
+    Config, Context, Node, NodeStatus, OnDisk, Proposal, RequestId, Snapshot, StateMachine,
+    Verification, storage_failed,
+};
+use quorate_store::{LsmStore, Slice, Table};
+use sha2::{Digest, Sha256};
+
+use super::on_disk::until;
+use crate::support::{applied_index, bounded, elect_quickly, n, shutdown};
+
+/// The command `key=value` sets a key, and `key` deletes it. The reply is the index of the entry.
+struct Kv(Table);
+
+impl Kv {
+    fn new() -> Kv {
+        Kv(Table::new(LsmStore::new(1 << 20), 0))
+    }
+}
+
+impl StateMachine for Kv {
+    type Command = String;
+    type Reply = u64;
+
+    fn apply(&mut self, context: &Context, command: String) -> u64 {
+        match command.split_once('=') {
+            Some((key, value)) => self.0.put(key.into(), value.into()),
+            None => self.0.delete(command.into()),
+        }
+        context.entry.index.0
+    }
+
+    fn snapshot(&self, _level: u16) -> Snapshot {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+        self.0.restore(source)
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        Some(&mut self.0)
+    }
+}
+
+fn new_cluster(size: u64) -> TestCluster<Kv> {
+    let mut cluster = TestCluster::new(size, Kv::new).expect("the cluster is set up");
+    let config = cluster.config_mut();
+    config.max_command_bytes = 1024;
+    config.segment_bytes = 128 << 10;
+    config.snapshot_chunk_bytes = 10_000;
+    if size == 1 {
+        elect_quickly(config);
+    }
+    cluster
+}
+
+async fn start_all(cluster: &mut TestCluster<Kv>) -> Vec<Node<Kv>> {
+    bounded(cluster.start_all()).await.expect("the nodes start")
+}
+
+/// A value that cannot be compressed, so that it can be found in the files.
+fn value(number: u32) -> String {
+    (0..8).map(|part| hex::encode(Sha256::digest(format!("{number} {part}")))).collect()
+}
+
+async fn put(node: &Node<Kv>, numbers: std::ops::Range<u32>) {
+    let submit = |number| node.submit(Proposal::new(format!("{number:04}={}", value(number))));
+    for pending in numbers.map(submit).collect::<Vec<_>>() {
+        bounded(pending.expect("the node accepts it")).await.expect("a quorum is running");
+    }
+}
+
+async fn put_once(node: &Node<Kv>) -> u64 {
+    let proposal = Proposal::new("once=1".to_owned()).with_request_id(RequestId::Key("key".into()));
+    bounded(node.submit(proposal).expect("it is valid")).await.expect("a quorum is running").reply
+}
+
+async fn entries(node: &Node<Kv>) -> Vec<(Slice, Slice)> {
+    let read = |kv: &Kv| {
+        kv.0.range(&[], &[0xff]).map(|entry| entry.unwrap_or_else(|e| storage_failed(e))).collect()
+    };
+    bounded(node.read(read)).await.expect("the state is readable")
+}
+
+/// Compacts the storage and the log of all `nodes`.
+async fn compact(nodes: &[Node<Kv>]) {
+    let index = bounded(nodes[0].compact_storage()).await.expect("a quorum is running");
+    for node in nodes {
+        let status = bounded(node.wait(|status| status.storage.compacted_index >= index)).await;
+        assert!(status.expect("the node runs").base_index >= index);
+    }
+}
+
+/// Checks that all `nodes` are intact and equal, and returns their hash.
+async fn verify(nodes: &[Node<Kv>]) -> u64 {
+    let index = bounded(nodes[0].verify_storage()).await.expect("a quorum is running");
+    let mut hashes = Vec::new();
+    for node in nodes {
+        let result = |status: &NodeStatus| {
+            status.storage.verification.clone().filter(|result| result.index == index)
+        };
+        let status = bounded(node.wait(|status| result(status).is_some())).await;
+        let Verification { hash, error, bytes, .. } =
+            result(&status.expect("the node runs")).expect("it has a result");
+        assert!(error.is_none() && bytes > 0, "{error:?}");
+        hashes.push(hash.expect("all is readable"));
+    }
+    assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
+    hashes[0]
+}
+
+/// Returns the files below `path` that have a part of a value, and where that is.
+fn find(path: &Path, number: u32) -> Vec<(PathBuf, usize)> {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().flat_map(|entry| find(&entry.path(), number)).collect();
+    }
+    // The node may have just removed the file.
+    let (bytes, value) = (fs::read(path).unwrap_or_default(), value(number));
+    let text: String = bytes.iter().map(|byte| char::from(byte & 0x7f)).collect();
+    let at = (0..16).find_map(|part| text.find(&value[part * 32..][..32]));
+    at.map(|at| (path.to_owned(), at)).into_iter().collect()
+}
+
+async fn shutdown_all(nodes: &[Node<Kv>]) {
+    for node in nodes {
+        shutdown(node).await;
+    }
+}
+
+async fn start_restored(new: &Recovered) -> Node<Kv> {
+    let mut config = Config::default();
+    elect_quickly(&mut config);
+    let builder = Node::builder(&new.directory).id(new.node).cluster_token(&new.token);
+    builder.config(config).start(Kv::new()).await.expect("the node starts")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wiped_node_rejoins_from_the_files_of_a_peer() {
+    let mut cluster = new_cluster(3);
+    let mut nodes = start_all(&mut cluster).await;
+    let first = put_once(&nodes[0]).await;
+    put(&nodes[0], 0..200).await;
+    compact(&nodes).await;
+    let before = verify(&nodes).await;
+    bounded(cluster.stop_node(n(3))).await.expect("the node stops cleanly");
+    fs::remove_dir_all(cluster.data_dir(n(3))).expect("it is writable");
+    put(&nodes[0], 200..210).await;
+
+    for _ in 0..2 {
+        nodes[2] = bounded(cluster.start_node(n(3))).await.expect("the node starts");
+        bounded(nodes[2].wait(|status| status.applied_index > 210)).await.expect("the node runs");
+        assert_eq!(put_once(&nodes[2]).await, first, "the files have the idempotency keys");
+        assert_eq!(entries(&nodes[2]).await.len(), 211);
+        assert_ne!(verify(&nodes).await, before);
+        bounded(cluster.stop_node(n(3))).await.expect("the node stops cleanly");
+    }
+    shutdown_all(&nodes[..2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flipped_bit_on_each_node_heals_by_itself() {
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
+    put(&nodes[0], 0..200).await;
+    compact(&nodes).await;
+    let expected = entries(&nodes[0]).await;
+    for (id, number) in cluster.ids().into_iter().zip([30, 100, 170]) {
+        bounded(cluster.stop_node(id)).await.expect("the node stops cleanly");
+        let state = cluster.data_dir(id).join("state");
+        let damage = || {
+            let verify = |state: &Path| LsmStore::verify(state).map(drop);
+            let survey = Survey::open_verified([cluster.data_dir(id)], 1, verify);
+            survey.survivors()[0].data.as_ref().expect("the log is intact").damage()
+        };
+        assert_eq!(damage(), None);
+        let (path, at) = find(&state, number).pop().expect("a checkpoint has the value");
+        let mut bytes = fs::read(&path).expect("it is a file");
+        bytes[at] ^= 1;
+        fs::write(path, bytes).expect("it is writable");
+        assert!(matches!(damage(), Some(Damage::Snapshot { .. })));
+    }
+
+    let nodes = start_all(&mut cluster).await;
+    for node in &nodes {
+        until(|| node.metrics().repairs > 0).await;
+        bounded(node.wait(|status| !status.store_damaged)).await.expect("the node runs");
+        assert_eq!(entries(node).await, expected);
+    }
+    verify(&nodes).await;
+    shutdown_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn compaction_removes_deleted_data_from_every_file_of_every_node() {
+    let mut cluster = new_cluster(3);
+    let nodes = start_all(&mut cluster).await;
+    put(&nodes[0], 0..50).await;
+    // This saves the value in the store, and pins its file.
+    verify(&nodes).await;
+    let files_with = |node: &Node<Kv>, number| find(&cluster.data_dir(node.id()), number).len();
+    assert!(nodes.iter().all(|node| files_with(node, 7) >= 2), "the log and the store have it");
+    bounded(nodes[0].propose("0007".to_owned())).await.expect("a quorum is running");
+    compact(&nodes).await;
+    for node in &nodes {
+        assert_eq!(find(&cluster.data_dir(node.id()), 7), []);
+        assert_eq!(files_with(node, 8), 1);
+        assert_eq!(entries(node).await.len(), 49);
+    }
+    shutdown_all(&nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_and_the_log_after_it_restore_to_any_entry() {
+    let mut cluster = new_cluster(1);
+    let node = start_all(&mut cluster).await.remove(0);
+    put(&node, 0..20).await;
+    node.retain_log(Some(0)).await;
+    let export = bounded(node.export()).await.expect("the node runs");
+    let base = export.meta().last.index.0;
+    put(&node, 20..400).await;
+    let (end, mut expected) = (applied_index(&node).await, entries(&node).await);
+    bounded(node.propose("0001".to_owned())).await.expect("the node runs");
+    // These checkpoints would let the log go.
+    for _ in 0..2 {
+        verify(std::slice::from_ref(&node)).await;
+    }
+
+    let mut log = Vec::new();
+    while let from = base + 1 + log.len() as u64
+        && from <= end
+    {
+        let page = bounded(node.read_log(from, 10_000)).await.expect("the log is readable");
+        log.extend(page.expect("the log is retained"));
+    }
+    log.retain(|entry| entry.id.index.0 <= end);
+    assert_eq!(bounded(node.read_log(end + 100, 1)).await.unwrap(), Some(Vec::new()));
+
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let contents = BackupContents {
+        meta: export.meta().clone(),
+        state: &mut &export.state()[..],
+        files: &**export.files(),
+        log: &mut log.chunks(100).map(|entries| Ok(entries.to_vec())),
+    };
+    let (commands, options) = (["0000".into()], RestoreOptions::default());
+    let new = restore_parts(contents, log.last(), &commands, dir.path().join("new"), &options);
+    let new = new.expect("a new cluster");
+    expected.remove(0);
+    for _ in 0..2 {
+        let restored = start_restored(&new).await;
+        assert_eq!(entries(&restored).await, expected);
+        shutdown(&restored).await;
+    }
+
+    drop(export);
+    node.retain_log(None).await;
+    compact(std::slice::from_ref(&node)).await;
+    assert_eq!(bounded(node.read_log(base + 1, 1)).await.unwrap(), None);
+    shutdown(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_is_restored_into_an_empty_mount_point() {
+    let mut cluster = new_cluster(1);
+    let node = start_all(&mut cluster).await.remove(0);
+    put(&node, 0..50).await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (file, mount) = (dir.path().join("backup"), dir.path().join("mount"));
+    let backup = bounded(node.backup()).await.expect("the node runs");
+    fs::write(&file, backup.collect::<Result<Vec<_>, _>>().unwrap().concat()).unwrap();
+    fs::create_dir_all(mount.join("lost+found")).expect("it is writable");
+
+    let new = restore(&file, &mount, &RestoreOptions::default()).expect("a new cluster");
+    restore(&file, &mount, &RestoreOptions::default()).expect_err("it is no longer empty");
+    assert!(new.directory == mount && mount.join("lost+found").exists());
+    let restored = start_restored(&new).await;
+    assert_eq!(entries(&restored).await, entries(&node).await);
+    shutdown_all(&[node, restored]).await;
+}

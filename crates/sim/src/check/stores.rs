@@ -1,0 +1,80 @@
+//! Checks that the stores of all nodes have the same entries at a maintenance entry (ADR 83). Repair
+//! by key range and the hashes of `quorate storage verify` depend on that.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use quorate_raft::types::{Index, NodeId};
+use quorate_replica::state_machine::{KeyValue, Pinned};
+
+use super::violation::Violation;
+
+/// So small that most stores take several pages.
+const PAGE_BYTES: usize = 1_000;
+
+/// What the first node to read its whole store has found, for each maintenance entry.
+#[derive(Debug, Default)]
+pub(crate) struct StoreContents(BTreeMap<Index, (NodeId, Vec<KeyValue>)>);
+
+impl StoreContents {
+    /// Compares a node's checkpoint at `index` with the first one. Returns whether there was one to
+    /// compare it with, and damage has not prevented that.
+    ///
+    /// # Errors
+    /// When they differ.
+    pub(crate) fn on_pinned(
+        &mut self,
+        node: NodeId,
+        index: Index,
+        pinned: &dyn Pinned,
+    ) -> Result<bool, Violation> {
+        let Ok(found) = read_all(pinned) else { return Ok(false) };
+        let Some((first, expected)) = self.0.get(&index) else {
+            self.0.insert(index, (node, found));
+            return Ok(false);
+        };
+        if found == *expected {
+            return Ok(true);
+        }
+        let same = found.iter().zip(expected).take_while(|(a, b)| a == b).count();
+        let [found, expected] = [&found, expected].map(|entries| {
+            entries.get(same).map_or("nothing".to_owned(), |(key, value)| {
+                format!("{} = {}", key.escape_ascii(), value.escape_ascii())
+            })
+        });
+        let what = format!("at {index}, {node} has {found} where {first} has {expected}");
+        Err(Violation::safety("stores are equal at a maintenance entry", what))
+    }
+
+    /// Answers the scan of a node that repairs its store.
+    ///
+    /// # Errors
+    /// If no peer has read its store at `index` yet.
+    pub(crate) fn scan_peer(
+        &self,
+        node: NodeId,
+        index: Index,
+        from: &[u8],
+        to: &[u8],
+    ) -> io::Result<Vec<KeyValue>> {
+        let contents = self.0.get(&index).filter(|(first, _)| *first != node);
+        let (_, entries) = contents.ok_or(io::ErrorKind::NotFound)?;
+        Ok(entries
+            .iter()
+            .filter(|(key, _)| (from..to).contains(&key.as_slice()))
+            .cloned()
+            .collect())
+    }
+}
+
+fn read_all(pinned: &dyn Pinned) -> io::Result<Vec<KeyValue>> {
+    let mut entries: Vec<KeyValue> = Vec::new();
+    loop {
+        let from = entries.last().map(|(key, _)| [key, &[0][..]].concat()).unwrap_or_default();
+        let page = pinned.scan(&from, None, PAGE_BYTES)?;
+        if page.is_empty() {
+            return Ok(entries);
+        }
+        entries.extend(page);
+    }
+}

@@ -1,0 +1,57 @@
+//! Purges and compactions.
+
+use quorate_machine::RejectionCode;
+
+use super::coverage::{COMPACTED, PURGED, PURGED_AGAIN, TASK_PURGED};
+use super::{Model, Outcome, text};
+use crate::declared::generated::Key;
+use crate::declared::generated::observe::Change;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+impl Model {
+    pub(in crate::declared::generated) fn has_purged(&self) -> bool {
+        self.counters.contains_key(PURGED)
+    }
+
+    /// Whether the registry may wake at this time, to compact or to forget a purge.
+    pub(in crate::declared::generated) fn is_purge_deadline(&self, time_ms: u64) -> bool {
+        self.purge_deadlines_ms.contains(&time_ms)
+    }
+
+    pub(super) fn purge(&mut self, key: Key, force: bool) -> Outcome {
+        self.newest(key.machine)?;
+        self.fire_timers(key);
+        match self.instances.get(&key) {
+            Some(instance) if !instance.has_ended() && !force => {
+                return Err(RejectionCode::Conflict);
+            }
+            Some(_) => {}
+            None => self.count(PURGED_AGAIN, true),
+        }
+        self.erase(key);
+        Ok(text::DELETED.to_owned())
+    }
+
+    /// Removes the instance if it exists, and what all instances with its id have left.
+    pub(super) fn erase(&mut self, key: Key) {
+        let revision = self.instances.get(&key).map(|instance| instance.revision);
+        if revision.is_some() {
+            self.remove(key);
+        }
+        let has_lost_tasks = self.tasks.purge(key);
+        self.count(TASK_PURGED, has_lost_tasks);
+        let purge = Change::purge(key, revision.unwrap_or(0));
+        self.events.retain(|event| !purge.hides(event));
+        self.events.push(purge);
+        self.purge_deadlines_ms.extend([1, 7].map(|days| self.now_ms + days * DAY_MS));
+        self.count(PURGED, true);
+    }
+
+    /// A compaction changes nothing that a client can see.
+    pub(super) fn compact(&mut self) -> String {
+        self.purge_deadlines_ms.insert(self.now_ms);
+        self.count(COMPACTED, self.has_purged());
+        text::DONE.to_owned()
+    }
+}

@@ -1,0 +1,300 @@
+//! Continuous backups, and restores to a point in time.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use quorate_e2e::fault::disk::TestDisk;
+use quorate_e2e::s3::{ACCESS_KEY, S3, SECRET_KEY};
+use quorate_e2e::{Cluster, ClusterOptions};
+use serde_json::Value;
+
+use super::support::{
+    DOCUMENTS, Standalone, create_documents, define_documents, feed, files_below, now_ms, offline,
+    run, send, status, text, wait_for_backup, wait_for_doctor, wait_until,
+};
+use crate::faults::single_node::{FEW_WRITES, SOME_WRITES, start_load, verify};
+use crate::workload::random::{Random, env_number};
+
+const SETTINGS: &str = r#"
+[backup]
+interval = "200ms"
+[storage]
+max_unsaved_bytes = "256KiB"
+[limits]
+max_command_bytes = "64KiB"
+segment_bytes = "256KiB"
+min_snapshot_log_bytes = "128KiB"
+"#;
+
+fn options(size: usize, url: &str, more: &[(&str, &str)]) -> ClusterOptions {
+    let env = [("QUORATE_BACKUP__URL", url)].into_iter().chain(more.iter().copied());
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    ClusterOptions { size, settings: SETTINGS, env, ..ClusterOptions::default() }
+}
+
+fn rfc3339(time_ms: u64) -> String {
+    let time = SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms);
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+fn list(env: &[(String, String)], url: &str) -> Value {
+    serde_json::from_slice(&offline(env, &["-o", "json", "backup", "list", url]).stdout)
+        .unwrap_or_default()
+}
+
+/// Checks that a restore fails with this reason, and leaves nothing behind.
+fn assert_refused(url: &str, args: &[&str], reason: &str) {
+    let into = tempfile::tempdir().unwrap();
+    let restore = ["backup", "restore", url, "--data-dir", into.path().to_str().unwrap()];
+    let output = offline(&[], &[&restore, args].concat());
+    assert!(!output.status.success() && text(&output).contains(reason), "{}", text(&output));
+    assert_eq!(files_below(into.path()), [] as [&Path; 0]);
+}
+
+/// For the full run, set `E2E_OUTAGE_SECONDS=60` and `E2E_RESTORES=20`.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs SeaweedFS"]
+async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
+    const URL: &str = "s3://backups/orders";
+    let outage = Duration::from_secs(env_number("E2E_OUTAGE_SECONDS").unwrap_or(5));
+    let s3 = S3::start().unwrap();
+    let env = &s3.env();
+    let more = [("QUORATE_BACKUP__BASE_INTERVAL", "10s"), ("AWS_TIMEOUT", "4s")];
+    let mut options = options(3, URL, &more);
+    options.env.extend(s3.env());
+    let mut cluster = Cluster::start_with(options).unwrap();
+    let endpoints = &cluster.endpoints();
+    define_documents(cluster.api(0));
+    create_documents(cluster.api(0), 0..50);
+    wait_for_backup(&cluster);
+    let first_ms = now_ms();
+    let (load, _) = start_load(&cluster).await;
+    let kill_leader = async |cluster: &mut Cluster| {
+        let leader = cluster.leader().unwrap();
+        cluster.kill(leader).unwrap();
+        load.progress(FEW_WRITES).await;
+        cluster.start_node(leader).unwrap();
+        cluster.wait_ready(leader).unwrap();
+        load.progress(SOME_WRITES).await;
+    };
+    kill_leader(&mut cluster).await;
+
+    s3.pause().unwrap();
+    let paused_at = Instant::now();
+    wait_for_doctor(&cluster, "the backup fails");
+    kill_leader(&mut cluster).await;
+    run(endpoints, &["bulk", "delete", "doc", "--all", "--force", "--reason", "a mistake"]);
+    while paused_at.elapsed() < outage {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        kill_leader(&mut cluster).await;
+    }
+    let age = |node| cluster.metric(node, "quorate_backup_age_seconds").unwrap();
+    assert!((0..3).any(|node| age(node) >= 3));
+    s3.resume().unwrap();
+    wait_for_backup(&cluster);
+    kill_leader(&mut cluster).await;
+    verify(&cluster, load).await;
+    let last_ms = now_ms();
+    wait_for_backup(&cluster);
+
+    let events = feed(endpoints).await;
+    let dump = send(cluster.api(0), "GET", "/v1/config", "").1;
+    for text in (0..3).map(|node| cluster.log_text(node).unwrap()).chain([dump]) {
+        assert!(!text.contains(ACCESS_KEY) && !text.contains(SECRET_KEY), "{text}");
+    }
+    // From here on, there is nothing but the bucket.
+    drop(cluster);
+    let verified = offline(env, &["backup", "verify", URL]);
+    assert!(verified.status.success(), "{}", text(&verified));
+    assert_eq!(list(env, URL)["ranges"].as_array().unwrap().len(), 1, "the outage has left no gap");
+
+    let time_of = |event: &Value| event["time_ms"].as_u64().unwrap();
+    let deletion = events.iter().find(|it| it["machine"] == "doc" && it["outcome"] == "deleted");
+    let deleted_ms = time_of(deletion.unwrap());
+    let mut random = Random::new(last_ms);
+    let span = usize::try_from(last_ms - first_ms).unwrap();
+    let moments =
+        (1..env_number("E2E_RESTORES").unwrap_or(3)).map(|_| first_ms + random.below(span) as u64);
+    for moment in moments.chain([deleted_ms - 1]) {
+        let restored = Standalone::restore(env, URL, &["--to", &rfc3339(moment)]);
+        let expected = &events[..events.partition_point(|event| time_of(event) <= moment)];
+        let found = feed(&restored.api).await;
+        println!("{}: {} of {} events", rfc3339(moment), found.len(), events.len());
+        assert!(found == expected, "{} events instead of {}", found.len(), expected.len());
+        let status = send(&restored.api, "GET", &format!("{DOCUMENTS}/document-7"), "").0;
+        assert!(status == 200 || moment >= deleted_ms, "the deletion is undone");
+    }
+
+    let first = Standalone::restore(env, URL, &[]);
+    let others = [first.join(), first.join()];
+    wait_until("there are three voters", || {
+        send(&first.api, "GET", "/v1/cluster", "").1.matches("\"voter\":true").count() == 3
+    });
+    drop(first);
+    let endpoints = format!("{},{}", others[0].api, others[1].api);
+    run(&endpoints, &["--timeout", "3m", "create", "lifecycle/after-the-restore"]);
+    assert!(feed(&endpoints).await[..events.len()] == events);
+}
+
+#[test]
+fn a_damaged_incomplete_or_foreign_archive_is_refused() {
+    let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    for archive in [&own, &other] {
+        let cluster =
+            Cluster::start_with(options(1, archive.path().to_str().unwrap(), &[])).unwrap();
+        define_documents(cluster.api(0));
+        create_documents(cluster.api(0), 0..5);
+        // This brings a base that has files, and then some segments after it.
+        run(&cluster.endpoints(), &["storage", "compact"]);
+        wait_until("there is a new base", || files_below(&archive.path().join("base")).len() > 1);
+        for id in 5..8 {
+            create_documents(cluster.api(0), id..id + 1);
+            wait_for_backup(&cluster);
+        }
+    }
+    let url = own.path().to_str().unwrap();
+    let range = &list(&[], url)["ranges"][0];
+    let after_the_end = rfc3339(range["last_ms"].as_u64().unwrap() + 1);
+    assert_refused(url, &["--to", &after_the_end], "cannot restore");
+    assert_refused(url, &["--to", "2001-01-01T00:00:00Z"], "cannot restore");
+    assert_refused(url, &["--to", "100000"], "cannot restore index 100000");
+
+    let sorted = |directory: &Path| {
+        let mut files = files_below(directory);
+        files.sort();
+        files
+    };
+    let segments = sorted(&own.path().join("log"));
+    let [.., middle, last] = &segments[..] else { panic!("{segments:?}") };
+    let base = sorted(&own.path().join("base")).pop().unwrap();
+    let file = super::support::files_with(&own.path().join("files"), &super::support::body_of(0))
+        .pop()
+        .unwrap();
+    let assert_unusable = |reason: &str| {
+        assert_refused(url, &[], reason);
+        let verified = offline(&[], &["backup", "verify", url]);
+        assert!(
+            !verified.status.success() && text(&verified).contains(reason),
+            "{}",
+            text(&verified)
+        );
+    };
+    let head = own.path().join("head");
+    for path in [middle, last, &file, &head, &base] {
+        let original = fs::read(path).unwrap();
+        let mut flipped = original.clone();
+        flipped[original.len() / 2] ^= 1;
+        fs::write(path, flipped).unwrap();
+        assert_unusable("checksum");
+        // Without its newest base, an archive is merely slower to restore.
+        if *path != base {
+            fs::remove_file(path).unwrap();
+            assert_unusable("incomplete");
+        }
+        fs::write(path, original).unwrap();
+    }
+    let original = fs::read(&head).unwrap();
+    fs::copy(other.path().join("head"), &head).unwrap();
+    let verified = offline(&[], &["backup", "verify", url]);
+    assert!(!verified.status.success(), "{}", text(&verified));
+    assert_refused(url, &["--to", &range["first_index"].to_string()], "belongs to the cluster");
+    fs::write(&head, &original).unwrap();
+
+    // A restored cluster that still has the old setting leaves the archive alone.
+    let before = sorted(own.path());
+    let restored = Standalone::restore(&[("QUORATE_BACKUP__URL".into(), url.into())], url, &[]);
+    run(&restored.api, &["get", "doc/document-7"]);
+    wait_until("it refuses", || restored.daemon.output().unwrap().contains("its own backup.url"));
+    assert_eq!((sorted(own.path()), fs::read(&head).unwrap()), (before, original));
+}
+
+#[test]
+fn bases_share_their_files_and_expire() {
+    let archive = tempfile::tempdir().unwrap();
+    let url = archive.path().to_str().unwrap();
+    let more = [("QUORATE_BACKUP__BASE_INTERVAL", "500ms"), ("QUORATE_BACKUP__RETENTION", "2s")];
+    let mut cluster = Cluster::start_with(options(1, url, &more)).unwrap();
+    define_documents(cluster.api(0));
+    create_documents(cluster.api(0), 0..100);
+    run(&cluster.endpoints(), &["storage", "compact"]);
+    let index = cluster.metric(0, "quorate_last_index").unwrap();
+    let bytes = |path: &Path| -> u64 {
+        files_below(path).iter().filter_map(|it| it.metadata().ok()).map(|it| it.len()).sum()
+    };
+    wait_until("only bases of the same files are left", || {
+        let listed = list(&[], url);
+        listed["ranges"][0]["first_index"].as_u64() >= Some(index)
+            && listed["bases"].as_u64() > Some(1)
+            && files_below(&archive.path().join("log")).is_empty()
+            && bytes(archive.path()) < bytes(&cluster.data_dir(0).join("state/tables")) * 11 / 10
+    });
+    cluster.stop(0).unwrap();
+    let restored = Standalone::restore(&[], url, &[]);
+    run(&restored.api, &["get", "doc/document-99"]);
+}
+
+#[test]
+#[ignore = "needs root to mount a tmpfs"]
+fn a_long_outage_fills_no_disk_and_a_new_base_heals_the_gap() {
+    let (disk, bucket) =
+        (TestDisk::in_memory(16 << 20).unwrap(), TestDisk::in_memory(64 << 20).unwrap());
+    let url = bucket.path().to_str().unwrap();
+    let mut options = options(1, url, &[]);
+    options.data_dirs.insert(0, disk.path().to_owned());
+    let cluster = Cluster::start_with(options).unwrap();
+    define_documents(cluster.api(0));
+    create_documents(cluster.api(0), 0..1);
+    wait_for_backup(&cluster);
+    let before_ms = now_ms();
+    wait_for_backup(&cluster);
+
+    wait_until("the archive is full", || {
+        bucket.fill().unwrap();
+        status(&cluster).and_then(|it| it.backup?.error).is_some()
+    });
+    // These rejected creations make twice as much log as the disk holds, and no state.
+    for _ in 0..5_500 {
+        let (status, response) = super::support::create_document(cluster.api(0), 0);
+        assert_eq!(status, 409, "{response}");
+    }
+    let during_ms = now_ms() - 1;
+    create_documents(cluster.api(0), 1..2);
+    bucket.free().unwrap();
+    wait_for_backup(&cluster);
+    cluster.wait_log(0, "the backup has a gap").unwrap();
+    drop(cluster);
+
+    assert_eq!(list(&[], url)["ranges"].as_array().unwrap().len(), 2);
+    assert!(offline(&[], &["backup", "verify", url]).status.success());
+    assert_refused(url, &["--to", &rfc3339((before_ms + during_ms) / 2)], "cannot restore");
+    run(
+        &Standalone::restore(&[], url, &["--to", &rfc3339(before_ms)]).api,
+        &["get", "doc/document-0"],
+    );
+    run(&Standalone::restore(&[], url, &[]).api, &["get", "doc/document-1"]);
+}
+
+/// Regression test: a restarted node finished its compaction, and removed the log, before the upload
+/// had claimed it.
+#[test]
+fn a_restart_during_a_compaction_leaves_no_gap() {
+    let archive = tempfile::tempdir().unwrap();
+    let url = archive.path().to_str().unwrap();
+    let mut cluster =
+        Cluster::start_with(options(1, url, &[("QUORATE_BACKUP__INTERVAL", "1h")])).unwrap();
+    wait_until("there is a base", || !files_below(&archive.path().join("base")).is_empty());
+    define_documents(cluster.api(0));
+    assert_eq!(send(cluster.api(0), "POST", "/v1/storage/compact", "").0, 200);
+    wait_until("only the log is left", || {
+        status(&cluster).and_then(|it| it.storage).is_some_and(|it| it.compaction_index > 0)
+    });
+    run(&cluster.endpoints(), &["storage", "verify"]);
+    let last_index = cluster.metric(0, "quorate_last_index").unwrap();
+    cluster.kill(0).unwrap();
+    cluster.start_node(0).unwrap();
+    wait_until("the log is uploaded", || {
+        status(&cluster).and_then(|it| it.backup?.archived_index) > Some(last_index)
+    });
+    assert!(!cluster.log_text(0).unwrap().contains("has a gap"));
+}

@@ -1,0 +1,192 @@
+//! Large documents, the CLI, and searches through files.
+
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::time::SystemTime;
+
+use quorate_api::cluster::ClusterStatus;
+use quorate_api::feed::{EventFilter, Start};
+use quorate_client::{Client, ClientConfig, Endpoint};
+use quorate_e2e::process::Daemon;
+use quorate_e2e::{Cluster, free_address, http, quorate};
+use serde_json::{Value, json};
+
+use crate::workload::random::Random;
+
+pub(crate) const DOCUMENTS: &str = "/v1/machines/doc/instances";
+
+const DOCUMENT: &str = r#"
+format = 1
+machine = "doc"
+version = 1
+initial = "Open"
+[context]
+body = { type = "json" }
+[states.Open]
+on.touch = "Open"
+"#;
+
+pub(crate) fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    quorate_e2e::wait_until(what, condition).unwrap();
+}
+
+pub(crate) fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis().try_into().unwrap()
+}
+
+/// Sends a request, and returns the status and the whole response. A `PUT` has a TOML body.
+pub(crate) fn send(api: &str, method: &str, path: &str, body: &str) -> (u16, String) {
+    let media_type = if method == "PUT" { "application/toml" } else { "application/json" };
+    let response = http::request(api, method, path, &[("Content-Type", media_type)], body).unwrap();
+    (http::status(&response).unwrap_or_default(), response)
+}
+
+pub(crate) fn define(api: &str, machine: &str, toml: &str) {
+    let (status, response) = send(api, "PUT", &format!("/v1/machines/{machine}"), toml);
+    assert!(status < 300, "{response}");
+}
+
+pub(crate) fn define_documents(api: &str) {
+    define(api, "doc", DOCUMENT);
+}
+
+/// Text that cannot be compressed, so that it fills disks and can be found in files.
+pub(crate) fn noise(seed: usize, len: usize) -> String {
+    let mut random = Random::new(seed as u64 + 1);
+    (0..len).map(|_| char::from(b'#' + u8::try_from(random.below(56)).unwrap())).collect()
+}
+
+pub(crate) fn body_of(id: usize) -> String {
+    noise(id, 6_000)
+}
+
+/// Creates `doc/document-ID`, and returns the status and the response.
+pub(crate) fn create_document(api: &str, id: usize) -> (u16, String) {
+    let body = json!({ "id": format!("document-{id}"), "context": { "body": body_of(id) } });
+    send(api, "POST", DOCUMENTS, &body.to_string())
+}
+
+pub(crate) fn create_documents(api: &str, ids: Range<usize>) {
+    for id in ids {
+        let (status, response) = create_document(api, id);
+        assert_eq!(status, 201, "{response}");
+    }
+}
+
+/// What a command has written to stdout and stderr.
+pub(crate) fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// Runs a command that must succeed, and returns its stdout.
+pub(crate) fn run(endpoints: &str, args: &[&str]) -> String {
+    let output = quorate_e2e::cli(endpoints, args).unwrap();
+    assert!(output.status.success(), "{args:?}: {}", text(&output));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Runs a command that needs no cluster.
+pub(crate) fn offline(env: &[(String, String)], args: &[&str]) -> Output {
+    Command::new(quorate().unwrap()).envs(env.iter().cloned()).args(args).output().unwrap()
+}
+
+pub(crate) fn status(cluster: &Cluster) -> Option<ClusterStatus> {
+    let output = cluster.cli(&["-o", "json", "cluster", "status"]).unwrap();
+    serde_json::from_slice(&output.stdout).ok()
+}
+
+pub(crate) fn wait_for_doctor(cluster: &Cluster, finding: &str) -> String {
+    let mut report = String::new();
+    wait_until(&format!("the doctor says {finding:?}"), || {
+        report = text(&cluster.cli(&["doctor"]).unwrap());
+        report.contains(finding)
+    });
+    report
+}
+
+/// Waits until the continuous backup covers all that has happened so far.
+pub(crate) fn wait_for_backup(cluster: &Cluster) {
+    let now = Some(now_ms());
+    wait_until("the backup has caught up", || {
+        let backup = status(cluster).and_then(|status| status.backup);
+        backup.is_some_and(|backup| backup.restorable_until_ms > now)
+    });
+}
+
+/// All files below a path, or the path itself if it is a file.
+pub(crate) fn files_below(path: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = fs::read_dir(path) else {
+        return Vec::from_iter(path.is_file().then(|| path.to_owned()));
+    };
+    entries.flatten().flat_map(|entry| files_below(&entry.path())).collect()
+}
+
+/// The files that hold some of `noise`, even compressed: in each LZ4 block, the first occurrence of
+/// a text that does not repeat is stored as it is.
+pub(crate) fn files_with(path: &Path, noise: &str) -> Vec<PathBuf> {
+    let pieces: Vec<&str> = (0..8).map(|piece| &noise[16 * piece..][..16]).collect();
+    let mut files = files_below(path);
+    files.retain(|path| {
+        let bytes = fs::read(path).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        pieces.iter().any(|piece| text.contains(piece))
+    });
+    files
+}
+
+/// Reads the whole feed.
+pub(crate) async fn feed(endpoints: &str) -> Vec<Value> {
+    let client = Client::new(ClientConfig::new(Endpoint::parse_list(endpoints).unwrap())).unwrap();
+    let newest = client.events(&EventFilter::default(), 1).await.unwrap().events.pop();
+    let Some(newest) = newest else { return Vec::new() };
+    let mut watch = client.watch_all().from(Start::Oldest).await.unwrap();
+    let mut events = Vec::new();
+    loop {
+        let event = watch.next().await.unwrap();
+        events.push(serde_json::to_value(&event).unwrap());
+        if event.position == newest.position {
+            return events;
+        }
+    }
+}
+
+/// A server that was started as the output of `backup restore` says.
+pub(crate) struct Standalone {
+    pub(crate) api: String,
+    pub(crate) daemon: Daemon,
+    _dir: tempfile::TempDir,
+}
+
+impl Standalone {
+    /// Restores `source` into an empty directory, and starts the node.
+    pub(crate) fn restore(env: &[(String, String)], source: &str, args: &[&str]) -> Standalone {
+        let dir = tempfile::tempdir().unwrap();
+        let into = dir.path().to_str().unwrap();
+        let restore = ["-o", "json", "backup", "restore", source, "--data-dir", into];
+        let output = offline(env, &[&restore, args].concat());
+        assert!(output.status.success(), "{args:?}: {}", text(&output));
+        let restored: Value = serde_json::from_slice(&output.stdout).unwrap();
+        Standalone::start(env, &["--config", restored["settings"].as_str().unwrap()], dir)
+    }
+
+    /// Adds a node to the cluster of this one.
+    pub(crate) fn join(&self) -> Standalone {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().to_str().unwrap().to_owned();
+        Standalone::start(&[], &["--join", &self.api, "--data-dir", &data], dir)
+    }
+
+    fn start(env: &[(String, String)], args: &[&str], dir: tempfile::TempDir) -> Standalone {
+        let api = free_address().unwrap();
+        let mut command = Command::new(quorate().unwrap());
+        command.arg("server").args(args).envs(env.iter().cloned());
+        command
+            .env("QUORATE_LISTEN__API", &api)
+            .env("QUORATE_LISTEN__PEER", free_address().unwrap());
+        let mut daemon = Daemon::spawn(&mut command).unwrap();
+        daemon.wait_until(|| http::is_ok(&api, "/readyz")).unwrap();
+        Standalone { api, daemon, _dir: dir }
+    }
+}

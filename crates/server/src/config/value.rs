@@ -48,7 +48,7 @@ impl Size {
     }
 }
 
-/// A [`Size`], or an empty string for none.
+/// A [`Size`] that may be zero, or an empty string for none.
 pub(super) struct OptionalSize;
 
 impl OptionalSize {
@@ -56,6 +56,9 @@ impl OptionalSize {
         input: D,
     ) -> Result<Option<u64>, D::Error> {
         let text: Option<String> = Optional::deserialize(input)?;
+        if text.as_ref().is_some_and(|text| text.parse() == Ok(ByteSize(0))) {
+            return Ok(Some(0));
+        }
         text.map(|text| Size::deserialize(text.into_deserializer())).transpose()
     }
 

@@ -12,8 +12,15 @@ use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT, http};
 use crate::faults::single_node::{SOME_WRITES, start_load, verify};
 use crate::workload::load::connect_with;
 
-/// Small log files, so that a node creates new ones often.
-const SETTINGS: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_bytes = \"256KiB\"\n";
+/// Small log files, so that a node creates new ones often. Without a watermark, the load goes on until
+/// a disk is really full.
+const SETTINGS: &str = r#"
+[storage]
+reserved_space = "0"
+[limits]
+max_command_bytes = "64KiB"
+segment_bytes = "256KiB"
+"#;
 /// A node with a full disk must refuse a write within this time. The value is below the timeouts of
 /// the client (3 s) and the node (10 s), so a timeout cannot be mistaken for a refusal.
 const REJECTION_LIMIT: Duration = Duration::from_millis(2_500);

@@ -23,6 +23,7 @@ const SETTINGS: &str = r#"
 cache_size = "16KiB"
 max_unsaved_bytes = "16KiB"
 scrub_rate = "1"
+reserved_space = "0"
 [limits]
 max_command_bytes = "16KiB"
 segment_bytes = "96KiB"

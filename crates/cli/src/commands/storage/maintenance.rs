@@ -22,6 +22,7 @@ use crate::output::stderr::{note, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const REPAIR_ATTEMPTS: usize = 3;
 
 #[derive(Serialize)]
 struct VerifiedNode<'a> {
@@ -46,7 +47,7 @@ struct VerifiedDirectory {
 
 pub(super) async fn verify(context: &mut Context) -> Result<Exit, CliError> {
     let index = context.client.verify_storage().await.map_err(CliError::from_write)?.index;
-    let status = wait_for_all(context, |_, member| verification(member, index).is_some()).await?;
+    let status = wait_for_verification(context, index).await?;
     let nodes: Vec<_> = (status.members.iter())
         .filter_map(|it| Some(VerifiedNode { node: it.id, verification: verification(it, index)? }))
         .collect();
@@ -81,8 +82,30 @@ fn verification(member: &Member, index: u64) -> Option<&Verification> {
     member.storage.as_ref()?.verification.as_ref().filter(|it| it.index >= index)
 }
 
+async fn wait_for_verification(context: &Context, index: u64) -> Result<ClusterStatus, CliError> {
+    wait_for_all(context, |_, member| verification(member, index).is_some()).await
+}
+
+/// A compaction reads every event while it applies log entries, and damage that is met there stops
+/// a node. So the nodes must find and repair it first.
+async fn repair_first(context: &Context) -> Result<(), CliError> {
+    for _ in 0..REPAIR_ATTEMPTS {
+        let index = context.client.verify_storage().await.map_err(CliError::from_write)?.index;
+        let status = wait_for_verification(context, index).await?;
+        let mut results = status.members.iter().filter_map(|member| verification(member, index));
+        if results.all(|result| result.error.is_none()) {
+            return Ok(());
+        }
+        // A node starts on the next verification only after it has tried to repair itself.
+        note("damage was found; waiting for the nodes to repair it");
+    }
+    let error = CliError::new(Exit::Error, "a store is damaged, so nothing was compacted");
+    Err(error.hint("`quorate storage verify` names the files, and `quorate doctor` says what to do"))
+}
+
 pub(super) async fn compact(context: &mut Context) -> Result<Exit, CliError> {
     let before = context.client.cluster().await?;
+    repair_first(context).await?;
     let index = context.client.compact_storage().await.map_err(CliError::from_write)?.index;
     let mut target = None;
     let is_done = |status: &ClusterStatus, member: &Member| {
@@ -114,7 +137,10 @@ pub(super) async fn compact(context: &mut Context) -> Result<Exit, CliError> {
         context.output.value(&serde_json::json!({ "nodes": nodes }))?;
     }
     all_responded(&after, "still has the old data; it compacts by itself when it is back")?;
-    note("the data that was deleted or purged so far has left the files of all nodes");
+    note(
+        "the data that was deleted or purged so far has left the files of all nodes, except for the \
+         inputs and results of children that are still running",
+    );
     Ok(Exit::Ok)
 }
 
@@ -134,9 +160,7 @@ async fn wait_for_all(
         if reported_at.elapsed() >= REPORT_INTERVAL {
             reported_at = Instant::now();
             if let Some(error) = status.backup.as_ref().and_then(|backup| backup.error.as_ref()) {
-                warn(&format!(
-                    "a compaction cannot remove the log until the backup works: {error}"
-                ));
+                warn(&format!("the nodes keep their logs until the backup works again: {error}"));
             }
             let nodes = pending.join(", ");
             note(&format!("waiting for node {nodes}; the work goes on if you stop this command"));

@@ -11,6 +11,7 @@ pub(super) mod repair;
 pub(super) mod scrub;
 pub(super) mod space;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -34,6 +35,8 @@ pub(crate) struct Shared {
     status: Mutex<StorageStatus>,
     /// The checkpoints of recent maintenance entries.
     pins: Mutex<Vec<Pin>>,
+    /// What the applier has last told the replica about damage.
+    pub(super) is_damage_reported: AtomicBool,
 }
 
 struct Pin {

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -58,7 +59,6 @@ impl RepairWorker {
     /// Runs until the checkpoint thread has exited.
     pub(crate) fn run(self) -> Result<(), NodeError> {
         let (mut backoff, mut next_attempt) = (MIN_BACKOFF, Instant::now());
-        let mut was_damaged = false;
         loop {
             match self.jobs.recv_timeout(POLL_INTERVAL) {
                 Ok(job) => {
@@ -73,7 +73,9 @@ impl RepairWorker {
             self.shared.status().compacted_index = compacted.0;
 
             let is_damaged = self.storage.is_damaged();
-            if std::mem::replace(&mut was_damaged, is_damaged) != is_damaged {
+            // Not compared with the previous round: the applier may have reported damage that was
+            // found and repaired since then.
+            if self.shared.is_damage_reported.load(Ordering::Relaxed) != is_damaged {
                 let _ = self.inbox.blocking_send(Event::DamageChanged);
             }
             if !is_damaged {

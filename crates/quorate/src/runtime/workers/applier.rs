@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use quorate_raft::types::{EntryId, Term};
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::snapshot::{SnapshotJob, request_compaction};
 use super::{Cancellable, enqueue};
 use crate::error::{NodeError, classify_restore_error};
+use crate::runtime::maintenance;
 use crate::runtime::clock::Clock;
 use crate::runtime::event::{AppliedPosition, Event, ReadRequest, report};
 use crate::runtime::state_dir;
@@ -61,6 +63,7 @@ pub(crate) struct ApplierWorker<S: StateMachine> {
     pub(super) state: StateStorage,
     pub(super) stop: CancellationToken,
     pub(super) counters: Arc<Counters>,
+    pub(super) maintenance: Arc<maintenance::Shared>,
     /// A batch that waits for a checkpoint, and the jobs that must follow it.
     pub(super) backlog: VecDeque<ApplierJob>,
     pub(super) held_since: Option<Instant>,
@@ -99,6 +102,8 @@ impl<S: StateMachine> ApplierWorker<S> {
 
     fn report_damage(&mut self) {
         if let Some(input) = self.applier.poll_damage() {
+            let is_damaged = matches!(input, Input::StateDamaged(true));
+            self.maintenance.is_damage_reported.store(is_damaged, Ordering::Relaxed);
             report(&self.inbox, input);
         }
     }

@@ -221,6 +221,7 @@ impl WorkerContext {
                 snapshots: snapshot_jobs,
                 checkpoints: checkpoint_jobs,
                 counters: Arc::clone(&counters),
+                maintenance: Arc::clone(&shared),
                 backlog: VecDeque::new(),
                 held_since: None,
             },

@@ -34,6 +34,8 @@ pub(in crate::service) async fn monitor(service: Service) {
             if !is_reached || !has_shrunk {
                 compacted_usage = is_reached.then_some(usage);
             } else if !is_compacting(&usage, &members)
+                // A compaction would meet the damage inside `apply`, which stops the node.
+                && statuses(&members).all(|member| !member.store_damaged)
                 && node.propose(Command::Compact).await.is_ok()
             {
                 compacted_usage = Some(usage);

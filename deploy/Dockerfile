@@ -14,11 +14,14 @@ WORKDIR /src
 COPY . .
 COPY --from=console /src/console/dist crates/server/console/dist
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
-    cargo build --locked --profile dist && cp target/dist/quorate /quorate
+    cargo build --locked --profile dist -p quorate-cli -p quorate-postgres && \
+    cp target/dist/quorate target/dist/quorate-postgres /
 
 # The same Debian release as above, because the binary uses its libc.
 FROM debian:bookworm-slim
-COPY --from=build /quorate /usr/bin/quorate
+# For buckets, webhooks and OpenID providers.
+RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*
+COPY --from=build /quorate /quorate-postgres /usr/bin/
 RUN install -d -m 700 -o 7480 -g 7480 /var/lib/quorate
 USER 7480:7480
 # The binary finds `quorate.toml` here, and creates its data directory here.

@@ -96,7 +96,7 @@ function Sidebar() {
       </NavLink>
       {access.name && (
         <div className="user">
-          <span title={access.roles.join(", ")}>{access.name}</span>
+          <span title={access.roles.join(", ")}>{access.display_name ?? access.name}</span>
           {signOut && (
             <button type="button" onClick={signOut}>
               <LogOut /> Sign out

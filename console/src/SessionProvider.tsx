@@ -1,8 +1,9 @@
 import { QueryCache, QueryClient, QueryClientProvider, useQuery } from "@tanstack/react-query";
 import { Client, QuorateError } from "quorate";
-import { type ReactNode, useMemo, useState } from "react";
+import { type ReactNode, useEffect, useMemo, useState } from "react";
 import { isDev } from "./api/dev";
 import { exactIntegers } from "./api/json";
+import { beginSignIn, finishSignIn, keepSignedIn } from "./api/oidc";
 import { SessionContext } from "./api/session";
 import { formValues } from "./components/hooks";
 import { ErrorNotice, Loaded } from "./components/Notice";
@@ -19,11 +20,32 @@ const isUnauthenticated = (error: unknown) =>
 const connect = (token?: string) =>
   new Client({ token, timeoutMs: TIMEOUT_MS, reviver: exactIntegers });
 
-/** Asks for a token if the cluster needs one, and gives the views a client. */
-export function SessionProvider({ children }: { children: ReactNode }) {
+/** Completes a single sign-on, before the page is drawn. Returns why it has failed, if it has. */
+export async function resumeSignIn(): Promise<unknown> {
+  try {
+    const token = await finishSignIn();
+    if (token) sessionStorage.setItem(TOKEN_KEY, token);
+    return undefined;
+  } catch (error) {
+    return error;
+  }
+}
+
+/** Lets the user sign in if the cluster needs that, and gives the views a client. */
+export function SessionProvider({ failure, children }: { failure: unknown; children: ReactNode }) {
   const [token, setToken] = useState(() => sessionStorage.getItem(TOKEN_KEY) ?? undefined);
-  // Each token has its own cache, so that nobody sees what the previous user has read.
-  const [client, cache] = useMemo(() => {
+  const client = useMemo(() => connect(token), [token]);
+  // The token with which the user has signed in. A renewal keeps it, and with it what is on the page.
+  const [user, setUser] = useState(token);
+  useEffect(() => {
+    if (!user) return;
+    return keepSignedIn((renewed) => {
+      sessionStorage.setItem(TOKEN_KEY, renewed);
+      setToken(renewed);
+    });
+  }, [user]);
+  // biome-ignore lint/correctness/useExhaustiveDependencies: nobody may see what the previous user has read
+  const cache = useMemo(() => {
     const cache: QueryClient = new QueryClient({
       // Without `always`, nothing is sent while the browser is offline, even to this host.
       defaultOptions: {
@@ -38,19 +60,20 @@ export function SessionProvider({ children }: { children: ReactNode }) {
         },
       }),
     });
-    return [connect(token), cache];
-  }, [token]);
+    return cache;
+  }, [user]);
 
   function changeToken(next?: string) {
     // The stored layouts of maps belong to the previous user too.
     sessionStorage.clear();
     if (next) sessionStorage.setItem(TOKEN_KEY, next);
     setToken(next);
+    setUser(next);
   }
 
   return (
-    <QueryClientProvider key={token} client={cache}>
-      <Gate client={client} hasToken={token !== undefined} onToken={changeToken}>
+    <QueryClientProvider key={user} client={cache}>
+      <Gate client={client} hasToken={token !== undefined} failure={failure} onToken={changeToken}>
         {children}
       </Gate>
     </QueryClientProvider>
@@ -60,6 +83,7 @@ export function SessionProvider({ children }: { children: ReactNode }) {
 function Gate(props: {
   client: Client;
   hasToken: boolean;
+  failure: unknown;
   onToken: (token?: string) => void;
   children: ReactNode;
 }) {
@@ -72,7 +96,7 @@ function Gate(props: {
     initialData: isDev ? { roles: ["operator"] } : undefined,
   });
   if (isUnauthenticated(query.error)) {
-    return <SignIn refusal={hasToken ? query.error : undefined} onToken={onToken} />;
+    return <SignIn refusal={hasToken ? query.error : props.failure} onToken={onToken} />;
   }
   if (!query.data) return <Loaded query={query}>{() => null}</Loaded>;
   const signOut = hasToken ? () => onToken() : undefined;
@@ -85,6 +109,11 @@ function Gate(props: {
 
 function SignIn({ refusal, onToken }: { refusal: unknown; onToken: (token: string) => void }) {
   const [invalid, setInvalid] = useState<unknown>();
+  const settings = useQuery({
+    queryKey: ["sign-in"],
+    queryFn: ({ signal }) => connect().principals.signInSettings({ signal }),
+  });
+  const provider = settings.data?.oidc;
   function submit(form: HTMLFormElement) {
     const token = formValues(form).token?.trim() ?? "";
     try {
@@ -105,6 +134,15 @@ function SignIn({ refusal, onToken }: { refusal: unknown; onToken: (token: strin
       >
         <img src={logo} alt="" width={40} height={40} />
         <h1>Sign in to Quorate</h1>
+        {provider && (
+          <button
+            type="button"
+            className="primary"
+            onClick={() => beginSignIn(provider).catch(setInvalid)}
+          >
+            Sign in with {new URL(provider.issuer).hostname}
+          </button>
+        )}
         <label>
           Token
           <input name="token" type="password" autoComplete="off" required />
@@ -113,9 +151,9 @@ function SignIn({ refusal, onToken }: { refusal: unknown; onToken: (token: strin
           An operator creates one with <code>quorate token create NAME --role reader</code>. It is
           kept until you close this tab.
         </p>
-        <ErrorNotice error={invalid ?? refusal} />
-        <button type="submit" className="primary">
-          Sign in
+        <ErrorNotice error={invalid ?? refusal ?? settings.error} />
+        <button type="submit" className={provider ? undefined : "primary"}>
+          {provider ? "Sign in with a token" : "Sign in"}
         </button>
       </form>
     </main>

@@ -3,11 +3,13 @@ import "./styles.css";
 import { createRoot } from "react-dom/client";
 import { HashRouter } from "react-router";
 import { App } from "./App";
-import { SessionProvider } from "./SessionProvider";
+import { resumeSignIn, SessionProvider } from "./SessionProvider";
+
+const failure = await resumeSignIn();
 
 createRoot(document.getElementById("root") as HTMLElement).render(
   <HashRouter>
-    <SessionProvider>
+    <SessionProvider failure={failure}>
       <App />
     </SessionProvider>
   </HashRouter>,

@@ -11,6 +11,7 @@ pub mod dev;
 pub mod fault;
 pub mod http;
 mod ports;
+pub mod postgres;
 pub mod process;
 pub mod s3;
 

@@ -44,7 +44,8 @@ impl Daemon {
         Ok(String::from_utf8_lossy(&std::fs::read(self.output.path())?).into_owned())
     }
 
-    fn has_exited(&mut self) -> bool {
+    /// Whether the process has ended.
+    pub fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 }

@@ -22,6 +22,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("client", &["api", "tls"]),
     ("server", &["api", "client", "machine", "quorate", "store", "tls"]),
     ("cli", &["api", "client", "machine", "quorate", "server", "tls", "wal"]),
+    ("postgres", &["api", "client", "tls"]),
     ("sim", &["raft", "wal", "replica", "store"]),
     ("verify", &["api", "machine", "raft", "replica", "sim", "store", "wal"]),
     ("bench", &["api", "client", "quorate", "tls"]),

@@ -162,6 +162,7 @@ def use_webhooks(client: Client) -> None:
 
 def use_access(client: Client) -> None:
     me = client.get_access()["name"]
+    assert client.get_sign_in() == {}
     assert me
     client.add_principal(me, ["operator"])
     client.add_principal("ann", ["reader"], token_sha256=hashlib.sha256(b"secret").hexdigest())

@@ -111,6 +111,8 @@ export interface Filter<T extends MachineTypes = MachineTypes> {
 
 /** The options of `list`. */
 export interface ListOptions<T extends MachineTypes = MachineTypes> extends ReadOptions, Filter<T> {
+  /** By id (the default), or by the time at which the instances entered their states. */
+  order?: "id" | "oldest" | "newest" | undefined;
   /** Includes the context of each instance. */
   context?: boolean | undefined;
   /** The number of instances to fetch at a time, at most 1,000 (the default). */

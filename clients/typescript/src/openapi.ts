@@ -983,6 +983,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/sign-in": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get the settings for signing in */
+        get: operations["get_sign_in"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/storage": {
         parameters: {
             query?: never;
@@ -1311,6 +1328,13 @@ export interface components {
         };
         /** @description The response to `GET /v1/access`: what the caller may do. */
         Access: {
+            /** @description For a person, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email address. */
+            display_name?: string | null;
+            /**
+             * Format: int64
+             * @description When the caller's credential expires, in milliseconds since the Unix epoch.
+             */
+            expires_ms?: number | null;
             /**
              * @description The name of the caller. Absent if the server runs without TLS, and so does not authenticate
              *     callers.
@@ -1350,6 +1374,11 @@ export interface components {
         };
         /** @description The body of `PUT /v1/principals/{name}`. */
         AddPrincipal: {
+            /**
+             * Format: int64
+             * @description When the principal expires, in milliseconds since the Unix epoch. By default never.
+             */
+            expires_ms?: number | null;
             /** @description The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`. */
             roles: string[];
             /**
@@ -5036,6 +5065,22 @@ export interface components {
             total_bytes: number;
             verification?: components["schemas"]["Verification"] | null;
         };
+        /**
+         * @description What a public client needs for the authorization code flow (OpenID Connect Core 1.0, section
+         *     3.1). The ID token that it gets is its bearer token.
+         */
+        OidcClient: {
+            /** @description The URL at which a person signs in. */
+            authorization_endpoint: string;
+            /** @description The id under which Quorate is registered with the provider. */
+            client_id: string;
+            /** @description The URL that identifies the provider. */
+            issuer: string;
+            /** @description The scopes to request. */
+            scopes: string[];
+            /** @description The URL at which a code or a refresh token is exchanged for tokens. */
+            token_endpoint: string;
+        };
         /** @description The body of `POST /v1/sessions`. If the session is already open, nothing changes. */
         OpenSession: {
             /**
@@ -5333,6 +5378,11 @@ export interface components {
         PrincipalRow: {
             /** @description How the principal authenticates: `token` or `certificate`. */
             auth_method: string;
+            /**
+             * Format: int64
+             * @description When the principal expires or has expired, in milliseconds since the Unix epoch.
+             */
+            expires_ms?: number | null;
             /** @description The principal name. */
             name: string;
             /** @description The public key for signed proposals, in hex. */
@@ -5885,6 +5935,13 @@ export interface components {
             filter?: components["schemas"]["EventFilter"];
             from?: components["schemas"]["Start"] | null;
             /**
+             * @description Headers to send with each message, such as `Authorization`. No response shows their values.
+             *     By default an existing webhook keeps its headers, unless its URL changes.
+             */
+            headers?: {
+                [key: string]: string;
+            } | null;
+            /**
              * Format: int32
              * @description The number of failed attempts after which an event is parked; by default 10. With 0, no
              *     event is ever parked, and later events wait.
@@ -5910,6 +5967,10 @@ export interface components {
             origin: string;
             /** @description The value of the setting. Secrets are masked. */
             value: string;
+        };
+        /** @description The response to `GET /v1/sign-in`: how people sign in. */
+        SignIn: {
+            oidc?: components["schemas"]["OidcClient"] | null;
         };
         /**
          * @description A simulation of one instance, which is created now. The machines that it invokes or sends
@@ -6884,6 +6945,8 @@ export interface components {
             failures: number;
             /** @description Selects the events that the webhook receives. */
             filter?: components["schemas"]["EventFilter"];
+            /** @description The names of its additional headers. */
+            headers?: string[];
             /**
              * Format: int64
              * @description The number of events after `position`, including those that the filter skips because of
@@ -8304,6 +8367,11 @@ export interface operations {
                 older_than?: string;
                 /** @description Only instances for which this expression is true, such as `ctx.amount > 100`. */
                 where?: string;
+                /**
+                 * @description By `id` (the default), or by the time at which the instances entered their states: `oldest`
+                 *     first (the default with `older_than`) or `newest` first.
+                 */
+                order?: "id" | "oldest" | "newest";
                 /** @description Include the context of each instance. */
                 context?: boolean;
                 /** @description Reserved for a future version. Setting it fails with `not_supported`. */
@@ -10120,6 +10188,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SessionOpened"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_sign_in: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description How people sign in. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SignIn"];
                 };
             };
             /** @description An error. */

@@ -183,6 +183,7 @@ test("principals, tokens and signatures", async () => {
   await cp(join(certs, "ca.crt"), scratch("ca-only/ca.crt"));
   const ann = new Client({ endpoints, certs: scratch("ca-only"), token });
   assert.equal((await ann.principals.me()).name, "ann");
+  assert.deepEqual(await ann.principals.signInSettings(), {});
 
   const { publicKey, privateKey } = generateKeyPairSync("ed25519");
   const public_key = Buffer.from(publicKey.export({ format: "jwk" }).x ?? "", "base64url");

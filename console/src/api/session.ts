@@ -5,7 +5,7 @@ import { createContext, useContext } from "react";
 export interface Session {
   client: Client;
   access: Schemas["Access"];
-  /** Absent unless the user has entered a token. */
+  /** Absent unless the user has signed in with a token. */
   signOut?: () => void;
 }
 

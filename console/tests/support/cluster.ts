@@ -13,7 +13,7 @@ import { Client } from "quorate";
 /** The root of the repository. */
 export const ROOT = resolve(import.meta.dirname, "../../..");
 const TARGET = resolve(ROOT, process.env.CARGO_TARGET_DIR ?? "target");
-const BINARY = process.env.QUORATE_BIN ?? join(TARGET, "debug/quorate");
+export const BINARY = process.env.QUORATE_BIN ?? join(TARGET, "debug/quorate");
 
 /** `$CHROMIUM`, or the Chromium on the `PATH`, or else the one that Playwright has installed. */
 export function chromiumPath(): string | undefined {
@@ -25,6 +25,8 @@ export interface Cluster {
   /** A client of all nodes. It does not work with `--tls`; use `run` there. */
   client: Client;
   endpoints: string[];
+  /** The data directory, with the certificates. */
+  directory: string;
   /** The process of each node at the start. */
   pids: number[];
   /** The address of a view, such as `/cluster`. */
@@ -35,11 +37,19 @@ export interface Cluster {
 }
 
 /** Starts a cluster on free ports, which serves the bundle in `dist`. */
-export async function startCluster(nodes: number, ...flags: string[]): Promise<Cluster> {
+export const startCluster = (nodes: number, ...flags: string[]) =>
+  startClusterWith({}, nodes, ...flags);
+
+/** Like `startCluster`, with settings from the environment. */
+export async function startClusterWith(
+  environment: Record<string, string>,
+  nodes: number,
+  ...flags: string[]
+): Promise<Cluster> {
   const directory = await mkdtemp(join(tmpdir(), "quorate-console-"));
   const args = ["dev", "--api-port=0", `--nodes=${nodes}`, `--data-dir=${directory}`, ...flags];
   const dev = spawn(BINARY, [...args, "--output=json"], {
-    env: { ...process.env, QUORATE_CONSOLE_DIR: join(ROOT, "console/dist") },
+    env: { ...process.env, ...environment, QUORATE_CONSOLE_DIR: join(ROOT, "console/dist") },
     stdio: ["ignore", "pipe", "inherit"],
   });
   await once(dev, "spawn");
@@ -64,6 +74,7 @@ export async function startCluster(nodes: number, ...flags: string[]): Promise<C
   return {
     client: new Client({ endpoints, timeoutMs: 120_000 }),
     endpoints,
+    directory,
     pids: started.map(({ pid }) => pid),
     url: (route) => `${page}#${route}`,
     run: async (...args) => (await promisify(execFile)(BINARY, [...connection, ...args])).stdout,

@@ -19,7 +19,7 @@ use clap::{Args, Parser, Subcommand};
 use crate::capacity::{orders, replies, soak, timers};
 use crate::faults::{failover, overload, paused_leader, resets, slow_clients, slow_follower};
 use crate::harness::{embedded, node, server};
-use crate::throughput::{children, compare, floor, live, reads};
+use crate::throughput::{children, compare, connector, floor, live, reads};
 
 /// Faster than the system allocator here, because most allocations are freed by another thread.
 #[global_allocator]
@@ -90,6 +90,8 @@ enum Benchmark {
     Timers(timers::TimersArgs),
     /// Throughput of transitions in batches on many live instances
     Live(live::LiveArgs),
+    /// The rate of the PostgreSQL mirror, and the latency of the outbox (needs PostgreSQL)
+    Connector(connector::ConnectorArgs),
     /// A fan-out and fan-in of many children, compared with as many independent instances
     Children(children::ChildrenArgs),
     /// Throughput, latency and CPU time compared with etcd and PostgreSQL (needs both)
@@ -189,6 +191,9 @@ fn main() -> Result<()> {
             in_temp_dir(&args.cluster.dir, |dir| timers::measure(&args, dir))
         }
         Benchmark::Live(args) => in_temp_dir(&args.cluster.dir, |dir| live::measure(&args, dir)),
+        Benchmark::Connector(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| connector::measure(&args, dir))
+        }
         Benchmark::Children(args) => {
             in_temp_dir(&args.cluster.dir, |dir| children::measure(&args, dir))
         }

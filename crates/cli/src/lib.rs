@@ -16,6 +16,7 @@ mod import;
 mod options;
 mod output;
 mod scenario;
+mod session;
 mod signals;
 mod status;
 mod target;

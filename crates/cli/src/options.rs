@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use crate::error::CliError;
 use crate::output::OutputFormat;
+use crate::session;
 
 /// Flags that every command accepts. The environment variables are read by hand, because clap would
 /// show such flags as required in usage lines.
@@ -45,11 +46,16 @@ impl GlobalArgs {
         })
     }
 
-    /// The client configuration from the flags and the environment.
+    /// The client configuration from the flags, the environment and the saved session.
     pub(crate) fn client(&self) -> Result<ClientConfig, CliError> {
+        let mut config = self.client_without_token()?;
+        config.token = Token::from_env()?.or_else(|| session::token(&config.endpoints));
+        Ok(config)
+    }
+
+    pub(crate) fn client_without_token(&self) -> Result<ClientConfig, CliError> {
         let mut config = ClientConfig::new(Endpoint::parse_list(&self.endpoints())?);
         config.tls = self.certs().as_deref().map(ClientTls::open).transpose()?;
-        config.token = Token::from_env()?;
         Ok(config)
     }
 

@@ -58,8 +58,8 @@ pub use backup::{Archive, ArchiveError, ArchiveSummary, RestorableRange, Restore
 pub use config::{
     AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, ConfigError,
     EffectiveSetting, InvalidSetting, LimitSettings, ListenSettings, LogFormat, LogSettings,
-    MemberSettings, NodeSettings, Origin, Override, ReadSettings, ServerConfig, StorageSettings,
-    TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
+    MemberSettings, NodeSettings, OidcSettings, Origin, Override, ReadSettings, ServerConfig,
+    StorageSettings, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
 };
 pub use grpc::proto;
 pub use http::{CONSOLE_DIR_VARIABLE, console_file};

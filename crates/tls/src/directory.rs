@@ -199,6 +199,12 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
+/// Makes `ring` the process's default cryptography for rustls, unless it has one already. Libraries
+/// that build their own TLS settings, such as `reqwest`, need a default.
+pub fn install_default_provider() {
+    let _ = Arc::unwrap_or_clone(provider()).install_default();
+}
+
 fn client_config(files: &Files) -> Result<ClientConfig, TlsError> {
     let trust = TrustStore::new(&files.ca)?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&trust.provider))

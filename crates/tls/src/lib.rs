@@ -22,7 +22,7 @@ mod name;
 mod stream;
 mod tls;
 
-pub use directory::{ClientTls, TlsError, TlsFailure, tls_failure};
+pub use directory::{ClientTls, TlsError, TlsFailure, install_default_provider, tls_failure};
 pub use expiry::Expiry;
 pub use name::{Holder, Name};
 pub use stream::Stream;

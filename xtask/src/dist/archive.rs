@@ -12,6 +12,7 @@ pub(super) fn build(release: &Release, stage: &Path) -> Result<Vec<PathBuf>> {
     let name = format!("quorate-{}-{}", release.cli.version, release.target);
     let top = stage.join(&name);
     files::copy(&release.binary, &top.join("quorate"))?;
+    files::copy(&release.connector, &top.join("quorate-postgres"))?;
     release.write_licenses(&top)?;
     release.write_man_pages(&top.join("man"))?;
     for (shell, file) in [("bash", "quorate.bash"), ("fish", "quorate.fish"), ("zsh", "_quorate")] {

@@ -53,6 +53,7 @@ pub(super) fn build(release: &Release, stage: &Path) -> Result<Vec<PathBuf>> {
 /// Lays out the files of the package below `tree`.
 fn install(release: &Release, version: &str, tree: &Path) -> Result<()> {
     files::copy(&release.binary, &tree.join("usr/bin/quorate"))?;
+    files::copy(&release.connector, &tree.join("usr/bin/quorate-postgres"))?;
     for (from, to) in [
         ("deploy/quorate.toml", "etc/quorate/quorate.toml"),
         ("deploy/quorate.service", "usr/lib/systemd/system/quorate.service"),

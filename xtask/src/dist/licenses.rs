@@ -8,12 +8,12 @@ use cargo_metadata::{DependencyKind, Metadata, PackageId};
 
 use super::files;
 
-/// Lists the libraries that `binary` depends on, followed by each distinct license file in them.
+/// Lists the libraries that `binaries` depend on, followed by each distinct license file in them.
 ///
 /// Cargo resolves the features of the whole workspace here, so the list can be longer than needed.
-pub(super) fn notices(metadata: &Metadata, binary: &PackageId) -> Result<String> {
+pub(super) fn notices(metadata: &Metadata, binaries: &[&PackageId]) -> Result<String> {
     let graph = metadata.resolve.as_ref().context("cargo did not resolve the dependencies")?;
-    let (mut linked, mut pending) = (BTreeSet::new(), vec![binary]);
+    let (mut linked, mut pending) = (BTreeSet::new(), binaries.to_vec());
     while let Some(id) = pending.pop() {
         if metadata[id].targets.iter().any(|target| target.is_proc_macro()) || !linked.insert(id) {
             continue;
@@ -24,7 +24,7 @@ pub(super) fn notices(metadata: &Metadata, binary: &PackageId) -> Result<String>
         pending.extend(normal.map(|dependency| &dependency.pkg));
     }
 
-    let mut notices = "The quorate binary includes code from these crates.\n\n".to_owned();
+    let mut notices = "The programs of Quorate include code from these crates.\n\n".to_owned();
     let mut users: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for package in linked.into_iter().map(|id| &metadata[id]).filter(|p| p.source.is_some()) {
         let license = package.license.as_deref().unwrap_or("see below");

@@ -1,6 +1,6 @@
 //! `cargo xtask dist`: builds the packages of a release for this host's platform.
 //!
-//! All packages of the server wrap one binary (ADR 61). The modules lay out the files from the
+//! All packages of the server wrap the same two programs (ADR 61). The modules lay out the files from the
 //! templates in `packaging/`, and leave the formats to each ecosystem's own tool.
 
 mod archive;
@@ -24,13 +24,15 @@ use crate::{cargo, output, run};
 
 /// The crate of the `quorate` binary.
 const CLI: &str = "quorate-cli";
+/// The crate and the binary of the PostgreSQL connector.
+const CONNECTOR: &str = "quorate-postgres";
 
 #[derive(Args)]
 pub(crate) struct DistArgs {
     /// The packages to build [default: all that this platform has]
     kinds: Vec<Kind>,
-    /// Package this binary instead of building one; it must run on this host, and must have been
-    /// built after `cargo xtask console`
+    /// Package this binary and the `quorate-postgres` beside it, instead of building them; it must
+    /// run on this host, and must have been built after `cargo xtask console`
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// The Cargo profile of the binary
@@ -63,6 +65,8 @@ struct Release {
     target: String,
     /// The binary, without debug information.
     binary: PathBuf,
+    /// The binary of the connector, without debug information.
+    connector: PathBuf,
     /// The text of `THIRD-PARTY-LICENSES`.
     notices: String,
 }
@@ -73,8 +77,11 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
         .current_dir(root)
         .other_options(["--locked", "--filter-platform", &target].map(str::to_owned))
         .exec()?;
-    let cli = metadata.packages.iter().find(|package| package.name == CLI);
-    let cli = cli.with_context(|| format!("the workspace has no crate {CLI}"))?.clone();
+    let package = |name: &str| {
+        let found = metadata.packages.iter().find(|package| package.name == name);
+        found.with_context(|| format!("the workspace has no crate {name}"))
+    };
+    let cli = package(CLI)?.clone();
     let out = args.out.unwrap_or_else(|| metadata.target_directory.join("dist").into());
     let mut kinds = args.kinds;
     if kinds.is_empty() {
@@ -84,27 +91,32 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
 
     xtask_demo::build_console(root)?;
     let work = tempfile::tempdir()?;
-    let binary = work.path().join("quorate");
     let built = args.binary.map_or_else(|| compile(root, &args.profile), Ok)?;
-    // `-S` keeps the symbol table, so that backtraces name their functions.
-    run(Command::new("strip").arg("-S").arg("-o").args([&binary, &built]))?;
-    let version = output(Command::new(&binary).arg("--version"))?;
-    ensure!(
-        version.trim() == format!("quorate {}", cli.version),
-        "{} is {}, but the workspace has version {}",
-        built.display(),
-        version.trim(),
-        cli.version
-    );
+    let strip = |name: &str, built: &Path| {
+        let binary = work.path().join(name);
+        // `-S` keeps the symbol table, so that backtraces name their functions.
+        run(Command::new("strip").arg("-S").arg("-o").arg(&binary).arg(built))?;
+        let version = output(Command::new(&binary).arg("--version"))?;
+        ensure!(
+            version.trim() == format!("{name} {}", cli.version),
+            "{} is {}, but the workspace has version {}",
+            built.display(),
+            version.trim(),
+            cli.version
+        );
+        Ok(binary)
+    };
+    let binary = strip("quorate", &built)?;
+    let connector = strip(CONNECTOR, &built.with_file_name(CONNECTOR))?;
     let notices = format!(
         "{}\n{}\nIn the web console:\n\n{}",
-        licenses::notices(&metadata, &cli.id)?,
+        licenses::notices(&metadata, &[&cli.id, &package(CONNECTOR)?.id])?,
         "=".repeat(80),
         crate::references::read(
             &root.join(xtask_demo::EMBEDDED_CONSOLE).join("assets/licenses.txt")
         )?
     );
-    let release = Release { root: root.to_owned(), cli, target, binary, notices };
+    let release = Release { root: root.to_owned(), cli, target, binary, connector, notices };
 
     for kind in kinds {
         let stage = tempfile::tempdir_in(&work)?;
@@ -123,7 +135,7 @@ pub(crate) fn build(root: &Path, args: DistArgs) -> Result<()> {
     files::write(&out.join("SHA256SUMS"), checksums(&out)?)
 }
 
-/// Builds the binary and returns its path.
+/// Builds both programs, and returns the path of `quorate`.
 fn compile(root: &Path, profile: &str) -> Result<PathBuf> {
     let messages = output(cargo(root).args([
         "build",
@@ -131,12 +143,15 @@ fn compile(root: &Path, profile: &str) -> Result<PathBuf> {
         "--message-format=json-render-diagnostics",
         "--package",
         CLI,
+        "--package",
+        CONNECTOR,
         "--profile",
         profile,
     ]))?;
     for message in Message::parse_stream(messages.as_bytes()) {
         if let Message::CompilerArtifact(artifact) = message?
             && let Some(executable) = artifact.executable
+            && executable.ends_with("quorate")
         {
             return Ok(executable.into());
         }

@@ -27,6 +27,7 @@ fn server(release: &Release, project: &Path) -> Result<PathBuf> {
     let values = [("VERSION", version.as_str()), ("OS", os), ("CPU", cpu)];
     files::write(&project.join("package.json"), release.template("npm/package.json", &values)?)?;
     files::copy(&release.binary, &project.join("bin/quorate"))?;
+    files::copy(&release.connector, &project.join("bin/quorate-postgres"))?;
     release.write_licenses(project)?;
     npm(project, &["pack"])?;
 

@@ -26,6 +26,8 @@ fn server(release: &Release, project: &Path) -> Result<Vec<PathBuf>> {
     )?;
     files::copy(&templates.join("README.md"), &project.join("README.md"))?;
     release.write_licenses(project)?;
+    // maturin builds one crate. An installer puts these scripts next to its binary.
+    files::copy(&release.connector, &project.join("data/scripts/quorate-postgres"))?;
 
     // maturin moves the file, so it gets a copy.
     let binary = project.join("target/debug/quorate");

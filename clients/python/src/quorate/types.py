@@ -48,6 +48,14 @@ class Access(TypedDict):
     The response to `GET /v1/access`: what the caller may do.
     """
 
+    display_name: NotRequired[str | None]
+    """
+    For a person, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email address.
+    """
+    expires_ms: NotRequired[int | None]
+    """
+    When the caller's credential expires, in milliseconds since the Unix epoch.
+    """
     name: NotRequired[str | None]
     """
     The name of the caller. Absent if the server runs without TLS, and so does not authenticate
@@ -75,6 +83,10 @@ class AddPrincipal(TypedDict):
     The body of `PUT /v1/principals/{name}`.
     """
 
+    expires_ms: NotRequired[int | None]
+    """
+    When the principal expires, in milliseconds since the Unix epoch. By default never.
+    """
     roles: list[str]
     """
     The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
@@ -1281,6 +1293,34 @@ rejects ids that are out of range.
 """
 
 
+class OidcClient(TypedDict):
+    """
+    What a public client needs for the authorization code flow (OpenID Connect Core 1.0, section
+    3.1). The ID token that it gets is its bearer token.
+    """
+
+    authorization_endpoint: str
+    """
+    The URL at which a person signs in.
+    """
+    client_id: str
+    """
+    The id under which Quorate is registered with the provider.
+    """
+    issuer: str
+    """
+    The URL that identifies the provider.
+    """
+    scopes: list[str]
+    """
+    The scopes to request.
+    """
+    token_endpoint: str
+    """
+    The URL at which a code or a refresh token is exchanged for tokens.
+    """
+
+
 class OpenSession(TypedDict):
     """
     The body of `POST /v1/sessions`. If the session is already open, nothing changes.
@@ -1495,6 +1535,10 @@ class PrincipalRow(TypedDict):
     auth_method: str
     """
     How the principal authenticates: `token` or `certificate`.
+    """
+    expires_ms: NotRequired[int | None]
+    """
+    When the principal expires or has expired, in milliseconds since the Unix epoch.
     """
     name: str
     """
@@ -1806,6 +1850,14 @@ class SettingValue(TypedDict):
     """
     The value of the setting. Secrets are masked.
     """
+
+
+class SignIn(TypedDict):
+    """
+    The response to `GET /v1/sign-in`: how people sign in.
+    """
+
+    oidc: NotRequired[OidcClient | None]
 
 
 class SimulationStep(TypedDict):
@@ -2803,6 +2855,10 @@ class WebhookStatus(TypedDict):
     filter: NotRequired[EventFilter]
     """
     Selects the events that the webhook receives.
+    """
+    headers: NotRequired[list[str]]
+    """
+    The names of its additional headers.
     """
     lag: int
     """
@@ -5735,6 +5791,7 @@ SetWebhook = TypedDict(
     {
         "filter": NotRequired[EventFilter],
         "from": NotRequired[Start | None],
+        "headers": NotRequired[dict[str, str]],
         "max_attempts": NotRequired[int | None],
         "paused": NotRequired[bool],
         "secret": NotRequired[str | None],

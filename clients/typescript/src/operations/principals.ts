@@ -3,7 +3,7 @@ import type { CallOptions, ReadOptions, Schemas, WriteOptions } from "../types.j
 
 type Changed = Schemas["PrincipalChanged"];
 
-/** Access control: `client.principals`. All methods except `me` need the role `operator`. */
+/** Access control: `client.principals`. Managing principals needs the role `operator`. */
 export class Principals {
   readonly #api: Api;
 
@@ -14,6 +14,11 @@ export class Principals {
   /** Returns the caller's name and roles. */
   async me(options: CallOptions = {}) {
     return this.#api.get<Schemas["Access"]>("/v1/access", options);
+  }
+
+  /** Returns how people sign in to the cluster. It needs no credentials. */
+  async signInSettings(options: CallOptions = {}) {
+    return this.#api.get<Schemas["SignIn"]>("/v1/sign-in", options);
   }
 
   /** Returns all principals with their roles. */

@@ -25,7 +25,8 @@ const SCAN_MS = 2000;
 export function Instances() {
   const machine = useMachineName();
   // The search does not wait for the definition.
-  const query = useSearch(machine, readFilter(useUrlState()[0]));
+  const [url] = useUrlState();
+  const query = useSearch(machine, readFilter(url), url.order === "newest" ? "newest" : undefined);
   return (
     <div className="page">
       <Loaded query={useDefinition(machine)}>
@@ -39,7 +40,7 @@ export function Instances() {
 async function nextMatches(
   client: Client,
   machine: string,
-  options: Filter & { cursor?: string; signal: AbortSignal },
+  options: Filter & { order?: "newest"; cursor?: string; signal: AbortSignal },
 ) {
   const deadline = performance.now() + SCAN_MS;
   for (let { cursor } = options; ; ) {
@@ -50,12 +51,12 @@ async function nextMatches(
   }
 }
 
-function useSearch(machine: string, filter: Filter) {
+function useSearch(machine: string, filter: Filter, order?: "newest") {
   const client = useClient();
   return useInfiniteQuery({
-    queryKey: ["instances", machine, filter],
+    queryKey: ["instances", machine, filter, order],
     queryFn: ({ pageParam: cursor, signal }) =>
-      nextMatches(client, machine, { ...filter, cursor, signal }),
+      nextMatches(client, machine, { ...filter, order, cursor, signal }),
     initialPageParam: undefined as string | undefined,
     getNextPageParam: (page) => page.cursor ?? undefined,
     refetchOnWindowFocus: false,
@@ -101,6 +102,14 @@ function InstanceSearch(props: {
         title={query.data ? found : "Instances"}
         actions={
           <>
+            <label className="inline" title="By the time at which they entered their states">
+              <input
+                type="checkbox"
+                checked={url.order === "newest"}
+                onChange={(event) => update({ order: event.target.checked ? "newest" : "" })}
+              />
+              Newest first
+            </label>
             <button type="button" onClick={() => query.refetch()}>
               <RefreshCw /> Refresh
             </button>

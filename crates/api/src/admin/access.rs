@@ -224,8 +224,42 @@ pub struct Access {
     /// callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
+    /// For a person, whose `name` is `ISSUER#SUBJECT`: a readable name, such as an email address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub display_name: Option<String>,
     /// The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
     pub roles: Vec<String>,
+    /// When the caller's credential expires, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
+}
+
+/// The response to `GET /v1/sign-in`: how people sign in.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct SignIn {
+    /// Absent if the node has no `oidc.issuer`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oidc: Option<OidcClient>,
+}
+
+/// What a public client needs for the authorization code flow (OpenID Connect Core 1.0, section
+/// 3.1). The ID token that it gets is its bearer token.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct OidcClient {
+    /// The URL that identifies the provider.
+    pub issuer: String,
+    /// The id under which Quorate is registered with the provider.
+    pub client_id: String,
+    /// The scopes to request.
+    pub scopes: Vec<String>,
+    /// The URL at which a person signs in.
+    pub authorization_endpoint: String,
+    /// The URL at which a code or a refresh token is exchanged for tokens.
+    pub token_endpoint: String,
 }
 
 /// The body of `PUT /v1/principals/{name}`.
@@ -239,6 +273,9 @@ pub struct AddPrincipal {
     /// a client certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_sha256: Option<String>,
+    /// When the principal expires, in milliseconds since the Unix epoch. By default never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
 }
 
 /// The response to a change of a principal. It is sent once the change is in effect on every node.
@@ -276,6 +313,9 @@ pub struct PrincipalRow {
     /// The public key for signed proposals, in hex.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub public_key: Option<String>,
+    /// When the principal expires or has expired, in milliseconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<u64>,
 }
 
 #[cfg(test)]

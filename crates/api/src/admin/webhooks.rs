@@ -2,6 +2,7 @@
 //! [feed](crate::feed) as [`Message`]s, following the
 //! [Standard Webhooks](https://www.standardwebhooks.com) specification 1.0.0.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -44,6 +45,110 @@ pub struct SetWebhook {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub secret: Option<Secret>,
+    /// Headers to send with each message, such as `Authorization`. No response shows their values.
+    /// By default an existing webhook keeps its headers, unless its URL changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<BTreeMap<String, String>>))]
+    pub headers: Option<SecretHeaders>,
+}
+
+/// Additional headers of a webhook's requests, by their names in lower case. `Debug` hides the
+/// values.
+///
+/// ```
+/// use std::collections::BTreeMap;
+/// use quorate_api::webhooks::SecretHeaders;
+///
+/// let headers = BTreeMap::from([("X-Api-Key".to_owned(), "k7".to_owned())]);
+/// let headers = SecretHeaders::try_from(headers)?;
+/// assert_eq!(format!("{headers:?}"), r#"["x-api-key"]"#);
+/// # Ok::<(), quorate_api::webhooks::HeadersError>(())
+/// ```
+#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(try_from = "BTreeMap<String, String>")]
+pub struct SecretHeaders(BTreeMap<String, String>);
+
+/// Invalid [`SecretHeaders`]. The message never has a value.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HeadersError {
+    /// There are too many headers, or they are too long.
+    #[error("a webhook can have {MAX_HEADERS} headers, of {MAX_HEADERS_BYTES} bytes together")]
+    TooLarge,
+    /// A name is not a token (RFC 9110, section 5.1), or occurs twice.
+    #[error("the name of a header must consist of letters, digits and `-`, and occur only once")]
+    Name,
+    /// Quorate or HTTP itself sets this header.
+    #[error("the header {0} cannot be set")]
+    Reserved(String),
+    /// The value of this header is empty, or has a character that HTTP does not allow.
+    #[error("the value of the header {0} must be printable ASCII, and not empty")]
+    Value(String),
+}
+
+const MAX_HEADERS: usize = 16;
+const MAX_HEADERS_BYTES: usize = 8 << 10;
+const RESERVED_HEADERS: [&str; 15] = [
+    "connection",
+    "content-encoding",
+    "content-length",
+    "content-type",
+    "expect",
+    "host",
+    "keep-alive",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "user-agent",
+    "webhook-id",
+    "webhook-signature",
+    "webhook-timestamp",
+];
+
+impl SecretHeaders {
+    /// The names, sorted.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
+    /// The names with their values.
+    pub fn expose(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+}
+
+impl fmt::Debug for SecretHeaders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.names()).finish()
+    }
+}
+
+impl TryFrom<BTreeMap<String, String>> for SecretHeaders {
+    type Error = HeadersError;
+
+    fn try_from(given: BTreeMap<String, String>) -> Result<SecretHeaders, HeadersError> {
+        let bytes: usize = given.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if given.len() > MAX_HEADERS || bytes > MAX_HEADERS_BYTES {
+            return Err(HeadersError::TooLarge);
+        }
+        let mut headers = BTreeMap::new();
+        for (name, value) in given {
+            let (name, value) = (name.to_ascii_lowercase(), value.trim().to_owned());
+            let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+            if name.is_empty() || !name.bytes().all(is_token) || headers.contains_key(&name) {
+                return Err(HeadersError::Name);
+            }
+            if RESERVED_HEADERS.contains(&name.as_str()) {
+                return Err(HeadersError::Reserved(name));
+            }
+            if value.is_empty() || !value.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+                return Err(HeadersError::Value(name));
+            }
+            headers.insert(name, value);
+        }
+        Ok(SecretHeaders(headers))
+    }
 }
 
 /// The body of `POST /v1/webhooks/{name}/rotate`: replaces the signing secret.
@@ -83,6 +188,9 @@ pub struct WebhookStatus {
     #[serde(default, skip_serializing_if = "is_default")]
     #[serde(deserialize_with = "filter_with_unknown_fields")]
     pub filter: EventFilter,
+    /// The names of its additional headers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub headers: Vec<String>,
     /// Whether the webhook receives events, or why not.
     pub state: WebhookState,
     /// The number of failed attempts after which an event is parked, or 0 for never.

@@ -104,6 +104,44 @@ pub struct Timer {
     pub deadline_ms: u64,
 }
 
+/// The order of a list of instances.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum ListOrder {
+    /// By id.
+    Id,
+    /// The instance that has been in its state for the longest time comes first.
+    Oldest,
+    /// The instance that has entered its state last comes first.
+    Newest,
+}
+
+impl ListOrder {
+    /// The value of the parameter `order`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            ListOrder::Id => "id",
+            ListOrder::Oldest => "oldest",
+            ListOrder::Newest => "newest",
+        }
+    }
+}
+
+/// The text is not a [`ListOrder`].
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the order must be `id`, `oldest` or `newest`")]
+pub struct ListOrderError;
+
+impl std::str::FromStr for ListOrder {
+    type Err = ListOrderError;
+
+    fn from_str(text: &str) -> Result<ListOrder, ListOrderError> {
+        let all = [ListOrder::Id, ListOrder::Oldest, ListOrder::Newest];
+        all.into_iter().find(|order| order.name() == text).ok_or(ListOrderError)
+    }
+}
+
 /// One instance in a list.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -28,8 +28,8 @@ listen_addresses = '127.0.0.1'
 unix_socket_directories = ''
 shared_buffers = 256MB
 max_wal_size = 4GB
-synchronous_standby_names = 'ANY 1 (*)'
 ";
+const QUORUM_COMMIT: &str = "synchronous_standby_names = 'ANY 1 (*)'\n";
 
 /// The table has more rows than there are clients, so that the planner uses the primary key.
 const SCHEMA: &str = "
@@ -88,14 +88,14 @@ impl Installation {
         output(Command::new(self.bin.join("postgres")).arg("--version"))
     }
 
-    /// Starts a primary and two standbys with their data in `dir`.
-    pub(crate) fn start(&self, dir: &Path) -> Result<Cluster> {
+    /// Starts a primary and its standbys, with their data in `dir`.
+    pub(crate) fn start(&self, dir: &Path, standbys: usize) -> Result<Cluster> {
         let dir = std::path::absolute(dir)?;
         if geteuid().is_root() {
             chown(&dir, Some(NOBODY), Some(NOBODY))?;
             fs::set_permissions(dir.parent().unwrap_or(&dir), fs::Permissions::from_mode(0o755))?;
         }
-        let addresses = free_addresses(3)?;
+        let addresses = free_addresses(1 + standbys)?;
         let ports: Vec<&str> = addresses.iter().filter_map(|a| a.rsplit(':').next()).collect();
         let (bin, port) = (self.bin.clone(), ports[0].to_owned());
         let mut cluster = Cluster { bin, dir, port, servers: Vec::new() };
@@ -105,7 +105,7 @@ impl Installation {
 
     /// Measures transitions or reads on a new cluster with `window` clients.
     pub(crate) fn measure(&self, load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
-        let cluster = self.start(dir)?;
+        let cluster = self.start(dir, 2)?;
         cluster.query(SCHEMA)?;
         let data = format!(r#"data={{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
         let seconds = Duration::try_from_secs_f64(load.seconds.ceil())?.as_secs();
@@ -172,6 +172,10 @@ impl Cluster {
         command
     }
 
+    pub(crate) fn url(&self) -> String {
+        format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
+    }
+
     pub(crate) fn query(&self, sql: &str) -> Result<String> {
         output(self.command("psql").args(["--no-psqlrc", "--tuples-only", "--command", sql]))
     }
@@ -180,7 +184,9 @@ impl Cluster {
         let initdb = ["--username=postgres", "--auth=trust", "--no-locale", "--encoding=UTF8"];
         output(self.command("initdb").args(initdb).arg(ports[0]))?;
         let settings = self.dir.join(ports[0]).join("postgresql.conf");
-        fs::write(&settings, fs::read_to_string(&settings)? + SETTINGS)?;
+        let standbys = ports.len() - 1;
+        let replication = if standbys > 0 { QUORUM_COMMIT } else { "" };
+        fs::write(&settings, fs::read_to_string(&settings)? + SETTINGS + replication)?;
         let mut servers = vec![self.start(ports[0])?];
         self.wait_for("SELECT true")?;
         for port in &ports[1..] {
@@ -188,10 +194,10 @@ impl Cluster {
             output(self.command("pg_basebackup").args(arguments))?;
             servers.push(self.start(port)?);
         }
-        self.wait_for(
-            "SELECT count(*) = 2 FROM pg_stat_replication \
+        self.wait_for(&format!(
+            "SELECT count(*) = {standbys} FROM pg_stat_replication \
              WHERE sync_state = 'quorum' AND state = 'streaming'",
-        )?;
+        ))?;
         Ok(servers)
     }
 

@@ -140,7 +140,7 @@ fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
 
 /// Returns the finished jobs per second.
 fn run_postgres(postgres: &Installation, args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
-    let cluster = postgres.start(dir)?;
+    let cluster = postgres.start(dir, 2)?;
     let (input, backlog) = ("x".repeat(INPUT_BYTES), args.backlog);
     cluster.query(&format!(
         "{SCHEMA} INSERT INTO jobs (input) SELECT '{input}' FROM generate_series(1, {backlog});

@@ -2,6 +2,7 @@
 
 pub(crate) mod children;
 pub(crate) mod compare;
+pub(crate) mod connector;
 pub(crate) mod floor;
 pub(crate) mod live;
 pub(crate) mod reads;

@@ -92,6 +92,10 @@ pub(crate) enum Command {
     /// Issue certificates for nodes and clients
     #[command(subcommand, arg_required_else_help = true)]
     Cert(auth::cert::CertCommand),
+    /// Sign in with your browser, through the cluster's OpenID provider
+    Login(auth::login::LoginArgs),
+    /// Forget the session that `quorate login` has saved
+    Logout,
     /// Manage tokens and roles
     #[command(subcommand, arg_required_else_help = true)]
     Token(auth::token::TokenCommand),
@@ -202,6 +206,8 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Dev(args) => dev::run(output, &args).await,
         Command::Server(args) => node::server::run(global, &args).await,
         Command::Cert(command) => auth::cert::run(output, command),
+        Command::Login(args) => auth::login::login(output, global, &args).await,
+        Command::Logout => auth::login::logout(output, global),
         Command::Token(command) => auth::token::run(&mut context()?, command).await,
         Command::Key(command) => auth::key::run(&mut context()?, command).await,
         Command::Init(args) => machine::init::run(output, args),

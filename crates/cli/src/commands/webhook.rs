@@ -1,13 +1,14 @@
 //! `quorate webhook`: manages webhooks.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_api::feed::Start;
 use quorate_api::status_codes::Exit;
 use quorate_api::webhooks::{
-    MessageId, ParkedEvent, ParkedPage, RotateSecret, Secret, SetWebhook, WebhookChanged,
-    WebhookState, WebhookStatus,
+    MessageId, ParkedEvent, ParkedPage, RotateSecret, Secret, SecretHeaders, SetWebhook,
+    WebhookChanged, WebhookState, WebhookStatus,
 };
 
 use crate::commands::watch::filter;
@@ -41,6 +42,10 @@ pub(crate) enum WebhookCommand {
         /// Read the signing secret (whsec_...) from a file [default: generate one]
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
+        /// Read secret headers from a file, one `Name: value` per line; an empty file removes them
+        /// [default: keep them, unless the URL changes]
+        #[arg(long, value_name = "FILE")]
+        headers_file: Option<PathBuf>,
     },
     /// Replace the signing secret
     Rotate {
@@ -142,7 +147,20 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             let events = pluralize(changed.events, "parked change", "parked changes");
             return print_result(context, &format!("discarded {events}"), &changed);
         }
-        WebhookCommand::Set { name, url, of, state, from, max_attempts, secret_file } => {
+        WebhookCommand::Set {
+            name,
+            url,
+            of,
+            state,
+            from,
+            max_attempts,
+            secret_file,
+            headers_file,
+        } => {
+            let headers = headers_file.as_deref().map(read_headers).transpose()?;
+            if headers.is_none() {
+                warn_if_headers_are_dropped(context, &name, &url).await;
+            }
             let secret = secret_file.as_deref().map(read_secret).transpose()?;
             // An existing webhook keeps the settings that are not given.
             let before = match current_settings(context, &name).await {
@@ -154,7 +172,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
                 false => filter(of.as_deref(), state)?,
             };
             let max_attempts = max_attempts.or(before.max_attempts);
-            (name, SetWebhook { url, filter, paused: false, from, max_attempts, secret })
+            (name, SetWebhook { url, filter, paused: false, from, max_attempts, secret, headers })
         }
         WebhookCommand::Pause { name } => {
             (name.clone(), SetWebhook { paused: true, ..current_settings(context, &name).await? })
@@ -176,6 +194,30 @@ async fn warn_unless_active(context: &Context, name: &str) {
             "{name} is not active, so nothing is sent until you run `quorate webhook resume {name}`"
         ));
     }
+}
+
+async fn warn_if_headers_are_dropped(context: &Context, name: &str, url: &str) {
+    let Ok(list) = context.client.webhooks().await else { return };
+    if list.webhooks.iter().any(|it| it.name == name && it.url != url && !it.headers.is_empty()) {
+        warn("the new URL does not get the secret headers; set them again with --headers-file");
+    }
+}
+
+/// A file, because other users of the host can see the arguments of a process.
+fn read_headers(path: &Path) -> Result<SecretHeaders, CliError> {
+    let text =
+        std::fs::read_to_string(path).map_err(|error| CliError::file(path, "read", &error))?;
+    let invalid = |problem: String| CliError::usage(problem).context(path.display());
+    let mut headers = BTreeMap::new();
+    for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()) {
+        let (name, value) = line
+            .split_once(':')
+            .ok_or_else(|| invalid(format!("line {number} is not of the form `Name: value`")))?;
+        if headers.insert(name.to_owned(), value.to_owned()).is_some() {
+            return Err(invalid(format!("line {number} repeats a header")));
+        }
+    }
+    SecretHeaders::try_from(headers).map_err(|error| invalid(error.to_string()))
 }
 
 fn read_secret(path: &Path) -> Result<Secret, CliError> {

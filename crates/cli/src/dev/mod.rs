@@ -1,10 +1,11 @@
 //! `quorate dev`: a local cluster for development. Each node is a separate `process` with real TCP
-//! and fsync, and keeps its data between runs. `console` serves the web console, and `demo` adds
-//! example traffic.
+//! and fsync, and keeps its data between runs. `console` serves the web console, `demo` adds
+//! example traffic, and `watch` reloads definitions.
 
 mod console;
 mod demo;
 mod process;
+mod watch;
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -26,6 +27,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 
 use crate::commands::auth::cert::issue;
+use crate::commands::machine::file::DefinitionFile;
 use crate::commands::node::server::{environment, invalid, warn_if_writable};
 use crate::dev::process::{Action, DevNode, ProcessState};
 use crate::error::CliError;
@@ -49,6 +51,10 @@ pub(crate) struct DevArgs {
     /// Add example machines, and simulate traffic on them
     #[arg(long)]
     demo: bool,
+    /// Apply these definitions, and again whenever you save them. Each edit becomes a new version,
+    /// and the instances are migrated to it
+    #[arg(long, num_args = 1.., value_name = "FILE")]
+    watch: Vec<PathBuf>,
     /// Issue certificates and use TLS
     #[arg(long)]
     tls: bool,
@@ -73,6 +79,8 @@ const TOKEN: &str = "quorate-dev";
 const INITIALIZED_FILE: &str = "INITIALIZED";
 /// The environment variable that sets the log level of the nodes.
 const LOG_LEVEL: &str = "QUORATE_LOG__LEVEL";
+/// The start of the environment variables that set up single sign-on.
+const OIDC_PREFIX: &str = "QUORATE_OIDC__";
 /// The default log level of the nodes. Warnings are hidden, because users of `dev` kill nodes on
 /// purpose, and the other nodes would warn about it.
 const DEFAULT_LEVEL: &str = "error";
@@ -110,9 +118,14 @@ struct NodeJson {
 
 pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, CliError> {
     check_data(args)?;
+    // A mistyped name should not start a cluster. An invalid definition may be fixed later.
+    args.watch.iter().try_for_each(|path| DefinitionFile::read(path).map(drop))?;
     // Validate the settings from the environment here, so that an error is reported once (not by
     // each node) and before any file is written.
-    ServerConfig::load(None, environment().filter(|(name, _)| is_inherited(name)), &[])
+    // Those of single sign-on are valid only together with the certificates, which come later.
+    let is_checked =
+        |name: &str| is_inherited(name) && !(args.tls && name.starts_with(OIDC_PREFIX));
+    ServerConfig::load(None, environment().filter(|(name, _)| is_checked(name)), &[])
         .map_err(invalid)?;
     warn_if_writable(&args.data_dir);
     let mut signals = Signals::new()?;
@@ -126,11 +139,12 @@ pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, Cli
     result.map(|()| Exit::Ok)
 }
 
-/// Nodes inherit only the logging and tracing settings and the console's directory from the
+/// Nodes inherit only the settings for logs, traces and single sign-on, and the console's directory from the
 /// environment.
 fn is_inherited(name: &str) -> bool {
     name.starts_with("QUORATE_LOG__")
         || name.starts_with("QUORATE_TRACES__")
+        || name.starts_with(OIDC_PREFIX)
         || name == CONSOLE_DIR_VARIABLE
 }
 
@@ -155,6 +169,7 @@ async fn serve(
     print_summary(output, args, cluster, leader?, started.elapsed())?;
     tokio::select! {
         result = demo::run(cluster.client.clone()), if args.demo => result,
+        result = watch::run(cluster.client.clone(), &args.watch), if !args.watch.is_empty() => result,
         result = serve_console(cluster) => result,
     }
 }

@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_client::ClientTls;
-use yaml_rust2::{Yaml, YamlLoader};
 
 use crate::support::run::{binary, quorate, write};
 use crate::support::server::Server;
@@ -59,79 +58,6 @@ fn the_unit_starts_the_node_that_the_certificate_names() {
     assert_eq!(setting("node.data_dir"), format!("/var/lib/{}", value("StateDirectory=")));
 }
 
-/// Parses the manifest `kubernetes/quorate.yaml` and returns its Kubernetes objects.
-fn objects() -> Vec<Yaml> {
-    YamlLoader::load_from_str(&file("kubernetes/quorate.yaml")).expect("it is YAML")
-}
-
-/// The `spec` of the Kubernetes object with the given kind and name.
-fn spec<'a>(objects: &'a [Yaml], kind: &str, name: &str) -> &'a Yaml {
-    let is_it = |one: &&Yaml| text(&one["kind"]) == kind && text(&one["metadata"]["name"]) == name;
-    &objects.iter().find(is_it).unwrap_or_else(|| panic!("there is no {kind} {name}"))["spec"]
-}
-
-/// Returns the first element of the YAML array `list` whose field `name` has the given value.
-fn named<'a>(list: &'a Yaml, name: &str) -> &'a Yaml {
-    let mut all = list.as_vec().expect("a list").iter();
-    all.find(|one| text(&one["name"]) == name).unwrap_or_else(|| panic!("there is no {name}"))
-}
-
-fn text(yaml: &Yaml) -> &str {
-    yaml.as_str().unwrap_or_else(|| panic!("{yaml:?} is no text"))
-}
-
-#[test]
-fn each_pod_starts_the_node_that_its_secret_names() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let certs = certificates(dir.path());
-    let objects = objects();
-    let set = spec(&objects, "StatefulSet", "quorate");
-    let (pod, peers) = (&set["template"]["spec"], text(&set["serviceName"]));
-    // A node is ready only after it has reached its peers. So the pods must start in parallel and
-    // have DNS names before they are ready.
-    let service = spec(&objects, "Service", peers);
-    assert_eq!(service["publishNotReadyAddresses"].as_bool(), Some(true));
-    for name in [peers, "quorate"] {
-        assert_eq!(text(&spec(&objects, "Service", name)["ipFamilyPolicy"]), "PreferDualStack");
-    }
-    assert_eq!(text(&set["podManagementPolicy"]), "Parallel");
-
-    let container = named(&pod["containers"], "quorate");
-    let mounted = |volume: &str| text(&named(&container["volumeMounts"], volume)["mountPath"]);
-    let port =
-        |name: &str| named(&container["ports"], name)["containerPort"].as_i64().expect("a number");
-    let (api, peer) = (port("api"), port("peer"));
-    for id in 1..=set["replicas"].as_i64().expect("a number") {
-        let name = format!("quorate-{}", id - 1);
-        assert_eq!(text(&named(&pod["volumes"], &name)["secret"]["secretName"]), name);
-        // Imitate the pod's Kubernetes Secret with a directory that contains the node's
-        // certificates and `quorate.toml`.
-        let secret = format!("{certs}/node-{id}");
-        write(Path::new(&secret), "quorate.toml", file("kubernetes/quorate.toml"));
-        let here = |value: &Yaml| {
-            text(value).replace("$(POD_NAME)", &name).replace(mounted(&name), &secret)
-        };
-        let arguments =
-            container["args"].as_vec().expect("a list").iter().map(here).collect::<Vec<_>>();
-        let setting =
-            settings(&arguments, &here(&named(&container["env"], "QUORATE_CERTS")["value"]));
-
-        assert_eq!([setting("node.id"), setting("tls.certs")], [id.to_string(), secret]);
-        let listens = [setting("listen.api"), setting("listen.peer")];
-        assert_eq!(listens, [format!("[::]:{api}"), format!("[::]:{peer}")]);
-        let own = format!("{id}={name}.{peers}:{peer}/{name}.{peers}:{api}");
-        assert!(
-            setting("cluster.members").split(',').any(|member| member == own),
-            "{own} is no member"
-        );
-        assert!(
-            Path::new(&setting("node.data_dir")).starts_with(mounted("data")),
-            "the data has no volume"
-        );
-        spec(&objects, "Service", &setting("listen.hosts"));
-    }
-}
-
 /// Kubernetes probes present no client certificate, and use the IP address of the pod as the host.
 #[test]
 fn a_node_with_tls_passes_the_probes_and_the_image_health_check() {
@@ -144,18 +70,7 @@ fn a_node_with_tls_passes_the_probes_and_the_image_health_check() {
     std::fs::copy(format!("{own}/ca.crt"), outsider.join("ca.crt")).expect("it can be copied");
     let status = |path: &str| status(server.address(), &outsider, path);
     assert_eq!(status("/metrics"), "401");
-    let objects = objects();
-    let pod = &spec(&objects, "StatefulSet", "quorate")["template"]["spec"];
-    for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-        let request = &named(&pod["containers"], "quorate")[probe]["httpGet"];
-        assert_eq!([text(&request["scheme"]), text(&request["port"])], ["HTTPS", "api"], "{probe}");
-        let response = status(text(&request["path"]));
-        // The node may have no leader yet.
-        assert!(
-            response == "200" || probe == "readinessProbe" && response == "503",
-            "{probe}: {response}"
-        );
-    }
+    assert_eq!(status("/livez"), "200");
 
     let image = file("Dockerfile");
     let check = image

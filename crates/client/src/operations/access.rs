@@ -1,6 +1,6 @@
 //! Principals, their roles and their signing keys.
 
-use quorate_api::access::{Access, AddPrincipal, PrincipalChanged, PrincipalList};
+use quorate_api::access::{Access, AddPrincipal, PrincipalChanged, PrincipalList, SignIn};
 use quorate_api::signed::AddKey;
 
 use crate::auth::signing::SigningKey;
@@ -17,6 +17,15 @@ impl Client {
     /// The [common errors](Client#errors). Any role is enough.
     pub async fn access(&self) -> Result<Access, ClientError> {
         self.call(&Operation::get(&["v1", "access"]).without_timeout()).await
+    }
+
+    /// Returns how people sign in to the cluster. It needs no credentials.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors), with `not_ready` if no node can reach the provider.
+    pub async fn sign_in_settings(&self) -> Result<SignIn, ClientError> {
+        self.call(&Operation::get(&["v1", "sign-in"]).without_timeout()).await
     }
 
     /// Lists all principals with their roles.

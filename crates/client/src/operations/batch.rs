@@ -68,6 +68,25 @@ impl Client {
         }
     }
 
+    /// Like [`propose_all`](Self::propose_all), for lines that may have been sent before, perhaps by
+    /// another process. Each must have the key that it had then, and `age` is the time since the
+    /// first attempt. Returns the result of each line.
+    ///
+    /// # Errors
+    ///
+    /// A [common error](Client#errors) if no line has received a response. A line whose key the
+    /// cluster may have evicted fails with `request_id_expired`, and is not applied again.
+    pub async fn resend_all(
+        &self,
+        lines: &[Mutation],
+        age: Duration,
+    ) -> Result<Vec<Result<Accepted, ClientError>>, ClientError> {
+        let first_sent = Instant::now().checked_sub(age);
+        let first_sent = first_sent
+            .ok_or_else(|| ClientError::InvalidArgument("the age is out of range".to_owned()))?;
+        self.send_lines(lines, Some(first_sent)).await
+    }
+
     /// `first_sent`: the time of the first attempt, if an earlier call has sent any of the lines.
     pub(super) async fn send_lines(
         &self,

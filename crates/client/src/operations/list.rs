@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use quorate_api::definition::{MachineList, MachineSummary};
 use quorate_api::feed::Start;
 use quorate_api::history::{HistoryList, HistoryPage, HistoryRecord};
-use quorate_api::instance::ListPage;
+use quorate_api::instance::{ListOrder, ListPage};
 use quorate_api::relations::{ChildList, FanOutItem};
 use quorate_api::task::{Task, TaskList};
 use quorate_api::token::Etag;
@@ -164,6 +164,11 @@ impl<S: Serialize, C> Instances<S, C> {
         self.set("older_than", format!("{}ms", age.as_millis()))
     }
 
+    /// Sets the order. Default: by id, or oldest first with [`older_than`](Self::older_than).
+    pub fn order(self, order: ListOrder) -> Self {
+        self.set("order", order.name())
+    }
+
     /// Lists the selected instances as [summaries](quorate_api::instance::InstanceSummary), whose
     /// context is optional. Leaving it out makes a list of large instances much cheaper.
     pub fn summaries(self, with_context: bool) -> List<ListPage> {
@@ -175,7 +180,8 @@ impl<S: Serialize, C> Instances<S, C> {
     ///
     /// # Errors
     ///
-    /// Those of [`Client::list`]; `invalid_argument` after [`older_than`](Self::older_than).
+    /// Those of [`Client::list`]; `invalid_argument` after [`older_than`](Self::older_than) or
+    /// [`order`](Self::order).
     pub fn histories(self) -> List<HistoryList> {
         let mut operation = Operation::get(&["v1", "machines", &self.draft.machine, "histories"]);
         operation.query = self.operation.query;

@@ -30,6 +30,7 @@ async fn call_everything(client: &Client) {
         client.metrics(),
         client.openapi(),
         client.access(),
+        client.sign_in_settings(),
         client.config(),
         client.set_log_level("info"),
         client.cluster(),

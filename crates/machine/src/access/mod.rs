@@ -48,7 +48,7 @@ impl Access {
         let statement =
             signed.parse().map_err(|error| Rejected::new(entry, "", Reason::invalid(&error)))?;
         let verify = || {
-            let public_key = signed.verify(&statement, &self.principals)?;
+            let public_key = signed.verify(&statement, &self.principals, db.now_ms())?;
             if entry.request_id.as_ref() != Some(&statement.request_id()) {
                 return Err(SignatureError::OtherRequest);
             }

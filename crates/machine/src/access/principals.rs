@@ -20,6 +20,8 @@ pub struct Principal {
     pub grants: Vec<Grant>,
     /// The public key that verifies the principal's signed proposals.
     pub key: Option<PublicKey>,
+    /// The Unix time in milliseconds from which the principal is refused. `None`: never.
+    pub expires_ms: Option<u64>,
 }
 
 /// The public key of a principal.
@@ -73,6 +75,16 @@ pub struct Requester {
 }
 
 impl Principal {
+    /// Whether the principal has expired at the Unix time `now_ms`.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
+    }
+
+    /// Only an operator that never expires keeps a cluster from locking everyone out.
+    fn is_permanent_operator(&self) -> bool {
+        self.is_operator() && self.expires_ms.is_none()
+    }
+
     fn is_operator(&self) -> bool {
         self.grants.iter().any(|grant| grant.allows(Role::Operator, None))
     }
@@ -113,9 +125,9 @@ impl Principals {
         self.0.is_empty()
     }
 
-    /// Whether a principal other than `except` may change the cluster.
+    /// Whether a principal other than `except` may change the cluster, and never expires.
     pub fn has_operator(&self, except: &str) -> bool {
-        self.iter().any(|(name, principal)| name != except && principal.is_operator())
+        self.iter().any(|(name, principal)| name != except && principal.is_permanent_operator())
     }
 
     /// Returns why `requester` may not make this change, if so.
@@ -138,7 +150,7 @@ impl Principals {
         }
         match change {
             AccessChange::Key { .. } => None,
-            AccessChange::Add { name, principal } if principal.is_operator() => {
+            AccessChange::Add { name, principal } if principal.is_permanent_operator() => {
                 // The first principal ends the rights of all other certificates, so it must be the
                 // caller's certificate.
                 let is_other = |caller: &String| caller != name || principal.token.is_some();
@@ -179,8 +191,9 @@ impl Principals {
                 let token_used =
                     principal.token.is_some_and(|token| self.by_token(token).is_some());
                 match self.0.get(&name) {
-                    Some(Principal { token, grants, key: _ })
-                        if (token, grants) == (&principal.token, &principal.grants) =>
+                    Some(Principal { token, grants, key: _, expires_ms })
+                        if (token, grants, expires_ms)
+                            == (&principal.token, &principal.grants, &principal.expires_ms) =>
                     {
                         TableOutcome::Done
                     }

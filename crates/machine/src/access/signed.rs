@@ -148,6 +148,7 @@ impl SignedProposal {
         &self,
         statement: &Statement,
         table: &Principals,
+        now_ms: u64,
     ) -> Result<[u8; 32], SignatureError> {
         let signer =
             table.get(&statement.by).and_then(|signer| Some((signer, signer.key.as_ref()?)));
@@ -159,7 +160,8 @@ impl SignedProposal {
             return Err(SignatureError::OtherCluster);
         }
         let machine = Some(statement.proposal.machine.as_str());
-        if !signer.grants.iter().any(|grant| grant.allows(Role::Proposer, machine)) {
+        let may_propose = signer.grants.iter().any(|grant| grant.allows(Role::Proposer, machine));
+        if !may_propose || signer.has_expired(now_ms) {
             return Err(SignatureError::NoRole);
         }
         Ok(key.bytes)

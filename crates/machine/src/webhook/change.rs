@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_api::feed::{EventFilter, LogPosition, Start};
-use quorate_api::webhooks::Secret;
+use quorate_api::webhooks::{Secret, SecretHeaders};
 use quorate_replica::state_machine::Context;
 use ring::hmac;
 
@@ -27,8 +27,8 @@ impl Webhooks {
     ) -> TableOutcome {
         let index = entry.entry.index.0;
         match change {
-            WebhookChange::Set { settings, from, secret } => {
-                self.set(db, index, name, settings, from, secret)
+            WebhookChange::Set { settings, from, secret, headers } => {
+                self.set(db, index, name, settings, from, (secret, headers))
             }
             WebhookChange::Remove => {
                 let Some(mut webhook) = self.get(&name).cloned() else {
@@ -122,7 +122,7 @@ impl Webhooks {
         name: String,
         settings: WebhookSettings,
         from: Option<Start>,
-        secret: Option<Secret>,
+        (secret, headers): (Option<Secret>, Option<SecretHeaders>),
     ) -> TableOutcome {
         let before = self.get(&name);
         if before.is_none() && self.by_name.size() >= MAX_WEBHOOKS {
@@ -141,8 +141,11 @@ impl Webhooks {
             (None, Some(before)) => (before.position, before.moved),
             (None, None) => (db.events.end(), index),
         };
+        let same_receiver = before.filter(|before| before.settings.url == settings.url);
+        let headers = headers.or_else(|| Some(same_receiver?.headers.clone())).unwrap_or_default();
         let webhook = Webhook {
             settings,
+            headers,
             secret,
             old_secrets,
             position,

@@ -1,7 +1,7 @@
 //! The commands that concern a webhook.
 
 use quorate_api::feed::{EventFilter, LogPosition, Position, Start};
-use quorate_api::webhooks::Secret;
+use quorate_api::webhooks::{Secret, SecretHeaders};
 use quorate_definition::{check_id, check_name, check_path};
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +28,9 @@ pub enum WebhookChange {
         /// Replaces all secrets. `None`: an existing webhook keeps them, and a new one derives a
         /// secret from the seed.
         secret: Option<Secret>,
+        /// Replaces the additional headers. `None`: a webhook keeps them if it keeps its URL, so that
+        /// they never reach another receiver by accident.
+        headers: Option<SecretHeaders>,
     },
     /// Removes a webhook with its parked events.
     Remove,

@@ -12,7 +12,7 @@ mod parked;
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
-use quorate_api::webhooks::Secret;
+use quorate_api::webhooks::{Secret, SecretHeaders};
 use serde::{Deserialize, Serialize};
 
 pub use self::command::{
@@ -33,6 +33,8 @@ pub struct Webhook {
     pub secret: Secret,
     /// Earlier secrets, each with the Unix time in milliseconds until which it is used too.
     pub old_secrets: Vec<(Secret, u64)>,
+    /// The additional headers of its requests.
+    pub headers: SecretHeaders,
     /// The events up to this position in the feed were delivered, parked or filtered out.
     pub position: LogPosition,
     /// The log index at which an operator created this webhook.

@@ -81,6 +81,7 @@ fn commands() -> Vec<Command> {
         Command::Access(AccessChange::Add {
             name: "ann".to_owned(),
             principal: Principal {
+                expires_ms: Some(7),
                 token: Some(Hash([7; 32])),
                 grants: ["operator", "definer:do"].map(|grant| grant.parse().unwrap()).to_vec(),
                 key: Some(PublicKey { bytes: [8; 32], cluster: "c1".to_owned() }),
@@ -134,6 +135,7 @@ fn commands() -> Vec<Command> {
         webhook(WebhookChange::Remove),
         webhook(WebhookChange::Report { generation: 4, position, has_delivered: true }),
         webhook(WebhookChange::Set {
+            headers: serde_json::from_str(r#"{"x-api-key":"k"}"#).unwrap(),
             settings: WebhookSettings {
                 url: "http://a".into(),
                 filter,

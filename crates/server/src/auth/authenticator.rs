@@ -1,4 +1,4 @@
-//! Resolves tokens and client certificates to principals.
+//! Resolves tokens and client certificates to principals. A JSON Web Token goes to [`Provider`].
 //!
 //! The table of principals is replicated state. The registry publishes it on a watch channel while
 //! it applies each change, so a lookup needs no round trip to the node and is never behind the
@@ -6,6 +6,7 @@
 //! with the leader that it is current, which bounds how long a partitioned node accepts a revoked
 //! token.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ use quorate_tls::{Holder, PeerCertificate};
 use tokio::sync::{Semaphore, watch};
 
 use super::Caller;
+use super::oidc::Provider;
 use crate::error::{ApiError, Result};
 
 /// How long a node trusts its table of principals without confirmation by the leader.
@@ -34,6 +36,8 @@ pub(crate) struct Authenticator {
     principals: watch::Receiver<Principals>,
     /// The client certificates that are always operators (`access.operators`).
     operators: Vec<String>,
+    /// `None` without an `oidc.issuer`.
+    pub(crate) oidc: Option<Arc<Provider>>,
     started: Instant,
     /// When the table was last known to be current, in milliseconds since `started`; 0 if never.
     confirmed_ms: AtomicU64,
@@ -54,11 +58,13 @@ impl Authenticator {
         node: Node<Registry>,
         principals: watch::Receiver<Principals>,
         operators: Vec<String>,
+        oidc: Option<Provider>,
     ) -> Self {
         Authenticator {
             node,
             principals,
             operators,
+            oidc: oidc.map(Arc::new),
             started: Instant::now(),
             confirmed_ms: AtomicU64::new(0),
             confirmations: Semaphore::new(MAX_CONFIRMATIONS),
@@ -71,12 +77,29 @@ impl Authenticator {
         certificate: Option<&PeerCertificate>,
         headers: &HeaderMap,
     ) -> Result<Caller> {
+        let caller = self.identify(certificate, headers).await?;
+        caller.check_expiry()?;
+        Ok(caller)
+    }
+
+    async fn identify(
+        &self,
+        certificate: Option<&PeerCertificate>,
+        headers: &HeaderMap,
+    ) -> Result<Caller> {
         if let Some(token) = bearer_token(headers)? {
+            // A JSON Web Token has three parts, and the tokens of `quorate token create` have one.
+            if let Some(provider) = &self.oidc
+                && token.split(|byte| *byte == b'.').count() == 3
+            {
+                return Box::pin(provider.authenticate(token)).await;
+            }
             let (token, table) = (Hash::of(&[token]), self.principals().await?);
             let (name, principal) = table
                 .by_token(token)
                 .ok_or_else(|| unauthenticated("the token is invalid or revoked"))?;
-            return Ok(Caller::new(name, principal.grants.clone(), Some(token)));
+            let caller = Caller::new(name, principal.grants.clone(), Some(token));
+            return Ok(Caller { expires_ms: principal.expires_ms, ..caller });
         }
         let certificate = certificate
             .ok_or_else(|| unauthenticated("this node requires a client certificate or a token"))?;
@@ -87,7 +110,11 @@ impl Authenticator {
                 Caller::new(name, vec![Grant::operator()], None)
             }
             Holder::Client(name) => match self.principals().await {
-                Ok(table) => Caller::new(name, self.certificate_grants(&table, name), None),
+                Ok(table) => {
+                    let principal = table.get(name).filter(|principal| principal.token.is_none());
+                    let caller = Caller::new(name, self.certificate_grants(&table, name), None);
+                    Caller { expires_ms: principal.and_then(|it| it.expires_ms), ..caller }
+                }
                 Err(error) => {
                     Caller { lookup_error: Some(error), ..Caller::new(name, Vec::new(), None) }
                 }
@@ -116,6 +143,7 @@ impl Authenticator {
 
     /// Checks that the caller of a slow request still has the roles that it authenticated with.
     pub(crate) async fn recheck(&self, caller: &Caller) -> Result<()> {
+        caller.check_expiry()?;
         let table = match caller.token {
             Some(_) => self.principals().await?,
             // Use the local table for certificates, so that an election does not fail the request.
@@ -201,7 +229,9 @@ impl Authenticator {
 
     /// Whether the caller's roles come from the table of principals, and can therefore change.
     pub(crate) fn is_in_table(&self, caller: &Caller) -> bool {
-        caller.token.is_some() || !(caller.is_node() || self.is_static_operator(&caller.name))
+        let is_static =
+            caller.is_node() || caller.is_person() || self.is_static_operator(&caller.name);
+        caller.token.is_some() || !is_static
     }
 
     fn certificate_grants(&self, table: &Principals, name: &str) -> Vec<Grant> {

@@ -10,15 +10,22 @@ use bytes::Bytes;
 use quorate::{PrincipalId, ReadError, RequestId};
 use quorate_api::access::{Grant, Role};
 use quorate_api::header::{MAX_ACTOR_BYTES, MAX_KEY_BYTES};
+use quorate_api::problem::ProblemCode;
 use quorate_machine::Hash;
 
 use crate::error::{ApiError, Result};
+use crate::service::now_ms;
 
 /// An authenticated principal.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
-    /// Only the names of nodes contain a space, as in `node 3`.
+    /// Only the names of nodes contain a space, as in `node 3`. Only those of people contain a `#`,
+    /// as in `https://login.example.com#24400320`.
     pub(crate) name: Arc<str>,
+    /// The readable name of a person. It is not unique, and may change.
+    pub(crate) display_name: Option<String>,
+    /// When the credential expires, in milliseconds since the Unix epoch.
+    pub(crate) expires_ms: Option<u64>,
     pub(crate) grants: Vec<Grant>,
     /// The hash of the bearer token, if the caller used one.
     pub(crate) token: Option<Hash>,
@@ -29,11 +36,43 @@ pub(crate) struct Caller {
 
 impl Caller {
     pub(crate) fn new(name: &str, grants: Vec<Grant>, token: Option<Hash>) -> Self {
-        Caller { name: name.into(), grants, token, lookup_error: None }
+        Caller {
+            name: name.into(),
+            display_name: None,
+            expires_ms: None,
+            grants,
+            token,
+            lookup_error: None,
+        }
     }
 
     pub(crate) fn is_node(&self) -> bool {
         self.name.contains(' ')
+    }
+
+    pub(crate) fn is_person(&self) -> bool {
+        self.name.contains('#')
+    }
+
+    /// Fails if the credential has expired, by this node's clock.
+    pub(crate) fn check_expiry(&self) -> Result<()> {
+        if self.expires_ms.is_none_or(|expires_ms| now_ms() < expires_ms) {
+            return Ok(());
+        }
+        let hint = match self.is_person() {
+            true => "sign in again, for example with `quorate login`",
+            false => "ask an operator for a new one",
+        };
+        let detail = format!("the credential of {} has expired", self.describe());
+        Err(ApiError::new(ProblemCode::Unauthenticated, detail, hint))
+    }
+
+    /// The name, after the readable name of a person.
+    pub(crate) fn describe(&self) -> String {
+        match &self.display_name {
+            Some(display_name) => format!("{display_name} ({})", self.name),
+            None => self.name.to_string(),
+        }
     }
 
     /// Whether the caller has `role`, for `machine` if the operation concerns one.
@@ -43,8 +82,8 @@ impl Caller {
 
     /// The actor for the history: `alice`, or `alice for bob` if the request names a user.
     pub(crate) fn actor(&self, on_behalf_of: Option<&str>) -> Result<String> {
-        let Some(user) = on_behalf_of else { return Ok(self.name.to_string()) };
-        let actor = format!("{} for {user}", self.name);
+        let Some(user) = on_behalf_of else { return Ok(self.describe()) };
+        let actor = format!("{} for {user}", self.describe());
         if actor.len() > MAX_ACTOR_BYTES {
             let (len, max_len) = (user.len(), MAX_ACTOR_BYTES - (actor.len() - user.len()));
             let detail = format!(

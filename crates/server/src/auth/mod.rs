@@ -5,12 +5,14 @@
 //! are in the operations of [`crate::service`].
 //!
 //! - `authenticator`: resolves credentials against the replicated table of principals
+//! - `oidc`: verifies the tokens of people against the keys of an OpenID provider
 //! - `caller`: an authenticated principal, and the request ids that belong to it
 //! - `audit`: the rate-limited audit log
 
 mod audit;
 mod authenticator;
 mod caller;
+pub(crate) mod oidc;
 
 pub(crate) use audit::{AuditEntry, AuditLog};
 pub(crate) use authenticator::{Authenticator, observed_registry};

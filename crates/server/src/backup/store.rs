@@ -95,9 +95,7 @@ impl Archive {
     }
 
     fn connect(location: Location, max_retries: usize) -> Result<Archive> {
-        // This fails only if the program has chosen a provider already.
-        #[expect(deprecated, reason = "ring is the provider that the rest of the workspace uses")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        quorate_tls::install_default_provider();
         let retry_timeout = Duration::from_secs(60);
         let retry = RetryConfig { max_retries, retry_timeout, ..RetryConfig::default() };
         match location {

@@ -33,8 +33,8 @@ pub(crate) use self::memory::memory_limit;
 pub use self::reference::EffectiveSetting;
 pub use self::sections::{
     AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, LimitSettings,
-    ListenSettings, LogFormat, LogSettings, MemberSettings, NodeSettings, ReadSettings,
-    StorageSettings, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
+    ListenSettings, LogFormat, LogSettings, MemberSettings, NodeSettings, OidcSettings,
+    ReadSettings, StorageSettings, TimeoutSettings, TlsSettings, TraceSettings, WebhookSettings,
 };
 pub(crate) use self::validate::parse_log_filter;
 
@@ -66,6 +66,8 @@ pub struct ServerConfig {
     pub tls: TlsSettings,
     /// Access control.
     pub access: AccessSettings,
+    /// Single sign-on.
+    pub oidc: OidcSettings,
     /// The state on disk, and its memory.
     pub storage: StorageSettings,
     /// Continuous backups.

@@ -140,6 +140,50 @@ pub struct AccessSettings {
     pub operators: Vec<String>,
 }
 
+/// The `[oidc]` section: single sign-on with OpenID Connect. It should be the same on all nodes.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct OidcSettings {
+    /// The URL of the provider, exactly as in the `iss` claim of its tokens. Enables single sign-on,
+    /// and requires `tls.certs`.
+    #[serde(with = "Optional")]
+    pub issuer: Option<String>,
+    /// The id of the public client that you have registered with the provider. Tokens with this
+    /// audience are accepted.
+    pub client_id: String,
+    /// Further audiences to accept, such as that of the access tokens of your services.
+    #[serde(with = "List")]
+    pub audiences: Vec<String>,
+    /// The scopes that the console and `quorate login` request. With `offline_access`, most
+    /// providers let them renew a session.
+    #[serde(with = "List")]
+    pub scopes: Vec<String>,
+    /// The claim with the name that histories show beside the issuer and the subject.
+    pub name_claim: String,
+    /// The claim with the groups of a person. Dots lead into nested objects, as in
+    /// `realm_access.roles`.
+    pub groups_claim: String,
+    /// The roles of each group, as `GROUP=ROLE`, such as `support=proposer:order`. The group `*` is
+    /// everyone who can sign in.
+    #[serde(with = "List")]
+    pub roles: Vec<String>,
+}
+
+impl Default for OidcSettings {
+    fn default() -> Self {
+        Self {
+            issuer: None,
+            client_id: String::new(),
+            audiences: Vec::new(),
+            scopes: ["openid", "profile", "email"].map(str::to_owned).into(),
+            name_claim: "email".to_owned(),
+            groups_claim: "groups".to_owned(),
+            roles: Vec::new(),
+        }
+    }
+}
+
 /// The `[storage]` section. The quota and the retention of the feed are replicated, and so are not
 /// here: see `quorate storage`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]

@@ -10,6 +10,7 @@ use tracing_subscriber::filter::Targets;
 use super::identity::host_and_port;
 use super::reference::closest;
 use super::{BackupSettings, ConfigError, InvalidSetting, ServerConfig};
+use crate::auth::oidc;
 use crate::backup::Location;
 use crate::net::url::parse_http_url;
 
@@ -45,6 +46,7 @@ impl ServerConfig {
         self.validate_members(&mut errors);
         self.validate_addresses(&mut errors);
         self.validate_access(&mut errors);
+        self.validate_oidc(&mut errors);
         self.validate_limits(&mut errors);
         self.validate_backup(&mut errors);
         errors.check("log.level", parse_log_filter(&self.log.level));
@@ -138,6 +140,28 @@ impl ServerConfig {
         );
         for name in &self.access.operators {
             errors.check("access.operators", check_principal(name));
+        }
+    }
+
+    fn validate_oidc(&self, errors: &mut Errors) {
+        let settings = &self.oidc;
+        let Some(issuer) = &settings.issuer else { return };
+        errors.check("oidc.issuer", oidc::check_issuer(issuer));
+        errors.require(
+            self.tls.certs.is_some(),
+            "oidc.issuer",
+            "requires tls.certs; without TLS, anyone can change the cluster",
+        );
+        errors.require(!settings.client_id.is_empty(), "oidc.client_id", "must be set");
+        let has_openid = settings.scopes.iter().any(|scope| scope == "openid");
+        errors.require(has_openid, "oidc.scopes", "must include `openid`");
+        errors.require(
+            !settings.roles.is_empty(),
+            "oidc.roles",
+            "must give a role to some group, as in `engineers=reader`",
+        );
+        for mapping in &settings.roles {
+            errors.check("oidc.roles", oidc::parse_role(mapping));
         }
     }
 

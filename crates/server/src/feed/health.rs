@@ -45,6 +45,7 @@ pub(crate) fn webhook_statuses(
             name: name.to_owned(),
             url: settings.url.clone(),
             filter: settings.filter.clone(),
+            headers: webhook.headers.names().map(str::to_owned).collect(),
             state: match settings.is_paused {
                 // Also while it is paused, because the loss will not go away.
                 _ if has_lost_events => WebhookState::Compacted,

@@ -191,7 +191,12 @@ mod tests {
         let server = TestServer::start(&[]).await;
         let node = &server.service.node;
         let settings = WebhookSettings { is_paused: true, ..WebhookSettings::default() };
-        let change = WebhookChange::Set { settings, from: None, secret: Some([1; 32].into()) };
+        let change = WebhookChange::Set {
+            settings,
+            from: None,
+            secret: Some([1; 32].into()),
+            headers: None,
+        };
         node.propose(Command::Webhook { name: "none".to_owned(), change }).await.unwrap();
         let webhook =
             async || node.read(|registry| registry.webhooks().get("none").cloned()).await.unwrap();

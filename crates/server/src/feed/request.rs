@@ -97,6 +97,8 @@ fn build_request(
         .header("webhook-id", &id)
         .header("webhook-timestamp", now_ms / 1_000)
         .header("webhook-signature", signatures.collect::<Vec<_>>().join(" "));
+    let headers = webhook.headers.expose();
+    let request = headers.fold(request, |request, (name, value)| request.header(name, value));
     Ok(request.body(Full::new(body.into()))?)
 }
 

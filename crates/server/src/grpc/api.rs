@@ -210,6 +210,7 @@ impl Quorate for GrpcApi {
             state: message.state,
             older_than: message.older_than,
             condition: message.r#where,
+            order: message.order,
             with_context: message.context,
         };
         let page = Page { limit: message.limit.map(i64::from), cursor: message.cursor };

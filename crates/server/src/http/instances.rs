@@ -5,7 +5,7 @@ use axum::response::Response;
 use quorate_api::bulk::{Bulk, BulkOutcome};
 use quorate_api::deletion::{Deleted, Deletion};
 use quorate_api::history::{HistoryList, HistoryPage};
-use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
+use quorate_api::instance::{Count, CreateInstance, Instance, ListOrder, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::relations::{Abandonment, ChildList};
@@ -64,6 +64,10 @@ struct FilterParams {
     /// Only instances for which this expression is true, such as `ctx.amount > 100`.
     #[serde(rename = "where")]
     condition: Option<String>,
+    /// By `id` (the default), or by the time at which the instances entered their states: `oldest`
+    /// first (the default with `older_than`) or `newest` first.
+    #[param(value_type = Option<ListOrder>, inline)]
+    order: Option<String>,
     /// Include the context of each instance.
     #[serde(default, rename = "context", deserialize_with = "flag")]
     with_context: bool,
@@ -84,7 +88,8 @@ async fn list_instances(
     Query(filter): Query<FilterParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<ListPage>> {
-    let FilterParams { prefix, state, older_than, condition, with_context, label: None } = filter
+    let FilterParams { prefix, state, older_than, condition, order, with_context, label: None } =
+        filter
     else {
         let detail = format!("version {} cannot filter by `label`", env!("CARGO_PKG_VERSION"));
         return Err(ApiError::new(
@@ -97,7 +102,7 @@ async fn list_instances(
         .list_instances(
             &context,
             path.machine,
-            InstanceFilter { prefix, state, older_than, condition, with_context },
+            InstanceFilter { prefix, state, older_than, condition, order, with_context },
             page.into(),
         )
         .await

@@ -1,7 +1,7 @@
-//! `/v1/principals` and `/v1/access`: tokens, roles and signing keys.
+//! `/v1/principals`, `/v1/access` and `/v1/sign-in`: tokens, roles and signing keys.
 
 use axum::extract::State;
-use quorate_api::access::{Access, AddPrincipal, PrincipalChanged, PrincipalList};
+use quorate_api::access::{Access, AddPrincipal, PrincipalChanged, PrincipalList, SignIn};
 use quorate_api::signed::AddKey;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
@@ -14,6 +14,7 @@ use crate::service::{Read, RequestContext, Service};
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(get_access))
+        .routes(routes!(get_sign_in))
         .routes(routes!(list_principals))
         .routes(routes!(add_principal, revoke_principal))
         .routes(routes!(add_key, revoke_key))
@@ -29,6 +30,15 @@ async fn get_access(
     context: RequestContext,
 ) -> Result<Json<Access>> {
     service.get_access(&context).map(Json)
+}
+
+/// Get the settings for signing in
+#[utoipa::path(
+    get, path = "/v1/sign-in", tag = "access", security(()),
+    responses((status = 200, description = "How people sign in.", body = SignIn)),
+)]
+async fn get_sign_in(State(service): State<Service>) -> Result<Json<SignIn>> {
+    service.get_sign_in().await.map(Json)
 }
 
 /// List principals

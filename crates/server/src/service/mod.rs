@@ -40,7 +40,7 @@ pub(crate) use self::request::interrupt::Interrupt;
 pub(crate) use self::request::read::{Consistency, Page, Read, now_ms};
 use self::request::{interrupt, read_rounds};
 pub(crate) use self::tasks::{TaskObserver, completion, parse_json_value};
-use crate::auth::{AuditLog, Authenticator};
+use crate::auth::{AuditLog, Authenticator, oidc};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
 use crate::error::Result;
 use crate::feed::Feed;
@@ -122,6 +122,7 @@ impl Service {
                 node.clone(),
                 principals.clone(),
                 config.access.operators.clone(),
+                oidc::Provider::new(&config.oidc),
             ),
             audit: AuditLog::default(),
             feed: Feed::new(node.clone(), Arc::clone(&memory), Arc::clone(&task_observer.purges)),
@@ -150,6 +151,9 @@ impl Service {
             settings: config.dump().into_iter().map(SettingValue::from).collect(),
         }));
         service.spawn(interrupt::monitor(service.clone(), principals));
+        if let Some(provider) = service.auth.oidc.clone() {
+            service.spawn(async move { provider.keep_keys_current().await });
+        }
         service.spawn(tasks::dispatch(service.clone()));
         service.spawn(metadata::publish(service.clone()));
         service.spawn(watermark::monitor(service.clone()));

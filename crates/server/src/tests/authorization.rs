@@ -20,6 +20,7 @@ const OPERATIONS: &str = r#"
     -        GET    /ui/                                            -
     -        GET    /ui/{file}                                      -
     -        GET    /ui/assets/{file}                               -
+    -        GET    /v1/sign-in                                     -
     reader   GET    /                                               -
     reader   GET    /openapi.json                                   -
     reader   GET    /metrics                                        -
@@ -477,7 +478,12 @@ async fn a_transition_with_a_role_admits_only_callers_that_have_it_for_the_machi
     send("p0", "POST", "/v1/machines/door/instances", r#"{"id":"a"}"#).await;
     for (name, grant, expected) in [("ann", "porter:gate", 403), ("bob", "porter:door", 200)] {
         let grants = ["proposer", grant].map(|grant| grant.parse().unwrap()).to_vec();
-        let principal = Principal { token: Some(Hash::of(&[name.as_bytes()])), grants, key: None };
+        let principal = Principal {
+            token: Some(Hash::of(&[name.as_bytes()])),
+            grants,
+            key: None,
+            expires_ms: None,
+        };
         server.change_access(AccessChange::Add { name: name.to_owned(), principal }).await;
         let bulk = r#"{"all":true,"event":"open","dry_run":true}"#;
         let (_, body) = send(name, "POST", "/v1/machines/door/bulk", bulk).await;

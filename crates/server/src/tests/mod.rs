@@ -80,7 +80,7 @@ impl TestServer {
         let (token, grants) = (Some(Hash::of(&[name.as_bytes()])), vec![grant.parse().unwrap()]);
         self.change_access(AccessChange::Add {
             name: name.to_owned(),
-            principal: Principal { token, grants, key: None },
+            principal: Principal { token, grants, key: None, expires_ms: None },
         })
         .await;
     }

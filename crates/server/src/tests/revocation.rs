@@ -131,7 +131,7 @@ async fn a_recheck_fails_once_the_caller_has_lost_its_roles() {
     for (name, token) in [("by-token", Some(Hash([7; 32]))), ("by-certificate", None)] {
         let add = |role| AccessChange::Add {
             name: name.to_owned(),
-            principal: Principal { token, grants: grants(role), key: None },
+            principal: Principal { token, grants: grants(role), key: None, expires_ms: None },
         };
         let caller = Caller::new(name, grants("proposer"), token);
         server.change_access(add("proposer")).await;

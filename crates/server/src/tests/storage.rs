@@ -100,7 +100,7 @@ async fn a_webhook_waits_for_an_event_that_the_store_cannot_read() {
     let cluster = server.service.feed.cluster();
     let settings = WebhookSettings { url, cluster, ..WebhookSettings::default() };
     let from = Some(Start::Oldest);
-    let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()) };
+    let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()), headers: None };
     node.propose(Command::Webhook { name: "mail".to_owned(), change }).await.unwrap();
     node.wait(|status| status.store_damaged).await.unwrap();
 

@@ -7,7 +7,7 @@ import tempfile
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
 from time import monotonic
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from .. import types
 from .._errors import BatchError, QuorateError, is_failure
@@ -249,6 +249,7 @@ class AsyncOperations:
         state: NoInfer[StateT] | None = None,
         where: str | None = None,
         older_than: float | None = None,
+        order: Literal["id", "oldest", "newest"] | None = None,
         context: bool = False,
     ) -> AsyncIterator[types.InstanceSummary[StateT, ContextT]]:
         """Yields the instances of a machine. A list of several pages is not a snapshot.
@@ -259,6 +260,7 @@ class AsyncOperations:
             state: Only instances in this state or its descendants.
             where: Only instances for which this expression holds, such as `ctx.amount > 100`.
             older_than: Only instances that have been in their state for this many seconds.
+            order: By id (the default), or by when the instances entered their states.
             context: Whether to include the context of each instance.
         """
         query = {
@@ -266,6 +268,7 @@ class AsyncOperations:
             "state": state,
             "where": where,
             "older_than": duration(older_than),
+            "order": order,
         }
         return self._pages(_machine(machine, "instances"), "instances", context=context, **query)
 
@@ -688,15 +691,27 @@ class AsyncOperations:
         """Returns the name and the roles of the caller."""
         return cast(types.Access, await self._json(Request("GET", path("access"))))
 
+    async def get_sign_in(self) -> types.SignIn:
+        """Returns how people sign in to the cluster. It needs no credentials."""
+        return cast(types.SignIn, await self._json(Request("GET", path("sign-in"))))
+
     def list_principals(self) -> AsyncIterator[types.PrincipalRow]:
         """Yields the principals, with their roles."""
         return Pager(lambda _: self._read(path("principals")), "principals")
 
     async def add_principal(
-        self, name: str, roles: Sequence[str], *, token_sha256: str | None = None
+        self,
+        name: str,
+        roles: Sequence[str],
+        *,
+        token_sha256: str | None = None,
+        expires_ms: int | None = None,
     ) -> types.PrincipalChanged:
-        """Gives roles to the token with this SHA-256 (in hex), or to the certificate `name`."""
-        body = present(roles=roles, token_sha256=token_sha256)
+        """Gives roles to the token with this SHA-256 (in hex), or to the certificate `name`.
+
+        `expires_ms` is the Unix time in milliseconds from which the principal is refused.
+        """
+        body = present(roles=roles, token_sha256=token_sha256, expires_ms=expires_ms)
         result = await self._write("PUT", path("principals", name), body)
         return cast(types.PrincipalChanged, result)
 

@@ -1,6 +1,8 @@
 //! `quorate token`: manages principals. Tokens are generated locally and the cluster only gets
 //! their hash, so no node, log or backup ever contains one.
 
+use std::time::{Duration, SystemTime};
+
 use quorate_api::access::{AddPrincipal, Grant, Role};
 use quorate_api::status_codes::Exit;
 use quorate_client::ClientError;
@@ -9,7 +11,9 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::error::CliError;
+use crate::options::duration;
 use crate::output::stderr::{note, warn};
+use crate::output::timestamp;
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum TokenCommand {
@@ -25,6 +29,9 @@ pub(crate) enum TokenCommand {
         /// Grant the roles to the client certificate with this name instead of creating a token
         #[arg(long)]
         certificate: bool,
+        /// Refuse the token or the certificate after this time, e.g. 90d [default: never]
+        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        expires_in: Option<Duration>,
     },
     /// List principals and their roles
     List,
@@ -42,12 +49,14 @@ struct Created<'a> {
     roles: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_ms: Option<u64>,
 }
 
 pub(crate) async fn run(context: &mut Context, command: TokenCommand) -> Result<Exit, CliError> {
     match command {
-        TokenCommand::Create { name, roles, certificate } => {
-            create(context, &name, roles, certificate).await?;
+        TokenCommand::Create { name, roles, certificate, expires_in } => {
+            create(context, &name, roles, certificate, expires_in).await?;
         }
         TokenCommand::List => list(context).await?,
         TokenCommand::Revoke { name } => {
@@ -67,6 +76,7 @@ async fn create(
     name: &str,
     roles: Vec<String>,
     certificate: bool,
+    expires_in: Option<Duration>,
 ) -> Result<(), CliError> {
     for role in &roles {
         let grant = role.parse::<Grant>().map_err(|reason| {
@@ -86,13 +96,21 @@ async fn create(
     }
     let token = if certificate { None } else { Some(random_token()?) };
     let token_sha256 = token.as_ref().map(|token| Hash::of(&[token.as_bytes()]).to_string());
-    let add = AddPrincipal { roles, token_sha256 };
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let expires_ms = expires_in.map(|period| now.saturating_add(period).as_millis());
+    let expires_ms = expires_ms.map(|ms| u64::try_from(ms).unwrap_or(u64::MAX));
+    let add = AddPrincipal { roles, token_sha256, expires_ms };
     context.client.add_principal(name, &add).await.map_err(|error| failure(error, name))?;
     if context.client.principals().await.is_ok_and(|list| list.principals.len() == 1) {
         note("access control is now enabled: client certificates without a role are denied");
     }
     if !context.output.is_table() {
-        return context.output.value(&Created { name, roles: &add.roles, token: token.as_deref() });
+        return context.output.value(&Created {
+            name,
+            roles: &add.roles,
+            token: token.as_deref(),
+            expires_ms,
+        });
     }
     match token {
         Some(token) => {
@@ -124,11 +142,11 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
     if !context.output.is_table() {
         return context.output.value(&list);
     }
-    let key = |key: Option<String>| key.unwrap_or_default();
-    let rows = list.principals.into_iter();
-    let rows =
-        rows.map(|row| vec![row.name, row.auth_method, row.roles.join(", "), key(row.public_key)]);
-    context.output.table(&["NAME", "AUTH", "ROLES", "KEY"], rows.collect())
+    let rows = list.principals.into_iter().map(|row| {
+        let (key, expires) = (row.public_key.unwrap_or_default(), row.expires_ms.map(timestamp));
+        vec![row.name, row.auth_method, row.roles.join(", "), key, expires.unwrap_or_default()]
+    });
+    context.output.table(&["NAME", "AUTH", "ROLES", "KEY", "EXPIRES"], rows.collect())
 }
 
 /// A new token of 256 random bits. Its prefix `quorate_` lets secret scanners recognise a leaked

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_api::instance::InstanceSummary;
+use quorate_api::instance::{InstanceSummary, ListOrder};
 use quorate_api::status_codes::Exit;
 
 use crate::context::Context;
@@ -15,6 +15,9 @@ use crate::output::{pages, timestamp};
 pub(crate) struct ListArgs {
     /// The machine name
     machine: String,
+    /// Only list instances whose id starts with this text
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
     /// Only list instances in this state
     #[arg(long)]
     state: Option<String>,
@@ -24,6 +27,10 @@ pub(crate) struct ListArgs {
     /// Only list instances that match this condition, e.g. 'ctx.amount > 100'
     #[arg(long = "where", value_name = "CONDITION")]
     condition: Option<String>,
+    /// Sort by `id`, or by when the instances entered their states: `newest` or `oldest` first
+    /// [default: id]
+    #[arg(long)]
+    order: Option<ListOrder>,
     /// Include the context of each instance
     #[arg(long = "context")]
     with_context: bool,
@@ -33,12 +40,19 @@ pub(crate) struct ListArgs {
 }
 
 pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, CliError> {
-    let ListArgs { machine, state, older_than, condition, with_context, limit } = args;
+    let ListArgs { machine, prefix, state, older_than, condition, order, with_context, limit } =
+        args;
     let machine = &machine;
     let mut head = vec!["ID", "STATE", "REVISION", "VERSION", "SINCE"];
     head.extend(with_context.then_some("CONTEXT"));
     let request = async |context: &Context, page_len, cursor| {
         let mut list = context.client.list(machine).page_size(page_len);
+        if let Some(prefix) = &prefix {
+            list = list.prefix(prefix);
+        }
+        if let Some(order) = order {
+            list = list.order(order);
+        }
         if let Some(state) = &state {
             list = list.state(state);
         }

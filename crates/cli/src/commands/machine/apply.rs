@@ -80,7 +80,7 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
 
 /// Returns the positions of the definitions, with each after those that it names, unless they form
 /// a cycle. Otherwise a new parent could run before its children exist.
-fn apply_order(definitions: &[Arc<Definition>]) -> Vec<usize> {
+pub(crate) fn apply_order(definitions: &[Arc<Definition>]) -> Vec<usize> {
     let mut left: Vec<usize> = (0..definitions.len()).collect();
     let mut order = Vec::new();
     while !left.is_empty() {

@@ -12,7 +12,7 @@ use crate::error::CliError;
 use crate::output::stderr::warn;
 
 /// Warns about each such change on the way of the instances in `plan` to the newest version.
-pub(super) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<(), CliError> {
+pub(crate) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<(), CliError> {
     let mut pending: BTreeSet<u64> = plan.rows.iter().map(|row| row.version).collect();
     if pending.is_empty() {
         return Ok(());

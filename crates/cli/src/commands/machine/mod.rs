@@ -8,7 +8,7 @@ pub(crate) mod diagram;
 pub(crate) mod file;
 pub(crate) mod init;
 pub(crate) mod migrate;
-mod migration_warnings;
+pub(crate) mod migration_warnings;
 mod simulate;
 pub(crate) mod statistics;
 

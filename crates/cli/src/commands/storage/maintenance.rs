@@ -100,7 +100,8 @@ async fn repair_first(context: &Context) -> Result<(), CliError> {
         note("damage was found; waiting for the nodes to repair it");
     }
     let error = CliError::new(Exit::Error, "a store is damaged, so nothing was compacted");
-    Err(error.hint("`quorate storage verify` names the files, and `quorate doctor` says what to do"))
+    Err(error
+        .hint("`quorate storage verify` names the files, and `quorate doctor` says what to do"))
 }
 
 pub(super) async fn compact(context: &mut Context) -> Result<Exit, CliError> {

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::iter;
 
 use quorate_definition::StateId;
 use quorate_definition::meter::Meter;
@@ -16,6 +17,9 @@ use crate::instance::population::{Counts, Leaf, Population};
 use crate::instance::record::IndexPosition;
 use crate::storage::Storage;
 use crate::storage::key::{kind, last_number, text_of};
+
+/// The most entries that are read at once in order to reverse them.
+const MAX_WINDOW_LEN: usize = 64;
 
 fn age_key(definition: DefinitionId, state: StateId, entered: EventId) -> Slice {
     // Every transition builds two of these keys, so they take a shortcut past `Key`.
@@ -64,6 +68,32 @@ impl Database {
             cursors: leaves.iter().map(|leaf| (*leaf, None)).collect(),
         }
     }
+
+    /// Like [`by_age`](Self::by_age), but starts with the instance that has entered its state last.
+    pub(crate) fn newest_first<'a>(
+        &'a self,
+        population: Population<'a>,
+        leaves: &[Leaf],
+        before: Option<EventId>,
+    ) -> impl Iterator<Item = (EventId, String)> + use<'a> {
+        let end = before.unwrap_or(EventId::MAX).min(self.events.next_id());
+        let open = |leaf: &Leaf| Backward {
+            storage: &self.storage,
+            definition: population.machine.known_version(leaf.version).id,
+            state: leaf.state,
+            unread: population.occupants(*leaf).oldest.0..end.0,
+            width: MAX_WINDOW_LEN as u64,
+            window: Vec::new(),
+        };
+        let mut cursors: Vec<_> = leaves.iter().map(open).collect();
+        let heads = cursors.iter_mut().enumerate().filter_map(|(at, it)| Some((it.next()?, at)));
+        let mut heads: BinaryHeap<_> = heads.collect();
+        iter::from_fn(move || {
+            let (entry, at) = heads.pop()?;
+            heads.extend(cursors[at].next().map(|next| (next, at)));
+            Some(entry)
+        })
+    }
 }
 
 /// Merges the age indexes of several leaves. Yields the event with which an instance entered its
@@ -105,5 +135,39 @@ impl Iterator for ByAge<'_> {
                 return item;
             }
         }
+    }
+}
+
+/// Reads the age index of one leaf backward. The table can only be read forward, so this reads a
+/// window of event ids at the end and reverses it. The window widens where there are few entries.
+struct Backward<'a> {
+    storage: &'a Storage,
+    definition: DefinitionId,
+    state: StateId,
+    unread: std::ops::Range<u64>,
+    width: u64,
+    /// The entries after `unread` that have not been returned, oldest first.
+    window: Vec<(EventId, String)>,
+}
+
+impl Iterator for Backward<'_> {
+    type Item = (EventId, String);
+
+    fn next(&mut self) -> Option<(EventId, String)> {
+        while self.window.is_empty() && !self.unread.is_empty() {
+            let start = self.unread.end.saturating_sub(self.width).max(self.unread.start);
+            let key = |event| age_key(self.definition, self.state, EventId(event));
+            let entries = self.storage.range(&key(start), &key(self.unread.end));
+            let entries =
+                entries.map(|(key, id)| (EventId(last_number(&key)), text_of(&id).to_owned()));
+            let window: Vec<_> = entries.take(MAX_WINDOW_LEN + 1).collect();
+            if window.len() > MAX_WINDOW_LEN {
+                self.width = (self.unread.end - start) / 2;
+            } else {
+                (self.window, self.unread.end) = (window, start);
+                self.width = self.width.saturating_mul(2);
+            }
+        }
+        self.window.pop()
     }
 }

@@ -32,6 +32,8 @@ pub struct Filter {
     /// Only instances that entered their leaf at or before this time, in milliseconds since the
     /// Unix epoch.
     pub before_ms: Option<u64>,
+    /// Whether to start with the instance that has entered its leaf last.
+    pub newest_first: bool,
     /// Only instances that satisfy this [expression](https://cel.dev), as in `ctx.amount > 100`.
     pub condition: Option<String>,
     /// The value of `now` in `condition`, in milliseconds since the Unix epoch.
@@ -121,6 +123,10 @@ impl Database {
         };
         let next = match filter.before_ms {
             _ if limit == 0 => after.map(str::to_owned),
+            before_ms if filter.newest_first => {
+                let before_ms = before_ms.unwrap_or(u64::MAX);
+                self.select_newest(population, selection, before_ms, after, accept)
+            }
             Some(before_ms) => self.select_by_age(population, selection, before_ms, after, accept),
             None => self.select_by_id(population, selection, after, accept),
         };
@@ -188,6 +194,31 @@ impl Database {
             next = (!selection.offer(&instance, &mut accept)).then(|| entered.0.to_string());
         }
         None
+    }
+
+    /// Like `select_by_age`, in the opposite order.
+    fn select_newest(
+        &self,
+        population: Population<'_>,
+        selection: &mut Selection<'_>,
+        before_ms: u64,
+        after: Option<&str>,
+        mut accept: impl FnMut(&Instance<'_>) -> bool,
+    ) -> Option<String> {
+        let leaves = population.occupied(selection.state);
+        let end = after.and_then(|cursor| cursor.parse().ok()).map(EventId);
+        let few = self.few_by_age(population, selection.prefix);
+        let all = few.is_none().then(|| self.newest_first(population, &leaves, end));
+        let few = few.into_iter().flatten().rev();
+        let few = few.filter(|(entered, _)| end.is_none_or(|end| *entered < end));
+        let mut found = few.chain(all.into_iter().flatten());
+        let (last, _) = found.find(|(_, id)| {
+            let instance = self.load_indexed(population.machine, id, selection.meter);
+            selection.meter.charge(RANDOM_READ_COST);
+            let is_too_new = self.since_ms(&instance.record) > before_ms;
+            !selection.offer(&instance, |instance| is_too_new || accept(instance))
+        })?;
+        found.next().map(|_| last.0.to_string())
     }
 
     /// Sorts the instances with a prefix by age. Returns `None` if there are too many.

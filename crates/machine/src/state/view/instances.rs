@@ -27,8 +27,8 @@ impl View {
         })
     }
 
-    /// Returns at most `limit` instances that match the filter, sorted by id, or oldest first if
-    /// `Filter::before_ms` is set. If more instances may follow, also returns the value of `after`
+    /// Returns at most `limit` instances that match the filter. They are sorted by id, or by age if
+    /// `Filter::before_ms` or `Filter::newest_first` is set. If more instances may follow, also returns the value of `after`
     /// for the next page. A page may be shorter than `limit`, because one call scans at most
     /// [`MAX_LIST_SCAN`](crate::MAX_LIST_SCAN) instances, and fewer if they are large, the
     /// condition is expensive or the order is by age. In id order, an equality on an indexed field

@@ -131,6 +131,9 @@ fn a_prefix_combines_with_a_parent_an_age_and_an_index() {
         assert_eq!(jobs.list(&filter), "b b1 b2 b\u{10ffff}");
         let by_age = Filter { before_ms: Some(u64::MAX), ..filter.clone() };
         assert_eq!(jobs.list(&by_age), "b b2 b\u{10ffff} b1");
+        let newest = Filter { newest_first: true, ..filter.clone() };
+        assert_eq!(jobs.list(&newest), "b1 b\u{10ffff} b2 b");
+        assert_eq!(jobs.list(&Filter { before_ms: Some(0), ..newest }), "");
         assert_eq!(jobs.list(&Filter { before_ms: Some(0), ..filter.clone() }), "");
         assert_eq!(jobs.list(&Filter { state: Some("Running".into()), ..by_age }), "b b1");
         let beyond = jobs.driver.registry.list("job", &filter, 9, Some("z"));

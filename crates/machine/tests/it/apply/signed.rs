@@ -84,7 +84,8 @@ fn cluster() -> Driver {
     let mut driver = Driver::new(Limits::default());
     for (name, seed, role) in [("ann", 1, "proposer:lifecycle"), ("bob", 2, "reader")] {
         let token = Some(Hash([seed; 32]));
-        let principal = Principal { token, grants: vec![role.parse().unwrap()], key: None };
+        let principal =
+            Principal { token, grants: vec![role.parse().unwrap()], key: None, expires_ms: None };
         driver.apply(&Command::Access(AccessChange::Add { name: name.to_owned(), principal }));
         assert_eq!(change_key(&mut driver, name, Some(seed)), "Done");
     }
@@ -248,7 +249,7 @@ fn the_history_proves_a_transition_after_a_restart_and_without_the_key() {
 fn a_signed_proposal_has_the_roles_of_its_signer() {
     let mut driver = cluster();
     let grants = ["proposer", "support:order"].map(|grant| grant.parse().unwrap()).to_vec();
-    let principal = Principal { token: None, grants, key: None };
+    let principal = Principal { token: None, grants, key: None, expires_ms: None };
     driver.apply(&Command::Access(AccessChange::Add { name: "cat".to_owned(), principal }));
     change_key(&mut driver, "cat", Some(3));
     let cancel = |driver: &mut Driver, machine: &str| {

@@ -203,7 +203,7 @@ fn deleted_machines_do_not_pile_up_in_the_feed() {
 fn webhook(url: &str, position: Option<LogPosition>) -> Command {
     let settings = WebhookSettings { url: url.to_owned(), ..WebhookSettings::default() };
     let from = position.map(|log| Position { epoch: crate::support::EPOCH, log }.into());
-    let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()) };
+    let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()), headers: None };
     Command::Webhook { name: "h".into(), change }
 }
 

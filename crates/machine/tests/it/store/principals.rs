@@ -13,7 +13,8 @@ use crate::support::{Driver, summary};
 /// token.
 fn add(driver: &mut Driver, name: &str, token: u8, role: &str) -> String {
     let token = Some(Hash([token; 32])).filter(|_| token > 0);
-    let principal = Principal { token, grants: vec![role.parse().unwrap()], key: None };
+    let principal =
+        Principal { token, grants: vec![role.parse().unwrap()], key: None, expires_ms: None };
     summary(&driver.apply(&Command::Access(AccessChange::Add { name: name.to_owned(), principal })))
 }
 
@@ -88,7 +89,12 @@ fn change_by(driver: &mut Driver, caller: Option<&str>, change: AccessChange) ->
 #[test]
 fn no_order_of_changes_empties_the_table_or_lets_a_former_operator_act() {
     let add = |name: &str, role: &str| {
-        let principal = Principal { token: None, grants: vec![role.parse().unwrap()], key: None };
+        let principal = Principal {
+            token: None,
+            grants: vec![role.parse().unwrap()],
+            key: None,
+            expires_ms: None,
+        };
         AccessChange::Add { name: name.to_owned(), principal }
     };
     let revoke = |name: &str| AccessChange::Revoke { name: name.to_owned() };

@@ -18,7 +18,10 @@ fn change(driver: &mut Driver, change: WebhookChange) -> String {
 fn set(driver: &mut Driver, max_attempts: u32) {
     assert_eq!(change(driver, WebhookChange::Seed([1; 32].into())), "Done");
     let settings = WebhookSettings { max_attempts, ..WebhookSettings::default() };
-    assert_eq!(change(driver, WebhookChange::Set { settings, from: None, secret: None }), "Done");
+    assert_eq!(
+        change(driver, WebhookChange::Set { settings, from: None, secret: None, headers: None }),
+        "Done"
+    );
 }
 
 fn with_webhook(max_attempts: u32) -> Driver {
@@ -206,7 +209,12 @@ fn earlier_secrets_are_used_until_their_overlap_ends() {
 fn a_secret_depends_on_the_seed_and_needs_one() {
     let [one, other] = [1, 2].map(|byte| {
         let mut driver = Driver::new(Limits::default());
-        let set = WebhookChange::Set { settings: Default::default(), from: None, secret: None };
+        let set = WebhookChange::Set {
+            settings: Default::default(),
+            from: None,
+            secret: None,
+            headers: None,
+        };
         assert_eq!(change(&mut driver, set.clone()), "Invalid");
         change(&mut driver, WebhookChange::Seed([byte; 32].into()));
         change(&mut driver, set);

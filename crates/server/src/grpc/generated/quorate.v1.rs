@@ -838,6 +838,9 @@ pub struct ListRequest {
     /// Only instances whose id starts with this text.
     #[prost(string, optional, tag = "10")]
     pub prefix: ::core::option::Option<::prost::alloc::string::String>,
+    /// `id`, `oldest` or `newest`.
+    #[prost(string, optional, tag = "11")]
+    pub order: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InstanceList {

@@ -1,7 +1,7 @@
 //! Managing principals: their tokens, roles and signing keys.
 
 use quorate_api::access::{
-    Access, AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role,
+    Access, AddPrincipal, Grant, PrincipalChanged, PrincipalList, PrincipalRow, Role, SignIn,
 };
 use quorate_api::problem::ProblemCode;
 use quorate_api::signed::{AddKey, from_hex};
@@ -10,18 +10,26 @@ use quorate_machine::{
 };
 
 use crate::error::{ApiError, Result};
-use crate::service::{Read, RequestContext, Service};
+use crate::service::{Read, RequestContext, Service, now_ms};
 
 impl Service {
     /// Returns the caller's own name and roles.
     pub(crate) fn get_access(&self, context: &RequestContext) -> Result<Access> {
         self.authorize_diagnosis(context)?;
-        Ok(match &context.caller {
-            Some(caller) => {
-                Access { name: Some(caller.name.to_string()), roles: role_names(&caller.grants) }
-            }
-            None => Access { name: None, roles: role_names(&[Grant::operator()]) },
+        let caller = context.caller.as_deref();
+        let operator = [Grant::operator()];
+        Ok(Access {
+            name: caller.map(|caller| caller.name.to_string()),
+            display_name: caller.and_then(|caller| caller.display_name.clone()),
+            roles: role_names(caller.map_or(&operator[..], |caller| &caller.grants)),
+            expires_ms: caller.and_then(|caller| caller.expires_ms),
         })
+    }
+
+    /// Says how people sign in. Anyone may ask.
+    pub(crate) async fn get_sign_in(&self) -> Result<SignIn> {
+        let Some(provider) = &self.auth.oidc else { return Ok(SignIn { oidc: None }) };
+        Ok(SignIn { oidc: Some(provider.client().await?) })
     }
 
     /// Lists the principals, without their tokens or the hashes of those.
@@ -37,6 +45,7 @@ impl Service {
                     .to_owned(),
                 roles: role_names(&principal.grants),
                 public_key: principal.key.as_ref().map(|key| hex::encode(key.bytes)),
+                expires_ms: principal.expires_ms,
             });
             PrincipalList { principals: rows.collect() }
         }))
@@ -70,10 +79,12 @@ impl Service {
             )
         })?;
         let token = request.token_sha256.as_deref().map(parse_token_hash).transpose()?;
-        let change = AccessChange::Add {
-            name: name.clone(),
-            principal: Principal { token, grants, key: None },
-        };
+        let principal = Principal { token, grants, key: None, expires_ms: request.expires_ms };
+        if principal.has_expired(now_ms()) {
+            let hint = "send a time in the future, in milliseconds since the Unix epoch";
+            return Err(ApiError::invalid_argument("`expires_ms` has passed already", hint));
+        }
+        let change = AccessChange::Add { name: name.clone(), principal };
         self.change_principal(context, name, change).await
     }
 
@@ -177,7 +188,7 @@ fn first_operator_hint(context: &RequestContext) -> String {
     let name = context
         .caller
         .as_ref()
-        .filter(|caller| !caller.is_node())
+        .filter(|caller| !caller.is_node() && !caller.is_person())
         .map_or("NAME", |caller| &caller.name);
     format!(
         "make yourself an operator first: run `quorate token create {name} --role operator --certificate`, or set \

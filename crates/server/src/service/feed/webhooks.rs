@@ -42,7 +42,7 @@ impl Service {
         request: SetWebhook,
     ) -> Result<WebhookChanged> {
         self.authorize_operator(context, &name)?;
-        let SetWebhook { url, filter, paused, from, max_attempts, secret } = request;
+        let SetWebhook { url, filter, paused, from, max_attempts, secret, headers } = request;
         check_url(&url)?;
         let view = self.feed.current_view().await?;
         let check = {
@@ -77,7 +77,7 @@ impl Service {
         if secret.is_none() {
             self.reseed(context, &name).await?;
         }
-        let change = WebhookChange::Set { settings, from, secret };
+        let change = WebhookChange::Set { settings, from, secret, headers };
         let index = self.change_webhook(context, &name, change).await?.index;
         let secret = self.secret(context, &name, move |created| created == index).await?;
         Ok(WebhookChanged { name, index, secret })

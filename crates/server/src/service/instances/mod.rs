@@ -18,7 +18,7 @@ use quorate::RequestId;
 use quorate_api::access::Role;
 use quorate_api::deletion::Deletion;
 use quorate_api::history::{HistoryList, HistoryPage};
-use quorate_api::instance::{Count, CreateInstance, Instance, ListPage};
+use quorate_api::instance::{Count, CreateInstance, Instance, ListOrder, ListPage};
 use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::token::Etag;
@@ -42,6 +42,8 @@ pub(crate) struct InstanceFilter {
     pub(crate) older_than: Option<String>,
     /// An expression, such as `ctx.amount > 100`.
     pub(crate) condition: Option<String>,
+    /// A [`ListOrder`].
+    pub(crate) order: Option<String>,
     /// Whether each row includes the context.
     pub(crate) with_context: bool,
 }
@@ -84,13 +86,17 @@ impl Service {
     ) -> Result<Read<ListPage>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
-        let InstanceFilter { prefix, state, older_than, condition, with_context } = filter;
+        let InstanceFilter { prefix, state, older_than, condition, order, with_context } = filter;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        let order = parse_order(order.as_deref(), min_age.is_some())?;
         let query = move |view: &View, now_ms: u64| {
-            let before_ms = min_age_ms.map(|age_ms| now_ms.saturating_sub(age_ms));
-            let filter = Filter { prefix, state, before_ms, condition, now_ms, with_context };
+            let before_ms = min_age_ms.map_or(u64::MAX, |age_ms| now_ms.saturating_sub(age_ms));
+            let before_ms = (order != ListOrder::Id).then_some(before_ms);
+            let newest_first = order == ListOrder::Newest;
+            let filter =
+                Filter { prefix, state, before_ms, newest_first, condition, now_ms, with_context };
             let (instances, next) = view.list(&machine, &filter, limit, after.as_deref())?;
             Ok(ListPage {
                 machine,
@@ -237,6 +243,19 @@ impl Service {
             return Err(ApiError::invalid_argument("a forced change requires a reason", hint));
         }
         Ok(())
+    }
+}
+
+/// Only the index by age can answer `older_than`, so that implies its order.
+fn parse_order(text: Option<&str>, has_min_age: bool) -> Result<ListOrder> {
+    let default = if has_min_age { ListOrder::Oldest } else { ListOrder::Id };
+    match text.map_or(Ok(default), str::parse) {
+        Ok(ListOrder::Id) if has_min_age => Err(ApiError::invalid_argument(
+            "a list with `older_than` cannot be sorted by id",
+            "use the order `oldest` or `newest`",
+        )),
+        Ok(order) => Ok(order),
+        Err(error) => Err(ApiError::invalid_argument("invalid `order`", error.to_string())),
     }
 }
 

@@ -87,7 +87,7 @@ impl Service {
             )));
         }
         signed
-            .verify(&statement, &self.auth.principals().await?)
+            .verify(&statement, &self.auth.principals().await?, crate::service::now_ms())
             .map_err(|error| forbidden(error.to_string()))?;
 
         let mut options = context.write_options()?;

@@ -192,15 +192,19 @@ impl Service {
 }
 
 fn missing_role(caller: &Caller, role: Role, machine: Option<&str>) -> ApiError {
-    let (role, name) = (role.name(), &caller.name);
+    let (role, name) = (role.name(), caller.describe());
     let scope = machine.map(|machine| format!(" for machine {machine:?}")).unwrap_or_default();
     let roles: Vec<String> = caller.grants.iter().map(Grant::to_string).collect();
     let roles = if roles.is_empty() { "no role".to_owned() } else { roles.join(", ") };
     let grant = machine.map_or(role.to_owned(), |machine| format!("{role}:{machine}"));
-    ApiError::forbidden(
-        format!("this operation requires the role {role}{scope}, but {name} has {roles}"),
-        format!("ask an operator for this role: `quorate token create NAME --role {grant}`"),
-    )
+    let hint = match caller.is_person() {
+        true => format!("ask for a group to which `oidc.roles` gives {grant}, and sign in again"),
+        false => {
+            format!("ask an operator for this role: `quorate token create NAME --role {grant}`")
+        }
+    };
+    let detail = format!("this operation requires the role {role}{scope}, but {name} has {roles}");
+    ApiError::forbidden(detail, hint)
 }
 
 /// Parses an idempotency key or a session request id. At most one of them may be set.

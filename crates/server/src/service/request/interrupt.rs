@@ -3,7 +3,7 @@
 //! Such a request registers an [`Interrupt`], which fires when
 //!
 //! - the server shuts down (`stopping`),
-//! - the caller is revoked or its roles change (`unauthenticated`),
+//! - the caller is revoked, its roles change or its credential expires (`unauthenticated`),
 //! - the node is removed from the cluster (`removed`), or
 //! - no leader has confirmed the node's state for [`MAX_UNCONFIRMED`] (`no_leader`).
 //!
@@ -179,6 +179,11 @@ async fn keep_expiring(service: &Service, confirmed: Instant) -> Infallible {
 /// Interrupts the requests that this node can no longer serve. `confirmed` is the last time at
 /// which its state was known to be current.
 fn expire(service: &Service, confirmed: Instant) {
+    for request in service.interrupts.active() {
+        if let Some(Err(error)) = request.0.caller.as_ref().map(|caller| caller.check_expiry()) {
+            request.fire(error);
+        }
+    }
     let is_removed = service.node.inspect(|status| status.removed);
     if !is_removed && confirmed.elapsed() < MAX_UNCONFIRMED {
         return;

@@ -302,6 +302,7 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("promote_member", 409, get("/v1/cluster/members/7/promote").method("POST")),
         ("remove_member", 200, delete("/v1/cluster/members/2")),
         ("get_access", 200, get("/v1/access")),
+        ("get_sign_in", 200, get("/v1/sign-in")),
         ("list_principals", 200, get("/v1/principals")),
         ("add_principal", 409, put("/v1/principals/ann", r#"{"roles":["operator"]}"#)),
         ("revoke_principal", 409, delete("/v1/principals/ann")),

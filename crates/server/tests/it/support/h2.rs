@@ -70,7 +70,7 @@ impl Secure {
         for name in ["root", "ann", "bob"] {
             let (token, grants) =
                 (Some(Hash::of(&[name.as_bytes()])), vec!["operator".parse().unwrap()]);
-            let principal = Principal { token, grants, key: None };
+            let principal = Principal { token, grants, key: None, expires_ms: None };
             node.propose(Command::Access(AccessChange::Add { name: name.into(), principal }))
                 .await
                 .unwrap();

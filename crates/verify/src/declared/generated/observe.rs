@@ -370,6 +370,12 @@ fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, 
         let by_field = CONDITIONS.map(|condition| {
             (Filter { condition: Some(condition.text()), ..Filter::default() }, Some(condition))
         });
+        let (oldest, _) = registry.list(machine, &by_age.0, usize::MAX, None)?;
+        let newest_first = Filter { newest_first: true, ..Filter::default() };
+        let (newest, _) = registry.list(machine, &newest_first, usize::MAX, None)?;
+        if !newest.iter().eq(oldest.iter().rev()) {
+            problems.push(format!("{machine} lists {newest:?} as the reverse of {oldest:?}"));
+        }
         for (filter, condition) in std::iter::once(by_age).chain(by_field) {
             let (rows, _) = registry.list(machine, &filter, usize::MAX, None)?;
             let is_sorted = filter.before_ms.is_none() || rows.is_sorted_by_key(|row| row.since_ms);

@@ -1,0 +1,96 @@
+// A real OpenID provider, whose sign-in page accepts any name. `ann` is in the group `managers`.
+
+import { generateKeyPairSync, type KeyObject, randomUUID, sign } from "node:crypto";
+import { once } from "node:events";
+import { createServer, type RequestListener } from "node:http";
+import type { AddressInfo } from "node:net";
+import OidcProvider from "oidc-provider";
+
+export const CLIENT_ID = "quorate";
+
+export interface Key {
+  kid: string;
+  alg: "RS256" | "ES256" | "EdDSA";
+  privateKey: KeyObject;
+}
+
+export function newKey(alg: Key["alg"] = "RS256"): Key {
+  const { privateKey } =
+    alg === "RS256"
+      ? generateKeyPairSync("rsa", { modulusLength: 2048 })
+      : alg === "ES256"
+        ? generateKeyPairSync("ec", { namedCurve: "P-256" })
+        : generateKeyPairSync("ed25519");
+  return { kid: randomUUID(), alg, privateKey };
+}
+
+export const encodePart = (value: object) =>
+  Buffer.from(JSON.stringify(value)).toString("base64url");
+
+/** Signs a token by hand, because the provider would not issue a wrong one. */
+export function signToken({ kid, alg, privateKey }: Key, claims: object): string {
+  const text = `${encodePart({ alg, kid })}.${encodePart(claims)}`;
+  const key = { key: privateKey, dsaEncoding: "ieee-p1363" } as const;
+  return `${text}.${sign(alg === "EdDSA" ? null : "sha256", Buffer.from(text), key).toString("base64url")}`;
+}
+
+/** Listens on a free port, and drops all connections until `serve` is called. */
+export async function startProvider() {
+  const drop: RequestListener = (request) => request.socket.destroy();
+  let listener = drop;
+  const server = createServer((request, response) => listener(request, response));
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const issuer = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const settings = { tokenSeconds: 3600 };
+  return {
+    issuer,
+    settings,
+    serve(keys: Key[], redirectUris: string[]) {
+      const provider = new OidcProvider(issuer, {
+        clients: [
+          {
+            client_id: CLIENT_ID,
+            token_endpoint_auth_method: "none",
+            grant_types: ["authorization_code", "refresh_token"],
+            redirect_uris: redirectUris,
+          },
+        ],
+        jwks: {
+          keys: keys.map(({ kid, privateKey }) => ({
+            ...privateKey.export({ format: "jwk" }),
+            kid,
+          })),
+        },
+        cookies: { keys: ["only for this test"] },
+        claims: { openid: ["sub", "groups"], email: ["email"], profile: ["name"] },
+        // Otherwise these claims are only at the UserInfo endpoint.
+        conformIdTokenClaims: false,
+        clientBasedCORS: () => true,
+        ttl: {
+          IdToken: () => settings.tokenSeconds,
+          AccessToken: 3600,
+          Grant: 3600,
+          Interaction: 3600,
+          RefreshToken: 3600,
+          Session: 3600,
+        },
+        findAccount: (_, sub) => ({
+          accountId: sub,
+          claims: () => ({
+            sub,
+            email: `${sub}@example.com`,
+            groups: sub === "ann" ? ["managers"] : [],
+          }),
+        }),
+      });
+      listener = provider.callback();
+    },
+    goDown() {
+      listener = drop;
+    },
+    stop() {
+      server.closeAllConnections();
+      server.close();
+    },
+  };
+}

@@ -1,0 +1,107 @@
+//! Lists by prefix and by age, the secret headers of webhooks, and `quorate dev --watch`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+
+use quorate_e2e::wait_until;
+
+use crate::support::dev::Dev;
+use crate::support::run::write;
+
+#[test]
+fn a_list_can_start_with_the_newest_instance() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    // More than a page, in an order other than that of the ids.
+    let mut ids: Vec<String> = (0..1_200).map(|number| format!("{}", number * 7 % 1_200)).collect();
+    let lines: String =
+        ids.iter().map(|id| format!("{{\"id\":\"{id}\",\"state\":\"Init\"}}\n")).collect();
+    let file = write(dir.path(), "instances.jsonl", lines);
+    dev.run(&["import", &file, "--machine", "lifecycle"]).check(0, &[]);
+    let list = |flags: &[&str]| {
+        let run = dev.run(&[&["list", "lifecycle", "-o", "jsonl"], flags].concat());
+        let rows =
+            run.check(0, &[]).stdout.lines().map(|line| serde_json::from_str(line).expect("JSON"));
+        rows.map(|row: serde_json::Value| row["id"].as_str().expect("an id").to_owned())
+            .collect::<Vec<_>>()
+    };
+    for id in ["110", "3", "11"] {
+        dev.run(&["propose", &format!("lifecycle/{id}"), "start"]).check(0, &[]);
+    }
+    ids = list(&["--order", "oldest"]);
+    ids.reverse();
+    assert_eq!((ids.len(), &ids[..3]), (1_200, &["11", "3", "110"].map(str::to_owned)[..]));
+    assert_eq!(list(&["--order", "newest"]), ids);
+    assert_eq!(list(&["--order", "newest", "--state", "Init"]), ids[3..]);
+    assert_eq!(list(&["--order", "newest", "--prefix", "11", "--limit", "2"]), ["11", "110"]);
+    assert_eq!(list(&["--prefix", "119", "--limit", "2"]), ["119", "1190"]);
+    dev.run(&["list", "lifecycle", "--order", "id", "--older-than", "1s"])
+        .check(2, &["err:sorted by id"]);
+}
+
+#[test]
+fn secret_headers_reach_only_their_url() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let receiver = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://{}", receiver.local_addr().expect("it is bound"));
+    // A delivery may be repeated, so this skips the requests to other paths.
+    let request_to = |path: &str| loop {
+        let (mut stream, _) = receiver.accept().expect("the leader connects");
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        let _ = stream.write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n");
+        if head.first().is_some_and(|line| line.starts_with(&format!("POST {path} "))) {
+            break head.join("\n");
+        }
+    };
+    let set = |path: &str, flags: &[&str]| {
+        dev.run(&[&["webhook", "set", "shop", &format!("{url}{path}")], flags].concat())
+    };
+    for (line, error) in [
+        ("Host: s3cret", "err:cannot be set"),
+        ("s3cret", "err:line 1"),
+        ("A: s3cret\u{e9}", "err:ASCII"),
+    ] {
+        let run = set("/a", &["--headers-file", &write(dir.path(), "headers", line)]);
+        assert!(!run.check(2, &[error]).stderr.contains("s3cret"));
+    }
+    set("/a", &["--headers-file", &write(dir.path(), "headers", "Authorization: Bearer s3cret\n")])
+        .check(0, &[]);
+    dev.run(&["webhook", "pause", "shop"]).check(0, &[]);
+    dev.run(&["webhook", "resume", "shop"]).check(0, &[]);
+    dev.run(&["create", "lifecycle/1"]).check(0, &[]);
+    assert!(request_to("/a").contains("authorization: Bearer s3cret"));
+    let list = dev.run(&["webhook", "list", "-o", "json"]);
+    assert!(!list.check(0, &["out:authorization"]).stdout.contains("s3cret"));
+
+    set("/b", &[]).check(0, &["err:does not get the secret headers"]);
+    dev.run(&["create", "lifecycle/2"]).check(0, &[]);
+    assert!(!request_to("/b").contains("s3cret"));
+}
+
+#[test]
+fn dev_reloads_an_edited_definition_and_migrates_its_instances() {
+    const DOOR: &str = "format = 1\nmachine = 'door'\nversion = 1\ninitial = 'Shut'\n\
+        [states.Open]\non.shut = 'Shut'\n[states.Shut]\non.open = 'Open'\n";
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = write(dir.path(), "door.toml", DOOR);
+    let start = || Dev::start_with(1, &dir.path().join("data"), &["--watch", &file]);
+    let succeeds = |dev: &Dev, arguments: &[&str]| {
+        wait_until("the edit is loaded", || dev.run(arguments).code == 0)
+            .expect("dev watches the file");
+    };
+    let dev = start();
+    succeeds(&dev, &["create", "door/1"]);
+    write(dir.path(), "door.toml", format!("{DOOR}on.knock = 'Missing'\n"));
+    write(dir.path(), "door.toml", format!("{DOOR}on.knock = 'Shut'\n"));
+    succeeds(&dev, &["propose", "door/1", "knock"]);
+    dev.end("-INT");
+
+    // The file still says version 1. If the start took that for an edit, the next one would be 4.
+    let dev = start();
+    succeeds(&dev, &["propose", "door/1", "knock"]);
+    write(dir.path(), "door.toml", format!("{DOOR}on.ring = 'Shut'\n"));
+    succeeds(&dev, &["propose", "door/1", "ring"]);
+    assert_eq!(dev.run(&["get", "door/1", "-o", "json"]).json()["version"], 3);
+}

@@ -1,0 +1,190 @@
+//! Changes that are written together, with a few statements however many they are.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use quorate_api::feed::Event;
+use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_client::ListedInstance;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::tables::{InstanceRow, Tables};
+use crate::database::Session;
+use crate::json;
+
+const MAX_LEN: usize = 5_000;
+const MAX_BYTES: usize = 8 << 20;
+
+const ERASE_EVENTS: &str = "DELETE FROM events WHERE (machine, instance_id) IN (SELECT * FROM unnest($1::text[], $2::text[]))";
+
+const INSERT_EVENTS: &str = "
+    INSERT INTO events (machine, instance_id, revision, version, outcome, event, from_state, to_state,
+        actor, data, context, occurred_at, log_index)
+    SELECT machine, instance_id, revision, version, outcome, event, from_state, to_state,
+        actor, data, context, occurred_at, log_index
+    FROM json_populate_recordset(NULL::events, $1::text::json)";
+
+/// A machine and an id.
+type Address = (String, String);
+
+#[derive(Default)]
+pub(super) struct Batch {
+    /// The rows for `events`, as JSON.
+    events: Vec<(Address, String)>,
+    /// The last state of each instance that has changed, by machine and id. `None` if it was deleted.
+    instances: BTreeMap<String, BTreeMap<String, Option<InstanceRow>>>,
+    purged: Vec<Address>,
+    bytes: usize,
+}
+
+#[derive(Serialize)]
+struct EventRow<'a> {
+    machine: &'a str,
+    instance_id: &'a str,
+    revision: u64,
+    version: u64,
+    outcome: &'static str,
+    event: Option<&'a str>,
+    from_state: Option<&'a str>,
+    to_state: Option<&'a str>,
+    actor: Option<&'a str>,
+    data: &'a Option<Map<String, Value>>,
+    context: &'a Option<Map<String, Value>>,
+    occurred_at: String,
+    log_index: u64,
+}
+
+/// The outcome of a record, its event, and the states before and after it.
+fn describe(kind: &HistoryKind) -> (&'static str, [Option<&str>; 3]) {
+    match kind {
+        HistoryKind::Created { to } => ("created", [None, None, Some(to)]),
+        HistoryKind::Committed { event, from, to } => {
+            ("committed", [Some(event), Some(from), Some(to)])
+        }
+        HistoryKind::TimedOut { timer, from, to } => {
+            ("timed_out", [Some(timer), Some(from), Some(to)])
+        }
+        HistoryKind::Forced { from, to } => ("forced", [None, Some(from), Some(to)]),
+        HistoryKind::Migrated { to } => ("migrated", [None, None, Some(to)]),
+        HistoryKind::Deleted { from, purged } => {
+            let from = Some(from.as_str()).filter(|from| !from.is_empty());
+            (if *purged { "purged" } else { "deleted" }, [None, from, None])
+        }
+        HistoryKind::Defined | HistoryKind::Rejected { .. } | HistoryKind::Other => {
+            ("other", [None; 3])
+        }
+    }
+}
+
+impl Batch {
+    pub(super) fn len(&self) -> usize {
+        self.events.len()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.events.len() >= MAX_LEN || self.bytes >= MAX_BYTES
+    }
+
+    /// Adds an event of the feed.
+    pub(super) async fn add_event(&mut self, tables: &mut Tables<'_>, event: &Event) -> Result<()> {
+        let Event { machine, id, record, .. } = event;
+        let Some(id) = id else {
+            // A machine that is deleted and defined again uses the same numbers for other versions.
+            tables.forget_versions(machine);
+            return tables.prepare(machine, record.version).await;
+        };
+        tables.prepare(machine, record.version).await?;
+        let instances = self.instances.entry(machine.clone()).or_default();
+        if let HistoryKind::Deleted { purged, .. } = record.kind {
+            instances.insert(id.clone(), None);
+            if purged {
+                let address = (machine.clone(), id.clone());
+                self.events.retain(|(other, _)| *other != address);
+                self.purged.push(address);
+            }
+        } else if let (_, [_, _, Some(state)]) = describe(&record.kind) {
+            let is_creation = matches!(record.kind, HistoryKind::Created { .. });
+            let earlier = instances.remove(id).flatten().and_then(|row| row.created_ms);
+            let row = InstanceRow {
+                state: state.to_owned(),
+                revision: record.revision,
+                version: record.version,
+                created_ms: is_creation
+                    .then(|| record.original_time_ms.unwrap_or(record.time_ms))
+                    .or(earlier),
+                changed_ms: record.time_ms,
+                context: record.context.clone().unwrap_or_default(),
+                columns: tables.columns(machine, record.version),
+            };
+            instances.insert(id.clone(), Some(row));
+        }
+        self.add_record(machine, id, record)
+    }
+
+    /// Adds a row to `events`.
+    pub(super) fn add_record(
+        &mut self,
+        machine: &str,
+        id: &str,
+        record: &HistoryRecord,
+    ) -> Result<()> {
+        let (outcome, [event, from_state, to_state]) = describe(&record.kind);
+        let row = json::encode(&EventRow {
+            machine,
+            instance_id: id,
+            revision: record.revision,
+            version: record.version,
+            outcome,
+            event,
+            from_state,
+            to_state,
+            actor: record.actor.as_deref(),
+            data: &record.data,
+            context: &record.context,
+            occurred_at: json::timestamp(record.original_time_ms.unwrap_or(record.time_ms)),
+            log_index: record.index,
+        })?;
+        self.bytes += row.len();
+        self.events.push(((machine.to_owned(), id.to_owned()), row));
+        Ok(())
+    }
+
+    /// Adds an instance from a list.
+    pub(super) async fn add_listed(
+        &mut self,
+        tables: &mut Tables<'_>,
+        machine: &str,
+        instance: &ListedInstance,
+    ) -> Result<()> {
+        tables.prepare(machine, instance.version).await?;
+        let row = InstanceRow {
+            state: instance.state.clone(),
+            revision: instance.revision,
+            version: instance.version,
+            created_ms: Some(instance.created_ms),
+            changed_ms: instance.changed_ms,
+            context: instance.context.clone(),
+            columns: tables.columns(machine, instance.version),
+        };
+        self.instances
+            .entry(machine.to_owned())
+            .or_default()
+            .insert(instance.id.clone(), Some(row));
+        Ok(())
+    }
+
+    /// Writes the changes, within the caller's transaction.
+    pub(super) async fn write(self, session: &Session, tables: &Tables<'_>) -> Result<()> {
+        if !self.purged.is_empty() {
+            let (machines, ids): (Vec<_>, Vec<_>) = self.purged.into_iter().unzip();
+            session.execute(ERASE_EVENTS, &[&machines, &ids]).await?;
+        }
+        let rows = json::array(self.events.iter().map(|(_, row)| row.as_str()));
+        session.execute(INSERT_EVENTS, &[&rows]).await?;
+        for (machine, instances) in &self.instances {
+            tables.write(machine, instances).await?;
+        }
+        Ok(())
+    }
+}

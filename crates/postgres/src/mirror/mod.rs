@@ -1,0 +1,115 @@
+//! The mirror: a table for each machine, and a table of events.
+//!
+//! Each transaction writes some events together with the position of the last one. Whatever crashes,
+//! the tables and the position therefore agree, and the feed continues from there.
+//!
+//! - `load`: fills the tables at first, and again if the feed cannot continue from the position
+//! - `batch`: the changes that are written together
+//! - `tables`: the table of each machine, and its typed columns
+
+mod batch;
+mod load;
+mod tables;
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quorate_api::feed::Position;
+use quorate_client::{Client, ClientError, ErrorKind, Watch};
+use tokio::time::{Instant, timeout};
+
+use self::batch::Batch;
+use self::tables::Tables;
+use crate::database::Session;
+use crate::monitoring::Metrics;
+
+/// How often a quiet mirror saves its position. It is shorter than the idle timeout of the session,
+/// and longer than one attempt of the watch to reconnect, which it would otherwise keep interrupting.
+const IDLE_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a batch takes more events. Fewer transactions leave the database more time for reports.
+const BATCH_INTERVAL: Duration = Duration::from_millis(50);
+
+struct Mirror<'a> {
+    session: &'a Session,
+    client: &'a Client,
+    /// The machines to mirror, sorted. Empty for all.
+    machines: Vec<String>,
+    tables: Tables<'a>,
+    metrics: &'a Metrics,
+}
+
+/// Returns if the tables must be loaded again. `session` must hold the lock of the mirror.
+pub(crate) async fn run(
+    session: &Session,
+    client: &Client,
+    machines: &[String],
+    metrics: &Metrics,
+) -> Result<()> {
+    let mut machines = machines.to_vec();
+    machines.sort();
+    machines.dedup();
+    let tables = Tables::open(session, client).await?;
+    let mut mirror = Mirror { session, client, machines, tables, metrics };
+    let saved = session
+        .query_opt("SELECT position FROM mirror WHERE machines = $1", &[&mirror.machines])
+        .await?;
+    let position = match saved {
+        Some(row) => row.get::<_, &str>(0).parse()?,
+        None => mirror.load().await?,
+    };
+    let result = mirror.follow(position).await;
+    let cause = result.as_ref().err().and_then(|error| error.downcast_ref::<ClientError>());
+    if let Some(cause) = cause.filter(|cause| cause.kind() == ErrorKind::Compacted) {
+        tracing::warn!("the mirror has to be loaded again: {cause}");
+        // The error may have interrupted a transaction.
+        return Ok(session.batch_execute("ROLLBACK; DELETE FROM mirror").await?);
+    }
+    result
+}
+
+impl Mirror<'_> {
+    fn is_mirrored(&self, machine: &str) -> bool {
+        self.machines.is_empty() || self.machines.iter().any(|name| name == machine)
+    }
+
+    async fn follow(&mut self, mut position: Position) -> Result<()> {
+        let mut watch = self.client.watch_all().from(position).await?;
+        self.metrics.mirror.on_progress();
+        loop {
+            let (batch, end) = self.receive(&mut watch).await?;
+            let (end, len) = (end.unwrap_or(position), batch.len());
+            self.session.batch_execute("BEGIN").await?;
+            batch.write(self.session, &self.tables).await?;
+            let update = "UPDATE mirror SET position = $2 WHERE position = $1";
+            let updated =
+                self.session.execute(update, &[&position.to_string(), &end.to_string()]).await?;
+            ensure!(updated == 1, "the position in the table `mirror` was changed or deleted");
+            self.session.batch_execute("COMMIT").await?;
+            position = end;
+            self.metrics.events.inc_by(len as u64);
+            self.metrics.mirror.on_progress();
+        }
+    }
+
+    /// Returns the next events, and the position up to which the feed has been read.
+    async fn receive(&mut self, watch: &mut Watch) -> Result<(Batch, Option<Position>)> {
+        let mut batch = Batch::default();
+        let mut deadline = Instant::now() + IDLE_INTERVAL;
+        // The watch knows its position only after it has returned the first event.
+        let mut end = None;
+        while !batch.is_full()
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+            && let Ok(event) = timeout(left, watch.next()).await
+        {
+            let event = event?;
+            if end.replace(event.position).is_none() {
+                deadline = Instant::now() + BATCH_INTERVAL;
+                self.metrics.mirror.on_behind(event.record.time_ms);
+            }
+            if self.is_mirrored(&event.machine) {
+                batch.add_event(&mut self.tables, &event).await?;
+            }
+        }
+        Ok((batch, watch.position().or(end)))
+    }
+}

@@ -1,0 +1,185 @@
+//! The outbox: turns each row of a table into a creation or a proposal, exactly once.
+//!
+//! A batch of rows goes through three steps:
+//!
+//! 1. The time of its first attempt is committed.
+//! 2. It is sent, with the idempotency key of each row and the age of that attempt.
+//! 3. The outcomes are committed.
+//!
+//! After a crash, the rows that have done only step 1 are sent again. The cluster then returns the
+//! original outcomes, or says that it may have evicted the keys. There is no cursor, because
+//! transactions commit out of the order of their ids; a row is found by its status.
+
+mod row;
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use quorate_api::batch::Mutation;
+use quorate_client::Client;
+
+use self::row::{Finished, MAX_ROW_BYTES};
+use crate::database::Session;
+use crate::json;
+use crate::monitoring::Metrics;
+
+const MAX_BATCH_LEN: i64 = 1_000;
+const MAX_BATCH_BYTES: i64 = 4 << 20;
+/// Outcomes are committed at least this often, which also keeps the session from being idle.
+const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
+/// More than arrive between two cleanups.
+const MAX_CLEANUP_LEN: i64 = 50_000;
+
+/// Step 1, for the oldest rows that have not been attempted. The first one always fits.
+const BEGIN_ATTEMPT: &str = "
+    UPDATE outbox SET first_attempt_at = statement_timestamp(), principal = $1
+    WHERE id = ANY (ARRAY(
+        SELECT id FROM (
+            SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS bytes_before FROM (
+                SELECT id, coalesce(octet_length(data::text), 0)::bigint
+                    + coalesce(octet_length(context::text), 0) AS bytes
+                FROM outbox WHERE status = 'pending' AND first_attempt_at IS NULL
+                ORDER BY first_attempt_at, id LIMIT $2) AS oldest) AS sized
+        WHERE bytes_before < $3::bigint))";
+
+/// Reads the rows of the oldest unfinished attempt. A row that is too large comes without its values.
+const READ_ATTEMPT: &str = "
+    SELECT id, idempotency_key::text AS key, principal, bytes,
+        extract(epoch FROM clock_timestamp() - first_attempt_at)::float8 AS age_s,
+        extract(epoch FROM created_at)::float8 AS created_s,
+        CASE WHEN bytes <= $1 THEN machine END AS machine,
+        CASE WHEN bytes <= $1 THEN instance_id END AS instance_id,
+        CASE WHEN bytes <= $1 THEN event END AS event,
+        CASE WHEN bytes <= $1 THEN data::text END AS data,
+        CASE WHEN bytes <= $1 THEN context::text END AS context
+    FROM outbox, LATERAL (
+        SELECT octet_length(machine)::bigint + octet_length(instance_id) + coalesce(octet_length(event), 0)
+            + coalesce(octet_length(data::text), 0) + coalesce(octet_length(context::text), 0) AS bytes) AS size
+    WHERE status = 'pending'
+        AND first_attempt_at = (SELECT min(first_attempt_at) FROM outbox WHERE status = 'pending')
+    ORDER BY id";
+
+/// Step 3. The list of ids makes the planner use the primary key, whatever its statistics say.
+const FINISH: &str = "
+    UPDATE outbox SET status = new.status, outcome = new.outcome, finished_at = clock_timestamp()
+    FROM jsonb_to_recordset($2::text::jsonb) AS new (id bigint, status text, outcome jsonb)
+    WHERE outbox.id = ANY ($1) AND outbox.id = new.id";
+
+const CLEAN_UP: &str = "
+    DELETE FROM outbox WHERE id = ANY (ARRAY(
+        SELECT id FROM outbox WHERE status = 'applied' AND finished_at < now() - make_interval(secs => $1)
+        ORDER BY finished_at LIMIT $2 FOR UPDATE SKIP LOCKED))";
+
+#[derive(Copy, Clone)]
+pub(crate) struct Settings {
+    pub(crate) poll_interval: Duration,
+    /// How long applied rows are kept.
+    pub(crate) retention: Duration,
+}
+
+struct Relay<'a> {
+    session: &'a Session,
+    client: &'a Client,
+    metrics: &'a Metrics,
+    /// The name under which the cluster knows this connector. Empty without authentication.
+    principal: String,
+}
+
+/// Returns only with an error. `session` must hold the lock of the outbox.
+pub(crate) async fn run(
+    session: &Session,
+    client: &Client,
+    settings: Settings,
+    metrics: &Metrics,
+) -> Result<()> {
+    let principal = client.access().await?.name.unwrap_or_default();
+    let relay = Relay { session, client, metrics, principal };
+    while relay.finish_attempt(true).await? {}
+
+    let begin_attempt = session.prepare(BEGIN_ATTEMPT).await?;
+    let mut cleaned_at = Instant::now();
+    loop {
+        // Polling needs no trigger. `NOTIFY` would make all transactions that insert a row commit in turn.
+        let begun = session
+            .execute(&begin_attempt, &[&relay.principal, &MAX_BATCH_LEN, &MAX_BATCH_BYTES])
+            .await?;
+        if begun > 0 {
+            relay.finish_attempt(false).await?;
+        }
+        metrics.outbox.on_progress();
+        if begun == 0 {
+            tokio::time::sleep(settings.poll_interval).await;
+        }
+        if cleaned_at.elapsed() >= CLEANUP_INTERVAL {
+            session
+                .execute(CLEAN_UP, &[&settings.retention.as_secs_f64(), &MAX_CLEANUP_LEN])
+                .await?;
+            cleaned_at = Instant::now();
+        }
+    }
+}
+
+impl Relay<'_> {
+    /// Does steps 2 and 3 for the oldest unfinished attempt. Returns false if there is none.
+    async fn finish_attempt(&self, is_retry: bool) -> Result<bool> {
+        let read_at = Instant::now();
+        let rows = self.session.query(READ_ATTEMPT, &[&MAX_ROW_BYTES]).await?;
+        let Some(first) = rows.first() else { return Ok(false) };
+        let duration = |column| Duration::try_from_secs_f64(first.get(column)).unwrap_or_default();
+        let age = duration("age_s");
+        self.metrics
+            .outbox
+            .on_behind(u64::try_from(duration("created_s").as_millis()).unwrap_or(0));
+
+        let mut finished = Vec::new();
+        let mut lines = Vec::new();
+        for row in &rows {
+            match row::to_line(row, &self.principal) {
+                Ok(line) => lines.push((row.get("id"), line)),
+                Err(refused) => finished.push(refused),
+            }
+        }
+        let mut committed_at = Instant::now();
+        for round in rounds(lines) {
+            let (ids, lines): (Vec<i64>, Vec<Mutation>) = round.into_iter().unzip();
+            let results = self.client.resend_all(&lines, age + read_at.elapsed()).await?;
+            // An error leaves all rows pending whose outcomes are not committed. Sending them again is harmless.
+            for (id, result) in ids.into_iter().zip(results) {
+                finished.push(row::finish(id, result, is_retry)?);
+            }
+            if committed_at.elapsed() >= COMMIT_INTERVAL {
+                self.commit(&std::mem::take(&mut finished)).await?;
+                committed_at = Instant::now();
+            }
+        }
+        self.commit(&finished).await?;
+        Ok(true)
+    }
+
+    async fn commit(&self, finished: &[Finished]) -> Result<()> {
+        let ids: Vec<i64> = finished.iter().map(|row| row.id).collect();
+        self.session.execute(FINISH, &[&ids, &json::encode(&finished)?]).await?;
+        for row in finished {
+            self.metrics.rows.get_or_create(&[("status", row.status)]).inc();
+        }
+        Ok(())
+    }
+}
+
+/// Splits lines into rounds that have at most one line for each instance. A line is then sent only
+/// once the one before it has an outcome, so no failure can let it overtake.
+fn rounds(lines: Vec<(i64, Mutation)>) -> Vec<Vec<(i64, Mutation)>> {
+    let mut counts = HashMap::new();
+    let mut rounds: Vec<Vec<_>> = Vec::new();
+    for (id, line) in lines {
+        let count = counts.entry((line.machine.clone(), line.id.clone())).or_insert(0);
+        if *count == rounds.len() {
+            rounds.push(Vec::new());
+        }
+        rounds[*count].push((id, line));
+        *count += 1;
+    }
+    rounds
+}

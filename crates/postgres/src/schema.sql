@@ -1,0 +1,65 @@
+-- The connector's own tables. It creates them in the schema of `--schema`, which is first on its
+-- search path. The table of a machine ends in `_instances`, so none of these can collide with one.
+
+CREATE TABLE outbox (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    machine text NOT NULL,
+    instance_id text NOT NULL,
+    -- Without an event, the row creates the instance.
+    event text,
+    -- These are `json`, because `jsonb` refuses some values that Quorate accepts.
+    data json,
+    context json,
+    created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    -- Not the id, which a restore of the database would give to another row.
+    idempotency_key uuid NOT NULL DEFAULT gen_random_uuid(),
+    -- Committed before the row is sent. Keys are evicted in the end, and belong to one principal.
+    first_attempt_at timestamptz,
+    principal text,
+    status text NOT NULL DEFAULT 'pending'
+        CHECK (status IN ('pending', 'applied', 'rejected', 'failed', 'unknown')),
+    outcome jsonb,
+    finished_at timestamptz
+);
+CREATE INDEX ON outbox (first_attempt_at, id) WHERE status = 'pending';
+CREATE INDEX ON outbox (finished_at) WHERE status = 'applied';
+
+CREATE TABLE events (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    machine text NOT NULL,
+    instance_id text NOT NULL,
+    revision bigint NOT NULL,
+    version numeric NOT NULL,
+    outcome text NOT NULL,
+    event text,
+    from_state text,
+    to_state text,
+    actor text,
+    data jsonb,
+    context jsonb,
+    occurred_at timestamptz NOT NULL,
+    log_index bigint NOT NULL
+);
+CREATE INDEX ON events (machine, instance_id);
+
+-- At most one row: how far the tables follow the feed. Delete it to have them loaded again.
+CREATE TABLE mirror (
+    is_only_row boolean PRIMARY KEY DEFAULT true CHECK (is_only_row),
+    position text NOT NULL,
+    -- The arguments of `--machine`.
+    machines text[] NOT NULL,
+    loaded_at timestamptz NOT NULL DEFAULT now()
+);
+
+CREATE TABLE mirrored_machines (
+    machine text PRIMARY KEY,
+    table_name text NOT NULL
+);
+
+CREATE TABLE mirrored_fields (
+    machine text REFERENCES mirrored_machines ON DELETE CASCADE,
+    field text,
+    type text,
+    column_name text NOT NULL,
+    PRIMARY KEY (machine, field, type)
+);

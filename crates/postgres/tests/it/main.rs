@@ -1,0 +1,8 @@
+//! Tests of the connector as a process, between a real cluster and a real PostgreSQL.
+
+#![allow(clippy::unwrap_used)]
+
+mod faults;
+mod mirror;
+mod outbox;
+mod support;

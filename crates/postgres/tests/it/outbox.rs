@@ -1,0 +1,152 @@
+//! The outbox.
+
+use std::path::Path;
+use std::process::Command;
+
+use quorate_e2e::{http, process, wait_until};
+
+use crate::support::{Setup, connect};
+
+const INSERT: &str =
+    "INSERT INTO quorate.outbox (machine, instance_id, event, data, context) VALUES";
+const STATUSES: &str = "SELECT status, coalesce(outcome->>'code', outcome->>'outcome') FROM quorate.outbox ORDER BY id";
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_rejected_or_malformed_row_is_marked_and_blocks_nothing() {
+    let setup = Setup::start(1);
+    let rows = [
+        (r#"'counter', 'a', NULL, NULL, '{"note": "a\u0000b"}'"#, "applied|created"),
+        (r#"'counter', 'a', 'add', '{"number": 2}', NULL"#, "rejected|guard_failed"),
+        (r#"'counter', 'a', 'add', '[1]', NULL"#, "failed|invalid_argument"),
+        (r#"'counter', 'a', 'add', '{"number": 1, "number": 1}', NULL"#, "failed|invalid_argument"),
+        (r#"'counter', 'a', 'add', '{"number": 1e999}', NULL"#, "failed|invalid_argument"),
+        (r#"'counter', 'a', 'add', '{"number": "\ud800"}', NULL"#, "failed|invalid_argument"),
+        (r#"'counter', 'a', 'add', '{"\u0000": 1}', NULL"#, "rejected|payload_invalid"),
+        ("'counter', 'a', 'add', to_json(repeat('x', 9000000)), NULL", "failed|too_large"),
+        ("'counter', 'a', NULL, '{}', NULL", "failed|invalid_argument"),
+        ("'counter', '', 'add', NULL, NULL", "failed|invalid_argument"),
+        ("'missing', 'a', 'add', NULL, NULL", "rejected|machine_not_found"),
+        (r#"'counter', 'a', 'add', '{"number": 1}', 'null'"#, "applied|committed"),
+        (r#"'counter', 'b', 'add', '{"number": 1}', '{}'"#, "applied|committed"),
+    ];
+    setup.sql(&format!("{INSERT} ({})", rows.map(|(values, _)| values).join("), (")));
+    let connector = setup.connector(&[]).ready();
+    setup.wait_for("SELECT count(*) FROM quorate.outbox WHERE status = 'pending'", "0");
+    assert_eq!(setup.sql(STATUSES), rows.map(|(_, status)| status).join("\n"));
+    assert!(setup.cli(&["get", "counter/a", "-o", "json"]).contains(r"a\u0000b"));
+    wait_until("the rows are counted", || {
+        connector.metric(r#"outbox_rows_total{status="applied"}"#) == 3.0
+    })
+    .unwrap();
+
+    drop(connector);
+    let _connector = setup.connector(&["--outbox-retention", "0s"]);
+    setup.wait_for(
+        "SELECT count(*), count(*) FILTER (WHERE status = 'applied') FROM quorate.outbox",
+        "10|0",
+    );
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_row_that_commits_after_a_later_one_is_not_lost() {
+    let setup = Setup::start(1);
+    let _connector = setup.connector(&["--no-mirror"]).ready();
+    let slow = setup.runtime.block_on(connect(&setup.postgres.url())).unwrap();
+    let run = |sql: &str| setup.runtime.block_on(slow.batch_execute(sql)).unwrap();
+    run(&format!("BEGIN; {INSERT} ('counter', 'slow', NULL, NULL, NULL)"));
+    setup.sql(&format!("{INSERT} ('counter', 'fast', NULL, NULL, NULL)"));
+    setup.wait_for(STATUSES, "applied|created");
+    run("COMMIT");
+    setup.wait_for(STATUSES, "applied|created\napplied|created");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_row_whose_key_may_be_gone_is_never_sent_as_new() {
+    let setup = Setup::start(1);
+    let connector = setup.connector(&["--no-mirror"]).ready();
+    setup.sql(&format!(
+        "{INSERT} ('lifecycle', 'a', NULL, NULL, NULL), ('lifecycle', 'b', NULL, NULL, NULL)"
+    ));
+    setup.wait_for(STATUSES, "applied|created\napplied|created");
+    drop(connector);
+
+    // This is the table after a crash between sending the rows and writing their outcomes.
+    let crash = "UPDATE quorate.outbox SET status = 'pending', outcome = NULL";
+    setup.sql(&format!(
+        "{crash}; UPDATE quorate.outbox SET principal = 'other' WHERE instance_id = 'b'"
+    ));
+    let connector = setup.connector(&["--no-mirror"]).ready();
+    setup.wait_for(STATUSES, "applied|created\nunknown|request_id_expired");
+    drop(connector);
+
+    // The cluster evicts no key within 30 seconds, and then only once the table is full.
+    std::thread::sleep(std::time::Duration::from_secs(31));
+    let long = "e".repeat(60);
+    let filler = (0..FILLER_KEYS).map(|_| setup.client.propose("lifecycle", "none", long.as_str()));
+    setup
+        .runtime
+        .block_on(setup.client.propose_all(filler))
+        .expect_err("the instance does not exist");
+    setup.cli(&["delete", "lifecycle/a", "--force", "--reason", "to show a second creation"]);
+    setup.sql(&format!(
+        "{crash} WHERE instance_id = 'a'; {INSERT} ('lifecycle', 'c', NULL, NULL, NULL)"
+    ));
+    let _connector = setup.connector(&["--no-mirror"]).ready();
+    setup.wait_for(
+        STATUSES,
+        "unknown|request_id_expired\nunknown|request_id_expired\napplied|created",
+    );
+    assert!(!setup.cluster.cli(&["get", "lifecycle/a"]).unwrap().status.success());
+}
+
+/// More than the cluster keeps.
+const FILLER_KEYS: usize = 530_000;
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn health_and_lag_show_an_outage_and_a_second_copy_takes_over() {
+    let mut setup = Setup::start(1);
+    let first = setup.connector(&[]).ready();
+    let second = setup.connector(&[]).ready();
+    assert_eq!(
+        [&first, &second].map(|it| it.metric("outbox_active") + it.metric("mirror_active")),
+        [2.0, 0.0]
+    );
+    drop(first);
+    setup.sql(&format!("{INSERT} ('counter', 'a', NULL, NULL, NULL)"));
+    setup.wait_for("SELECT id FROM quorate.counter_instances", "a");
+
+    setup.postgres.crash().unwrap();
+    let lags = || ["mirror_lag_seconds", "outbox_lag_seconds"].map(|name| second.metric(name));
+    wait_until("the lag grows", || lags().iter().all(|lag| *lag > 0.5)).unwrap();
+    assert!(!http::is_ok(&second.address, "/readyz") && http::is_ok(&second.address, "/livez"));
+    setup.postgres.restart().unwrap();
+    wait_until("it has recovered", || {
+        http::is_ok(&second.address, "/readyz") && lags() == [0.0; 2]
+    })
+    .unwrap();
+}
+
+#[test]
+#[ignore = "needs PostgreSQL, and the Python and TypeScript clients"]
+fn the_helpers_of_the_clients_insert_within_the_transaction_of_the_application() {
+    let setup = Setup::start(1);
+    let _connector = setup.connector(&[]).ready();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    for (program, script) in [
+        (root.join("target/clients/venv/bin/python"), "outbox_python.py"),
+        ("node".into(), "outbox_node.mjs"),
+    ] {
+        let mut command = Command::new(program);
+        command.arg(root.join("e2e/interop").join(script)).arg(setup.postgres.url());
+        let (status, output) = process::output(&mut command).unwrap();
+        assert!(status.success(), "{output}");
+    }
+    let instances = "SELECT id, count, note FROM quorate.counter_instances ORDER BY id";
+    setup
+        .wait_for(instances, "asyncio|1|\nblocking|1|a\u{fffd}%s\nnode|1|a\u{fffd}$1\nnode-new|1|");
+    setup.wait_for("SELECT DISTINCT status FROM quorate.outbox", "applied");
+}

@@ -1,0 +1,102 @@
+{{/* The prefix of all names. It leaves room for the suffixes, and for the hash that Kubernetes adds. */}}
+{{- define "quorate.name" -}}
+{{- ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name) | trunc 40 | trimSuffix "-" -}}
+{{- end -}}
+
+{{/* These take a list of the root context and the name of a component. */}}
+{{- define "quorate.selector" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
+app.kubernetes.io/component: {{ last . }}
+{{- end -}}
+
+{{- define "quorate.labels" -}}
+{{ include "quorate.selector" . }}
+app.kubernetes.io/version: {{ (first .).Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
+{{- end -}}
+
+{{/* The name of the Service for clients. */}}
+{{- define "quorate.host" -}}
+{{ include "quorate.name" . }}.{{ .Release.Namespace }}.svc
+{{- end -}}
+
+{{/* All names under which clients reach the cluster, separated by commas. */}}
+{{- define "quorate.hosts" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $host := include "quorate.host" . -}}
+{{- concat (list $name (printf "%s.%s" $name .Release.Namespace) $host (printf "%s.cluster.local" $host)) .Values.hosts | join "," -}}
+{{- end -}}
+
+{{/* The name of one node. It takes a list of the root context and the id. */}}
+{{- define "quorate.nodeHost" -}}
+{{- $name := include "quorate.name" (first .) -}}
+{{ $name }}-{{ last . | int }}-0.{{ $name }}-peers.{{ (first .).Release.Namespace }}.svc
+{{- end -}}
+
+{{- define "quorate.image" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion | toString) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end -}}
+
+{{- define "quorate.pod" -}}
+automountServiceAccountToken: false
+# Otherwise a Service called `quorate` would add variables that start with QUORATE_.
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 7480
+  runAsGroup: 7480
+  fsGroup: 7480
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+{{- end -}}
+
+{{/* What the nodes have in common with the restore, whose volume must end up where a node can run. */}}
+{{- define "quorate.placement" -}}
+serviceAccountName: {{ include "quorate.name" . }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+priorityClassName: {{ .Values.priorityClassName | quote }}
+{{- end -}}
+
+{{- define "quorate.credentials" -}}
+{{- with .Values.backup.credentialsSecret -}}
+envFrom:
+  - secretRef: { name: {{ quote . }} }
+{{- end -}}
+{{- end -}}
+
+{{- define "quorate.volumeClaim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .Values.storage.size }}
+{{- end -}}
+
+{{/* A value as text. Helm reads all numbers as floats, and would print a million as 1e+06. */}}
+{{- define "quorate.text" -}}
+{{- if kindIs "slice" . }}{{ join "," . }}{{ else if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end -}}
+{{- end -}}
+
+{{- define "quorate.checkValues" -}}
+{{- $previous := 0 -}}
+{{- range .Values.nodes | default (list 0) -}}
+{{- if le (int .) $previous }}{{ fail "nodes must be a list of ascending ids, such as [1, 2, 3]" }}{{ end -}}
+{{- $previous = int . -}}
+{{- end -}}
+{{- if not (has (int .Values.founder) (list 0 (first .Values.nodes | int))) -}}
+{{- fail "founder must be the first of nodes, or 0 if the cluster exists already" -}}
+{{- end -}}
+{{- if and .Values.restore.from (eq .Values.restore.from .Values.backup.url) -}}
+{{- fail "a restored cluster needs a new backup.url" -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,100 @@
+# docs/kubernetes.md explains these values with examples.
+
+image:
+  # Build it with deploy/Dockerfile, and push it to your registry.
+  repository: quorate
+  # The default is the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The ids of the nodes. To grow the cluster, add ids above all that it has ever had.
+nodes: [1, 2, 3]
+# The node on which `quorate cluster init` creates the cluster; all others join it. Use 0 after a
+# restore, and after you have removed this node.
+founder: 1
+
+# Any of Quorate's settings, by section; see docs/settings.md.
+#   oidc: { issuer: https://login.example.com, client_id: quorate, roles: [engineers=reader] }
+settings: {}
+# Further names under which clients reach the cluster, such as that of a load balancer.
+hosts: []
+
+storage:
+  size: 20Gi
+  # The default is the cluster's default class.
+  className: ""
+
+resources:
+  requests: { cpu: 500m, memory: 1Gi }
+  # The caches of a node follow this limit.
+  limits: { memory: 1Gi }
+
+shutdown:
+  # How long a node keeps serving after SIGTERM, while the Service drops its pod.
+  drainSeconds: 5
+  # How long it then waits for open requests.
+  timeoutSeconds: 10
+
+spread:
+  # Whether two nodes may never share a host. Turn it off only for a test on a single host.
+  oneNodePerHost: true
+  # DoNotSchedule also fails if the hosts have no zones.
+  whenZonesAreUneven: ScheduleAnyway
+
+tls:
+  # The trust domain in the certificates.
+  domain: quorate
+  certManager:
+    # Without cert-manager, create the Secrets yourself.
+    enabled: true
+    # An issuer of your own, which must provide `ca.crt`. The default is a CA for this release alone.
+    issuerRef: {}
+
+backup:
+  # Enables continuous backups, such as s3://backups/orders.
+  url: ""
+  # A Secret with environment variables for the bucket, such as AWS_ACCESS_KEY_ID.
+  credentialsSecret: ""
+
+# While `from` is set, the chart runs no nodes. A Job restores the volume of the first one instead.
+restore:
+  # The `backup.url` of the old cluster.
+  from: ""
+  # A time or a log index. The default is the newest state.
+  to: ""
+
+serviceAccount:
+  # For the identity with which the nodes reach the bucket, such as eks.amazonaws.com/role-arn.
+  annotations: {}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+serviceMonitor:
+  # Needs the Prometheus Operator.
+  enabled: false
+  labels: {}
+
+# The PostgreSQL connector; see docs/postgres.md.
+connector:
+  enabled: false
+  # One works, and the others wait.
+  replicas: 2
+  # The Secret and its key with the URL of the database.
+  database: { secretName: "", key: url }
+  # The key in that Secret with the CA of the database's certificate, if it has a private one.
+  databaseCaKey: ""
+  # Further arguments of `quorate-postgres run`.
+  args: []
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 512Mi }
+
+# These apply to the nodes and to the restore.
+env: []
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""

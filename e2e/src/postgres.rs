@@ -1,0 +1,77 @@
+//! A real PostgreSQL server, which `.ci/install-tools` installs.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::fault::process::signal;
+use crate::process::{Daemon, output};
+use crate::{free_address, wait_until};
+
+/// A server with the database and the user `postgres`, and no password.
+pub struct Postgres {
+    daemon: Option<Daemon>,
+    address: String,
+    dir: tempfile::TempDir,
+}
+
+impl Postgres {
+    /// Starts a server on a free port, and waits until it accepts connections.
+    pub fn start() -> Result<Postgres> {
+        let dir = tempfile::tempdir()?;
+        let mut initdb = command("initdb");
+        initdb.args([
+            "--username=postgres",
+            "--auth=trust",
+            "--no-locale",
+            "--encoding=UTF8",
+            "--no-sync",
+        ]);
+        let (status, text) = output(initdb.arg(dir.path().join("data")))?;
+        ensure!(status.success(), "initdb has failed; see .ci/install-tools\n{text}");
+        let mut server = Postgres { daemon: None, address: free_address()?, dir };
+        server.restart()?;
+        Ok(server)
+    }
+
+    /// The URL of the database.
+    pub fn url(&self) -> String {
+        format!("postgres://postgres@{}/postgres", self.address)
+    }
+
+    /// Ends all processes of the server at once, so that the next start recovers from its log. After
+    /// SIGKILL, the other processes would live on.
+    pub fn crash(&mut self) -> Result<()> {
+        let Some(mut daemon) = self.daemon.take() else { return Ok(()) };
+        signal(daemon.pid(), "QUIT")?;
+        wait_until("PostgreSQL has ended", || daemon.has_exited())
+    }
+
+    /// Starts the server after a [`crash`](Self::crash).
+    pub fn restart(&mut self) -> Result<()> {
+        let (host, port) = self.address.split_once(':').context("the address has no port")?;
+        let data = self.dir.path().join("data");
+        let mut postgres = command("postgres");
+        postgres.arg("-D").arg(&data).args(["-h", host, "-p", port, "-k", ""]);
+        let daemon = self.daemon.insert(Daemon::spawn(&mut postgres)?);
+        let pid = daemon.pid().to_string();
+        daemon.wait_until(|| {
+            let status = std::fs::read_to_string(data.join("postmaster.pid")).unwrap_or_default();
+            status.lines().next() == Some(&pid) && status.lines().any(|line| line.trim() == "ready")
+        })
+    }
+}
+
+impl Drop for Postgres {
+    fn drop(&mut self) {
+        let _ = self.crash();
+    }
+}
+
+/// PostgreSQL refuses to run as root. In a user namespace it has another id, and unlike a real other
+/// user, it can still reach a checkout in root's home.
+fn command(program: &str) -> Command {
+    let mut command = Command::new("unshare");
+    command.args(["--map-user=1000", "--map-group=1000", program]);
+    command
+}

@@ -18,8 +18,8 @@ use crate::field::FieldErrorKind;
 use crate::meter::{JSON_BYTES_PER_UNIT, Meter};
 use crate::syntax::scanner::{Scanner, SyntaxError};
 
-/// The deepest nesting that serde_json reads.
-const MAX_NESTING: usize = 127;
+/// serde_json reads 127 levels, and a response adds some of its own around the data of an event.
+const MAX_NESTING: usize = 100;
 
 /// The deepest nesting of a `json` field. Responses add levels of their own around a context.
 pub(crate) const MAX_OPAQUE_DEPTH: usize = 32;
@@ -39,7 +39,7 @@ pub struct JsonError {
 /// Checks that `text` is a JSON object, without building it.
 ///
 /// # Errors
-/// Fails on a syntax error, on more than 127 levels of nesting, on a number outside the range of
+/// Fails on a syntax error, on more than 100 levels of nesting, on a number outside the range of
 /// `f64`, and on a key that serde_json reserves.
 pub fn check_object(text: &str) -> Result<(), JsonError> {
     document(text, |scanner| skip(scanner, 1))

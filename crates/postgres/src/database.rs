@@ -49,6 +49,10 @@ impl Database {
         // tokio-postgres 0.7 does not know these modes of libpq. With us, TLS is always verified.
         let url = url.replace("sslmode=verify-full", "sslmode=require");
         let url = url.replace("sslmode=verify-ca", "sslmode=require");
+        ensure!(
+            !url.contains("sslrootcert="),
+            "pass the CA with --database-ca instead of sslrootcert"
+        );
         let mut config: Config = url.parse().context("invalid database URL")?;
         if config.get_application_name().is_none() {
             config.application_name("quorate-postgres");
@@ -77,7 +81,10 @@ impl Database {
             connection: connection.abort_handle(),
         };
         session.configure().await?;
-        session.create_tables().await.context("cannot create the tables")?;
+        session
+            .create_tables()
+            .await
+            .context("cannot create the tables, which needs USAGE and CREATE on the schema")?;
         Ok(session)
     }
 }
@@ -100,8 +107,9 @@ fn tls(ca: Option<&Path>) -> Result<MakeRustlsConnect> {
 
 fn explain(error: tokio_postgres::Error) -> anyhow::Error {
     let error = anyhow!(error);
-    if format!("{error:#}").contains("invalid peer certificate") {
-        return error.context("cannot verify PostgreSQL's certificate; pass its CA with --database-ca, or add sslmode=disable to the URL");
+    if format!("{error:#}").contains("UnknownIssuer") {
+        let hint = "pass its CA with --database-ca, or add sslmode=disable to the URL";
+        return error.context(format!("cannot verify PostgreSQL's certificate; {hint}"));
     }
     error.context("cannot connect to PostgreSQL")
 }

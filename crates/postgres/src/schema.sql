@@ -19,8 +19,11 @@ CREATE TABLE outbox (
     status text NOT NULL DEFAULT 'pending'
         CHECK (status IN ('pending', 'applied', 'rejected', 'failed', 'unknown')),
     outcome jsonb,
-    finished_at timestamptz
+    finished_at timestamptz,
+    -- Instances take turns in this order. If two have the same hash, they only share their turn.
+    instance_hash bigint GENERATED ALWAYS AS (hashtextextended(machine || '/' || instance_id, 0)) STORED
 );
+CREATE INDEX ON outbox (instance_hash, id) WHERE status = 'pending' AND first_attempt_at IS NULL;
 CREATE INDEX ON outbox (first_attempt_at, id) WHERE status = 'pending';
 CREATE INDEX ON outbox (finished_at) WHERE status = 'applied';
 

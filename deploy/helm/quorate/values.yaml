@@ -92,8 +92,17 @@ connector:
     requests: { cpu: 100m, memory: 128Mi }
     limits: { memory: 512Mi }
 
-# These apply to the nodes and to the restore.
+# Further environment variables for the nodes and the restore.
 env: []
+
+# These apply to all pods. Where the platform chooses the user, set the three ids to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 7480
+  runAsGroup: 7480
+  fsGroup: 7480
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: { type: RuntimeDefault }
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []

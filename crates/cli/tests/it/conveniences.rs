@@ -104,4 +104,23 @@ fn dev_reloads_an_edited_definition_and_migrates_its_instances() {
     write(dir.path(), "door.toml", format!("{DOOR}on.ring = 'Shut'\n"));
     succeeds(&dev, &["propose", "door/1", "ring"]);
     assert_eq!(dev.run(&["get", "door/1", "-o", "json"]).json()["version"], 3);
+
+    // The instance cannot follow these edits. It skips the first, and a section helps with the second.
+    let is_loaded = |version: u64| {
+        let latest = || dev.run(&["count", "door", "-o", "json"]).json()["version"] == version;
+        wait_until("the edit is loaded", latest).expect("dev watches the file");
+    };
+    write(dir.path(), "door.toml", format!("{DOOR}[context]\nowner = {{ type = 'string' }}\n"));
+    is_loaded(4);
+    write(dir.path(), "door.toml", format!("{DOOR}on.kick = 'Shut'\n"));
+    succeeds(&dev, &["propose", "door/1", "kick"]);
+    let renamed = DOOR.replace("Shut", "Closed").replace("version = 1", "version = 2");
+    write(dir.path(), "door.toml", &renamed);
+    is_loaded(6);
+    write(
+        dir.path(),
+        "door.toml",
+        format!("{renamed}[migrate]\nfrom = 1\nstates.Shut = 'Closed'\n"),
+    );
+    succeeds(&dev, &["wait", "door/1", "--state", "Closed", "--max-wait", "1s"]);
 }

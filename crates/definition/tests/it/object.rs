@@ -17,12 +17,12 @@ fn nested(levels: usize) -> String {
 }
 
 #[test]
-fn accepts_the_same_depth_as_serde_json() {
-    for (levels, is_valid) in [(127, true), (128, false), (30_000, false)] {
+fn accepts_less_depth_than_serde_json() {
+    for (levels, is_valid) in [(100, true), (101, false), (30_000, false)] {
         let text = nested(levels);
         assert_eq!(check_object(&text).is_ok(), is_valid);
         assert_eq!(parse_object(&text, &Meter::default()).is_ok(), is_valid);
-        assert_eq!(serde_json::from_str::<Value>(&text).is_ok(), is_valid);
+        assert_eq!(serde_json::from_str::<Value>(&text).is_ok(), levels < 128);
     }
 }
 

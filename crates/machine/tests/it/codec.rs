@@ -604,7 +604,7 @@ fn check_rejects_invalid_commands() {
         (with_data("{\"a\": 1e999}".to_owned()), "data: number out of range at byte 6"),
         (
             with_data("{\"a\":".repeat(200) + "1" + &"}".repeat(200)),
-            "data: nesting is too deep (limit 127 levels) at byte 635",
+            "data: nesting is too deep (limit 100 levels) at byte 500",
         ),
         (with_data(object(MAX_DATA_BYTES)), "ok"),
         (

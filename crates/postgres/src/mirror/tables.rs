@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use quorate_client::{Client, ErrorKind};
 use serde_json::{Map, Value, json};
 
@@ -154,10 +154,14 @@ impl<'a> Tables<'a> {
 
         let (table, column, values) =
             (quote(table), quote(&name), literals(&[machine, field, sql_type, &name]));
+        // While this waits for a long query, all later queries wait behind it. So it gives up soon.
         let add = format!(
-            "ALTER TABLE {table} ADD {column} {sql_type}; INSERT INTO mirrored_fields VALUES ({values})"
+            "SET LOCAL lock_timeout = '500ms';
+             ALTER TABLE {table} ADD {column} {sql_type};
+             INSERT INTO mirrored_fields VALUES ({values})"
         );
-        self.session.batch_execute(&add).await?;
+        let added = self.session.batch_execute(&add).await;
+        added.with_context(|| format!("cannot add the column {column} to {table}; a long transaction may be using the table"))?;
         Ok(Column { field: field.to_owned(), sql_type: sql_type.to_owned(), name })
     }
 

@@ -9,6 +9,8 @@
 //! After a crash, the rows that have done only step 1 are sent again. The cluster then returns the
 //! original outcomes, or says that it may have evicted the keys. There is no cursor, because
 //! transactions commit out of the order of their ids; a row is found by its status.
+//!
+//! Instances take turns, so that a long backlog of one does not hold up the others.
 
 mod row;
 
@@ -25,6 +27,8 @@ use crate::json;
 use crate::monitoring::Metrics;
 
 const MAX_BATCH_LEN: i64 = 1_000;
+/// Each of these takes a round trip, for which the rest of the batch waits.
+const ROWS_PER_TURN: i64 = 8;
 const MAX_BATCH_BYTES: i64 = 4 << 20;
 /// Outcomes are committed at least this often, which also keeps the session from being idle.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,17 +36,40 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// More than arrive between two cleanups.
 const MAX_CLEANUP_LEN: i64 = 50_000;
 
-/// Step 1, for the oldest rows that have not been attempted. The first one always fits.
+/// The size of this table changes faster than its statistics, so the planner could choose to read and
+/// sort all rows for each instance. These settings leave it only the indexes that have the right order.
+const USE_INDEXES: &str =
+    "SET enable_seqscan = off; SET enable_bitmapscan = off; SET enable_sort = off";
+
+/// Step 1, for the oldest rows of each instance from the hash `$2` on. Returns the last hash that has
+/// had its turn. The first row always fits.
 const BEGIN_ATTEMPT: &str = "
-    UPDATE outbox SET first_attempt_at = statement_timestamp(), principal = $1
-    WHERE id = ANY (ARRAY(
-        SELECT id FROM (
-            SELECT id, sum(bytes) OVER (ORDER BY id) - bytes AS bytes_before FROM (
-                SELECT id, coalesce(octet_length(data::text), 0)::bigint
-                    + coalesce(octet_length(context::text), 0) AS bytes
-                FROM outbox WHERE status = 'pending' AND first_attempt_at IS NULL
-                ORDER BY first_attempt_at, id LIMIT $2) AS oldest) AS sized
-        WHERE bytes_before < $3::bigint))";
+    WITH RECURSIVE waiting AS NOT MATERIALIZED (
+        SELECT * FROM outbox WHERE status = 'pending' AND first_attempt_at IS NULL
+    ), turns (hash) AS (
+        (SELECT instance_hash FROM waiting WHERE instance_hash >= $2 ORDER BY 1 LIMIT 1)
+        UNION ALL
+        SELECT (SELECT instance_hash FROM waiting WHERE instance_hash > hash ORDER BY 1 LIMIT 1)
+        FROM turns WHERE hash IS NOT NULL
+    ), candidates AS (
+        SELECT turn.* FROM turns, LATERAL (
+            SELECT instance_hash, id,
+                coalesce(octet_length(data::text), 0)::bigint + coalesce(octet_length(context::text), 0) AS bytes
+            FROM waiting WHERE instance_hash BETWEEN hash AND hash ORDER BY instance_hash, id LIMIT $3) AS turn
+        LIMIT $4
+    ), sized AS (
+        SELECT id, sum(bytes) OVER (ORDER BY instance_hash, id) - bytes AS bytes_before FROM candidates
+    ), begun AS (
+        UPDATE outbox SET first_attempt_at = statement_timestamp(), principal = $1
+        WHERE id = ANY (ARRAY(SELECT id FROM sized WHERE bytes_before < $5::bigint))
+        RETURNING instance_hash
+    )
+    SELECT max(instance_hash) FROM begun";
+
+/// The Unix time in seconds at which the oldest row that waits for its turn was inserted.
+const OLDEST_WAITING: &str = "
+    SELECT extract(epoch FROM created_at)::float8 FROM outbox
+    WHERE status = 'pending' AND first_attempt_at IS NULL ORDER BY first_attempt_at, id LIMIT 1";
 
 /// Reads the rows of the oldest unfinished attempt. A row that is too large comes without its values.
 const READ_ATTEMPT: &str = "
@@ -94,24 +121,31 @@ pub(crate) async fn run(
     settings: Settings,
     metrics: &Metrics,
 ) -> Result<()> {
+    session.batch_execute(USE_INDEXES).await?;
     let principal = client.access().await?.name.unwrap_or_default();
     let relay = Relay { session, client, metrics, principal };
     while relay.finish_attempt(true).await? {}
 
     let begin_attempt = session.prepare(BEGIN_ATTEMPT).await?;
-    let mut cleaned_at = Instant::now();
+    let (mut next_turn, mut cleaned_at) = (i64::MIN, Instant::now());
     loop {
-        // Polling needs no trigger. `NOTIFY` would make all transactions that insert a row commit in turn.
+        let limits = (ROWS_PER_TURN, MAX_BATCH_LEN, MAX_BATCH_BYTES);
         let begun = session
-            .execute(&begin_attempt, &[&relay.principal, &MAX_BATCH_LEN, &MAX_BATCH_BYTES])
+            .query_one(
+                &begin_attempt,
+                &[&relay.principal, &next_turn, &limits.0, &limits.1, &limits.2],
+            )
             .await?;
-        if begun > 0 {
+        let last_turn: Option<i64> = begun.get(0);
+        if last_turn.is_some() {
             relay.finish_attempt(false).await?;
         }
         metrics.outbox.on_progress();
-        if begun == 0 {
+        // Polling needs no trigger. `NOTIFY` would make all transactions that insert a row commit in turn.
+        if last_turn.is_none() && next_turn == i64::MIN {
             tokio::time::sleep(settings.poll_interval).await;
         }
+        next_turn = last_turn.map_or(i64::MIN, |hash| hash.wrapping_add(1));
         if cleaned_at.elapsed() >= CLEANUP_INTERVAL {
             session
                 .execute(CLEAN_UP, &[&settings.retention.as_secs_f64(), &MAX_CLEANUP_LEN])
@@ -127,11 +161,11 @@ impl Relay<'_> {
         let read_at = Instant::now();
         let rows = self.session.query(READ_ATTEMPT, &[&MAX_ROW_BYTES]).await?;
         let Some(first) = rows.first() else { return Ok(false) };
-        let duration = |column| Duration::try_from_secs_f64(first.get(column)).unwrap_or_default();
-        let age = duration("age_s");
-        self.metrics
-            .outbox
-            .on_behind(u64::try_from(duration("created_s").as_millis()).unwrap_or(0));
+        let duration = |seconds| Duration::try_from_secs_f64(seconds).unwrap_or_default();
+        let age = duration(first.get("age_s"));
+        let waiting = self.session.query_opt(OLDEST_WAITING, &[]).await?.map(|row| row.get(0));
+        let oldest = duration(waiting.unwrap_or(f64::INFINITY).min(first.get("created_s")));
+        self.metrics.outbox.on_behind(u64::try_from(oldest.as_millis()).unwrap_or(0));
 
         let mut finished = Vec::new();
         let mut lines = Vec::new();

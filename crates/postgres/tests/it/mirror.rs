@@ -7,7 +7,7 @@ use quorate_e2e::process::Daemon;
 use quorate_e2e::{data, free_address, http, quorate, wait_until};
 use serde_json::json;
 
-use crate::support::{COUNTER, Connector, Setup};
+use crate::support::{COUNTER, Connector, Setup, connect};
 
 /// `E2E_INCIDENTS` names a file with the whole log, instead of the sample.
 #[test]
@@ -92,6 +92,12 @@ fn every_type_and_value_arrives_by_the_feed_and_by_a_load() {
             .runtime
             .block_on(setup.client.create(&*machine, context).id(id).into_future())
             .unwrap();
+    }
+    // Regression test: the cluster accepted data so deep that a page of histories could not be parsed.
+    for (levels, is_accepted) in [(101, false), (100, true)] {
+        let data = (1..levels).fold(json!({}), |inner, _| json!({ "a": inner }));
+        let proposal = setup.client.propose("lifecycle", "deep", ("start", data)).or_create(());
+        assert_eq!(setup.runtime.block_on(proposal.into_future()).is_ok(), is_accepted);
     }
     let _loading = setup.connector(&["--schema", "A \"schema\""]).ready();
     setup.wait_for_mirror();
@@ -209,4 +215,25 @@ fn it_loads_again_after_a_gap_in_the_feed_and_after_a_restore() {
     let _connector = Connector::start(&api, &setup.postgres.url(), &[]).ready();
     setup.wait_for("SELECT id FROM quorate.counter_instances", "saved");
     assert_eq!(setup.sql("SELECT instance_id FROM quorate.events"), "saved");
+}
+
+/// Regression test: `ALTER TABLE` waited without a limit, and all other queries waited behind it.
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_long_query_delays_a_new_column_but_does_not_block_other_queries() {
+    let setup = Setup::start(1);
+    let connector = setup.connector(&[]).ready();
+    let reader = setup.runtime.block_on(connect(&setup.postgres.url())).unwrap();
+    let run = |sql: &str| setup.runtime.block_on(reader.batch_execute(sql)).unwrap();
+    run("BEGIN; SELECT * FROM quorate.counter_instances");
+    let second = COUNTER.replace("version = 1", "version = 2");
+    setup.apply(
+        "counter",
+        &second.replace("[context]", "[context]\nadded = { type = 'int', default = 3 }"),
+    );
+    setup.cli(&["create", "counter/new"]);
+    wait_until("the mirror reports it", || connector.metric("mirror_errors_total") > 0.0).unwrap();
+    assert_eq!(setup.sql("SELECT count(*) FROM quorate.counter_instances"), "0");
+    run("COMMIT");
+    setup.wait_for("SELECT added FROM quorate.counter_instances", "3");
 }

@@ -150,3 +150,27 @@ fn the_helpers_of_the_clients_insert_within_the_transaction_of_the_application()
         .wait_for(instances, "asyncio|1|\nblocking|1|a\u{fffd}%s\nnode|1|a\u{fffd}$1\nnode-new|1|");
     setup.wait_for("SELECT DISTINCT status FROM quorate.outbox", "applied");
 }
+
+/// Regression test: rows were taken in the order of their ids.
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn the_backlog_of_one_instance_does_not_hold_up_another() {
+    let setup = Setup::start(1);
+    setup.sql(&format!(
+        "INSERT INTO quorate.outbox (machine, instance_id, event, data, context)
+         SELECT 'counter', 'busy', 'add', json_build_object('number', number), '{{}}' FROM generate_series(1, 20000) AS number;
+         {INSERT} ('counter', 'other', NULL, NULL, NULL)"
+    ));
+    let _connector = setup.connector(&[]);
+    setup.wait_for(
+        "SELECT count(*) FROM quorate.counter_instances WHERE id = 'other' OR count > 100",
+        "2",
+    );
+    let earlier = "SELECT count(*) < 20 FROM quorate.events
+        WHERE log_index < (SELECT log_index FROM quorate.events WHERE instance_id = 'other')";
+    assert_eq!(setup.sql(earlier), "t");
+    assert_eq!(
+        setup.sql("SELECT count(*) FROM quorate.outbox WHERE status NOT IN ('pending', 'applied')"),
+        "0"
+    );
+}

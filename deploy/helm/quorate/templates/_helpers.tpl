@@ -47,22 +47,11 @@ securityContext:
 automountServiceAccountToken: false
 # Otherwise a Service called `quorate` would add variables that start with QUORATE_.
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 7480
-  runAsGroup: 7480
-  fsGroup: 7480
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: { type: RuntimeDefault }
-imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-{{- end -}}
-
-{{/* What the nodes have in common with the restore, whose volume must end up where a node can run. */}}
-{{- define "quorate.placement" -}}
-serviceAccountName: {{ include "quorate.name" . }}
+securityContext: {{ toJson .Values.podSecurityContext }}
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 priorityClassName: {{ .Values.priorityClassName | quote }}
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 {{- end -}}
 
 {{- define "quorate.credentials" -}}

@@ -18,6 +18,7 @@ spec:
   template:
     metadata:
       labels: {{- include "quorate.labels" $component | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
       topologySpreadConstraints:

@@ -48,7 +48,7 @@ spec:
       annotations: {{ toJson $.Values.podAnnotations }}
     spec:
       {{- include "quorate.pod" $ | nindent 6 }}
-      {{- include "quorate.placement" $ | nindent 6 }}
+      serviceAccountName: {{ $name }}
       # A node drains by itself, so it needs no preStop hook. The rest is for handing over the leadership.
       terminationGracePeriodSeconds: {{ add $.Values.shutdown.drainSeconds $.Values.shutdown.timeoutSeconds 15 }}
       {{- if $.Values.spread.oneNodePerHost }}

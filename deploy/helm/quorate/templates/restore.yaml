@@ -28,7 +28,7 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
-      {{- include "quorate.placement" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
       restartPolicy: Never
       containers:
         - name: quorate

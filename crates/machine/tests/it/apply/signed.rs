@@ -267,6 +267,19 @@ fn a_signed_proposal_has_the_roles_of_its_signer() {
 }
 
 #[test]
+fn a_principal_that_has_expired_cannot_sign() {
+    for (expires_ms, is_accepted) in [(0, false), (u64::MAX, true)] {
+        let mut driver = cluster();
+        let grants = vec!["proposer".parse().unwrap()];
+        let principal = Principal { token: None, grants, key: None, expires_ms: Some(expires_ms) };
+        driver.apply(&Command::Access(AccessChange::Add { name: "cat".to_owned(), principal }));
+        change_key(&mut driver, "cat", Some(3));
+        let outcome = apply(&mut driver, &sign(&SignedText { by: "cat".to_owned(), ..start() }, 3));
+        assert_eq!(outcome == "Init -start-> Running r2", is_accepted, "{outcome}");
+    }
+}
+
+#[test]
 fn a_signed_proposal_may_name_the_target_state() {
     let mut text = start();
     (text.proposal.event, text.proposal.to) = (None, Some("Running".to_owned()));

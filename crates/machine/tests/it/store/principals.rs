@@ -148,3 +148,19 @@ fn the_observer_sees_every_change_and_every_restore() {
     add(&mut driver, "bob", 2, "reader");
     assert_eq!(receiver.try_iter().collect::<Vec<_>>(), [1, 0, 1, 2]);
 }
+
+#[test]
+fn an_operator_that_expires_cannot_be_the_only_one() {
+    let add = |name: &str, expires_ms| {
+        let grants = vec!["operator".parse().unwrap()];
+        let principal = Principal { token: None, grants, key: None, expires_ms };
+        AccessChange::Add { name: name.to_owned(), principal }
+    };
+    let mut driver = Driver::new(Limits::default());
+    let mut change = |change| change_by(&mut driver, Some("ann"), change);
+    assert_eq!(change(add("ann", Some(u64::MAX))), "NoOperator");
+    assert_eq!(change(add("ann", None)), "Done");
+    assert_eq!(change(add("bob", Some(u64::MAX))), "Done");
+    assert_eq!(change(add("bob", None)), "AlreadyExists");
+    assert_eq!(change(AccessChange::Revoke { name: "ann".to_owned() }), "NoOperator");
+}

@@ -18,6 +18,9 @@ test("a search is kept in the URL, and an instance opens by URL", async ({ page,
   await page.getByLabel("Where").fill('ctx.customer == "c0"');
   await page.keyboard.press("Enter");
   await expect(ids(page)).toHaveText(["b000", "b003"]);
+  await page.getByLabel("Newest first").click();
+  await expect(page).toHaveURL(/order=newest/);
+  await expect(ids(page)).toHaveText(["b000", "b003"]);
   await page.getByRole("combobox", { name: "State" }).selectOption("New");
   await page.getByText("Columns").click();
   await page.getByRole("checkbox", { name: "cents" }).click();

@@ -78,10 +78,6 @@ fn describe(kind: &HistoryKind) -> (&'static str, [Option<&str>; 3]) {
 }
 
 impl Batch {
-    pub(super) fn len(&self) -> usize {
-        self.events.len()
-    }
-
     pub(super) fn is_full(&self) -> bool {
         self.events.len() >= MAX_LEN || self.bytes >= MAX_BYTES
     }

@@ -14,8 +14,9 @@ mod tables;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quorate_api::feed::Position;
+use quorate_api::feed::{Event, Position};
 use quorate_client::{Client, ClientError, ErrorKind, Watch};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 use self::batch::Batch;
@@ -27,7 +28,7 @@ use crate::monitoring::Metrics;
 /// and longer than one attempt of the watch to reconnect, which it would otherwise keep interrupting.
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a batch takes more events. Fewer transactions leave the database more time for reports.
-const BATCH_INTERVAL: Duration = Duration::from_millis(50);
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Mirror<'a> {
     session: &'a Session,
@@ -72,12 +73,29 @@ impl Mirror<'_> {
         self.machines.is_empty() || self.machines.iter().any(|name| name == machine)
     }
 
-    async fn follow(&mut self, mut position: Position) -> Result<()> {
-        let mut watch = self.client.watch_all().from(position).await?;
+    /// Receives the next events while the database is writing the previous ones.
+    async fn follow(&mut self, position: Position) -> Result<()> {
+        let watch = self.client.watch_all().from(position).await?;
         self.metrics.mirror.on_progress();
-        loop {
-            let (batch, end) = self.receive(&mut watch).await?;
-            let (end, len) = (end.unwrap_or(position), batch.len());
+        let (sender, pages) = mpsc::channel(1);
+        tokio::try_join!(receive(watch, sender), self.write_pages(position, pages)).map(drop)
+    }
+
+    async fn write_pages(
+        &mut self,
+        mut position: Position,
+        mut pages: mpsc::Receiver<Page>,
+    ) -> Result<()> {
+        while let Some(Page { mut events, end }) = pages.recv().await {
+            if let Some(first) = events.first() {
+                self.metrics.mirror.on_behind(first.record.time_ms);
+            }
+            events.retain(|event| self.is_mirrored(&event.machine));
+            let (mut batch, len) = (Batch::default(), events.len());
+            for event in events {
+                batch.add_event(&mut self.tables, &event).await?;
+            }
+            let end = end.unwrap_or(position);
             self.session.batch_execute("BEGIN").await?;
             batch.write(self.session, &self.tables).await?;
             let update = "UPDATE mirror SET position = $2 WHERE position = $1";
@@ -89,27 +107,32 @@ impl Mirror<'_> {
             self.metrics.events.inc_by(len as u64);
             self.metrics.mirror.on_progress();
         }
+        Ok(())
     }
+}
 
-    /// Returns the next events, and the position up to which the feed has been read.
-    async fn receive(&mut self, watch: &mut Watch) -> Result<(Batch, Option<Position>)> {
-        let mut batch = Batch::default();
+/// The events of one transaction.
+struct Page {
+    events: Vec<Event>,
+    /// The position up to which the feed has been read.
+    end: Option<Position>,
+}
+
+/// Time bounds the memory of a page: it has only what the connection delivers in `BATCH_INTERVAL`.
+async fn receive(mut watch: Watch, pages: mpsc::Sender<Page>) -> Result<()> {
+    loop {
+        let mut events = Vec::new();
         let mut deadline = Instant::now() + IDLE_INTERVAL;
-        // The watch knows its position only after it has returned the first event.
-        let mut end = None;
-        while !batch.is_full()
-            && let Some(left) = deadline.checked_duration_since(Instant::now())
+        while let Some(left) = deadline.checked_duration_since(Instant::now())
             && let Ok(event) = timeout(left, watch.next()).await
         {
-            let event = event?;
-            if end.replace(event.position).is_none() {
+            if events.is_empty() {
                 deadline = Instant::now() + BATCH_INTERVAL;
-                self.metrics.mirror.on_behind(event.record.time_ms);
             }
-            if self.is_mirrored(&event.machine) {
-                batch.add_event(&mut self.tables, &event).await?;
-            }
+            events.push(event?);
         }
-        Ok((batch, watch.position().or(end)))
+        if pages.send(Page { events, end: watch.position() }).await.is_err() {
+            return Ok(());
+        }
     }
 }

@@ -16,7 +16,7 @@ use crate::query;
 /// The maximum number of events in one read.
 const PAGE_LEN: usize = 1_000;
 /// The pause between two reads, so that events are read in batches.
-pub(super) const BATCH_DELAY: Duration = Duration::from_millis(2);
+pub(super) const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// A reader with more queued events is unsubscribed and has to catch up.
 const MAX_QUEUE_LEN: usize = 256;
 /// How often the subscriptions of dropped readers are removed.
@@ -25,7 +25,8 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Hub {
     subscribers: Mutex<Subscribers>,
-    subscribed: Notify,
+    /// Tells the task that there may be new events, or new subscribers.
+    changed: Arc<Notify>,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +56,12 @@ pub(super) enum Notification {
 }
 
 impl Hub {
+    /// The applier notifies `changed` of each entry. The node's status has the applied index too, but
+    /// is up to 100 ms late.
+    pub(super) fn new(changed: Arc<Notify>) -> Hub {
+        Hub { subscribers: Mutex::default(), changed }
+    }
+
     /// The position up to which all events have been distributed.
     pub(super) fn through(&self) -> Option<Position> {
         self.subscribers().through
@@ -79,7 +86,7 @@ impl Hub {
         if !std::mem::replace(&mut subscribers.is_running, true) {
             tokio::spawn(run(Arc::clone(self), node.clone()));
         }
-        self.subscribed.notify_one();
+        self.changed.notify_one();
         receiver
     }
 
@@ -151,7 +158,6 @@ async fn read(node: &Node<Registry>, after: Option<Position>) -> Result<Option<U
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     let (mut after, mut last_cleanup) = (None, Instant::now());
     loop {
-        let seen = node.inspect(|status| status.applied_index);
         let Ok(Some(Update { page, has_gap, is_last })) = read(&node, after).await else {
             // The node is stopping or cannot read an event, or the feed has not started. The readers
             // find out which when they catch up.
@@ -179,8 +185,7 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
         if is_last {
             tokio::time::sleep(BATCH_DELAY).await;
             tokio::select! {
-                _ = node.wait(|status| status.applied_index > seen) => {}
-                () = hub.subscribed.notified() => {}
+                () = hub.changed.notified() => {}
                 () = tokio::time::sleep(CLEANUP_INTERVAL) => {}
             }
         }

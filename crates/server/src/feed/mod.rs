@@ -52,10 +52,11 @@ impl Feed {
         node: Node<Registry>,
         memory: Arc<Quota>,
         purges: Arc<AtomicU64>,
+        changed: Arc<tokio::sync::Notify>,
     ) -> Arc<Feed> {
         Arc::new(Feed {
             node,
-            hub: Arc::default(),
+            hub: Arc::new(Hub::new(changed)),
             reads: FairSemaphore::new(MAX_CONCURRENT_READS),
             memory,
             purges,

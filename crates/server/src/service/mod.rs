@@ -125,7 +125,12 @@ impl Service {
                 oidc::Provider::new(&config.oidc),
             ),
             audit: AuditLog::default(),
-            feed: Feed::new(node.clone(), Arc::clone(&memory), Arc::clone(&task_observer.purges)),
+            feed: Feed::new(
+                node.clone(),
+                Arc::clone(&memory),
+                Arc::clone(&task_observer.purges),
+                Arc::clone(&task_observer.feed_changed),
+            ),
             telemetry: Arc::new(Telemetry::new(&node)),
             read_rounds: read_rounds::ReadRounds::start(node.clone()),
             node,

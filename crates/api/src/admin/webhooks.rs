@@ -2,7 +2,7 @@
 //! [feed](crate::feed) as [`Message`]s, following the
 //! [Standard Webhooks](https://www.standardwebhooks.com) specification 1.0.0.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
@@ -52,14 +52,13 @@ pub struct SetWebhook {
     pub headers: Option<SecretHeaders>,
 }
 
-/// Additional headers of a webhook's requests, by their names in lower case. `Debug` hides the
-/// values.
+/// Additional headers of a webhook's requests, by name. `Debug` hides the values.
 ///
 /// ```
 /// use std::collections::BTreeMap;
 /// use quorate_api::webhooks::SecretHeaders;
 ///
-/// let headers = BTreeMap::from([("X-Api-Key".to_owned(), "k7".to_owned())]);
+/// let headers = BTreeMap::from([("x-api-key".to_owned(), "k7".to_owned())]);
 /// let headers = SecretHeaders::try_from(headers)?;
 /// assert_eq!(format!("{headers:?}"), r#"["x-api-key"]"#);
 /// # Ok::<(), quorate_api::webhooks::HeadersError>(())
@@ -132,22 +131,21 @@ impl TryFrom<BTreeMap<String, String>> for SecretHeaders {
         if given.len() > MAX_HEADERS || bytes > MAX_HEADERS_BYTES {
             return Err(HeadersError::TooLarge);
         }
-        let mut headers = BTreeMap::new();
-        for (name, value) in given {
-            let (name, value) = (name.to_ascii_lowercase(), value.trim().to_owned());
+        let mut names = BTreeSet::new();
+        for (name, value) in &given {
+            let name = name.to_ascii_lowercase();
             let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-            if name.is_empty() || !name.bytes().all(is_token) || headers.contains_key(&name) {
+            if name.is_empty() || !name.bytes().all(is_token) || !names.insert(name.clone()) {
                 return Err(HeadersError::Name);
             }
             if RESERVED_HEADERS.contains(&name.as_str()) {
                 return Err(HeadersError::Reserved(name));
             }
-            if value.is_empty() || !value.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+            if value.trim().is_empty() || !value.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
                 return Err(HeadersError::Value(name));
             }
-            headers.insert(name, value);
         }
-        Ok(SecretHeaders(headers))
+        Ok(SecretHeaders(given))
     }
 }
 

@@ -213,7 +213,7 @@ fn read_headers(path: &Path) -> Result<SecretHeaders, CliError> {
         let (name, value) = line
             .split_once(':')
             .ok_or_else(|| invalid(format!("line {number} is not of the form `Name: value`")))?;
-        if headers.insert(name.to_owned(), value.to_owned()).is_some() {
+        if headers.insert(name.to_owned(), value.trim().to_owned()).is_some() {
             return Err(invalid(format!("line {number} repeats a header")));
         }
     }

@@ -73,7 +73,7 @@ fn secret_headers_reach_only_their_url() {
     dev.run(&["create", "lifecycle/1"]).check(0, &[]);
     assert!(request_to("/a").contains("authorization: Bearer s3cret"));
     let list = dev.run(&["webhook", "list", "-o", "json"]);
-    assert!(!list.check(0, &["out:authorization"]).stdout.contains("s3cret"));
+    assert!(!list.check(0, &["out:Authorization"]).stdout.contains("s3cret"));
 
     set("/b", &[]).check(0, &["err:does not get the secret headers"]);
     dev.run(&["create", "lifecycle/2"]).check(0, &[]);

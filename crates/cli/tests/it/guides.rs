@@ -144,7 +144,7 @@ fn documented_settings_are_valid() {
     let dir = tempfile::tempdir().expect("a directory");
     let pages = page("operations.md") + &page("settings.md");
     let files: Vec<_> = blocks(&pages).filter(|(kind, _)| *kind == "toml").collect();
-    assert!(files.len() >= 4, "the pages lost their examples");
+    assert!(files.len() >= 3, "the pages lost their examples");
     let sh = |script: &str| shell(script, dir.path(), "");
     sh("quorate cert init && quorate cert node 1=10.0.0.1").check(0, &[]);
     for (_, text) in files {

@@ -69,7 +69,9 @@ pub(crate) fn vary_replica(config: &ReplicaConfig, run: &Limits, rng: &mut Rng) 
         },
         max_snapshot_requests_len: draw_limit(rng, 4, config.max_snapshot_requests_len),
         snapshot_pin_ticks: draw_limit(rng, 100, config.snapshot_pin_ticks),
-        max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes),
+        // No peer can catch up unless this holds what repeating timers write during one transfer.
+        max_snapshot_pin_log_bytes: draw_limit(rng, 4_000, config.max_snapshot_pin_log_bytes)
+            .max(2_000),
         ..*config
     };
     // A short queue drops most requests for chunks, and each loss costs a timeout. A snapshot of

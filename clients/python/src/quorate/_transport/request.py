@@ -89,10 +89,15 @@ _ENCODER = json.JSONEncoder(
 )
 
 
-def decode(text: bytes | bytearray) -> dict[str, Any]:
-    """Parses a JSON object. Anything else gives an empty dictionary."""
+def parse_object(text: bytes | bytearray) -> dict[str, Any] | None:
+    """Parses a JSON object. Anything else gives `None`."""
     try:
         value = json.loads(text)
     except ValueError:
-        return {}
-    return value if isinstance(value, dict) else {}
+        return None
+    return value if isinstance(value, dict) else None
+
+
+def decode(text: bytes | bytearray) -> dict[str, Any]:
+    """Parses a JSON object. Anything else gives an empty dictionary."""
+    return parse_object(text) or {}

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 
 from .._errors import QuorateError, after_unknown, error_of, is_temporary, no_response
-from .request import Request, decode
+from .request import Request, decode, parse_object
 from .tls import Certificates, is_refused_certificate
 
 #: Seconds of silence after which a request is sent to the next endpoint.
@@ -61,11 +61,11 @@ class Call:
 
     def parse(self, request: Request, body: bytearray) -> Any:
         """Returns the JSON object of a successful response, or raises if it is a rejection."""
-        value = decode(body)
-        if not value:
+        value = parse_object(body)
+        if value is None:
             self.unknown = True
-        if not value or value.get("outcome") == "rejected":
-            raise self.error(request, error_of(value))
+        if value is None or value.get("outcome") == "rejected":
+            raise self.error(request, error_of(value or {}))
         return value
 
     def check(self, attempt: "BaseAttempt") -> None:

@@ -8,7 +8,7 @@
 #   with format_dataframe: {('Open', 'Paid'): 1}
 #   without: {}
 #
-# docs/import-export.md therefore passes the names of the columns to each function instead.
+# docs/guides/import-export.md therefore passes the names of the columns to each function instead.
 set -euo pipefail
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT

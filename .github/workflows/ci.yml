@@ -65,7 +65,7 @@ jobs:
       - run: cargo xtask package
 
   # Breaking changes since the latest release fail this job. Until there is a release, they are
-  # allowed, and the job only reports those of this change; see docs/compatibility.md.
+  # allowed, and the job only reports those of this change; see docs/reference/compatibility.md.
   breaking-changes:
     runs-on: ubuntu-24.04
     steps:

@@ -1,4 +1,4 @@
-// Makes docs/console.webp, the picture of the README: the map of the demo's orders.
+// Makes docs/images/console.webp, the picture of the README: the map of the demo's orders.
 
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
@@ -26,7 +26,7 @@ try {
     quality: 88,
     clip: { x: 0, y: 0, ...viewport, scale: 1.5 },
   });
-  await writeFile(join(ROOT, "docs/console.webp"), data, "base64");
+  await writeFile(join(ROOT, "docs/images/console.webp"), data, "base64");
 } finally {
   await browser.close();
   await cluster.stop();

@@ -55,7 +55,7 @@ with tempfile.TemporaryDirectory() as directory:
     finally:
         dev.terminate()
         dev.wait()
-    page = (pathlib.Path(__file__).parent / "../../docs/import-export.md").read_text()
+    page = (pathlib.Path(__file__).parent / "../../docs/guides/import-export.md").read_text()
     example = {}
     with contextlib.chdir(directory):
         exec(page.split("```python\n")[1].split("```")[0], example)
@@ -69,7 +69,7 @@ if expected.exists():
 
 frame, seconds = example["log"], replay()
 assert example["waiting_times"].keys() == seconds.keys()
-# As in docs/import-export.md, and then as in pm4py's tutorials.
+# As in docs/guides/import-export.md, and then as in pm4py's tutorials.
 named = {"case_id_key": "id", "activity_key": "to", "timestamp_key": "time"}
 formatted = pm4py.format_dataframe(frame.copy(), case_id="id", activity_key="to", timestamp_key="time")
 for events, keys in [(frame, named), (formatted, {})]:

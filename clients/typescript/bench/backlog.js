@@ -1,5 +1,5 @@
 // Whether a worker slows down when many tasks wait, in one key or in many.
-// See "Job queues in Node" in docs/performance.md.
+// See "Job queues in Node" in docs/explanation/performance.md.
 
 import { parseArgs } from "node:util";
 import { quorate } from "./quorate.js";

@@ -1,5 +1,5 @@
 // How fast one parent fans out to no-op tasks and gets their outcome, beside a flow of BullMQ.
-// See "Children" in docs/performance.md.
+// See "Children" in docs/explanation/performance.md.
 
 import { parseArgs } from "node:util";
 import { FlowProducer, Worker } from "bullmq";

@@ -1,5 +1,5 @@
 // How fast one Node process drains a queue of no-op jobs, beside BullMQ and an earlier Quorate.
-// See "Job queues in Node" in docs/performance.md.
+// See "Job queues in Node" in docs/explanation/performance.md.
 
 import { resolve } from "node:path";
 import { pathToFileURL } from "node:url";

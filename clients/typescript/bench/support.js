@@ -16,7 +16,7 @@ export function positiveInteger(text, usage) {
 
 export const format = (number) => Math.round(number).toLocaleString("en-US");
 
-/** A cluster accepts 17,000 idempotency keys a second; see "Retries" in docs/http.md. */
+/** A cluster accepts 17,000 idempotency keys a second; see "Retries" in docs/reference/http.md. */
 const MIN_MS_PER_1000_JOBS = 70;
 
 /** Enqueues `count` jobs, each with the data that `next` returns. */

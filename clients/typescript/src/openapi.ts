@@ -8886,7 +8886,7 @@ export interface operations {
                 "Quorate-Age-Ms"?: number;
                 /** @description The user on whose behalf the request is made. It is recorded in the history. */
                 "Quorate-Actor"?: string;
-                /** @description The Ed25519 signature of the body in hex. The body is then a signed text; see docs/http.md. */
+                /** @description The Ed25519 signature of the body in hex. The body is then a signed text; see docs/reference/http.md. */
                 "Quorate-Signature"?: string;
             };
             path: {

@@ -1,4 +1,4 @@
-// The typed fields of contexts and payloads: "Fields" in docs/machines.md.
+// The typed fields of contexts and payloads: "Fields" in docs/reference/machines.md.
 
 import type { JsonObject } from "quorate";
 import { parseJson } from "./json";

@@ -1,4 +1,4 @@
-// Reads the canonical form of a definition (docs/machines.md, "Versions") into flat lists.
+// Reads the canonical form of a definition (docs/reference/machines.md, "Versions") into flat lists.
 
 /** The path of the top level, whose transitions apply in every state. */
 export const ROOT = "";

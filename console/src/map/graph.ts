@@ -185,7 +185,7 @@ export function toGraph(chart: Chart, pairs: Pair[] = [], others: string[] = [])
   };
 }
 
-/** Whether a trigger, as the statistics name it (docs/statistics.md), can fire a transition. */
+/** Whether a trigger, as the statistics name it (docs/reference/statistics.md), can fire a transition. */
 function isCause({ kind, key }: Transition, trigger?: string): boolean {
   if (kind === "always" || kind === "done") return false;
   if (trigger === undefined || trigger === "(other)") return true;

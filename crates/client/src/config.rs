@@ -61,7 +61,7 @@ pub struct ClientConfig {
     ///
     /// A write without an id is neither hedged nor retried after an unknown outcome. Above 17,000
     /// writes per second the cluster cannot keep keys long enough (see "Retries" in
-    /// `docs/http.md`); use a session or turn this off.
+    /// `docs/reference/http.md`); use a session or turn this off.
     pub generate_keys: bool,
     /// How long an idle connection is kept. Default: 20 s.
     ///

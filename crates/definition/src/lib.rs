@@ -2,8 +2,8 @@
 //! diagrams.
 //!
 //! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s
-//! that point into the source. The language is described in `docs/machines.md` and
-//! `docs/statecharts.md`, and its expressions in `docs/expressions.md`. This crate does no I/O and
+//! that point into the source. The language is described in `docs/reference/machines.md` and
+//! `docs/reference/statecharts.md`, and its expressions in `docs/reference/expressions.md`. This crate does no I/O and
 //! does not depend on the replication engine.
 //!
 //! ```

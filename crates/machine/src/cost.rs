@@ -1,7 +1,7 @@
 //! The cost of operations on the state, in the units of [`quorate_definition::meter`].
 //!
 //! Costs decide which commands are rejected, so changing one changes what `apply` does
-//! (`docs/compatibility.md`).
+//! (`docs/reference/compatibility.md`).
 
 /// The work after which one macrostep, the search for a transition, or a run of one instance's
 /// timers is given up.

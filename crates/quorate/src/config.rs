@@ -535,14 +535,14 @@ mod tests {
         );
     }
 
-    /// docs/limits.md must list each limit with its default value.
+    /// docs/reference/limits.md must list each limit with its default value.
     #[test]
     fn limits_page_lists_the_defaults() {
         let config = Config::default();
         let replica = quorate_replica::config::ReplicaConfig::new(1, 1);
         let transport = quorate_transport::TransportConfig::default();
         let sessions = quorate_replica::session::SessionLimits::default();
-        let page = include_str!("../../../docs/limits.md");
+        let page = include_str!("../../../docs/reference/limits.md");
         let bytes = [
             ("max_inbox_bytes", config.max_inbox_bytes),
             ("max_pending_bytes", config.max_pending_bytes),
@@ -563,7 +563,7 @@ mod tests {
         ];
         for (name, bytes) in bytes {
             let row = format!("| `{name}` | {} MiB |", bytes >> 20);
-            assert!(page.contains(&row), "docs/limits.md has no row {row}");
+            assert!(page.contains(&row), "docs/reference/limits.md has no row {row}");
         }
         let counts = [
             ("max_inbox_len", config.max_inbox_len as u64),
@@ -581,7 +581,7 @@ mod tests {
         ];
         for (name, count) in counts {
             let row = format!("| `{name}` | {count} |");
-            assert!(page.contains(&row), "docs/limits.md has no row {row}");
+            assert!(page.contains(&row), "docs/reference/limits.md has no row {row}");
         }
     }
 }

@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 /// Commands stay in the log across upgrades, and two releases read them during one. Give each new
 /// field a `#[serde(default)]`, and do not rename fields. An older node rejects a new variant and
 /// diverges, so only propose one after the feature level has risen (see "Upgrades" in
-/// `docs/library.md`).
+/// `docs/guides/library.md`).
 ///
 /// # Panics
 ///

@@ -52,7 +52,7 @@
 //! - [`Proposal`] makes retries safe across client and node restarts.
 //! - [`recovery`] rebuilds a cluster from a backup or after the loss of a quorum.
 //! - `testing::TestCluster` runs a cluster inside a test, with partitions and restarts.
-//! - `docs/library.md` in the repository covers timers, side effects and rolling upgrades.
+//! - `docs/guides/library.md` in the repository covers timers, side effects and rolling upgrades.
 //!
 //! # Feature flags
 //!

@@ -10,7 +10,7 @@
 //! crate in production, `quorate-sim` in tests.
 //!
 //! Start with [`input`] and [`effect`], then read [`replica`] for the shape of a turn.
-//! `docs/life-of-a-proposal.md` follows one proposal through the code.
+//! `docs/internals/life-of-a-proposal.md` follows one proposal through the code.
 
 // The interface to the application.
 pub mod error;

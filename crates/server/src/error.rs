@@ -356,8 +356,8 @@ mod tests {
         };
         let rows: String = errors.into_iter().map(row).collect();
         assert!(
-            include_str!("../../../docs/errors.md").contains(&rows),
-            "docs/errors.md lacks these rows:\n{rows}"
+            include_str!("../../../docs/reference/errors.md").contains(&rows),
+            "docs/reference/errors.md lacks these rows:\n{rows}"
         );
     }
 

@@ -8,7 +8,7 @@
 //! opened and receives only on connections it accepted, so simultaneous connects never conflict.
 //!
 //! The crate treats frame bodies as opaque. The caller supplies peer addresses and decides which
-//! nodes to accept. `docs/wire-format.md` specifies the bytes.
+//! nodes to accept. `docs/internals/wire-format.md` specifies the bytes.
 //!
 //! Start with `frame`, then `handshake`, `link` (outbound) and `listener` (inbound).
 

@@ -9,7 +9,7 @@
 //! - [`damage`], [`partitions`] and [`failover`] measure recovery from specific faults.
 //! - [`bugs`] holds deliberate bugs as patches, to show that the checks can fail.
 //!
-//! The `quorate-verify` binary is their command line; see `docs/testing.md`.
+//! The `quorate-verify` binary is their command line; see `docs/internals/testing.md`.
 
 #![allow(missing_debug_implementations, reason = "this crate is not published")]
 

@@ -66,7 +66,7 @@ pub enum LogError {
     #[error(
         "{file} was written by an older version of Quorate, in format version {found}; this binary needs version {min}. Nothing is \
          damaged, and nothing was changed. Keep using the older version, or export the data with it and import it into a new cluster \
-         (see docs/compatibility.md)"
+         (see docs/reference/compatibility.md)"
     )]
     OlderFormat {
         /// The file's name within the data directory.

@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values with examples.
+# docs/guides/kubernetes.md explains these values with examples.
 
 image:
   # Build it with deploy/Dockerfile, and push it to your registry.
@@ -14,7 +14,7 @@ nodes: [1, 2, 3]
 # restore, and after you have removed this node.
 founder: 1
 
-# Any of Quorate's settings, by section; see docs/settings.md.
+# Any of Quorate's settings, by section; see docs/reference/settings.md.
 #   oidc: { issuer: https://login.example.com, client_id: quorate, roles: [engineers=reader] }
 settings: {}
 # Further names under which clients reach the cluster, such as that of a load balancer.
@@ -77,7 +77,7 @@ serviceMonitor:
   enabled: false
   labels: {}
 
-# The PostgreSQL connector; see docs/postgres.md.
+# The PostgreSQL connector; see docs/guides/postgres.md.
 connector:
   enabled: false
   # One works, and the others wait.

@@ -1,4 +1,4 @@
-// Failover, hedging and the commit status: "Retries in the clients" in docs/http.md.
+// Failover, hedging and the commit status: "Retries in the clients" in docs/reference/http.md.
 
 import {
   afterUnknown,

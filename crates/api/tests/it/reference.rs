@@ -29,8 +29,8 @@ const SECTIONS: [(&str, &str); 10] = [
 fn the_http_reference_is_up_to_date() {
     let document = document();
     let mut reference = Reference { document: &document, linked: BTreeSet::new() };
-    check_end("http-reference.md", &reference.operations());
-    check_end("http-schemas.md", &reference.schemas());
+    check_end("reference/http-reference.md", &reference.operations());
+    check_end("reference/http-schemas.md", &reference.schemas());
 }
 
 #[test]
@@ -45,8 +45,8 @@ fn the_error_reference_is_up_to_date() {
     let rejections = codes("RejectionCode").map(|code| {
         (text(code), serde_json::from_value::<RejectionCode>(code.clone()).unwrap().status_codes())
     });
-    let page = with_codes(&read("docs/errors.md"), "Error", errors.collect());
-    check("errors.md", &with_codes(&page, "Rejection", rejections.collect()));
+    let page = with_codes(&read("docs/reference/errors.md"), "Error", errors.collect());
+    check("reference/errors.md", &with_codes(&page, "Rejection", rejections.collect()));
 }
 
 /// Regenerates the table of `page` whose first column is `kind`. Only the meanings are written by
@@ -60,7 +60,8 @@ fn with_codes(page: &str, kind: &str, mut codes: Vec<(&str, StatusCodes)>) -> St
     for (code, StatusCodes { status, exit }) in codes {
         let row = old.lines().find(|row| row.starts_with(&format!("| `{code}` |")));
         let meaning = row.and_then(|row| row.splitn(4, " | ").nth(3));
-        let meaning = meaning.unwrap_or_else(|| panic!("add a row for {code} to docs/errors.md"));
+        let meaning =
+            meaning.unwrap_or_else(|| panic!("add a row for {code} to docs/reference/errors.md"));
         rows += &format!("| `{code}` | {status} | {} | {meaning}\n", exit.code());
     }
     format!("{before}{header}{rows}\n{after}")

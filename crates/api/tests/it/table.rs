@@ -5,11 +5,11 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::status_codes::{Exit, StatusCodes};
 
-/// `docs/errors.md` must list every rejection code with its HTTP status and exit code. The test also
+/// `docs/reference/errors.md` must list every rejection code with its HTTP status and exit code. The test also
 /// checks that `RejectionCode::TABLE` is in the order of the enum's variants.
 #[test]
 fn every_rejection_has_its_documented_status_and_exit_code() {
-    let page = include_str!("../../../../docs/errors.md");
+    let page = include_str!("../../../../docs/reference/errors.md");
     for (number, (code, name, StatusCodes { status, exit })) in (0..).zip(RejectionCode::TABLE) {
         assert_eq!(
             (code.number(), RejectionCode::from_number(number)),
@@ -18,7 +18,7 @@ fn every_rejection_has_its_documented_status_and_exit_code() {
         );
         assert_eq!(serde_json::to_value(code).unwrap(), name);
         let row = format!("\n| `{name}` | {status} | {} | ", exit.code());
-        assert!(page.contains(&row), "docs/errors.md lacks the row{row}");
+        assert!(page.contains(&row), "docs/reference/errors.md lacks the row{row}");
     }
 }
 

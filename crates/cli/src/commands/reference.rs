@@ -1,4 +1,4 @@
-//! Generates docs/cli-reference.md from the command tree.
+//! Generates docs/reference/cli-reference.md from the command tree.
 
 use clap::{Arg, Command, CommandFactory};
 
@@ -11,7 +11,7 @@ const HEADING: &str = "## Global options\n\n";
 fn the_reference_page_is_up_to_date() {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli-reference.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/cli-reference.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (introduction, _) = page.split_once(HEADING).expect("the page has the heading");
 
@@ -24,7 +24,7 @@ fn the_reference_page_is_up_to_date() {
     } else {
         assert!(
             page == expected,
-            "docs/cli-reference.md is out of date; rerun this test with QUORATE_PAGE_UPDATE=1"
+            "docs/reference/cli-reference.md is out of date; rerun this test with QUORATE_PAGE_UPDATE=1"
         );
     }
 }

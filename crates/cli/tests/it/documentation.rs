@@ -20,6 +20,19 @@ pub(crate) fn page(name: &str) -> String {
     std::fs::read_to_string(path).expect("the page is part of the project")
 }
 
+/// The names of all pages, such as `guides/queues.md`, without the decision records.
+pub(crate) fn pages() -> Vec<String> {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    let mut names = vec!["../README.md".to_owned()];
+    for kind in ["tutorials", "guides", "reference", "explanation", "internals"] {
+        for entry in std::fs::read_dir(docs.join(kind)).expect("the directory exists") {
+            names.push(format!("{kind}/{}", entry.expect("an entry").file_name().display()));
+        }
+    }
+    names.sort();
+    names
+}
+
 /// Returns the commands in the `console` blocks of a document.
 ///
 /// Also creates the document's example files in `dir`. An example file appears in the document as a
@@ -152,6 +165,7 @@ pub(crate) fn shell(script: &str, dir: &Path, endpoints: &str) -> Run {
 /// shows an error for it. If a command ends with `; echo $?`, its exit code must match the code on
 /// the page instead.
 pub(crate) fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
+    assert!(!examples.is_empty(), "the page lost its examples");
     for Example { command, expected } in examples {
         let bare = command.strip_suffix("; echo $?");
         let run = shell(bare.unwrap_or(&command), dir, endpoints);
@@ -163,12 +177,39 @@ pub(crate) fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
     }
 }
 
+/// Pages whose commands need more than a node and a shell. Each has a test that names it.
+const PAGES_WITH_THEIR_OWN_TEST: &[&str] = &[
+    "guides/lost-quorum.md",
+    "reference/cli.md",
+    "reference/http.md",
+    "tutorials/first-cluster.md",
+    "tutorials/pipeline.md",
+    "tutorials/shop.md",
+    "tutorials/workers.md",
+];
+
+/// All pages share one node, as they do for a reader, so no two may define the same machine. Set
+/// `QUORATE_PAGE` to a name such as `guides/queues.md` to run only that page.
+#[test]
+fn console_blocks_show_the_real_output() {
+    let mut names = std::env::var("QUORATE_PAGE").map_or_else(|_| pages(), |name| vec![name]);
+    names.retain(|name| !PAGES_WITH_THEIR_OWN_TEST.contains(&name.as_str()));
+    names.retain(|name| page(name).contains("```console"));
+    assert!(!names.is_empty(), "no page has commands");
+    let data = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, data.path());
+    for name in names {
+        println!("following {name}");
+        let dir = tempfile::tempdir().expect("a directory");
+        run(examples(&name, dir.path()), dir.path(), &dev.endpoints);
+    }
+}
+
 #[test]
 fn cli_docs_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, &dir.path().join("data"));
-    let examples = examples("cli.md", dir.path());
-    assert!(examples.len() > 20, "the page lost its examples");
+    let examples = examples("reference/cli.md", dir.path());
     run(examples, dir.path(), &dev.endpoints);
     let settings = dir.path().join("quorate.toml").to_string_lossy().into_owned();
     quorate(&["config", "dump", "--config", &settings])
@@ -176,22 +217,9 @@ fn cli_docs_match_the_output() {
 }
 
 #[test]
-fn the_guides_to_import_export_and_scenarios_work() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, &dir.path().join("data"));
-    for page in ["import-export.md", "scenarios.md"] {
-        let examples = examples(page, dir.path());
-        assert!(examples.len() >= 2, "{page} lost its examples");
-        run(examples, dir.path(), &dev.endpoints);
-    }
-}
-
-/// The examples in docs/recipes.md must give the output that the document shows, without a cluster.
-#[test]
 fn the_xstate_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
-    let examples = examples("xstate.md", dir.path());
-    assert_eq!(examples.len(), 2, "the page lost its examples");
+    let examples = examples("guides/xstate.md", dir.path());
     run(examples, dir.path(), "");
     let sh = |script: &str| shell(script, dir.path(), "");
     sh("quorate check upload.toml").check(1, &["err:TODO: guard canRetry"]);
@@ -206,23 +234,6 @@ fn the_xstate_guide_works() {
     sh("quorate diagram a.toml --format dot").check(0, &["out:digraph \"upload\""]);
     let schema = sh("quorate schema").check(0, &[]).stdout.clone();
     assert_eq!(schema, include_str!("../../../definition/schema.json"));
-}
-
-#[test]
-fn the_codegen_guide_works() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let examples = examples("codegen.md", dir.path());
-    assert!(examples.len() > 4, "the page lost its examples");
-    run(examples, dir.path(), "");
-}
-
-#[test]
-fn recipes_match_the_output() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, &dir.path().join("data"));
-    let examples = examples("recipes.md", dir.path());
-    assert_eq!(examples.len(), 8, "the page lost its examples");
-    run(examples, dir.path(), &dev.endpoints);
 }
 
 #[test]
@@ -253,22 +264,21 @@ fn the_templates_have_no_warnings_and_their_commands_work() {
     sh("quorate check all.toml").check(0, &[]);
 }
 
-/// Every command in docs/lost-quorum.md must work, because an operator first uses that document in
+/// Every command in docs/guides/lost-quorum.md must work, because an operator first uses that document in
 /// an emergency. Known bug T22.
 #[test]
 fn the_lost_quorum_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(5, dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    // Wait until all nodes have all log entries, because the output in `docs/lost-quorum.md`
+    // Wait until all nodes have all log entries, because the output in `docs/guides/lost-quorum.md`
     // assumes that.
     dev.settle();
     dev.end("-INT");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let survey = quorate(&["-o", "json", "recover", &at("n4"), &at("n5")]).json();
     let old = survey["cluster"].as_str().expect("the survey names the cluster");
-    let mut examples = examples("lost-quorum.md", dir.path());
-    assert_eq!(examples.len(), 4, "the page lost its examples");
+    let mut examples = examples("guides/lost-quorum.md", dir.path());
     for example in &mut examples {
         if let Some((before, _)) = example.command.split_once("--abandon ") {
             example.command = format!("{before}--abandon {old}");
@@ -293,9 +303,8 @@ fn the_lost_quorum_guide_works() {
 fn the_guides_to_children_and_messages_work() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
-    for name in ["children.md", "messages.md"] {
+    for name in ["guides/children.md", "guides/messages.md"] {
         let examples = examples(name, dir.path());
-        assert!(examples.len() > 4, "{name} lost its examples");
         run(examples, dir.path(), &dev.endpoints);
     }
     let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
@@ -325,17 +334,16 @@ fn the_guides_to_children_and_messages_work() {
         .check(0, &[r#"err:of "ping" will fail"#]);
 }
 
-/// The transaction in `docs/machines.md` uses the queue of the guide, so it is tested here too.
+/// The transaction in `docs/reference/machines.md` uses the queue of the guide, so it is tested here too.
 #[test]
 fn the_queue_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
-    let examples = examples("queues.md", dir.path());
-    assert!(examples.len() > 12, "the page lost its examples");
+    let examples = examples("guides/queues.md", dir.path());
     run(examples, dir.path(), &dev.endpoints);
     let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
 
-    let guide = page("queues.md");
+    let guide = page("guides/queues.md");
     let blocks = guide.split("```").filter_map(|block| block.strip_prefix("toml\n"));
     let settings: Vec<&str> = blocks.filter(|block| block.starts_with("[tasks.")).collect();
     assert_eq!(settings.len(), 4, "the page lost its settings");
@@ -345,7 +353,7 @@ fn the_queue_guide_works() {
             .check(0, &[]);
     }
 
-    let page = page("machines.md");
+    let page = page("reference/machines.md");
     let (_, section) = page.split_once("\n## Transactions\n").expect("the page has the section");
     let transaction = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh"));
     let transaction = transaction.expect("the section has a script");

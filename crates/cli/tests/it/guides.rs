@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
-use crate::documentation::{examples, page, run, shell};
+use crate::documentation::{examples, page, pages, run, shell};
 use crate::support::dev::{DEADLINE, Dev};
 use crate::support::run::{quorate, write};
 
@@ -18,24 +18,12 @@ fn blocks(text: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 #[test]
-fn the_readme_and_the_order_tutorial_work() {
-    for (name, count) in [("../README.md", 4), ("payment-deadline.md", 13)] {
-        let dir = tempfile::tempdir().expect("a directory");
-        let dev = Dev::start(1, &dir.path().join("data"));
-        let examples = examples(name, dir.path());
-        assert_eq!(examples.len(), count, "{name} lost its examples");
-        run(examples, dir.path(), &dev.endpoints);
-    }
-}
-
-#[test]
 #[ignore = "needs curl"]
 fn the_first_tutorial_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(3, &dir.path().join("data"));
     let addresses = dev.endpoints.split(',').chain([dev.console.trim_end_matches('/')]);
-    let mut examples = examples("first-cluster.md", dir.path());
-    assert_eq!(examples.len(), 8, "the page lost its examples");
+    let mut examples = examples("tutorials/first-cluster.md", dir.path());
     for example in &mut examples {
         // A read can fail during an election.
         example.command = example.command.replace("curl -s ", "curl -fs --retry 9 ");
@@ -63,12 +51,12 @@ impl Drop for Worker {
 fn follow_the_worker_tutorial(language: &str, dir: &Path, tools: &Path) {
     assert!(tools.exists(), "{} is missing; run .ci/install-tools", tools.display());
     let dev = Dev::start(1, &dir.join("data"));
-    let mut before = examples("workers.md", dir);
+    let mut before = examples("tutorials/workers.md", dir);
     let first_wait = before.iter().position(|it| it.command.starts_with("quorate wait"));
     let after = before.split_off(first_wait.expect("the tutorial waits for a job"));
     run(before, dir, &dev.endpoints);
 
-    let page = page("workers.md");
+    let page = page("tutorials/workers.md");
     let section = page.split("\n##").find(|it| it.starts_with(&format!("# {language}\n")));
     let scripts = blocks(section.expect("the language has a section"));
     let (_, script) = scripts.filter(|(kind, _)| *kind == "sh").last().expect("a script");
@@ -120,7 +108,9 @@ fn scripts_that_need_only_the_cli_work() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let sh = |script: &str| shell(&format!("set -e\n{script}"), dir.path(), &dev.endpoints);
-    for name in ["machines.md", "backups.md", "tracing.md", "operations.md"] {
+    for name in
+        ["reference/machines.md", "guides/backups.md", "guides/tracing.md", "guides/operations.md"]
+    {
         let mut scripts = 0;
         for (kind, text) in blocks(&page(name)) {
             if kind == "toml" && text.contains("machine = \"order\"") {
@@ -142,8 +132,8 @@ fn scripts_that_need_only_the_cli_work() {
 #[test]
 fn documented_settings_are_valid() {
     let dir = tempfile::tempdir().expect("a directory");
-    let pages = page("operations.md") + &page("settings.md");
-    let files: Vec<_> = blocks(&pages).filter(|(kind, _)| *kind == "toml").collect();
+    let text = page("guides/operations.md") + &page("reference/settings.md");
+    let files: Vec<_> = blocks(&text).filter(|(kind, _)| *kind == "toml").collect();
     assert!(files.len() >= 3, "the pages lost their examples");
     let sh = |script: &str| shell(script, dir.path(), "");
     sh("quorate cert init && quorate cert node 1=10.0.0.1").check(0, &[]);
@@ -177,11 +167,7 @@ fn documented_commands_have_valid_arguments() {
     parse("cluster status --misspelled").check(2, &["err:--misspelled"]);
 
     let mut commands = 0;
-    for entry in std::fs::read_dir(repository().join("docs")).expect("the directory exists") {
-        let name = entry.expect("an entry").file_name().to_string_lossy().into_owned();
-        if !name.ends_with(".md") || name == "cli-reference.md" {
-            continue;
-        }
+    for name in pages().into_iter().filter(|name| name != "reference/cli-reference.md") {
         for (_, text) in blocks(&page(&name)).filter(|(kind, _)| matches!(*kind, "sh" | "text")) {
             let prefix = if text.starts_with("$ ") { "$ quorate " } else { "quorate " };
             for arguments in text.lines().filter_map(|line| line.strip_prefix(prefix)) {

@@ -8,7 +8,7 @@
 //! are their helpers.
 //!
 //! Every node repeats these checks when it applies a definition. A stricter rule therefore changes
-//! what `apply` does (`docs/compatibility.md`), unless it is a warning.
+//! what `apply` does (`docs/reference/compatibility.md`), unless it is a warning.
 
 pub(crate) mod build;
 pub(crate) mod document;

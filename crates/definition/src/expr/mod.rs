@@ -1,5 +1,5 @@
 //! Expressions for guards, assignments, timers and `where` filters: a statically typed subset of
-//! [CEL](https://cel.dev), described in `docs/expressions.md`.
+//! [CEL](https://cel.dev), described in `docs/reference/expressions.md`.
 //!
 //! [`Expression::parse`] compiles a text against the fields in scope, and [`Expression::eval`]
 //! computes its [`Data`]. Evaluation is deterministic and charged to a

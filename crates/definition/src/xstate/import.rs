@@ -61,7 +61,8 @@ pub(super) fn definition(
     if let (Some(found), Some(_)) = (find(members, "transitions"), find(members, "order")) {
         let message = "this is the output of `JSON.stringify(machine)`, which loses `always` \
                        and inline guards";
-        let hint = Some("export `machine.config` instead, as docs/xstate.md shows".to_owned());
+        let hint =
+            Some("export `machine.config` instead, as docs/guides/xstate.md shows".to_owned());
         report.error(found.key_span, "transitions", message, hint);
         return None;
     } else if let (Some(found), Some(_)) = (find(members, "format"), find(members, "machine")) {
@@ -613,7 +614,8 @@ impl Importer<'_, '_> {
         let members = as_object(item).unwrap_or_default();
         if is_empty_object(item) {
             let message = "this transition is empty; `JSON.stringify` may have lost its functions";
-            let hint = "export the config as docs/xstate.md shows, or write `{\"actions\": []}`";
+            let hint =
+                "export the config as docs/guides/xstate.md shows, or write `{\"actions\": []}`";
             self.report.warning(item.span, place, message, Some(hint.to_owned()));
         }
         for member in members {

@@ -4,7 +4,7 @@ use crate::check::members::find;
 use crate::diagnostic::Span;
 use crate::syntax::tree::{Item, Member, Value};
 
-/// The export code in `docs/xstate.md` replaces each function by a string with this prefix.
+/// The export code in `docs/guides/xstate.md` replaces each function by a string with this prefix.
 pub(super) const FUNCTION_MARKER: &str = "$function ";
 
 /// An object under construction.

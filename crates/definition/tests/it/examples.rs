@@ -12,7 +12,8 @@ pub(crate) fn root() -> PathBuf {
 fn files(dir: &Path, extension: &str) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-        if path.is_dir() && !path.ends_with("target") {
+        let is_generated = ["target", ".venv", "node_modules"].iter().any(|it| path.ends_with(it));
+        if path.is_dir() && !is_generated {
             all.extend(files(&path, extension));
         } else if path.extension().is_some_and(|found| found == extension) {
             let name = path.file_name().unwrap().to_string_lossy().into_owned();
@@ -35,7 +36,8 @@ pub(crate) fn configs() -> Vec<(String, String)> {
 pub(crate) fn definitions() -> Vec<(String, String)> {
     let dirs = ["examples", "crates/cli/src/commands/machine/templates", "e2e/data"];
     let mut all: Vec<_> = dirs.iter().flat_map(|dir| files(&root().join(dir), "toml")).collect();
-    all.retain(|(name, _)| name != "Cargo.toml" && !name.ends_with(".test.toml"));
+    let is_manifest = |name: &str| ["Cargo.toml", "pyproject.toml"].contains(&name);
+    all.retain(|(name, _)| !is_manifest(name) && !name.ends_with(".test.toml"));
     assert!(all.len() >= 4, "{all:?}");
     for (name, page) in files(&root().join("docs"), "md") {
         let blocks = page.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());

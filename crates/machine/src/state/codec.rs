@@ -2,7 +2,7 @@
 //!
 //! Unlike a stored record, a command is decoded strictly. A node that skipped bytes, or made some
 //! up, would apply another command than its peers. So a new release adds a variant at the end of an
-//! enum rather than a field (`docs/compatibility.md`).
+//! enum rather than a field (`docs/reference/compatibility.md`).
 //!
 //! Replies are hashed to compare nodes, so equal values must have equal bytes. Tests pin them.
 

@@ -517,7 +517,7 @@ fn commands_and_replies_round_trip() {
 }
 
 /// Commands are stored in the log, and replies are hashed to compare nodes. These bytes must
-/// never change; see docs/compatibility.md.
+/// never change; see docs/reference/compatibility.md.
 #[test]
 fn encodings_are_pinned() {
     let line = |bytes: Vec<u8>| format!("{}\n", bytes.escape_ascii());

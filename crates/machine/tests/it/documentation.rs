@@ -1,4 +1,4 @@
-//! Checks the examples in `docs/machines.md`. The valid definitions must be accepted. The invalid
+//! Checks the examples in `docs/reference/machines.md`. The valid definitions must be accepted. The invalid
 //! examples must produce the error messages that the document shows.
 
 use quorate_machine::{Format, Limits, parse};
@@ -7,7 +7,7 @@ use crate::apply::contexts::{create, driver};
 
 #[test]
 fn documented_definitions_and_errors_are_accurate() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/machines.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/machines.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (mut accepted, mut refused, mut last_fault) = (0, 0, String::new());
     for block in page.split("\n```").skip(1).step_by(2) {
@@ -40,10 +40,10 @@ fn documented_definitions_and_errors_are_accurate() {
     assert_eq!((accepted, refused), (5, 1));
 }
 
-/// The blocks of `docs/statecharts.md` are definitions without their first three keys.
+/// The blocks of `docs/reference/statecharts.md` are definitions without their first three keys.
 #[test]
 fn documented_statecharts_are_valid() {
-    let page = include_str!("../../../../docs/statecharts.md");
+    let page = include_str!("../../../../docs/reference/statecharts.md");
     let blocks: Vec<_> =
         page.split("```toml\n").skip(1).map(|it| it.split_once("```").unwrap().0).collect();
     assert_eq!(blocks.len(), 7);
@@ -54,11 +54,11 @@ fn documented_statecharts_are_valid() {
     }
 }
 
-/// Each example command in the rejection table of `docs/machines.md` gives the documented code and
+/// Each example command in the rejection table of `docs/reference/machines.md` gives the documented code and
 /// message.
 #[test]
 fn documented_rejections_are_accurate() {
-    let page = include_str!("../../../../docs/machines.md");
+    let page = include_str!("../../../../docs/reference/machines.md");
     let mut driver = driver();
     for id in ["41", "42"] {
         create(&mut driver, id, r#"{"customer":"c1","amount":30}"#);
@@ -79,10 +79,10 @@ fn documented_rejections_are_accurate() {
     assert_eq!(tried, 9, "the page lost its examples");
 }
 
-/// `docs/limits.md` must state the maximum number of definitions.
+/// `docs/reference/limits.md` must state the maximum number of definitions.
 #[test]
 fn documented_limits_are_accurate() {
-    let page = include_str!("../../../../docs/limits.md");
+    let page = include_str!("../../../../docs/reference/limits.md");
     let limits = Limits::default();
     assert_eq!(limits.max_definitions, 10_000);
     assert!(page.contains("10,000 definitions"));

@@ -5,7 +5,7 @@
 //! - [`Survey`] inspects the data directories of the surviving nodes, and [`Survey::recover`]
 //!   creates a cluster from the best one. Raft cannot safely repair a lost quorum (thesis, section
 //!   4.3), so acknowledged writes may be lost and an operator has to decide. See
-//!   `docs/lost-quorum.md`.
+//!   `docs/guides/lost-quorum.md`.
 //!
 //! Either way, the new cluster has a single member and a new id, so nodes of the old cluster can
 //! never connect to it. Start that member, then grow the cluster with

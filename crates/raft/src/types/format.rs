@@ -6,5 +6,5 @@
 /// changes a file or accepts a connection. Raise it after any change that an earlier build would
 /// misread: to a file, a message, a stored record, or what `apply` does. One number covers all
 /// layers, so that the header of the first file already tells whether the store behind it is
-/// readable. See `docs/compatibility.md`.
+/// readable. See `docs/reference/compatibility.md`.
 pub const FORMAT_VERSION: u8 = 10;

@@ -147,7 +147,7 @@ fn decoding_does_not_copy_commands() {
 
 /// Compares an encoded message with fixed bytes, because logs and peers of other versions depend on
 /// the format.
-/// Only a new sample may change the golden file; see docs/compatibility.md.
+/// Only a new sample may change the golden file; see docs/reference/compatibility.md.
 #[test]
 fn encodings_match_the_golden_file() {
     let actual: String = envelopes().iter().map(|it| hex::encode(encoded(it)) + "\n").collect();

@@ -220,7 +220,7 @@ fn s6_4_1_restarted_node_waits_out_a_promise() {
 /// The leader's lease ends when the leader asks another node to take over. Lease promises from
 /// before that request do not restore the lease.
 ///
-/// See bug R36 in docs/known-bugs.md.
+/// See bug R36 in docs/internals/known-bugs.md.
 #[test]
 fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
     let mut cluster = led_by_one();

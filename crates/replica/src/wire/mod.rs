@@ -1,4 +1,4 @@
-//! Messages between nodes, and their encoding. `docs/wire-format.md` specifies the bytes.
+//! Messages between nodes, and their encoding. `docs/internals/wire-format.md` specifies the bytes.
 //!
 //! - `message`: the message types.
 //! - `codec`: converts a message to and from a frame's kind and body.

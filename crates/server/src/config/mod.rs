@@ -4,7 +4,7 @@
 //! - `value`: how sizes, durations, lists and secrets are written
 //! - `load`: merges the file, environment variables and flags
 //! - `validate`: range checks, and rules that span several settings
-//! - `reference`: lists the settings, for `quorate config dump` and `docs/settings.md`
+//! - `reference`: lists the settings, for `quorate config dump` and `docs/reference/settings.md`
 //! - `memory`: scales the default sizes to a container's memory limit
 //! - `identity`: the node's id, certificates and advertised addresses
 //!

@@ -109,7 +109,7 @@ mod tests {
             table +=
                 &format!("| `{}` | {kind} | {default} | {} |\n", setting.key, setting.description);
         }
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/settings.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/settings.md");
         let page = std::fs::read_to_string(path).unwrap();
         let (introduction, _) = page.split_once(HEADER).expect("the page ends with the table");
         let expected = format!("{introduction}{table}");
@@ -118,7 +118,7 @@ mod tests {
         } else {
             assert!(
                 page == expected,
-                "docs/settings.md is out of date; rerun this test with QUORATE_PAGE_UPDATE=1"
+                "docs/reference/settings.md is out of date; rerun this test with QUORATE_PAGE_UPDATE=1"
             );
         }
     }

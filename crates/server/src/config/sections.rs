@@ -1,6 +1,6 @@
 //! The sections of `quorate.toml`.
 //!
-//! Users read the doc comments of these fields in `docs/settings.md` and in `GET /v1/config`, so
+//! Users read the doc comments of these fields in `docs/reference/settings.md` and in `GET /v1/config`, so
 //! they refer to other settings by key.
 
 use std::path::PathBuf;

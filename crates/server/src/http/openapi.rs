@@ -22,7 +22,7 @@ use crate::service::{RequestContext, Service};
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Quorate", description = "Replicated state machines. docs/http.md explains the concepts."),
+    info(title = "Quorate", description = "Replicated state machines. docs/reference/http.md explains the concepts."),
     components(schemas(Problem, Rejected, crate::service::DiagramFormat)),
     security(("token" = []), ()),
 )]

@@ -41,7 +41,7 @@ struct ProposeParams {
     params(
         InstancePath, ProposeParams, Timeout, WriteHeaders,
         ("Quorate-Signature" = Option<String>, Header, nullable = false,
-            description = "The Ed25519 signature of the body in hex. The body is then a signed text; see docs/http.md."),
+            description = "The Ed25519 signature of the body in hex. The body is then a signed text; see docs/reference/http.md."),
     ),
     request_body = Propose,
     responses((status = 200, description = "The outcome is `committed` or `ignored`.", body = ProposalResponse), Rejections),

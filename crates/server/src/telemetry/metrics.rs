@@ -1,4 +1,4 @@
-//! The metrics of one server, including those of its node. `docs/metrics.md` lists them.
+//! The metrics of one server, including those of its node. `docs/reference/metrics.md` lists them.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Logs, metrics and traces. See `docs/tracing.md` and `docs/metrics.md`.
+//! Logs, metrics and traces. See `docs/guides/tracing.md` and `docs/reference/metrics.md`.
 //!
 //! - `log`: log output, and changing the level at run time
 //! - `metrics`: the Prometheus registry of one server

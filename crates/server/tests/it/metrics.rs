@@ -1,4 +1,4 @@
-//! Generates `docs/metrics.md` from `/metrics` and `deploy/alerts.yml`. Checks that the alerts and
+//! Generates `docs/reference/metrics.md` from `/metrics` and `deploy/alerts.yml`. Checks that the alerts and
 //! the dashboard use only existing metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,11 +136,11 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
         writeln!(page, "| `{name}` | {kind} | {help} |").unwrap();
     }
     if std::env::var_os("QUORATE_PAGE_UPDATE").is_some() {
-        std::fs::write(root.join("docs/metrics.md"), &page).unwrap();
+        std::fs::write(root.join("docs/reference/metrics.md"), &page).unwrap();
     }
     assert!(
-        read("docs/metrics.md") == page,
-        "docs/metrics.md is out of date: run this test with QUORATE_PAGE_UPDATE=1"
+        read("docs/reference/metrics.md") == page,
+        "docs/reference/metrics.md is out of date: run this test with QUORATE_PAGE_UPDATE=1"
     );
 
     let mut expressions_used: Vec<String> =

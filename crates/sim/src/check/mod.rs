@@ -389,7 +389,7 @@ impl Checks {
 
     /// Checks that `voter` votes once per term.
     ///
-    /// A rollback that no peer can detect may erase a vote (`docs/backups.md`), and the voter may
+    /// A rollback that no peer can detect may erase a vote (`docs/guides/backups.md`), and the voter may
     /// then grant a late request from the winner of that term. That elects nobody, so it is
     /// allowed, but only in the terms whose votes the voter can have lost.
     fn on_vote(&mut self, voter: NodeId, term: Term, candidate: NodeId) -> Result<(), Violation> {

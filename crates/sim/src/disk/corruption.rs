@@ -85,7 +85,7 @@ fn find(disk: &SimDisk, id: EntryId) -> Option<(String, Vec<u8>, usize, usize)> 
     })
 }
 
-/// The offsets of the fields in a record's header; see `docs/log-format.md`.
+/// The offsets of the fields in a record's header; see `docs/internals/log-format.md`.
 const KIND_AT: usize = 8;
 const ID_AT: usize = 16;
 const TIME_AT: usize = 32;

@@ -1,5 +1,5 @@
 //! The handshake: the connecting node names both nodes, the cluster and the versions it supports;
-//! the accepting node accepts or rejects it. docs/wire-format.md describes the bytes.
+//! the accepting node accepts or rejects it. docs/internals/wire-format.md describes the bytes.
 //!
 //! ```text
 //!  0       8      9       10       12        16

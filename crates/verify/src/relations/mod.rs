@@ -1,7 +1,7 @@
 //! The simulator workload for parents, children, messages and deferred events.
 //!
 //! When a message is delivered depends on budgets that a model would only copy. So this workload has
-//! no model. It checks the promises of `docs/children.md` and `docs/messages.md` against what has
+//! no model. It checks the promises of `docs/guides/children.md` and `docs/guides/messages.md` against what has
 //! happened:
 //!
 //! | Module | Contents |

@@ -2,7 +2,7 @@
 //!
 //! A `record` frames one entry with a checksum, a `batch` holds the records of one write, and a
 //! `segment` is a file of batches. Metadata lives in atomically replaced `small_file`s.
-//! `docs/log-format.md` is the specification.
+//! `docs/internals/log-format.md` is the specification.
 
 pub(crate) mod batch;
 pub(crate) mod record;

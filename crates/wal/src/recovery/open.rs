@@ -202,7 +202,7 @@ pub(crate) fn open<D: Disk + Clone>(
 }
 
 /// Called if `LOG` is missing. Fails if other files show that this node had a log before. See case
-/// D14 in `docs/log-format.md`.
+/// D14 in `docs/internals/log-format.md`.
 fn check_log_is_new<D: Disk>(disk: &D, closed: Option<ShutdownRecord>) -> Result<(), LogError> {
     let reason = if closed.is_some() {
         "file is missing, but this node had a log when it was last stopped"

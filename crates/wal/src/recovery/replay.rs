@@ -1,6 +1,6 @@
 //! Rebuilds the log from its segments. [`replay_segments`] reads and checks everything without
 //! writing, and [`repair`] then cleans up after a crash. Labels such as D4 refer to the cases in
-//! `docs/log-format.md`.
+//! `docs/internals/log-format.md`.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -120,7 +120,7 @@ pub(crate) fn replay_segments<D: Disk>(
             SegmentBytes { file: &file, segment: *segment, group: options.group, seed, bytes };
         if !before_sealed && !is_zero(&bytes[SECTOR..]) {
             let before = before.expect("only a segment that was read can lack its seal");
-            let reason = "segment is not sealed, but the next one is in use"; // Case D10 in docs/log-format.md.
+            let reason = "segment is not sealed, but the next one is in use"; // Case D10 in docs/internals/log-format.md.
             return Err(LogError::corrupt(&segment_name(before.segment), before.offset, reason));
         }
         let end = replay.read_segment(&content, is_last)?;
@@ -295,7 +295,7 @@ impl Replay {
                         let reason = format!(
                             "the log continues in {}, which is missing",
                             segment_name(next)
-                        ); // Case D7 in docs/log-format.md.
+                        ); // Case D7 in docs/internals/log-format.md.
                         return Err(segment.damage(at, reason));
                     }
                     if !is_zero(&segment.bytes[at + SECTOR..]) {
@@ -394,7 +394,7 @@ impl Replay {
         }
         if batch.header.number != self.next_batch {
             let reason =
-                format!("found batch {}, expected batch {}", batch.header.number, self.next_batch); // Case D5 in docs/log-format.md.
+                format!("found batch {}, expected batch {}", batch.header.number, self.next_batch); // Case D5 in docs/internals/log-format.md.
             return Err(segment.damage(at, reason));
         }
         let here = Position { segment: segment.segment, offset: at as u64 };
@@ -477,7 +477,7 @@ impl Replay {
         id: EntryId,
     ) -> Result<(), LogError> {
         if let Some(why) = self.index.append_error(id) {
-            return Err(segment.damage(at, why)); // Case D8 in docs/log-format.md.
+            return Err(segment.damage(at, why)); // Case D8 in docs/internals/log-format.md.
         }
         self.summaries.back_mut().expect("a record belongs to a segment").note(id.index);
         self.window.truncate(self.index.last().index.0 + 1 - id.index.0);
@@ -576,7 +576,7 @@ fn read_into<'b, D: Disk>(
 }
 
 /// Checks that a segment's header has the expected cluster, group and segment number, and that the
-/// file has the length stated in the header. See case D4 in `docs/log-format.md`.
+/// file has the length stated in the header. See case D4 in `docs/internals/log-format.md`.
 fn check_header(
     file: &str,
     bytes: &[u8],

@@ -1,4 +1,4 @@
-//! Reads a segment batch by batch, and checks whether each batch is intact. `docs/log-format.md`
+//! Reads a segment batch by batch, and checks whether each batch is intact. `docs/internals/log-format.md`
 //! lists the kinds of damage.
 
 use quorate_raft::entry::HardState;
@@ -70,7 +70,7 @@ pub(crate) struct BrokenBatch {
     pub(crate) reason: String,
 }
 
-/// The ways in which a batch can be invalid, as numbered in `docs/log-format.md`. A crash can cause
+/// The ways in which a batch can be invalid, as numbered in `docs/internals/log-format.md`. A crash can cause
 /// the first three if the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BatchFault {

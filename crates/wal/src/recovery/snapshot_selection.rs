@@ -1,5 +1,5 @@
 //! Chooses the snapshot from which a node starts. Also decides whether the log can be opened if a
-//! snapshot is damaged or missing. `docs/log-format.md` lists the possible cases.
+//! snapshot is damaged or missing. `docs/internals/log-format.md` lists the possible cases.
 
 use quorate_raft::snapshot::SnapshotMeta;
 use quorate_raft::types::{EntryId, Index};
@@ -83,7 +83,7 @@ impl SnapshotSelection {
                 let reason =
                     format!("the snapshot ends with {last}, but the log begins after {base}");
                 if !allow_damage {
-                    return Err(LogError::corrupt(&file_name(last, origin), 0, reason)); // Rule R6 in docs/log-format.md.
+                    return Err(LogError::corrupt(&file_name(last, origin), 0, reason)); // Rule R6 in docs/internals/log-format.md.
                 }
                 selection.warnings.push(Warning {
                     file: file_name(last, origin),
@@ -97,7 +97,7 @@ impl SnapshotSelection {
             if selection.unfinished && (last.index == base.index || !selection.unusable.is_empty())
             {
                 let reason =
-                    format!("the log does not contain {last}, the last entry of this snapshot"); // Case D18 in docs/log-format.md.
+                    format!("the log does not contain {last}, the last entry of this snapshot"); // Case D18 in docs/internals/log-format.md.
                 return Err(LogError::corrupt(&file_name(last, origin), 0, reason));
             }
             selection.snapshot = Some(meta);
@@ -111,7 +111,7 @@ impl SnapshotSelection {
             };
             let reason = format!("the log begins after {base}, and {what}");
             if !allow_damage {
-                return Err(LogError::corrupt(SNAPSHOT_DIR, 0, reason)); // Rule R6 in docs/log-format.md.
+                return Err(LogError::corrupt(SNAPSHOT_DIR, 0, reason)); // Rule R6 in docs/internals/log-format.md.
             }
             selection.warnings.push(Warning { file: SNAPSHOT_DIR.to_owned(), offset: 0, reason });
             selection.lost = Some(covered);
@@ -159,7 +159,7 @@ fn verify<D: Disk + Clone>(
 
 /// Checks that the log is consistent with a snapshot that this node took. The snapshot's last
 /// entry, `last`, must be in the log or already compacted. The check also works for a damaged
-/// snapshot, because `last` comes from the file name. See case D18 in `docs/log-format.md`.
+/// snapshot, because `last` comes from the file name. See case D18 in `docs/internals/log-format.md`.
 fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
     if last.index < index.base().index || holds(index, last) {
         return Ok(());

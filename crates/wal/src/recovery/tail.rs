@@ -146,7 +146,7 @@ pub(crate) struct DamagedBatch {
 }
 
 /// Returns an error if the disk wrote a batch to the wrong place (case D12 in
-/// `docs/log-format.md`).
+/// `docs/internals/log-format.md`).
 ///
 /// The log seems to end at offset `end` of its last segment. But the batch that belongs at `end`
 /// may have overwritten an earlier batch. So this function searches the damaged batches

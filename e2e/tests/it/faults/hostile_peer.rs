@@ -57,7 +57,7 @@ async fn a_hostile_member_cannot_stop_the_cluster() {
         "seed {seed}: {sent} messages in {seconds} s; served {served:?} after the hostile member was cut off"
     );
     // The limit allows for the frames that two nodes buffer for the attacker's four connections
-    // (docs/limits.md).
+    // (docs/reference/limits.md).
     #[cfg(target_os = "linux")]
     assert!(
         peak_memory_mib(&cluster) < before_mib + 512,

@@ -121,7 +121,7 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
     assert_eq!(client.get("lifecycle", "job").await.unwrap().revision, 2, "it started once");
 }
 
-/// The size of the keys and replies that the cluster keeps (docs/limits.md).
+/// The size of the keys and replies that the cluster keeps (docs/reference/limits.md).
 const MAX_KEYS_BYTES: usize = 128 << 20;
 /// The most bytes of allowed events that the cluster keeps with a rejection.
 const MAX_ALLOWED_BYTES: usize = 4 << 10;

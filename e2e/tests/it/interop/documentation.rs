@@ -14,7 +14,7 @@ fn the_webhook_receiver_accepts_only_signed_messages() {
     let (cluster, dir, address) =
         (single_node(), tempfile::tempdir().unwrap(), free_address().unwrap());
     let (host, port) = address.split_once(':').unwrap();
-    std::fs::write(dir.path().join("app.py"), documented("webhooks.md", "python")).unwrap();
+    std::fs::write(dir.path().join("app.py"), documented("guides/webhooks.md", "python")).unwrap();
     let mut flask = python();
     flask.args(["-u", "-m", "flask", "run", "--host", host, "--port", port]).current_dir(&dir);
     let mut receiver = Daemon::spawn(flask.env("WEBHOOK_SECRET", SECRET)).unwrap();
@@ -41,10 +41,10 @@ fn prometheus_accepts_the_configurations_and_queries() {
         std::fs::write(dir.path().join("file.yml"), text).unwrap();
         run(Command::new("promtool").arg("check").args(command).arg("file.yml").current_dir(&dir));
     };
-    for page in ["metrics.md", "operations.md"] {
+    for page in ["reference/metrics.md", "guides/operations.md"] {
         check(&["config", "--syntax-only"], &documented(page, "yaml"));
     }
-    for query in documented("metrics.md", "promql").lines() {
+    for query in documented("reference/metrics.md", "promql").lines() {
         check(
             &["rules"],
             &format!("groups: [{{name: a, rules: [{{record: a, expr: '{query}'}}]}}]"),

@@ -1,6 +1,6 @@
 //! Batches, the feed and health checks behind reverse proxies.
 //!
-//! The configurations are those of `docs/proxies.md`, which leave buffering at its defaults.
+//! The configurations are those of `docs/guides/proxies.md`, which leave buffering at its defaults.
 
 use std::process::Command;
 
@@ -63,14 +63,14 @@ impl Proxy {
                 fastcgi_temp_path temp; scgi_temp_path temp; uwsgi_temp_path temp;
                 {}
             }}",
-            documented("proxies.md", "nginx")
+            documented("guides/proxies.md", "nginx")
         );
         let args = ["-e", "stderr", "-p", "$dir", "-c", "nginx.conf"];
         Proxy::start(cluster, Command::new("nginx"), &args, "nginx.conf", &config)
     }
 
     fn haproxy(cluster: Cluster) -> Proxy {
-        Proxy::haproxy_with(cluster, &documented("proxies.md", "haproxy"))
+        Proxy::haproxy_with(cluster, &documented("guides/proxies.md", "haproxy"))
     }
 
     fn haproxy_with(cluster: Cluster, config: &str) -> Proxy {
@@ -79,7 +79,7 @@ impl Proxy {
     }
 
     fn caddy(cluster: Cluster) -> Proxy {
-        let config = format!("{{\nadmin off\n}}\n{}", documented("proxies.md", "caddyfile"));
+        let config = format!("{{\nadmin off\n}}\n{}", documented("guides/proxies.md", "caddyfile"));
         let command = Command::new(installed("conda/bin/caddy"));
         Proxy::start(cluster, command, &["run"], "Caddyfile", &config)
     }
@@ -91,7 +91,13 @@ impl Proxy {
             "--global.checknewversion=false",
         ];
         let command = Command::new(installed("conda/bin/traefik"));
-        Proxy::start(cluster, command, &args, "routes.yml", &documented("proxies.md", "yaml"))
+        Proxy::start(
+            cluster,
+            command,
+            &args,
+            "routes.yml",
+            &documented("guides/proxies.md", "yaml"),
+        )
     }
 
     fn check_batches(&self, options: &[&str]) {
@@ -207,7 +213,7 @@ fn every_proxy_stops_using_a_dead_node() {
 #[test]
 #[ignore = "needs HAProxy and grpcio-tools"]
 fn an_idle_grpc_watch_survives_haproxy_and_resumes() {
-    let config = documented("proxies.md", "haproxy")
+    let config = documented("guides/proxies.md", "haproxy")
         .replace("50s", "15s")
         .replace("default-server", "default-server proto h2\n    default-server");
     let proxy = Proxy::haproxy_with(single_node(), &config);

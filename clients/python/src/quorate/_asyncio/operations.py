@@ -149,7 +149,7 @@ class AsyncOperations:
     async def propose_signed(self, text: bytes, signature: bytes) -> Proposed:
         """Sends a signed proposal: its JSON text, and the Ed25519 signature of these bytes.
 
-        "Signed proposals" in docs/http.md describes the text. Raises like `propose`.
+        "Signed proposals" in docs/reference/http.md describes the text. Raises like `propose`.
         """
         fields = decode(text)
         if "machine" not in fields or "id" not in fields:

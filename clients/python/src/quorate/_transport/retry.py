@@ -1,4 +1,4 @@
-"""The retry rules of "Retries in the clients" in docs/http.md, without I/O.
+"""The retry rules of "Retries in the clients" in docs/reference/http.md, without I/O.
 
 The transports of the two clients send the requests, and ask these classes what to do next.
 """

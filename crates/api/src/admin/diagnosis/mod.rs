@@ -442,7 +442,7 @@ fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
         (
             "CA certificate",
             member.ca_expires_in_s,
-            "replace the CA; see Certificates in docs/cli.md",
+            "replace the CA; see Certificates in docs/reference/cli.md",
         ),
     ];
     all.into_iter().filter_map(|(which, left_s, action)| {
@@ -597,7 +597,7 @@ fn too_few_with_data(status: &ClusterStatus) -> Option<Finding> {
             "there is no quorum: {} lost data, and only {sound} of {voters} voters are reachable and have theirs: reads and writes need {needed}",
             nodes(&lost)
         );
-        let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is permanently lost, see docs/lost-quorum.md";
+        let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is permanently lost, see docs/guides/lost-quorum.md";
         finding(FindingCode::NoLeader, None, detail, action)
     })
 }
@@ -621,7 +621,7 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
             format!(
                 "{why}, and only {reachable} of {voters} voters are reachable: reads and writes need {needed}"
             ),
-            "start the unreachable nodes, or check their network. If they are permanently lost, see docs/lost-quorum.md",
+            "start the unreachable nodes, or check their network. If they are permanently lost, see docs/guides/lost-quorum.md",
         )
     } else {
         (
@@ -709,7 +709,7 @@ fn log_time(offset_ms: i64) -> Option<Finding> {
             format!(
                 "log time is {offset} ahead of the clocks: timers for a date fire early, other timers take twice as long, and signatures expire early"
             ),
-            "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`; see docs/clocks.md",
+            "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`; see docs/explanation/clocks.md",
         )
     })
 }

@@ -27,7 +27,7 @@ fn definition(name: &str) -> String {
 
 /// The code blocks in this language in the guide, which together form one file.
 fn guide_block(language: &str) -> String {
-    let page = fs::read_to_string(repository("docs/codegen.md")).expect("the guide exists");
+    let page = fs::read_to_string(repository("docs/guides/codegen.md")).expect("the guide exists");
     let blocks = page.split("```").filter_map(|it| it.strip_prefix(language)?.strip_prefix('\n'));
     blocks.collect()
 }

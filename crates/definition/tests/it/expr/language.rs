@@ -228,10 +228,10 @@ fn no_pair_of_operands_breaks_the_invariants() {
     }
 }
 
-/// Checks the rows of the tables in `docs/expressions.md` that have an expression and its value.
+/// Checks the rows of the tables in `docs/reference/expressions.md` that have an expression and its value.
 #[test]
 fn documented_values_are_accurate() {
-    let page = include_str!("../../../../../docs/expressions.md");
+    let page = include_str!("../../../../../docs/reference/expressions.md");
     let tables = page.split("\n\n").filter(|block| block.starts_with("| Expression | Value |"));
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
     assert_eq!(rows.len(), 12, "the page lost its examples");

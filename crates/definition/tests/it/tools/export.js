@@ -1,4 +1,4 @@
-// Exports a machine with every kind of inline function. `exportConfig` comes from docs/xstate.md.
+// Exports a machine with every kind of inline function. `exportConfig` comes from docs/guides/xstate.md.
 import { readFileSync } from "node:fs";
 import { and, assign, createMachine, fromPromise, not, raise } from "xstate";
 

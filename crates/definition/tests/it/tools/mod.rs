@@ -158,7 +158,7 @@ fn the_schema_accepts_every_example_and_refuses_mistakes() {
 #[test]
 #[ignore = "needs node and XState"]
 fn the_documented_export_loses_no_function() {
-    let page = include_str!("../../../../../docs/xstate.md");
+    let page = include_str!("../../../../../docs/guides/xstate.md");
     let export = page.split("```js\n").nth(1).unwrap().split("```").next().unwrap();
     let configs = node(&format!("{export}{}", include_str!("export.js")), &Value::Null);
     let converted = xstate::import(configs[0].as_str().unwrap(), "m", None, Format::Toml);

@@ -46,7 +46,7 @@ fn migrate(driver: &mut Driver) -> String {
 
 #[test]
 fn the_documented_cart_keeps_its_values_in_the_store_and_in_its_history() {
-    let page = include_str!("../../../../../docs/expressions.md");
+    let page = include_str!("../../../../../docs/reference/expressions.md");
     let mut driver = Driver::new(Limits::default());
     driver.define(page.split("```").nth(1).unwrap().strip_prefix("toml").unwrap());
     let items = json!([{ "sku": "a" }, { "sku": "b" }, { "sku": "c", "qty": 0 }]);

@@ -1,5 +1,5 @@
 //! Nested states, entry and exit assignments, eventless transitions and wildcards. The rules are
-//! those of `docs/statecharts.md`.
+//! those of `docs/reference/statecharts.md`.
 
 use quorate_machine::{
     Command, Counted, Decision, EvalContext, Expect, HistoryKind, Limits, MAX_MICROSTEPS, Meter,

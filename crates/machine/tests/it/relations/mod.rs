@@ -1,4 +1,4 @@
-//! The rules of `docs/children.md` and `docs/messages.md`.
+//! The rules of `docs/guides/children.md` and `docs/guides/messages.md`.
 
 mod children;
 mod deferred;

@@ -1,5 +1,5 @@
 //! The cases in which other job queues and workflow engines go wrong, or disagree with each other.
-//! "Compared with other systems" in `docs/children.md` lists them.
+//! "Compared with other systems" in `docs/guides/children.md` lists them.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! The rules of `docs/tasks.md`. The helpers speak the JSON of the HTTP API, and the clock moves only
+//! The rules of `docs/reference/tasks.md`. The helpers speak the JSON of the HTTP API, and the clock moves only
 //! when a test says so.
 
 mod attempts;

@@ -254,13 +254,13 @@ fn the_stored_format_is_pinned() {
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
         "4f1ea0c38bd747e5457976f56c5b4f440922ed2c3d5da086b7f79beb5a39e7eb",
-        "the format has changed; see \"How to change a format\" in docs/compatibility.md"
+        "the format has changed; see \"How to change a format\" in docs/reference/compatibility.md"
     );
 }
 
 #[test]
 fn the_documented_definition_is_valid() {
-    let page = include_str!("../../../../../docs/tasks.md");
+    let page = include_str!("../../../../../docs/reference/tasks.md");
     let (_, rest) = page.split_once("```toml\n").unwrap();
     assert_eq!(definition(rest.split_once("```").unwrap().0).tasks().len(), 2);
 }

@@ -165,7 +165,7 @@ fn s4_2_2_removed_leader_commits_its_removal_and_transfers() {
 /// A cluster of two voters still commits entries after one voter is removed, whether that voter is
 /// the leader or the follower.
 ///
-/// Regression test for bug T5 (etcd #11038) in docs/known-bugs.md.
+/// Regression test for bug T5 (etcd #11038) in docs/internals/known-bugs.md.
 #[test]
 fn s4_2_2_two_voters_shrink_to_one() {
     for gone in [1, 2] {

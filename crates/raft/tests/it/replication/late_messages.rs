@@ -32,7 +32,7 @@ fn matched_and_next(cluster: &Cluster, peer: NodeId) -> (u64, u64) {
 
 /// A late acknowledgement or a late rejection of an append does not lower the match index.
 ///
-/// Regression test for bugs in docs/known-bugs.md: T33 (CCF #2803 and others), R18 and R19
+/// Regression test for bugs in docs/internals/known-bugs.md: T33 (CCF #2803 and others), R18 and R19
 /// (openraft).
 #[test]
 fn late_response_never_lowers_progress() {
@@ -87,7 +87,7 @@ fn ack_of_unsent_entries_is_dropped() {
 
 /// A late append request neither adds nor removes entries.
 ///
-/// See bug R23 (async-raft 9540c90) in docs/known-bugs.md.
+/// See bug R23 (async-raft 9540c90) in docs/internals/known-bugs.md.
 #[test]
 fn a_late_request_never_shortens_the_log() {
     let mut cluster = settled_leader();
@@ -111,7 +111,7 @@ fn a_late_request_never_shortens_the_log() {
 /// A follower refuses an append that conflicts with committed entries, and does not truncate its
 /// log.
 ///
-/// See bug Q07 in docs/known-bugs.md.
+/// See bug Q07 in docs/internals/known-bugs.md.
 #[test]
 fn conflict_with_committed_entries_is_refused() {
     let mut cluster = settled_leader();

@@ -236,7 +236,7 @@ fn s3_4_a_split_vote_ends_in_a_later_term() {
 /// A follower ignores a second node that claims to lead the same term. Such a claim means a broken
 /// election or a forged message. Following both leaders could mix two different logs.
 ///
-/// Regression test for bugs in docs/known-bugs.md: T20 (NuRaft #531) and Q07.
+/// Regression test for bugs in docs/internals/known-bugs.md: T20 (NuRaft #531) and Q07.
 #[test]
 fn s3_4_a_second_leader_of_a_term_is_not_followed() {
     let mut cluster = Cluster::new(3);

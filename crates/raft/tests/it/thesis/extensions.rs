@@ -11,7 +11,7 @@ use crate::support::cluster::{Cluster, entries_of, heartbeat_response, id};
 
 /// A leader steps down if its messages reach all nodes but it receives no responses.
 ///
-/// See bug R05 (openraft, one-way isolation) in docs/known-bugs.md.
+/// See bug R05 (openraft, one-way isolation) in docs/internals/known-bugs.md.
 #[test]
 fn s6_2_leader_without_a_quorum_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -179,7 +179,7 @@ fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_dow
 /// Only a heartbeat round that began after a read can confirm that read. A late response to an
 /// earlier round does not count.
 ///
-/// Regression test for bugs in docs/known-bugs.md: R38 and T48 (etcd #20418).
+/// Regression test for bugs in docs/internals/known-bugs.md: R38 and T48 (etcd #20418).
 #[test]
 fn s6_4_only_a_round_that_began_after_the_read_confirms_it() {
     let mut cluster = Cluster::new(3);
@@ -300,7 +300,7 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
 /// An isolated node raises its term above the leader's term. After the node reconnects, all nodes
 /// agree on one leader again.
 ///
-/// Regression test for bugs T2 and T11 in docs/known-bugs.md.
+/// Regression test for bugs T2 and T11 in docs/internals/known-bugs.md.
 #[test]
 fn s9_6_leader_and_node_with_a_higher_term_converge() {
     let mut cluster = Cluster::new(3);
@@ -355,7 +355,7 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
 /// The leader counts itself in the quorum for an entry only after the entry is durable on its own
 /// disk.
 ///
-/// Regression test for bugs in docs/known-bugs.md: R22 (openraft #2118) and T29 (etcd #14370).
+/// Regression test for bugs in docs/internals/known-bugs.md: R22 (openraft #2118) and T29 (etcd #14370).
 #[test]
 fn s10_2_1_a_leader_counts_itself_only_once_its_own_write_is_durable() {
     let mut cluster = Cluster::new(3);

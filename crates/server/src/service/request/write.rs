@@ -15,7 +15,7 @@ use crate::net::quota::{ClientId, Permit};
 use crate::service::{RequestContext, Service};
 use crate::telemetry::ProposalContext;
 
-/// The number of pending proposals that a node accepts (`docs/limits.md`).
+/// The number of pending proposals that a node accepts (`docs/reference/limits.md`).
 const MAX_PENDING_PROPOSALS: usize = 65_536;
 /// How long to wait beyond a proposal's timeout, so that the node can report the timeout itself.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(500);
@@ -239,7 +239,7 @@ pub(in crate::service) fn validate(command: &Command) -> Result<Option<Rejection
             Ok(Some(Rejection::new(RejectionCode::TooLarge, error.to_string())))
         }
         Err(CheckError::Malformed { detail }) if matches!(command, Command::Task(_)) => {
-            Err(ApiError::invalid_argument(detail, "see \"Tasks\" in docs/http.md"))
+            Err(ApiError::invalid_argument(detail, "see \"Tasks\" in docs/reference/http.md"))
         }
         Err(CheckError::Malformed { detail }) => Err(ApiError::invalid_argument(
             detail,

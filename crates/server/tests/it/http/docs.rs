@@ -1,4 +1,4 @@
-//! Runs every example of `docs/http.md` and compares the output with the page.
+//! Runs every example of `docs/reference/http.md` and compares the output with the page.
 
 use std::time::Instant;
 
@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use crate::support::{Cluster, DEADLINE, TestRequest, get, json_of, put_toml, send};
 
-const PAGE: &str = include_str!("../../../../../docs/http.md");
+const PAGE: &str = include_str!("../../../../../docs/reference/http.md");
 /// Stands for the lease that the last poll has returned.
 const SHOWN_LEASE: &str = "l-5be0cd19137e2179-1.1";
 
-/// Runs one `curl` command from `docs/http.md`. The port in the URL (7480, 7490 or 7500) selects
+/// Runs one `curl` command from `docs/reference/http.md`. The port in the URL (7480, 7490 or 7500) selects
 /// the node.
 async fn check(cluster: &Cluster, command: &str) -> Value {
     let words = words(command);
@@ -46,7 +46,7 @@ async fn check(cluster: &Cluster, command: &str) -> Value {
 }
 
 /// Splits a shell command into words. Double quotes are not supported, because the commands in
-/// `docs/http.md` quote only with single quotes.
+/// `docs/reference/http.md` quote only with single quotes.
 fn words(command: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;
@@ -60,7 +60,7 @@ fn words(command: &str) -> Vec<String> {
     words
 }
 
-/// The fenced code blocks in `docs/http.md` that are marked with `language`.
+/// The fenced code blocks in `docs/reference/http.md` that are marked with `language`.
 fn block(language: &str) -> Vec<String> {
     let fences = PAGE.split("```").skip(1).step_by(2);
     fences

@@ -1,6 +1,6 @@
 //! Tests that damage is never hidden: after its bytes were changed, a log either refuses to open or
 //! has exactly its old content (T79, T80, T83, T84, R60). The tests produce each case of damage in
-//! docs/log-format.md.
+//! docs/internals/log-format.md.
 
 use quorate_raft::entry::Entry;
 use quorate_raft::stored::Stored;
@@ -125,7 +125,7 @@ fn open_all(disk: &SimDisk) -> Option<Stored> {
 }
 
 /// A crash before the sync can leave the last batch incomplete. Recovery removes that batch and
-/// keeps all earlier batches. See cases T1, T2 and T3 in `docs/log-format.md`.
+/// keeps all earlier batches. See cases T1, T2 and T3 in `docs/internals/log-format.md`.
 #[test]
 fn torn_tail_is_truncated() {
     let (disk, stored) = sound();
@@ -143,7 +143,7 @@ fn torn_tail_is_truncated() {
 }
 
 /// A sector of the last batch has wrong bytes but is not empty. A crash cannot cause that, so the
-/// log reports damage. See cases D1, D2 and R1 in `docs/log-format.md`.
+/// log reports damage. See cases D1, D2 and R1 in `docs/internals/log-format.md`.
 #[test]
 fn damaged_last_batch_is_not_mistaken_for_a_torn_tail() {
     let (start, footer) = last_batch(&sound().0);
@@ -181,7 +181,7 @@ fn a_misplaced_batch_is_damage() {
 }
 
 /// The log reports damage if whole files were replaced, truncated or deleted. See cases D4 to D10,
-/// D13 and D14 in `docs/log-format.md`.
+/// D13 and D14 in `docs/internals/log-format.md`.
 #[test]
 fn missing_swapped_empty_or_older_segment_is_damage() {
     let reopened = |disk: &SimDisk| open(disk, SEGMENT_BYTES).map(|(_, stored)| stored);

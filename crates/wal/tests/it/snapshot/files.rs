@@ -1,6 +1,6 @@
 //! Snapshot files: a snapshot is read in chunks and as a stream; chunks from a peer are checked,
 //! resumed and never mixed; and a snapshot that does not fit the log is reported (D16 to D18 of
-//! docs/log-format.md).
+//! docs/internals/log-format.md).
 
 use std::io::Read;
 

@@ -1,6 +1,6 @@
 // Reads one run per line from stdin: a config, steps, and what Quorate showed at the start and after
 // each step. Repeats it in XState, and fails at the first difference. Prints how often each feature
-// was used. `machineFrom` comes from docs/xstate.md.
+// was used. `machineFrom` comes from docs/guides/xstate.md.
 import { createInterface } from "node:readline";
 import { isDeepStrictEqual } from "node:util";
 import { SimulatedClock, and, createActor } from "xstate";

@@ -228,7 +228,7 @@ struct Oracle(Child);
 
 impl Oracle {
     fn start() -> Oracle {
-        let page = include_str!("../../../../../../docs/xstate.md");
+        let page = include_str!("../../../../../../docs/guides/xstate.md");
         let setup = page.split("```js\n").nth(2).unwrap().split("```").next().unwrap();
         let mut node = Process::new("node");
         node.args([

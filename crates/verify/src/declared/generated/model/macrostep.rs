@@ -1,4 +1,4 @@
-//! What a transition does to one instance, as `docs/statecharts.md` describes it.
+//! What a transition does to one instance, as `docs/reference/statecharts.md` describes it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Migrations, as `docs/machines.md` describes them.
+//! Migrations, as `docs/reference/machines.md` describes them.
 
 use std::sync::Arc;
 

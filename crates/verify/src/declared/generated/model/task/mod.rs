@@ -1,4 +1,4 @@
-//! Tasks, as `docs/tasks.md` describes them.
+//! Tasks, as `docs/reference/tasks.md` describes them.
 //!
 //! What an outcome or a transition does is predicted exactly. Which task starts or expires next is
 //! partly up to the registry, so the model follows its [`Step`]s, and [`flow`] judges them.

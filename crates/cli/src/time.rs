@@ -1,8 +1,8 @@
 //! Reads the times that databases and data frames write.
 
-use jiff::civil::datetime;
+use jiff::civil::{DateTime, datetime};
 use jiff::fmt::temporal::{DateTimeParser, Pieces};
-use jiff::tz::TimeZone;
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use quorate_machine::Timestamp;
 
 /// How to read times that do not explain themselves.
@@ -54,19 +54,32 @@ impl TimeFormat {
             Some(_) | None => text,
         };
         let pieces = Pieces::parse(joined).map_err(|_| invalid())?;
-        let zone = pieces.to_numeric_offset().map(TimeZone::fixed).or(self.time_zone.clone());
-        let zone =
-            zone.ok_or_else(|| format!("`{text}` has no offset; give its zone with --time-zone"))?;
+        let zone = match pieces.to_numeric_offset() {
+            Some(offset) => Some(TimeZone::fixed(offset)),
+            // RFC 9557 names the zone in brackets: 2024-01-02T03:04:05[Europe/Berlin].
+            None => pieces.to_time_zone().map_err(|_| format!("`{text}` has an unknown zone"))?,
+        };
+        let zone = zone
+            .or_else(|| self.time_zone.clone())
+            .ok_or_else(|| format!("`{text}` has no offset; give its zone with --time-zone"))?;
         let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-        let nanoseconds = match zone.to_timestamp(local) {
-            Ok(time) => time.as_nanosecond(),
-            // jiff's timestamps end a day before its dates do.
-            Err(_) => {
-                let offset = i128::from(zone.to_offset(jiff::Timestamp::MAX).seconds());
-                local.duration_since(datetime(1970, 1, 1, 0, 0, 0, 0)).as_nanos()
-                    - offset * 1_000_000_000
+        let offset = match zone.to_ambiguous_timestamp(local).offset() {
+            // Correct data has times in the repeated hour, so they are read as the earlier one.
+            AmbiguousOffset::Unambiguous { offset }
+            | AmbiguousOffset::Fold { before: offset, .. } => offset,
+            // A date means the start of that day, also where the clocks skip midnight.
+            AmbiguousOffset::Gap { before, .. }
+                if pieces.time().is_none() && day_exists(&zone, local) =>
+            {
+                before
+            }
+            AmbiguousOffset::Gap { before, after } => {
+                return Err(skipped(text, &zone, before, after));
             }
         };
+        // This avoids jiff's timestamps, which end a day before its dates do.
+        let nanoseconds = local.duration_since(datetime(1970, 1, 1, 0, 0, 0, 0)).as_nanos()
+            - i128::from(offset.seconds()) * 1_000_000_000;
         Timestamp::from_nanos(nanoseconds)
             .ok_or_else(|| format!("`{text}` is outside the years 1 to 9999 in UTC"))
     }
@@ -75,6 +88,21 @@ impl TimeFormat {
     pub(crate) fn parse_ms(&self, text: &str) -> Result<u64, String> {
         u64::try_from(self.parse(text)?.floor_ms()).map_err(|_| format!("`{text}` is before 1970"))
     }
+}
+
+/// Whether any part of the day that starts at `midnight` exists in `zone`.
+fn day_exists(zone: &TimeZone, midnight: DateTime) -> bool {
+    zone.to_timestamp(midnight).is_ok_and(|start| zone.to_datetime(start).date() == midnight.date())
+}
+
+/// The message for a local time that the clocks skipped when they went forward.
+fn skipped(text: &str, zone: &TimeZone, before: Offset, after: Offset) -> String {
+    let name = zone.iana_name().unwrap_or("its time zone");
+    format!(
+        "`{text}` does not exist in {name}, because the clocks skipped it when they went from \
+         UTC{before} to UTC{after}; check that --time-zone is the zone of the file, or else \
+         correct the time or add its offset"
+    )
 }
 
 /// Parses a time in UTC unless it has an offset, in milliseconds since the Unix epoch.
@@ -141,6 +169,38 @@ mod tests {
         assert_eq!(read("2024-01-02", berlin(), None), "2024-01-01T23:00:00Z");
         assert_eq!(read("2024-07-02 03:04:05", berlin(), None), "2024-07-02T01:04:05Z");
         assert_eq!(read("2024-10-27 02:30:00", berlin(), None), "2024-10-27T00:30:00Z");
+    }
+
+    /// Regression test: such a time was moved by an hour.
+    #[test]
+    fn a_time_that_the_clocks_skipped_is_an_error() {
+        let berlin = || zone("CET-1CEST,M3.5.0,M10.5.0/3").ok();
+        for text in ["2024-03-31 02:00:00", "2024-03-31 02:59:59.999"] {
+            let error = read(text, berlin(), None);
+            assert!(error.contains("does not exist") && error.contains("+01 to UTC+02"), "{error}");
+        }
+        assert_eq!(read("2024-03-31 01:59:59", berlin(), None), "2024-03-31T00:59:59Z");
+        assert_eq!(read("2024-03-31 03:00:00", berlin(), None), "2024-03-31T01:00:00Z");
+        assert_eq!(read("2024-03-31 02:30:00+01", berlin(), None), "2024-03-31T01:30:00Z");
+    }
+
+    #[test]
+    fn a_date_is_the_start_of_its_day_even_without_a_midnight() {
+        let (brazil, samoa) = (|| zone("America/Sao_Paulo").ok(), zone("Pacific/Apia").ok());
+        assert_eq!(read("2018-11-04", brazil(), None), "2018-11-04T03:00:00Z");
+        assert!(read("2018-11-04 00:00:00", brazil(), None).contains("does not exist"));
+        // Samoa skipped this whole day when it crossed the date line.
+        assert!(read("2011-12-30", samoa, None).contains("does not exist in Pacific/Apia"));
+    }
+
+    /// Regression test: the brackets were ignored, so the time was read in another zone.
+    #[test]
+    fn a_zone_in_brackets_is_the_zone_of_the_time() {
+        let utc = || Some(TimeZone::UTC);
+        assert_eq!(read("2024-07-02T12:00:00[Europe/Berlin]", utc(), None), "2024-07-02T10:00:00Z");
+        assert!(read("2024-07-02T12:00:00[Mars/Olympus]", utc(), None).contains("unknown zone"));
+        assert_eq!(utc_ms("1970-01-01T01:00:01[Europe/Berlin]"), Ok(1_000));
+        assert!(utc_ms("2024-03-31T02:30:00[Europe/Berlin]").is_err());
     }
 
     /// In jiff 1.1, `Timestamp` ends at 9999-12-30T22:00:00.999999999Z, so that it is a date of the

@@ -292,6 +292,30 @@ fn a_broken_file_is_refused_with_the_line_before_anything_is_proposed() {
     quorate(&["import", &file, "--machine", "m"]).check(2, &["err:.csv or .jsonl"]);
 }
 
+/// Regression test: 02:30 on the day when daylight saving time begins was imported as 03:30.
+#[test]
+fn a_local_time_that_does_not_exist_is_refused_before_anything_is_proposed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'Q'\nstates.Q.on.go = 'Q'\n\
+        context.due = { type = 'timestamp', optional = true }";
+    dev.run(&["apply", &write(dir.path(), "m.toml", text)]).check(0, &[]);
+    let (valid, skipped) = ("2024-03-31 01:30:00", "2024-03-31 02:30:00");
+    let table = |column| format!("id,state,{column}\na,Q,{valid}\nb,Q,{skipped}\n");
+    let line = |id, time| json!({"id": id, "event": "go", "time": time});
+    for (name, rows, place) in [
+        ("time.csv", table("time"), "line 3: column `time`"),
+        ("field.csv", table("due"), "line 3: column `due`"),
+        ("log.jsonl", format!("{}\n{}\n", line("a", valid), line("b", skipped)), "line 2"),
+    ] {
+        let file = write(dir.path(), name, rows);
+        let error = format!("err:{place}: `{skipped}` does not exist in Europe/Berlin");
+        dev.run(&["import", &file, "--machine", "m", "--time-zone", "Europe/Berlin"])
+            .check(1, &[&error, "err:check that --time-zone"]);
+    }
+    assert_eq!(dev.run(&["count", "m", "-o", "json"]).json()["total"], 0);
+}
+
 #[test]
 fn a_dry_run_counts_and_proposes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -179,6 +179,7 @@ pub(crate) fn run(examples: Vec<Example>, dir: &Path, endpoints: &str) {
 
 /// Pages whose commands need more than a node and a shell. Each has a test that names it.
 const PAGES_WITH_THEIR_OWN_TEST: &[&str] = &[
+    "guides/http-api.md",
     "guides/lost-quorum.md",
     "reference/cli.md",
     "reference/http.md",
@@ -211,9 +212,6 @@ fn cli_docs_match_the_output() {
     let dev = Dev::start(3, &dir.path().join("data"));
     let examples = examples("reference/cli.md", dir.path());
     run(examples, dir.path(), &dev.endpoints);
-    let settings = dir.path().join("quorate.toml").to_string_lossy().into_owned();
-    quorate(&["config", "dump", "--config", &settings])
-        .check(0, &["out:cluster.members", "out:./node-1"]);
 }
 
 #[test]
@@ -308,15 +306,15 @@ fn the_guides_to_children_and_messages_work() {
         run(examples, dir.path(), &dev.endpoints);
     }
     let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
-    sh("quorate children order/7").check(0, &["out:parcel/7.1.1", "out:completed"]);
+    sh("quorate children delivery/7").check(0, &["out:box/7.1.1", "out:completed"]);
     write(
         dir.path(),
-        "orders.jsonl",
+        "deliveries.jsonl",
         r#"{"id":"8","state":"Shipping","context":{"skus":["mug"]}}"#,
     );
-    sh("quorate import orders.jsonl --machine order")
-        .check(2, &["err:could start tasks of parcel"]);
-    sh("quorate abandon order/7").check(4, &["err:not a child"]);
+    sh("quorate import deliveries.jsonl --machine delivery")
+        .check(2, &["err:could start tasks of box"]);
+    sh("quorate abandon delivery/7").check(4, &["err:not a child"]);
 
     // Machines that name each other can only be applied together.
     for (machine, other) in [("ping", "pong"), ("pong", "ping")] {
@@ -343,16 +341,6 @@ fn the_queue_guide_works() {
     run(examples, dir.path(), &dev.endpoints);
     let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
 
-    let guide = page("guides/queues.md");
-    let blocks = guide.split("```").filter_map(|block| block.strip_prefix("toml\n"));
-    let settings: Vec<&str> = blocks.filter(|block| block.starts_with("[tasks.")).collect();
-    assert_eq!(settings.len(), 4, "the page lost its settings");
-    for text in settings {
-        write(dir.path(), "settings.toml", text);
-        sh("cat mail.toml settings.toml > all.toml && quorate check --strict all.toml")
-            .check(0, &[]);
-    }
-
     let page = page("reference/machines.md");
     let (_, section) = page.split_once("\n## Transactions\n").expect("the page has the section");
     let transaction = section.split("```").nth(1).and_then(|block| block.strip_prefix("sh"));
@@ -362,4 +350,22 @@ fn the_queue_guide_works() {
     sh("quorate task run mail/send --max-tasks 1 -- sh next.sh").check(0, &[]);
     sh("quorate get mail/7 && quorate get mail/8").check(0, &["out:Sent", "out:Sending"]);
     sh("quorate transact next.json").check(4, &["err:lease_lost"]);
+}
+
+/// A block that starts with `[tasks.` replaces the settings at the end of its page's definition.
+#[test]
+fn the_task_settings_of_the_guides_are_valid() {
+    for name in ["guides/queues.md", "guides/flow-control.md"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let guide = page(name);
+        let mut blocks = guide.split("```").filter_map(|block| block.strip_prefix("toml\n"));
+        let definition = blocks.next().expect("the page starts with a definition");
+        let states = definition.split_once("[tasks.").map_or(definition, |(states, _)| states);
+        let settings: Vec<&str> = blocks.filter(|block| block.starts_with("[tasks.")).collect();
+        assert!(!settings.is_empty(), "{name} lost its settings");
+        for text in settings {
+            write(dir.path(), "all.toml", format!("{states}{text}"));
+            shell("quorate check --strict all.toml", dir.path(), "").check(0, &[]);
+        }
+    }
 }

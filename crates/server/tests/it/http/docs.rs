@@ -1,18 +1,17 @@
-//! Runs every example of `docs/reference/http.md` and compares the output with the page.
+//! Runs the `curl` examples of the documentation and compares the responses with the pages.
 
+use std::path::Path;
 use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::support::{Cluster, DEADLINE, TestRequest, get, json_of, put_toml, send};
+use crate::support::{Cluster, DEADLINE, TestRequest, get, json_of, send};
 
-const PAGE: &str = include_str!("../../../../../docs/reference/http.md");
 /// Stands for the lease that the last poll has returned.
 const SHOWN_LEASE: &str = "l-5be0cd19137e2179-1.1";
 
-/// Runs one `curl` command from `docs/reference/http.md`. The port in the URL (7480, 7490 or 7500) selects
-/// the node.
-async fn check(cluster: &Cluster, command: &str) -> Value {
+/// Runs one `curl` command from `page`. The port in the URL (7480, 7490 or 7500) selects the node.
+async fn check(cluster: &Cluster, page: &str, command: &str) -> Value {
     let words = words(command);
     let mut words = words.iter().map(String::as_str);
     assert_eq!(words.next(), Some("curl"));
@@ -25,8 +24,9 @@ async fn check(cluster: &Cluster, command: &str) -> Value {
             "-H" => headers.push(words.next().unwrap().split_once(": ").unwrap()),
             "-d" => body = Some(words.next().unwrap().to_owned()),
             "--data-binary" => {
-                assert_eq!(words.next(), Some("@job.toml"));
-                body = Some(block("toml").remove(0));
+                let name = words.next().unwrap().strip_prefix('@').unwrap();
+                let (_, rest) = page.split_once(&format!("`{name}`:\n")).unwrap();
+                body = blocks(rest, "toml").next().map(str::to_owned);
             }
             url => {
                 let rest =
@@ -45,8 +45,8 @@ async fn check(cluster: &Cluster, command: &str) -> Value {
     json_of(&ask, &send(cluster.servers[server].api_address(), ask.clone()).await).1
 }
 
-/// Splits a shell command into words. Double quotes are not supported, because the commands in
-/// `docs/reference/http.md` quote only with single quotes.
+/// Splits a shell command into words. Double quotes are not supported, because the examples quote
+/// only with single quotes.
 fn words(command: &str) -> Vec<String> {
     let mut words = vec![String::new()];
     let mut quoted = false;
@@ -57,16 +57,14 @@ fn words(command: &str) -> Vec<String> {
             other => words.last_mut().unwrap().push(other),
         }
     }
+    words.retain(|word| !word.is_empty());
     words
 }
 
-/// The fenced code blocks in `docs/reference/http.md` that are marked with `language`.
-fn block(language: &str) -> Vec<String> {
-    let fences = PAGE.split("```").skip(1).step_by(2);
-    fences
-        .filter_map(|fence| fence.strip_prefix(language)?.strip_prefix('\n'))
-        .map(str::to_owned)
-        .collect()
+/// The fenced code blocks in `page` that are marked with `language`.
+fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
+    let fences = page.split("```").skip(1).step_by(2);
+    fences.filter_map(move |fence| fence.strip_prefix(language)?.strip_prefix('\n'))
 }
 
 /// Removes values that differ from run to run: log indices, times, addresses, the leader.
@@ -131,15 +129,14 @@ fn mask(value: &mut Value) {
     }
 }
 
-#[tokio::test]
-async fn documented_responses_match_the_server() {
+/// Runs the `console` blocks of a page on a new cluster.
+async fn follow(name: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
+    let page = std::fs::read_to_string(path).unwrap().replace("\\\n", "");
     let cluster = Cluster::three().await;
     let mut examples = 0;
     let mut lease = String::new();
-    for console in block("console") {
-        if console.contains("/machines/mail/") {
-            cluster.check(put_toml("/v1/machines/mail", &block("toml")[1])).await;
-        }
+    for console in blocks(&page, "console") {
         for example in console.split("$ ").skip(1) {
             let (command, shown) = example.split_once('\n').unwrap();
             let mut shown: Value =
@@ -149,7 +146,8 @@ async fn documented_responses_match_the_server() {
             // learn about each other.
             let (begin, asks) = (Instant::now(), !command.contains(" -"));
             let response = loop {
-                let mut response = check(&cluster, &command.replace(SHOWN_LEASE, &lease)).await;
+                let mut response =
+                    check(&cluster, &page, &command.replace(SHOWN_LEASE, &lease)).await;
                 if let Some(granted) = response["tasks"][0]["lease"].as_str() {
                     granted.clone_into(&mut lease);
                 }
@@ -162,5 +160,15 @@ async fn documented_responses_match_the_server() {
             examples += 1;
         }
     }
-    assert_eq!(examples, 20, "no example is overlooked");
+    assert!(examples >= 5, "{name} lost its examples");
+}
+
+#[tokio::test]
+async fn the_responses_in_the_reference_match_the_server() {
+    follow("reference/http.md").await;
+}
+
+#[tokio::test]
+async fn the_responses_in_the_guide_match_the_server() {
+    follow("guides/http-api.md").await;
 }

@@ -183,7 +183,7 @@ groups:
         annotations:
           summary: "A node or CA certificate expires within 14 days."
           cause: "It has not been renewed, or the node cannot load the new files (see its log)."
-          action: "Renew it with `quorate cert node`, or replace the CA as described in docs/reference/cli.md. No restart is needed."
+          action: "Renew it with `quorate cert node`, or replace the CA as described in docs/guides/security.md. No restart is needed."
 
       - alert: QuorateCertificateExpiresNow
         expr: "quorate_certificate_expiry_timestamp_seconds - time() < 2 * 86400"
@@ -191,7 +191,7 @@ groups:
         annotations:
           summary: "A node or CA certificate expires within two days, or has expired. Connections fail once it has."
           cause: "It has not been renewed, or the node cannot load the new files (see its log)."
-          action: "Renew it now with `quorate cert node`, or replace the CA as described in docs/reference/cli.md."
+          action: "Renew it now with `quorate cert node`, or replace the CA as described in docs/guides/security.md."
 
       - alert: QuorateWebhookFailing
         expr: "max by (job, webhook) (quorate_webhook_failing) == 1"

@@ -108,9 +108,14 @@ fn scripts_that_need_only_the_cli_work() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("data"));
     let sh = |script: &str| shell(&format!("set -e\n{script}"), dir.path(), &dev.endpoints);
-    for name in
-        ["reference/machines.md", "guides/backups.md", "guides/tracing.md", "guides/operations.md"]
-    {
+    for name in [
+        "reference/machines.md",
+        "guides/backups.md",
+        "guides/tracing.md",
+        "guides/operations.md",
+        "guides/security.md",
+        "guides/disks.md",
+    ] {
         let mut scripts = 0;
         for (kind, text) in blocks(&page(name)) {
             if kind == "toml" && text.contains("machine = \"order\"") {
@@ -132,7 +137,8 @@ fn scripts_that_need_only_the_cli_work() {
 #[test]
 fn documented_settings_are_valid() {
     let dir = tempfile::tempdir().expect("a directory");
-    let text = page("guides/operations.md") + &page("reference/settings.md");
+    let text =
+        ["guides/operations.md", "guides/nodes.md", "reference/settings.md"].map(page).concat();
     let files: Vec<_> = blocks(&text).filter(|(kind, _)| *kind == "toml").collect();
     assert!(files.len() >= 3, "the pages lost their examples");
     let sh = |script: &str| shell(script, dir.path(), "");

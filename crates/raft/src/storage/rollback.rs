@@ -14,7 +14,8 @@
 //!   connection that presents an older one. To give them time, a restarted node neither votes nor
 //!   campaigns until all other voters have accepted it or a grace period has passed.
 //!
-//! A rollback goes unnoticed if only unreachable nodes could detect it; see `docs/guides/backups.md`.
+//! A rollback goes unnoticed if only unreachable nodes could detect it; see
+//! `docs/reference/cluster.md`.
 //!
 //! # Rejoining
 //!

@@ -33,7 +33,7 @@ impl SimNode {
         let Some(DiskCopy { disk, start_seen_by_peers }) = self.copy.take() else { return Ok(()) };
         // Do not start a second process if it would have the same `StartId` as the running process:
         // peers could not tell the two apart. The ids are equal if the disk was copied before any
-        // peer had seen that id (docs/guides/backups.md).
+        // peer had seen that id (docs/reference/cluster.md).
         if storage::next_start(&disk) == Some(running.start_id()) {
             return Ok(());
         }

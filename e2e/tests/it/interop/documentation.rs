@@ -41,7 +41,7 @@ fn prometheus_accepts_the_configurations_and_queries() {
         std::fs::write(dir.path().join("file.yml"), text).unwrap();
         run(Command::new("promtool").arg("check").args(command).arg("file.yml").current_dir(&dir));
     };
-    for page in ["reference/metrics.md", "guides/operations.md"] {
+    for page in ["reference/metrics.md", "guides/monitoring.md"] {
         check(&["config", "--syntax-only"], &documented(page, "yaml"));
     }
     for query in documented("reference/metrics.md", "promql").lines() {

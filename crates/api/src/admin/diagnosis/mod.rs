@@ -442,7 +442,7 @@ fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
         (
             "CA certificate",
             member.ca_expires_in_s,
-            "replace the CA; see Certificates in docs/reference/cli.md",
+            "replace the CA; see docs/guides/security.md",
         ),
     ];
     all.into_iter().filter_map(|(which, left_s, action)| {
@@ -709,7 +709,7 @@ fn log_time(offset_ms: i64) -> Option<Finding> {
             format!(
                 "log time is {offset} ahead of the clocks: timers for a date fire early, other timers take twice as long, and signatures expire early"
             ),
-            "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`; see docs/explanation/clocks.md",
+            "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`; see docs/guides/clocks.md",
         )
     })
 }

@@ -1,9 +1,14 @@
 import { Activity, Cog, LayoutDashboard, LogOut, Server, Webhook, Workflow } from "lucide-react";
 import { Link, NavLink, Outlet, Route, Routes, useMatch } from "react-router";
+import { useClockSync } from "./api/clock";
+import { OutageContext, useOutageMonitor } from "./api/health";
 import { useMachines } from "./api/queries";
 import { useRole, useSession } from "./api/session";
 import { useMachineName } from "./components/hooks";
 import { Empty } from "./components/Notice";
+import { OutageBanner } from "./components/OutageBanner";
+import { RaftDetailsSwitch } from "./components/RaftDetails";
+import { SearchBox } from "./components/SearchBox";
 import { formatCount } from "./format";
 import logo from "./logo.svg";
 import { routes } from "./routes";
@@ -21,6 +26,11 @@ import { Webhooks } from "./views/Webhooks";
 import { Workers } from "./views/Workers";
 
 export function App() {
+  useClockSync();
+  const outage = useOutageMonitor();
+  // That view reports on the outage itself, so it is not out of date.
+  const isCluster = useMatch(routes.cluster);
+  const isStale = outage && (!isCluster || outage.kind === "unreachable");
   return (
     <div className="app">
       <button
@@ -31,25 +41,31 @@ export function App() {
         Skip to content
       </button>
       <Sidebar />
-      <main tabIndex={-1}>
-        <Routes>
-          <Route index element={<Overview />} />
-          <Route path="machines" element={<Machines />} />
-          <Route path="machines/:machine" element={<MachineLayout />}>
-            <Route index element={<Machine />} />
-            <Route path="instances" element={<Instances />} />
-            <Route path="instance" element={<Instance />} />
-            <Route path="tasks" element={<Tasks />} />
-            <Route path="definition" element={<Definition />} />
-            <Route path="simulator" element={<Simulator />} />
-          </Route>
-          <Route path="workers" element={<Workers />} />
-          <Route path="feed" element={<Feed />} />
-          <Route path="webhooks" element={<Webhooks />} />
-          <Route path="cluster" element={<Cluster />} />
-          <Route path="*" element={<Empty>There is no such page.</Empty>} />
-        </Routes>
-      </main>
+      <OutageContext value={outage}>
+        <div className="content">
+          {outage && <OutageBanner outage={outage} />}
+          <main tabIndex={-1} className={isStale ? "is-stale" : undefined}>
+            <SearchBox />
+            <Routes>
+              <Route index element={<Overview />} />
+              <Route path="machines" element={<Machines />} />
+              <Route path="machines/:machine" element={<MachineLayout />}>
+                <Route index element={<Machine />} />
+                <Route path="instances" element={<Instances />} />
+                <Route path="instance" element={<Instance />} />
+                <Route path="tasks" element={<Tasks />} />
+                <Route path="definition" element={<Definition />} />
+                <Route path="simulator" element={<Simulator />} />
+              </Route>
+              <Route path="workers" element={<Workers />} />
+              <Route path="feed" element={<Feed />} />
+              <Route path="webhooks" element={<Webhooks />} />
+              <Route path="cluster" element={<Cluster />} />
+              <Route path="*" element={<Empty>There is no such page.</Empty>} />
+            </Routes>
+          </main>
+        </div>
+      </OutageContext>
     </div>
   );
 }
@@ -94,6 +110,7 @@ function Sidebar() {
       <NavLink to={routes.cluster}>
         <Server /> Cluster
       </NavLink>
+      <RaftDetailsSwitch />
       {access.name && (
         <div className="user">
           <span title={access.roles.join(", ")}>{access.display_name ?? access.name}</span>

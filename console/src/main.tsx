@@ -1,3 +1,4 @@
+import { RaftDetailsProvider } from "./components/RaftDetails";
 import "@fontsource-variable/inter/wght.css";
 import "./styles.css";
 import { createRoot } from "react-dom/client";
@@ -10,7 +11,9 @@ const failure = await resumeSignIn();
 createRoot(document.getElementById("root") as HTMLElement).render(
   <HashRouter>
     <SessionProvider failure={failure}>
-      <App />
+      <RaftDetailsProvider>
+        <App />
+      </RaftDetailsProvider>
     </SessionProvider>
   </HashRouter>,
 );

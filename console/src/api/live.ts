@@ -1,12 +1,13 @@
 import { type Change, CompactedError } from "quorate";
 import { useEffect, useEffectEvent, useState, useSyncExternalStore } from "react";
+import { useOutage } from "./health";
 import { useClient } from "./session";
 
 /** Above this rate the page reads only samples of the feed, so that it costs the nodes little. */
 const MAX_EVENTS_PER_SECOND = 50;
 const SAMPLE_INTERVAL_MS = 3000;
 
-export type LiveStatus = "connecting" | "live" | "sampling" | "paused";
+export type LiveStatus = "connecting" | "live" | "sampling" | "paused" | "out of date";
 
 export interface LiveOptions {
   machine?: string;
@@ -36,6 +37,7 @@ export function useLiveEvents(
   onEvent: (event: Change, afterGap: boolean) => void,
 ): LiveStatus {
   const client = useClient();
+  const outage = useOutage();
   const isActive = useVisible() && enabled;
   const [status, setStatus] = useState<LiveStatus>("connecting");
   const deliver = useEffectEvent(onEvent);
@@ -77,5 +79,7 @@ export function useLiveEvents(
     return () => abort.abort();
   }, [client, isActive, machine, id, state, from]);
 
+  // A watch stays open without a quorum, but nothing arrives.
+  if (outage) return "out of date";
   return isActive ? status : "paused";
 }

@@ -2,6 +2,7 @@
 
 import { queryOptions, type UseQueryResult, useQueries, useQuery } from "@tanstack/react-query";
 import type { Client, Schemas } from "quorate";
+import { readOptions } from "./health";
 import { useClient } from "./session";
 
 /** The interval at which views read their figures again, in milliseconds. */
@@ -26,7 +27,7 @@ export function useMachines() {
 export const definitionQuery = (client: Client, machine: string, version?: number) =>
   queryOptions({
     queryKey: ["definition", machine, version],
-    queryFn: ({ signal }) => client.machines.get(machine, { signal, version }),
+    queryFn: (context) => client.machines.get(machine, { ...readOptions(context), version }),
     refetchInterval: ({ state }) =>
       state.error ? REFRESH_MS : version === undefined && 5 * REFRESH_MS,
   });

@@ -1,5 +1,7 @@
 import type { UseQueryResult } from "@tanstack/react-query";
+import { UnavailableError } from "quorate";
 import type { ReactNode } from "react";
+import { useOutage } from "../api/health";
 import { describeError } from "../format";
 
 export type Tone = "ok" | "warn" | "danger" | "accent";
@@ -37,12 +39,15 @@ export function Loaded<T>(props: {
   children: (data: T) => ReactNode;
 }) {
   const { data, error, dataUpdatedAt } = props.query;
+  // The banner already says why, and that the data may be old.
+  const isExplained = useOutage() !== undefined && error instanceof UnavailableError;
   if (data === undefined) {
+    if (isExplained) return <Empty>This cannot be shown until the cluster is back.</Empty>;
     return error ? <ErrorNotice error={error} /> : <p className="empty loading">Loading…</p>;
   }
   return (
     <>
-      {error && (
+      {error && !isExplained && (
         <Notice tone="warn">
           Not updated since {new Date(dataUpdatedAt).toLocaleTimeString()}: {describeError(error)}
         </Notice>

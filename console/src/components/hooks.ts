@@ -1,18 +1,7 @@
-import { useEffect, useState } from "react";
 import { useParams, useSearchParams } from "react-router";
 
 /** The machine that the URL names. */
 export const useMachineName = () => useParams().machine ?? "";
-
-/** The current time in milliseconds, updated every second. */
-export function useNow(): number {
-  const [now, setNow] = useState(Date.now);
-  useEffect(() => {
-    const timer = setInterval(() => setNow(Date.now()), 1000);
-    return () => clearInterval(timer);
-  }, []);
-  return now;
-}
 
 /** The query of the URL, and a function that changes some parameters. Empty ones are removed. */
 export function useUrlState() {

@@ -1,8 +1,7 @@
 // Small elements that most views use.
 
 import { type ReactNode, useEffect, useId, useRef } from "react";
-import { formatDuration, formatTime } from "../format";
-import { useNow } from "./hooks";
+import { formatTime } from "../format";
 import type { Tone } from "./Notice";
 
 export function Card(props: { title: string; actions?: ReactNode; children: ReactNode }) {
@@ -64,17 +63,6 @@ export function Stat(props: { label: string; hint?: ReactNode; children: ReactNo
 
 export function Time({ ms }: { ms: number }) {
   return <time dateTime={new Date(ms).toISOString()}>{formatTime(ms)}</time>;
-}
-
-/** The time that has passed since `ms`. */
-export function Age({ ms, suffix = "" }: { ms: number; suffix?: string }) {
-  const age = useNow() - ms;
-  return (
-    <span title={formatTime(ms)}>
-      {age < 1000 ? "< 1 s" : formatDuration(age - (age % 1000))}
-      {suffix}
-    </span>
-  );
 }
 
 /** A modal dialog, which is open while it is mounted. */

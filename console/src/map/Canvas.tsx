@@ -1,4 +1,4 @@
-// Draws a layout. React Flow provides the viewport and the nodes; the arrows follow ELK's routes.
+// Draws a layout. React Flow provides the viewport and the nodes; the arrows follow its routes.
 
 import {
   type Node,
@@ -14,7 +14,8 @@ import { type KeyboardEvent, type ReactNode, useEffect, useMemo, useRef, useStat
 import { isWithin, ROOT } from "./chart";
 import { type Figures, NO_FIGURES } from "./figures";
 import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
-import type { Box, Layout } from "./layout";
+import type { Box } from "./grid";
+import type { Layout } from "./layout";
 import { ArrowLabel, ArrowLine, StateBox, type StateProps } from "./shapes";
 
 /** The zoom at which the smallest text has 9 pixels. */

@@ -3,6 +3,7 @@
 import { X } from "lucide-react";
 import { type ReactNode, useEffect, useRef } from "react";
 import { Link } from "react-router";
+import { Age } from "../components/Age";
 import { formatCount, formatDuration } from "../format";
 import { routes } from "../routes";
 import type { State, Transition } from "./chart";
@@ -112,7 +113,7 @@ interface StateDetailsProps {
 }
 
 export function StateDetails({ state, figures, arrows, machine, onSelect }: StateDetailsProps) {
-  const { direct = 0, oldestMs, usualMs, stuck, former } = figures;
+  const { direct = 0, oldestSince, usualMs, stuck, former } = figures;
   const list = (title: string, near: "from" | "to", far: "from" | "to") => (
     <List title={title}>
       {arrows
@@ -146,7 +147,11 @@ export function StateDetails({ state, figures, arrows, machine, onSelect }: Stat
       <dl>
         <Fact name="Instances">{formatCount(figures.instances)}</Fact>
         {direct > 0 && <Fact name="In no child">{formatCount(direct)}, of another version</Fact>}
-        {oldestMs !== undefined && <Fact name="Oldest">{exactly(oldestMs)}</Fact>}
+        {oldestSince !== undefined && (
+          <Fact name="Oldest">
+            <Age since={oldestSince} />
+          </Fact>
+        )}
         {usualMs !== undefined && <Fact name="Usual wait">{exactly(usualMs)}</Fact>}
         {state.final && <Fact name="Type">final</Fact>}
       </dl>

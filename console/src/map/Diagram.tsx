@@ -1,5 +1,5 @@
 import { ReactFlowProvider } from "@xyflow/react";
-import { useMemo } from "react";
+import { useMemo, useRef } from "react";
 import { Canvas, ZoomButtons } from "./Canvas";
 import { toChart } from "./chart";
 import { toGraph } from "./graph";
@@ -28,10 +28,11 @@ export function Diagram({ definition, active, path, label }: Props) {
     const graph = toGraph(chart, pairs);
     return { graph, taken: new Set(pairs.flatMap(({ from, to }) => graph.route(from, to))) };
   }, [chart, path]);
-  const { layout, error } = useLayout(graph, { figures: false, captions: !graph.dense });
+  const frame = useRef<HTMLDivElement>(null);
+  const { layout, error } = useLayout(graph, { figures: false, captions: !graph.dense }, frame);
   return (
     <ReactFlowProvider>
-      <div className="map-diagram">
+      <div className="map-diagram" ref={frame}>
         {layout ? (
           <>
             <Canvas {...{ graph, layout, label, active, taken }} />

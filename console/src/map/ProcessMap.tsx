@@ -14,7 +14,7 @@ import { toChart } from "./chart";
 import { ArrowDetails, StateDetails } from "./Details";
 import { animate } from "./dots";
 import { NO_FIGURES, STUCK_FACTOR, type Statistics, toFigures } from "./figures";
-import { type Arrow, rareArrows, toGraph } from "./graph";
+import { type Arrow, isErrorArrow, rareArrows, toGraph } from "./graph";
 import { useLayout } from "./layout";
 import { Tables } from "./Tables";
 import { TASK_MARKS } from "./tasks";
@@ -54,7 +54,8 @@ export function ProcessMap({ machine, version, definition, statistics, queues, i
   }, [chart, statistics]);
 
   const captions = url.triggers ? url.triggers === "on" : !graph.dense;
-  const { layout, error } = useLayout(graph, { figures: true, captions });
+  const frame = useRef<HTMLDivElement>(null);
+  const { layout, error } = useLayout(graph, { figures: true, captions }, frame);
   const drawn = url.mode === "table" ? undefined : layout;
 
   // The URL changes too late for a slider, which would jump back in between.
@@ -110,7 +111,7 @@ export function ProcessMap({ machine, version, definition, statistics, queues, i
                 {plural(statistics.dropped, "transition")} not counted: too many edges
               </Badge>
             )}
-            {drawn && !isStale && (
+            {drawn && (!isStale || status === "out of date") && (
               <Badge tone={status === "live" ? "ok" : undefined}>{status}</Badge>
             )}
           </div>
@@ -161,7 +162,7 @@ export function ProcessMap({ machine, version, definition, statistics, queues, i
             </button>
           </div>
         </div>
-        <div className="map-body">
+        <div className="map-body" ref={frame}>
           {drawn ? (
             <Canvas
               {...{ graph, figures, hidden }}
@@ -225,6 +226,11 @@ function Legend({
           <li>
             <span className="map-key" /> count, median wait
           </li>
+          {arrows.some(isErrorArrow) && (
+            <li>
+              <span className="map-key is-error" /> on error
+            </li>
+          )}
           {arrows.some((it) => it.count === 0) && (
             <li>
               <span className="map-key is-unused" /> not counted yet

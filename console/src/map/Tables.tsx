@@ -1,6 +1,7 @@
 // The content of the map as tables, for screen readers, small screens and graphs too tangled to draw.
 
 import { TriangleAlert } from "lucide-react";
+import { Age } from "../components/Age";
 import { formatCount, formatDuration } from "../format";
 import { ROOT, type State } from "./chart";
 import { arrowName, triggerItems } from "./Details";
@@ -49,7 +50,7 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
         </thead>
         <tbody>
           {states.map(({ path, final }) => {
-            const { instances, oldestMs, stuck, tasks } = figures.get(path) ?? NO_FIGURES;
+            const { instances, oldestSince, stuck, tasks } = figures.get(path) ?? NO_FIGURES;
             return (
               <tr key={path}>
                 <td>
@@ -62,7 +63,9 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
                   {tasks && <p className="map-guard">{describeTasks(tasks)}</p>}
                 </td>
                 <td className="number">{formatCount(instances)}</td>
-                <td className="number">{duration(oldestMs)}</td>
+                <td className="number">
+                  {oldestSince === undefined ? "–" : <Age since={oldestSince} />}
+                </td>
               </tr>
             );
           })}

@@ -144,6 +144,10 @@ function timerLabel(key: string, { at, delay, every, cron, zone }: RawTimer): st
   return at ? `at ${key}` : `after ${fixed(delay) ?? `${key} delay`}`;
 }
 
+/** Whether a transition is the `onError` of an invocation. */
+export const isFailure = ({ kind, key }: Transition) =>
+  kind === "task" && key.startsWith("(error ");
+
 /** The tasks that a state invokes together with its parents and its initial descendants. */
 export function tasksOnEntry(chart: Chart, path: string): string[] {
   const initial = chart.byPath.get(path)?.initial;

@@ -9,8 +9,8 @@ export interface Figures {
   instances: number;
   /** Those in a parent itself, because it is a leaf in their version. */
   direct?: number;
-  /** How long the longest-waiting instance has been in its leaf. */
-  oldestMs?: number;
+  /** When the longest-waiting instance entered its leaf. */
+  oldestSince?: number;
   /** See `usualWaits`. */
   usualMs?: number;
   stuck: boolean;
@@ -72,21 +72,22 @@ export function toFigures(
 
   const figures = new Map<string, Figures>();
   for (const { state, instances, oldest_since_ms, oldest_version } of states) {
-    const oldestMs = oldest_since_ms == null ? undefined : Math.max(0, time_ms - oldest_since_ms);
+    const oldestSince = oldest_since_ms ?? undefined;
+    const waitedMs = time_ms - (oldestSince ?? time_ms);
     const usualMs = usual.get(state);
     // If nothing has left the state yet, the slowest step of the machine is the measure.
-    const late = (oldestMs ?? 0) > Math.max(MIN_STUCK_MS, STUCK_FACTOR * (usualMs ?? slowest));
+    const late = waitedMs > Math.max(MIN_STUCK_MS, STUCK_FACTOR * (usualMs ?? slowest));
     const own = versions.get(oldest_version ?? 0);
     const stuck = late && own !== undefined && waitsForEvent(own, state);
     const former = !chart.byPath.has(state);
-    const load = oldestMs === undefined ? 0 : instances / fullest;
+    const load = oldestSince === undefined ? 0 : instances / fullest;
     const isParent = chart.byPath.get(state)?.leaf === false;
-    if (!isParent) figures.set(state, { instances, oldestMs, usualMs, stuck, former, load });
+    if (!isParent) figures.set(state, { instances, oldestSince, usualMs, stuck, former, load });
     for (const parent of [...(isParent ? [state] : []), ...parentsOf(chart, state)]) {
       const sum = figures.get(parent) ?? { instances: 0, stuck: false, load: 0 };
       sum.instances += instances;
       if (parent === state) sum.direct = instances;
-      if (oldestMs !== undefined) sum.oldestMs = Math.max(sum.oldestMs ?? 0, oldestMs);
+      if (oldestSince) sum.oldestSince = Math.min(sum.oldestSince ?? oldestSince, oldestSince);
       figures.set(parent, sum);
     }
   }

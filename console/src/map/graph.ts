@@ -5,6 +5,7 @@
 
 import {
   type Chart,
+  isFailure,
   lineage,
   matchesEvent,
   parentsOf,
@@ -58,6 +59,10 @@ export const ANY = "*";
 /** The node that points at the initial child of `parent`. */
 export const startOf = (parent: string) => (parent === ROOT ? "^" : `${parent}.^`);
 export const isStart = (node: string) => node.endsWith("^");
+
+/** Whether only the failure of a task or a child leads along an arrow. */
+export const isErrorArrow = ({ transitions }: Arrow) =>
+  transitions.length > 0 && transitions.every(isFailure);
 
 /** A node as people read it. */
 export function nodeName(node: string): string {

@@ -1,10 +1,13 @@
-// Places the states and routes the arrows with ELK's layered algorithm.
+// Places the states and routes the arrows: on a grid that fills the window if the machine is small
+// enough for that, and otherwise with ELK's layered algorithm.
 
 import type { ElkExtendedEdge, ElkNode } from "elkjs/lib/elk-api.js";
-import { useEffect, useState } from "react";
-import { ROOT } from "./chart";
+import { type RefObject, useEffect, useState } from "react";
+import { lineage, ROOT, type State } from "./chart";
 import { recall, remember, runElk, runElkWithLabelNodes } from "./elk";
 import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
+import { type Box, drawOnGrid, type Point, type Size } from "./grid";
+import { mainPath } from "./mainPath";
 import {
   captionOf,
   FIGURE_FONT,
@@ -15,16 +18,6 @@ import {
   NAME_FONT,
   wrap,
 } from "./text";
-
-interface Point {
-  x: number;
-  y: number;
-}
-
-export interface Box extends Point {
-  width: number;
-  height: number;
-}
 
 export interface Route {
   /** SVG path data. */
@@ -57,22 +50,27 @@ const LINE = 15;
 const NAME_LINE = 17;
 /** The height of a task's name and of its counts, and the width of the counts. */
 const TASK_LINE = 18;
-const TASK_COUNTS_WIDTH = 150;
+const TASK_COUNTS_WIDTH = 128;
+const ANY_SIZE = { width: 92, height: 32 };
 /** How far a self-loop sticks out of its state. */
 const LOOP = 22;
 /** The gap between the end of a line and its state, which the arrowhead fills. */
 export const TIP = 7;
 /** Larger graphs get only the quickest layout. */
 const MAX_SMALL_ARROWS = 80;
+/** The limits of the grid layout. Beyond them, a map would not be readable as a whole anyway. */
+const [MAX_GRID_LEAVES, MAX_GRID_ARROWS] = [36, 64];
+/** On a phone, one column that scrolls is easier to read than a grid. */
+const MIN_GRID_WIDTH = 480;
+const CORNER_RADIUS = 14;
 /** The shape of the space below the header of a wide window. */
 const ASPECT_RATIO = 1.65;
 /** A narrow layout that is higher than this, about three screens, may be wrapped. */
 const MAX_HEIGHT = 2700;
 
-/** The ELK options of each style. All but `RIGHT` run downwards. */
+/** The ELK options of each style. All run downwards. */
 const STYLES = {
   DOWN: {},
-  RIGHT: {},
   /** Busy states grow wider, so that most arrows are straight. */
   DENSE: {
     "elk.layered.nodePlacement.networkSimplex.nodeFlexibility.default": "NODE_SIZE",
@@ -90,9 +88,9 @@ const STYLES = {
 
 /**
  * The layout of a graph, or the previous one while it is computed. Only the shape of the graph
- * starts a new layout, never its figures.
+ * starts a new layout, never its figures. `frame` is the element that the layout should fill.
  */
-export function useLayout(graph: Graph, options: Options): { layout?: Layout; error?: Error } {
+export function useLayout(graph: Graph, options: Options, frame: RefObject<HTMLElement | null>) {
   const [result, setResult] = useState<{ layout?: Layout; error?: Error }>({});
   const shape = JSON.stringify([
     options,
@@ -103,7 +101,11 @@ export function useLayout(graph: Graph, options: Options): { layout?: Layout; er
   useEffect(() => {
     const controller = new AbortController();
     const { signal } = controller;
-    compute(graph, options, shape, signal).then(
+    // Rounded, so that a slightly different window gets the same map.
+    const round = (pixels = 0) => Math.max(100, 100 * Math.round(pixels / 100));
+    const { clientWidth, clientHeight } = frame.current ?? {};
+    const room = { width: round(clientWidth), height: round(clientHeight) };
+    compute(graph, options, room, shape, signal).then(
       (layout) => signal.aborted || setResult({ layout }),
       (error) => signal.aborted || setResult({ error }),
     );
@@ -112,15 +114,89 @@ export function useLayout(graph: Graph, options: Options): { layout?: Layout; er
   return result;
 }
 
-async function compute(graph: Graph, options: Options, shape: string, signal: AbortSignal) {
-  const wide = window.innerWidth > window.innerHeight;
+async function compute(
+  graph: Graph,
+  options: Options,
+  room: Size,
+  shape: string,
+  signal: AbortSignal,
+) {
   // The address of this bundle changes with the format of a layout. Ten times the traffic may show
   // another main flow, which the next visit picks up.
   const traffic = String(graph.arrows.reduce((sum, it) => sum + it.count, 0)).length;
-  const key = `${import.meta.url} ${wide} ${traffic} ${shape}`;
+  const key = `${import.meta.url} ${room.width}x${room.height} ${traffic} ${shape}`;
   const known = recall<Layout>(key);
   if (known) return known;
   await loadFont();
+  const suitsGrid =
+    room.width >= MIN_GRID_WIDTH &&
+    graph.states.filter((it) => it.leaf).length <= MAX_GRID_LEAVES &&
+    graph.arrows.length <= MAX_GRID_ARROWS &&
+    !graph.dense;
+  const layout =
+    (suitsGrid && (await placeOnGrid(graph, options, room, signal))) ||
+    (await placeInLayers(graph, options, room.width > room.height, signal));
+  remember(key, layout);
+  return layout;
+}
+
+/** The lines of a state's name, and the size of a leaf or of a parent's title. */
+function measureState({ name, leaf, final, task }: State, { figures }: Options, nameWidth: number) {
+  const lines = leaf ? wrap(name, NAME_FONT, nameWidth) : [name];
+  const width = measure(lines, NAME_FONT) + 28;
+  const taskWidth = task ? measure([task], LABEL_FONT) + 20 : 0;
+  const countsWidth = task && figures ? TASK_COUNTS_WIDTH : 0;
+  if (!leaf) {
+    return { lines, width: width + (figures ? 70 : 0) + taskWidth + countsWidth, height: 36 };
+  }
+  const least = !figures ? 72 : final ? 96 : 140;
+  const taskHeight = task ? TASK_LINE * (figures ? 2 : 1) + 4 : 0;
+  return {
+    lines,
+    width: Math.max(width, least, taskWidth + 24, countsWidth + 24),
+    height: lines.length * NAME_LINE + (figures ? 33 : 20) + taskHeight,
+  };
+}
+
+async function placeOnGrid(graph: Graph, options: Options, room: Size, signal: AbortSignal) {
+  const parents = new Set(graph.states.filter((it) => !it.leaf).map((it) => it.path));
+  const shapes = graph.states.map((state) => ({
+    id: state.path,
+    isParent: !state.leaf,
+    ancestors: lineage(state.parent)
+      .filter((it) => parents.has(it))
+      .reverse(),
+    ...measureState(state, options, 150),
+  }));
+  if (graph.arrows.some((it) => it.from === ANY)) {
+    shapes.push({ id: ANY, isParent: false, ancestors: [], lines: [], ...ANY_SIZE });
+  }
+  const main = mainPath(graph);
+  const links = graph.arrows.map((arrow) => {
+    const { id, from, to } = arrow;
+    const caption = options.captions ? captionOf(arrow) : [];
+    const label = labelSize(arrow, caption, options);
+    return { id, from, to, caption, label, isMain: main.arrows.has(arrow) };
+  });
+  const leaves = main.states.filter((it) => !parents.has(it));
+  const drawing = await drawOnGrid({ room, shapes, links, mainPath: leaves }, signal);
+  if (!drawing) return undefined;
+
+  const { width, height, boxes, lines } = drawing;
+  const layout: Layout = { width, height, nodes: [], routes: {} };
+  const others = [...boxes].sort(([, a], [, b]) => a.y - b.y || a.x - b.x).map(([id]) => id);
+  for (const id of new Set([...main.states, ...others])) {
+    const name = shapes.find((it) => it.id === id)?.lines ?? [];
+    layout.nodes.push({ id, lines: name, ...boxOf(boxes.get(id) ?? {}) });
+  }
+  for (const { id, caption } of links) {
+    const { points = [], label } = lines.get(id) ?? {};
+    layout.routes[id] = { ...roundedRoute(points), label, caption };
+  }
+  return layout;
+}
+
+async function placeInLayers(graph: Graph, options: Options, wide: boolean, signal: AbortSignal) {
   const small = graph.arrows.length <= MAX_SMALL_ARROWS;
   const flat = graph.states.every((state) => state.leaf);
   // On a phone, the name of a stretched state would be out of view.
@@ -134,11 +210,7 @@ async function compute(graph: Graph, options: Options, shape: string, signal: Ab
     other.nodes.sort((a, b) => flow.indexOf(a.id) - flow.indexOf(b.id));
     // Arrows between columns are harder to follow, so wrapping has to gain a lot.
     if (extent(other) < extent(best) / 2) best = other;
-  } else if (wide && small && !dense) {
-    const other = await place(graph, options, "RIGHT", signal);
-    if (extent(other) < extent(best)) best = other;
   }
-  remember(key, best);
   return best;
 }
 
@@ -149,8 +221,6 @@ async function place(
   signal: AbortSignal,
 ) {
   const dense = style === "DENSE";
-  const direction = style === "RIGHT" ? style : "DOWN";
-  const down = direction === "DOWN";
   // Parents do not inherit these.
   const spacing = {
     "elk.edgeRouting": "POLYLINE",
@@ -174,7 +244,7 @@ async function place(
     layoutOptions: {
       ...spacing,
       "elk.algorithm": "layered",
-      "elk.direction": direction,
+      "elk.direction": "DOWN",
       "elk.hierarchyHandling": "INCLUDE_CHILDREN",
       "elk.json.edgeCoords": "ROOT",
       "elk.json.shapeCoords": "ROOT",
@@ -192,30 +262,20 @@ async function place(
     nodes.get(parent)?.children?.push(node);
   };
   add(ROOT, { id: startOf(ROOT), width: 14, height: 14 });
-  if (graph.arrows.some((it) => it.from === ANY)) add(ROOT, { id: ANY, width: 92, height: 32 });
-  for (const { path: id, name, parent, leaf, final, task } of graph.states) {
-    const lines = leaf ? wrap(name, NAME_FONT, down ? 230 : 130) : [name];
-    const width = measure(lines, NAME_FONT) + 28;
-    const taskWidth = task ? measure([task], LABEL_FONT) + 20 : 0;
-    const countsWidth = task && options.figures ? TASK_COUNTS_WIDTH : 0;
+  if (graph.arrows.some((it) => it.from === ANY)) add(ROOT, { id: ANY, ...ANY_SIZE });
+  for (const state of graph.states) {
+    const { path: id, parent } = state;
+    const { lines, width, height } = measureState(state, options, 230);
     names.set(id, lines);
-    if (leaf) {
-      const least = !options.figures ? 72 : final ? 96 : 156;
-      const height = lines.length * NAME_LINE + (!options.figures ? 20 : dense ? 27 : 33);
-      const taskHeight = task ? TASK_LINE * (options.figures ? 2 : 1) + 4 : 0;
-      add(parent, {
-        id,
-        width: Math.max(width, least, taskWidth + 24, countsWidth + 24),
-        height: height + taskHeight,
-      });
+    if (state.leaf) {
+      add(parent, { id, width, height: dense ? height - 6 : height });
     } else {
-      const least = width + (options.figures ? 70 : 0) + taskWidth + countsWidth;
       const layoutOptions = {
         ...spacing,
         "elk.padding": "[top=42,left=16,bottom=16,right=16]",
         "elk.nodeSize.constraints": "MINIMUM_SIZE",
         // ELK applies the minimum of a parent before it turns the graph downwards.
-        "elk.nodeSize.minimum": down ? `(0,${least})` : `(${least},0)`,
+        "elk.nodeSize.minimum": `(0,${width})`,
       };
       add(parent, { id, children: [], layoutOptions });
       add(id, { id: startOf(id), width: 10, height: 10 });
@@ -234,10 +294,8 @@ async function place(
     if (from === to && node && !node.children && size) {
       // ELK puts the label of a loop far from it, so it only reserves room beside the state.
       loops.set(from, { arrow, ...size });
-      const placement = down ? "OUTSIDE H_RIGHT V_CENTER" : "OUTSIDE V_TOP H_CENTER";
-      const room = down ? { width: size.width + LOOP } : { height: size.height + LOOP };
-      const layoutOptions = { "elk.nodeLabels.placement": placement };
-      node.labels = [{ text: id, ...size, ...room, layoutOptions }];
+      const layoutOptions = { "elk.nodeLabels.placement": "OUTSIDE H_RIGHT V_CENTER" };
+      node.labels = [{ text: id, ...size, width: size.width + LOOP, layoutOptions }];
       continue;
     }
     root.edges?.push({
@@ -264,14 +322,14 @@ async function place(
     const loop = loops.get(node.id);
     if (loop) {
       const caption = captions.get(loop.arrow.id) ?? [];
-      layout.routes[loop.arrow.id] = { ...loopRoute(box, loop, down), caption };
+      layout.routes[loop.arrow.id] = { ...loopRoute(box, loop), caption };
     }
     node.children?.forEach(collect);
   };
   placed.children?.forEach(collect);
-  layout.nodes.sort((a, b) => (down ? a.y - b.y : a.x - b.x));
+  layout.nodes.sort((a, b) => a.y - b.y);
   for (const edge of placed.edges ?? []) {
-    const route = edgeRoute(edge, backward.has(edge.id), down);
+    const route = edgeRoute(edge, backward.has(edge.id));
     layout.routes[edge.id] = { ...route, caption: captions.get(edge.id) ?? [] };
   }
   return layout;
@@ -281,7 +339,9 @@ async function place(
 function labelSize({ from }: Arrow, caption: Line[], { figures, captions }: Options) {
   const counted = figures && (!isStart(from) || from === startOf(ROOT));
   if (!counted && caption.length === 0) return undefined;
-  const widest = !counted ? [] : captions ? ["888,888 · 8.8 min"] : ["888,888", "8.8 min"];
+  // A creation has no duration.
+  const parts = isStart(from) ? ["88.8M"] : ["88.8M", "8.8 min"];
+  const widest = !counted ? [] : captions ? [parts.join(" ")] : parts;
   const text = caption.map((line) => line.text);
   const width = Math.max(measure(text, LABEL_FONT), measure(widest, FIGURE_FONT));
   return { width: width + (captions ? 12 : 4), height: (text.length + widest.length) * LINE + 4 };
@@ -335,8 +395,8 @@ function boxOf({ x = 0, y = 0, width = 0, height = 0 }: Partial<Box>): Box {
 
 const at = ({ x, y }: Point) => `${x.toFixed(1)} ${y.toFixed(1)}`;
 
-/** A smooth line through ELK's points, which passes each of them in the direction of the layout. */
-function edgeRoute(edge: ElkExtendedEdge, backward: boolean, down: boolean) {
+/** A smooth line through ELK's points, which passes each of them vertically. */
+function edgeRoute(edge: ElkExtendedEdge, backward: boolean) {
   const points = (edge.sections ?? []).flatMap((it) => [
     it.startPoint,
     ...(it.bendPoints ?? []),
@@ -345,19 +405,18 @@ function edgeRoute(edge: ElkExtendedEdge, backward: boolean, down: boolean) {
   if (backward) points.reverse();
   const [first, end] = [points[0], points.pop()];
   if (!first || !end) throw new Error(`ELK did not route ${edge.id}`);
-  const [along, across] = down ? (["y", "x"] as const) : (["x", "y"] as const);
   // The last stretch is left to the arrowhead.
   const near = (point: Point) => Math.hypot(point.x - end.x, point.y - end.y) <= TIP;
   while (points.length > 1 && near(points.at(-1) ?? first)) points.pop();
   const before = points.at(-1) ?? first;
-  const axis = Math.abs(end[along] - before[along]) > 0.5 ? along : across;
+  const axis = Math.abs(end.y - before.y) > 0.5 ? "y" : "x";
   const sign = Math.sign(end[axis] - before[axis]);
   points.push({ ...end, [axis]: end[axis] - sign * TIP });
 
   const curves = points.slice(1).map((to, index) => {
     const from = points[index] ?? first;
-    const middle = (from[along] + to[along]) / 2;
-    return `C${at({ ...from, [along]: middle })} ${at({ ...to, [along]: middle })} ${at(to)}`;
+    const middle = (from.y + to.y) / 2;
+    return `C${at({ ...from, y: middle })} ${at({ ...to, y: middle })} ${at(to)}`;
   });
   const angle = axis === "y" ? 90 * sign : 90 - 90 * sign;
   const [label] = edge.labels ?? [];
@@ -368,17 +427,35 @@ function edgeRoute(edge: ElkExtendedEdge, backward: boolean, down: boolean) {
   };
 }
 
-/** A loop on the right of a state, or on its top, with the label just beyond it. */
-function loopRoute(box: Box, { width, height }: { width: number; height: number }, down: boolean) {
-  const point = (out: number, side: number): Point =>
-    down
-      ? { x: box.x + box.width + out, y: box.y + box.height / 2 + side }
-      : { x: box.x + box.width / 2 + side, y: box.y - out };
-  const corner = down ? point(LOOP, -height / 2) : point(LOOP + height, -width / 2);
+/** A line through `points` with rounded corners. Its last stretch is left to the arrowhead. */
+function roundedRoute(points: Point[]) {
+  const [first, before, end] = [points[0], points.at(-2), points.at(-1)];
+  if (!first || !before || !end) throw new Error("an arrow has no route");
+  const distance = (a: Point, b: Point) => Math.hypot(b.x - a.x, b.y - a.y);
+  const towards = (a: Point, b: Point, by: number) => {
+    const share = by / distance(a, b);
+    return { x: a.x + share * (b.x - a.x), y: a.y + share * (b.y - a.y) };
+  };
+  const last = towards(end, before, TIP);
+  const corners = points.slice(1, -1).map((corner, index, all) => {
+    const [from, to] = [all[index - 1] ?? first, all[index + 1] ?? last];
+    const radius = Math.min(CORNER_RADIUS, distance(corner, from) / 2, distance(corner, to) / 2);
+    return `L${at(towards(corner, from, radius))}Q${at(corner)} ${at(towards(corner, to, radius))}`;
+  });
+  const angle = (Math.atan2(end.y - before.y, end.x - before.x) * 180) / Math.PI;
+  return { path: `M${at(first)}${corners.join("")}L${at(last)}`, tip: { ...end, angle } };
+}
+
+/** A loop on the right of a state, with the label just beyond it. */
+function loopRoute(box: Box, { width, height }: Size) {
+  const point = (out: number, side: number): Point => ({
+    x: box.x + box.width + out,
+    y: box.y + box.height / 2 + side,
+  });
   return {
     path: `M${at(point(0, -9))}C${at(point(24, -16))} ${at(point(26, 9))} ${at(point(TIP, 9))}`,
-    tip: { ...point(0, 9), angle: down ? 180 : 90 },
-    label: { ...corner, width, height },
-    labelAfter: down,
+    tip: { ...point(0, 9), angle: 180 },
+    label: { ...point(LOOP, -height / 2), width, height },
+    labelAfter: true,
   };
 }

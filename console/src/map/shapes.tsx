@@ -2,10 +2,12 @@
 
 import { Clock, TriangleAlert } from "lucide-react";
 import type { CSSProperties } from "react";
+import { useNow } from "../api/clock";
+import { Age, formatAge } from "../components/Age";
 import { formatCount, formatDuration } from "../format";
 import type { State } from "./chart";
 import type { Figures } from "./figures";
-import { type Arrow, nodeName } from "./graph";
+import { type Arrow, isErrorArrow, nodeName } from "./graph";
 import { type Route, TIP } from "./layout";
 import { describeTasks, Invocation } from "./tasks";
 
@@ -27,7 +29,7 @@ export interface StateProps extends Handlers {
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
 /** At most as wide as the layout expects. */
-const shortCount = (count: number) => (count < 1e6 ? formatCount(count) : compact.format(count));
+const shortCount = (count: number) => (count < 1e4 ? formatCount(count) : compact.format(count));
 
 const classes = (base: string, flags: Record<string, unknown>) =>
   [
@@ -52,12 +54,12 @@ function control(id: string, name: string, selected: boolean, { onSelect, onHove
 export function StateBox(props: StateProps) {
   const { state, lines, figures, selected, active, visited } = props;
   const { path, leaf, final } = state;
-  const { instances = 0, oldestMs, stuck, load = 0, tasks } = figures ?? {};
-  const age = oldestMs === undefined ? undefined : formatDuration(oldestMs);
+  const { instances = 0, oldestSince, stuck, load = 0, tasks } = figures ?? {};
+  const now = useNow();
   const name = [
     path,
     `instances: ${formatCount(instances)}`,
-    age && `oldest: ${age}`,
+    oldestSince && `oldest: ${formatAge(oldestSince, now)}`,
     stuck && "stuck",
     describeTasks(tasks),
   ];
@@ -88,10 +90,10 @@ export function StateBox(props: StateProps) {
         {figures && (
           <span className="map-figures">
             <b>{shortCount(instances)}</b>
-            {leaf && age && (
+            {leaf && oldestSince !== undefined && (
               <span className="map-age">
                 <Icon />
-                {age}
+                <Age since={oldestSince} />
               </span>
             )}
           </span>
@@ -121,6 +123,7 @@ export function ArrowLine({ arrow, route, weight, tone, onSelect, onHover }: Arr
       className={classes("map-arrow", {
         [tone ?? "plain"]: tone,
         unused: weight === 0,
+        error: isErrorArrow(arrow),
         undeclared: !arrow.declared,
       })}
       style={{ "--strength": strength } as CSSProperties}

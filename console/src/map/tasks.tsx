@@ -9,7 +9,7 @@ import type { StateTasks } from "./figures";
 export const TASK_MARKS = [
   { status: "ready", label: "ready", Icon: Hourglass },
   { status: "running", label: "running", Icon: Play },
-  { status: "scheduled", label: "scheduled for a retry", Icon: RotateCw },
+  { status: "scheduled", label: "to be retried", Icon: RotateCw },
   { status: "failed", label: "failed", Icon: CircleX },
 ] as const;
 

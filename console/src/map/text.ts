@@ -7,7 +7,7 @@ export const NAME_FONT = "600 14px";
 export const LABEL_FONT = "500 12px";
 export const FIGURE_FONT = "600 12px";
 
-const MAX_LABEL_WIDTH = 170;
+const MAX_LABEL_WIDTH = 130;
 const MAX_TRIGGERS = 4;
 const MAX_GUARD_CHARS = 80;
 

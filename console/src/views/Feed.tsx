@@ -83,7 +83,7 @@ function Events({ filter }: { filter: Filter }) {
       return { from, rows: [{ event, afterGap }, ...rows].slice(0, MAX_ROWS) };
     }),
   );
-  const shownStatus = isActive && !enabled ? "connecting" : status;
+  const shownStatus = isActive && status === "paused" ? "connecting" : status;
   return (
     <Card
       title="Events"

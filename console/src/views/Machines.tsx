@@ -1,10 +1,11 @@
 import type { Schemas } from "quorate";
 import { Link } from "react-router";
 import { useMachines, useStatistics } from "../api/queries";
+import { Age } from "../components/Age";
 import { useUrlState } from "../components/hooks";
 import { Empty, Loaded } from "../components/Notice";
 import { Badge } from "../components/parts";
-import { formatCount, formatDuration, plural } from "../format";
+import { formatCount, plural } from "../format";
 import { routes } from "../routes";
 
 /** Only this many cards read statistics, because each polls. */
@@ -16,17 +17,19 @@ export function Machines() {
   return (
     <>
       <title>Machines · Quorate</title>
-      <header className="page-header row spread">
+      <header className="page-header">
         <h1>Machines</h1>
-        <input
-          type="search"
-          aria-label="Filter machines by name"
-          placeholder="Filter by name"
-          defaultValue={name}
-          onChange={(event) => update({ name: event.target.value }, { replace: true })}
-        />
       </header>
       <div className="page">
+        <div className="row">
+          <input
+            type="search"
+            aria-label="Filter machines by name"
+            placeholder="Filter by name"
+            defaultValue={name}
+            onChange={(event) => update({ name: event.target.value }, { replace: true })}
+          />
+        </div>
         <Loaded query={useMachines()}>
           {(all) => {
             const machines = all
@@ -83,7 +86,7 @@ function Waiting({ machine }: { machine: string }) {
           </span>
           <span className="number">{formatCount(instances)}</span>
           <span className="hint number">
-            oldest {formatDuration(data.time_ms - (oldest_since_ms ?? 0))}
+            oldest <Age since={oldest_since_ms ?? data.time_ms} />
           </span>
         </li>
       ))}

@@ -2,11 +2,13 @@
 
 import { keepPreviousData, type QueryClient, useQuery } from "@tanstack/react-query";
 import type { Client, Schemas } from "quorate";
-import { useState } from "react";
+import { type ReactNode, useState } from "react";
 import { Link } from "react-router";
+import { useClusterStatus } from "../api/health";
 import { definitionQuery, REFRESH_MS, useMachines } from "../api/queries";
 import { useClient } from "../api/session";
 import { isUnpolled, useTaskQueues } from "../api/tasks";
+import { Age } from "../components/Age";
 import { Loaded, Notice, type Tone } from "../components/Notice";
 import { Badge, Card } from "../components/parts";
 import { describeError, formatDuration, plural } from "../format";
@@ -22,7 +24,7 @@ interface Problem {
   kind: string;
   tone: Tone;
   subject: string;
-  detail: string;
+  detail: ReactNode;
   /** The view in which to deal with it. */
   to: string;
 }
@@ -72,15 +74,11 @@ function Attention({ machines }: { machines: string[] }) {
     refetchInterval: (REFRESH_MS * limit) / SEARCHED_MACHINES,
     placeholderData: keepPreviousData,
   });
-  const blocked = useQuery({
-    queryKey: ["blocked"],
-    queryFn: ({ signal }) => blockedParents(client, signal),
-    refetchInterval: 2 * REFRESH_MS,
-  });
+  const status = useClusterStatus().data;
   // Failed tasks do not wait for the search, which is slow and fails if any one machine does.
   const known = queues.data && [
     ...queueProblems(queues.data),
-    ...(blocked.data ?? []),
+    ...blockedParents(status),
     ...(stuck.data ?? []),
   ];
   const data = stuck.data || known?.length ? known : undefined;
@@ -146,7 +144,11 @@ function queueProblems({ queues, time_ms }: Schemas["TaskQueueList"]): Problem[]
       others.push({ kind: "paused", tone: "warn", subject, detail, to });
     }
     if (isUnpolled(queue, time_ms)) {
-      const detail = `${ready}; the oldest has waited ${formatDuration(time_ms - (queue.oldest_ready_ms ?? 0))}`;
+      const detail = (
+        <>
+          {ready}, the oldest for <Age since={queue.oldest_ready_ms ?? time_ms} />
+        </>
+      );
       others.push({ kind: "no worker", tone: "warn", subject, detail, to });
     }
   }
@@ -154,10 +156,9 @@ function queueProblems({ queues, time_ms }: Schemas["TaskQueueList"]): Problem[]
 }
 
 /** The instances that cannot go on with their children. Each is listed once. */
-async function blockedParents(client: Client, signal: AbortSignal): Promise<Problem[]> {
-  const { blocked_fan_outs = [] } = await client.cluster.status({ signal, timeoutMs: 2000 });
+function blockedParents(status?: Schemas["ClusterStatus"]): Problem[] {
   const problems = new Map<string, Problem>();
-  for (const { machine, id, problem } of blocked_fan_outs) {
+  for (const { machine, id, problem } of status?.blocked_fan_outs ?? []) {
     const [subject, to] = [`${machine}/${id}`, routes.instance(machine, id)];
     problems.set(subject, { kind: "blocked", tone: "danger", subject, detail: problem, to });
   }
@@ -182,13 +183,18 @@ async function stuckStates(
   }
   return [...toFigures(await chartOf(), charts, statistics)]
     .filter(([, { stuck }]) => stuck)
-    .map(([state, { instances, oldestMs = 0, usualMs }]) => {
+    .map(([state, { instances, oldestSince = statistics.time_ms, usualMs }]) => {
       const usual = usualMs === undefined ? "" : `, where ${formatDuration(usualMs)} is usual`;
       return {
         kind: "stuck",
         tone: "warn",
         subject: `${machine} / ${state}`,
-        detail: `${plural(instances, "instance")}; the oldest has waited ${formatDuration(oldestMs)}${usual}`,
+        detail: (
+          <>
+            {plural(instances, "instance")}; the oldest has waited <Age since={oldestSince} />
+            {usual}
+          </>
+        ),
         to: routes.machine(machine, { select: state }),
       };
     });

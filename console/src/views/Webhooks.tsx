@@ -2,14 +2,16 @@ import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import type { ParkedSelection, Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
+import { readOptions } from "../api/health";
 import { collect, REFRESH_MS } from "../api/queries";
 import { useClient } from "../api/session";
 import { useWrite } from "../api/writes";
+import { Age } from "../components/Age";
 import { Change } from "../components/Change";
 import { DialogButtons, Form, SubmitButton } from "../components/forms";
 import { useUrlState } from "../components/hooks";
 import { Empty, ErrorNotice, Loaded, ResultNotice } from "../components/Notice";
-import { Age, Badge, Card, Dialog, Table } from "../components/parts";
+import { Badge, Card, Dialog, Table } from "../components/parts";
 import { formatCount, plural } from "../format";
 import { routes } from "../routes";
 import { Subject } from "./Feed";
@@ -23,7 +25,7 @@ export function Webhooks() {
   const [{ name }] = useUrlState();
   const query = useQuery({
     queryKey: ["webhooks"],
-    queryFn: ({ signal }) => client.webhooks.list({ signal }),
+    queryFn: (context) => client.webhooks.list(readOptions(context)),
     refetchInterval: REFRESH_MS,
   });
   const webhooks = query.data ?? [];
@@ -95,7 +97,7 @@ function Parked({ webhook: { name, parked, state } }: { webhook: Webhook }) {
   const [toDiscard, setToDiscard] = useState<string>();
   const query = useQuery({
     queryKey: ["parked", name, limit],
-    queryFn: ({ signal }) => collect(client.webhooks.parked(name, { signal }), limit),
+    queryFn: (context) => collect(client.webhooks.parked(name, readOptions(context)), limit),
     refetchInterval: REFRESH_MS,
     placeholderData: keepPreviousData,
   });
@@ -154,7 +156,7 @@ function Parked({ webhook: { name, parked, state } }: { webhook: Webhook }) {
                   </td>
                   <td className="number">{attempts}</td>
                   <td>
-                    <Age ms={failed_ms} suffix=" ago" />
+                    <Age since={failed_ms} /> ago
                   </td>
                   <td className="wrap">{error}</td>
                 </tr>

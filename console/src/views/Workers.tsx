@@ -2,9 +2,10 @@ import { useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
 import { REFRESH_MS } from "../api/queries";
 import { useClient } from "../api/session";
+import { Age } from "../components/Age";
 import { useUrlState } from "../components/hooks";
 import { Empty, Loaded } from "../components/Notice";
-import { Age, Card, Table } from "../components/parts";
+import { Card, Table } from "../components/parts";
 import { plural } from "../format";
 import { routes } from "../routes";
 
@@ -44,7 +45,7 @@ export function Workers() {
                       <td>{principal ?? "–"}</td>
                       <td className="number">{node}</td>
                       <td>
-                        <Age ms={last_seen_ms} suffix=" ago" />
+                        <Age since={last_seen_ms} /> ago
                       </td>
                     </tr>
                   ))}

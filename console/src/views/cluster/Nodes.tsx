@@ -4,6 +4,7 @@ import { controlProcess, isDev, listProcesses, type ProcessAction } from "../../
 import { useWrite } from "../../api/writes";
 import { ErrorNotice } from "../../components/Notice";
 import { Badge, Card, Table } from "../../components/parts";
+import { useRaftDetails } from "../../components/RaftDetails";
 import { formatCount, formatMicros } from "../../format";
 
 const ACTIONS: Record<string, ProcessAction[]> = {
@@ -12,7 +13,7 @@ const ACTIONS: Record<string, ProcessAction[]> = {
   ended: ["start"],
 };
 const LABELS = { kill: "Kill", pause: "Pause", resume: "Resume", start: "Start" };
-const FIGURES = ["#Term", "#Committed", "#Applied", "#Lag", "#Fsync p99", "Address", "Version"];
+const RAFT_COLUMNS = ["Role", "#Term", "#Committed", "#Applied", "#Lag", "#Fsync p99"];
 
 /** The members, and under `quorate dev` the controls of their processes. */
 export function Nodes({ status }: { status?: Schemas["ClusterStatus"] }) {
@@ -26,12 +27,14 @@ export function Nodes({ status }: { status?: Schemas["ClusterStatus"] }) {
   const control = useWrite(["process"], ([id, action]: [number, ProcessAction]) =>
     controlProcess(id, action),
   );
+  const showsRaft = useRaftDetails();
+  const facts = ["Address", "Version", ...(showsRaft ? RAFT_COLUMNS : [])];
   const { members = [], failed = [] } = status ?? {};
   const ids = [...new Set([...members, ...failed, ...processes].map(({ id }) => id))];
   return (
     <Card title="Nodes">
       <ErrorNotice error={control.error} />
-      <Table label="Members" columns={["Node", "Role", ...(isDev ? ["Process"] : []), ...FIGURES]}>
+      <Table label="Members" columns={["Node", "Status", ...(isDev ? ["Process"] : []), ...facts]}>
         {ids
           .sort((one, other) => one - other)
           .map((id) => {
@@ -44,7 +47,7 @@ export function Nodes({ status }: { status?: Schemas["ClusterStatus"] }) {
                 <th scope="row">Node {id}</th>
                 <td>
                   {member ? (
-                    <Role member={member} isLeader={status?.leader === id} />
+                    <Condition member={member} isLeader={status?.leader === id} />
                   ) : (
                     (status || state !== "running") && <Badge tone="danger">{absence}</Badge>
                   )}
@@ -66,9 +69,13 @@ export function Nodes({ status }: { status?: Schemas["ClusterStatus"] }) {
                   </td>
                 )}
                 {member ? (
-                  <Figures member={member} />
+                  <>
+                    <td className="mono">{member.api}</td>
+                    <td>{member.version}</td>
+                    {showsRaft && <RaftCells member={member} />}
+                  </>
                 ) : (
-                  <td colSpan={FIGURES.length} className="hint wrap">
+                  <td colSpan={facts.length} className="hint wrap">
                     {state === "running" && failed.find((one) => one.id === id)?.reason}
                   </td>
                 )}
@@ -80,10 +87,10 @@ export function Nodes({ status }: { status?: Schemas["ClusterStatus"] }) {
   );
 }
 
-function Role({ member, isLeader }: { member: Schemas["Member"]; isLeader: boolean }) {
+function Condition({ member, isLeader }: { member: Schemas["Member"]; isLeader: boolean }) {
   return (
     <>
-      <Badge tone={isLeader ? "ok" : undefined}>{member.role}</Badge>{" "}
+      <Badge tone="ok">up</Badge> {isLeader && <Badge tone="accent">leader</Badge>}{" "}
       {member.disk_full && <Badge tone="danger">disk full</Badge>}{" "}
       {member.store_damaged && <Badge tone="danger">store damaged</Badge>}{" "}
       {member.catching_up && <Badge tone="warn">catching up</Badge>}
@@ -91,11 +98,12 @@ function Role({ member, isLeader }: { member: Schemas["Member"]; isLeader: boole
   );
 }
 
-function Figures({ member }: { member: Schemas["Member"] }) {
+function RaftCells({ member }: { member: Schemas["Member"] }) {
   // A node that has just started knows nothing about commits until it hears from a leader.
   const known = (value: number) => (member.commit ? formatCount(value) : "—");
   return (
     <>
+      <td>{member.role}</td>
       <td className="number">{formatCount(member.term)}</td>
       <td className="number">{known(member.commit)}</td>
       <td className="number">{known(member.applied)}</td>
@@ -103,8 +111,6 @@ function Figures({ member }: { member: Schemas["Member"] }) {
       <td className="number">
         {member.fsync_p99_us ? `≤ ${formatMicros(member.fsync_p99_us)}` : "—"}
       </td>
-      <td className="mono">{member.api}</td>
-      <td>{member.version}</td>
     </>
   );
 }

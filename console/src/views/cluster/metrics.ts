@@ -51,22 +51,29 @@ export const CHARTS: ChartSpec<Sample>[] = [
     ],
   },
   {
-    title: "Latency, upper bounds",
+    title: "Write latency, upper bounds",
     format: formatMicros,
     lines: [
-      { label: "commit p50", color: "--accent", value: (s) => s.commit_p50_us },
-      { label: "commit p99", color: "--warn", value: (s) => s.commit_p99_us },
-      { label: "fsync p99", color: "--ok", value: (s) => s.fsync_p99_us },
+      { label: "median", color: "--accent", value: (s) => s.commit_p50_us },
+      { label: "99th percentile", color: "--warn", value: (s) => s.commit_p99_us },
     ],
-  },
-  {
-    title: "Lag",
-    format: formatNumber,
-    lines: [{ label: "entries", color: "--accent", value: (s) => s.lag }],
   },
   {
     title: "Stored data",
     format: formatBytes,
     lines: [{ label: "used", color: "--accent", value: (s) => s.used_bytes }],
+  },
+];
+
+export const RAFT_CHARTS: ChartSpec<Sample>[] = [
+  {
+    title: "Fsync latency, upper bound",
+    format: formatMicros,
+    lines: [{ label: "99th percentile", color: "--accent", value: (s) => s.fsync_p99_us }],
+  },
+  {
+    title: "Lag",
+    format: formatNumber,
+    lines: [{ label: "entries", color: "--accent", value: (s) => s.lag }],
   },
 ];

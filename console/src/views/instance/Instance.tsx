@@ -8,9 +8,12 @@ import {
 } from "quorate";
 import { useState } from "react";
 import { useNavigate } from "react-router";
+import { useNow } from "../../api/clock";
+import { readOptions } from "../../api/health";
 import { collect, useDefinition } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
 import { useWrite } from "../../api/writes";
+import { Age, waitingSince } from "../../components/Age";
 import {
   DialogButtons,
   EventForm,
@@ -18,9 +21,10 @@ import {
   type Proposal,
   SubmitButton,
 } from "../../components/forms";
-import { useMachineName, useNow, useUrlState } from "../../components/hooks";
+import { useMachineName, useUrlState } from "../../components/hooks";
 import { ErrorNotice, Loaded, Notice, ResultNotice } from "../../components/Notice";
-import { Age, Badge, Card, Dialog, Time } from "../../components/parts";
+import { Badge, Card, Dialog, Time } from "../../components/parts";
+import { useRaftDetails } from "../../components/RaftDetails";
 import { Values } from "../../components/Values";
 import { Diagram } from "../../map";
 import { routes } from "../../routes";
@@ -45,9 +49,10 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
   const [revisions, setRevisions] = useState(REVISIONS);
   const query = useQuery({
     queryKey: ["instance", machine, id, revisions],
-    async queryFn({ signal }) {
-      const instance = await client.get(machine, id, { signal });
-      const read = (from?: number) => collect(client.history(machine, id, { from, signal }));
+    async queryFn(context) {
+      const options = readOptions(context);
+      const instance = await client.get(machine, id, options);
+      const read = (from?: number) => collect(client.history(machine, id, { ...options, from }));
       const from = instance.revision > revisions ? instance.revision - revisions + 1 : undefined;
       let hasEarlier = from !== undefined;
       const records = await read(from).catch((error) => {
@@ -83,7 +88,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
                   </span>
                 </div>
                 <p className="hint">
-                  <Age ms={instance.since_ms ?? instance.changed_ms} /> in this state
+                  <Age since={waitingSince(instance)} /> in this state
                   {records.at(-1)?.original_time_ms != null && " since its import"} · created{" "}
                   <Time ms={instance.created_ms} /> · revision {instance.revision} · version{" "}
                   {instance.version}
@@ -146,6 +151,7 @@ const expectedStates = new Map<string, string>();
 function Events(props: { instance: Current; definition: JsonObject; mayWrite: boolean }) {
   const { machine, id, state, allowed, final } = props.instance;
   const client = useClient();
+  const showsRaft = useRaftDetails();
   // The state in which the user opened the form, or that a rejection has reported since.
   const [seen, setSeen] = useState(state);
   // A proposal that leaves the state closes its form.
@@ -189,7 +195,7 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
             : `${result.event} is ${result.outcome} in ${result.state}.`}
         </ResultNotice>
       )}
-      {result?.explain && <Explanation steps={result.explain} />}
+      {showsRaft && result?.explain && <Explanation steps={result.explain} />}
     </>
   );
 }

@@ -1,6 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
 import type { Schemas } from "quorate";
 import { useState } from "react";
+import { readOptions } from "../../api/health";
 import { useClient, useRole } from "../../api/session";
 import { Loaded } from "../../components/Notice";
 import { Card } from "../../components/parts";
@@ -40,7 +41,7 @@ function Input({ machine, id }: { machine: string; id: string }) {
   const [isOpen, setOpen] = useState(false);
   const query = useQuery({
     queryKey: ["task", machine, id],
-    queryFn: ({ signal }) => client.tasks.get(machine, id, { signal }),
+    queryFn: (context) => client.tasks.get(machine, id, readOptions(context)),
     enabled: isOpen,
   });
   return (

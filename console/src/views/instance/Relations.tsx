@@ -2,6 +2,7 @@ import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import type { Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
+import { readOptions } from "../../api/health";
 import { collect, REFRESH_MS } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
 import { useWrite } from "../../api/writes";
@@ -79,7 +80,7 @@ function Children({ instance: { machine, id, fan_outs = [] } }: { instance: Inst
   const query = useQuery({
     // The counts are part of the key, so that the list is read again as soon as they change.
     queryKey: ["children", machine, id, limit, fan_outs],
-    queryFn: ({ signal }) => collect(client.children(machine, id, { signal }), limit + 1),
+    queryFn: (context) => collect(client.children(machine, id, readOptions(context)), limit + 1),
     refetchInterval: REFRESH_MS,
     placeholderData: keepPreviousData,
   });
@@ -147,7 +148,7 @@ function Subtree({ machine, id }: { machine: string; id: string }) {
   const client = useClient();
   const query = useQuery({
     queryKey: ["subtree", machine, id],
-    queryFn: ({ signal }) => client.get(machine, id, { signal }),
+    queryFn: (context) => client.get(machine, id, readOptions(context)),
     refetchInterval: REFRESH_MS,
   });
   return (

@@ -1,4 +1,5 @@
 import type { HistoryRecord, JsonObject, Schemas } from "quorate";
+import { Age, waitingSince } from "../../components/Age";
 import { Change } from "../../components/Change";
 import { Badge, Time } from "../../components/parts";
 import { Values } from "../../components/Values";
@@ -6,6 +7,7 @@ import { formatDuration, formatValue, plural } from "../../format";
 import { Attempts } from "../tasks/TaskDetails";
 import { InstanceLink } from "./Relations";
 
+type Current = Schemas["Instance"];
 type Move = Extract<HistoryRecord, { to: string }>;
 
 const isMove = (record: HistoryRecord): record is Move =>
@@ -30,15 +32,35 @@ interface Stay {
 }
 
 /** Leaves out the stay in a final state, which never ends. */
-function staysOf(records: HistoryRecord[], now: number, isFinal: boolean): Stay[] {
-  // A migration that keeps the state does not end the stay.
-  const moves = records
-    .filter(isMove)
-    .filter((it, index, all) => it.outcome !== "migrated" || it.to !== all[index - 1]?.to);
-  return moves.slice(0, isFinal ? -1 : undefined).map((move, index) => {
-    const [start, next] = [timeOf(move), moves[index + 1]];
-    return { move, start, ms: Math.max(0, (next ? timeOf(next) : now) - start), isOpen: !next };
+function staysOf(records: HistoryRecord[], instance: Current, now: number): Stay[] {
+  const since = waitingSince(instance);
+  // Neither a migration that keeps the state ends a stay, nor what has happened within the last one.
+  const moves = records.filter(isMove).filter((it, index, all) => {
+    const stays = it.to === all[index - 1]?.to;
+    return !stays || (it.time_ms <= since && (it.outcome !== "migrated" || it.time_ms === since));
   });
+  return moves.slice(0, instance.final ? -1 : undefined).map((move, index) => {
+    const next = moves[index + 1];
+    const [start, end] = next ? [timeOf(move), timeOf(next)] : [since, now];
+    return { move, start, ms: Math.max(0, end - start), isOpen: !next };
+  });
+}
+
+function Length({ stay: { start, ms, isOpen } }: { stay: Stay }) {
+  return isOpen ? <Age since={start} now={start + ms} /> : formatDuration(ms);
+}
+
+/** The time in one state. The current stay is not added to earlier ones, so that it is the age. */
+function Total({ stays }: { stays: Stay[] }) {
+  const ended = stays.filter((it) => !it.isOpen);
+  const open = stays.find((it) => it.isOpen);
+  return (
+    <span className="number">
+      {ended.length > 0 && formatDuration(ended.reduce((sum, { ms }) => sum + ms, 0))}
+      {ended.length > 0 && open && " + "}
+      {open && <Length stay={open} />}
+    </span>
+  );
 }
 
 /** One lane for each state, with a bar for each stay in it. */
@@ -60,7 +82,7 @@ function Lanes({ stays }: { stays: Stay[] }) {
               />
             ))}
           </span>
-          <span className="number">{formatDuration(own.reduce((sum, { ms }) => sum + ms, 0))}</span>
+          <Total stays={own} />
         </li>
       ))}
     </ul>
@@ -97,13 +119,9 @@ function EndedTask({ task, outcome, attempts }: Schemas["EndedTask"]) {
 }
 
 /** A history, newest first, below the timers that are pending at `now`. */
-export function Timeline(props: {
-  instance: Pick<Schemas["Instance"], "final" | "timers">;
-  records: HistoryRecord[];
-  now: number;
-}) {
+export function Timeline(props: { instance: Current; records: HistoryRecord[]; now: number }) {
   const { instance, records, now } = props;
-  const stays = staysOf(records, now, instance.final);
+  const stays = staysOf(records, instance, now);
   const stayAfter = new Map<HistoryRecord, Stay>(stays.map((stay) => [stay.move, stay]));
   const timers = (instance.timers ?? []).toSorted((a, b) => b.deadline_ms - a.deadline_ms);
 
@@ -129,10 +147,16 @@ export function Timeline(props: {
             record.deferred_ms != null && "deferred",
             record.original_time_ms != null && "imported",
             record.outcome !== "rejected" && `revision ${record.revision}`,
-            stay && `${formatDuration(stay.ms)} in ${stay.move.to}${stay.isOpen ? " so far" : ""}`,
           ]
             .filter(Boolean)
             .join(" · ")}
+          {stay && (
+            <>
+              {" · "}
+              <Length stay={stay} /> in {stay.move.to}
+              {stay.isOpen && (record.original_time_ms == null ? " so far" : " since its import")}
+            </>
+          )}
         </p>
         {record.cause && (
           <p className="hint break">

@@ -4,12 +4,14 @@ import type { Client, JsonObject, Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
 import { byImportance, contextFields } from "../../api/fields";
+import { readOptions } from "../../api/health";
 import { useDefinition, useStatistics } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
+import { Age, waitingSince } from "../../components/Age";
 import { Form } from "../../components/forms";
 import { useMachineName, useUrlState } from "../../components/hooks";
 import { Empty, ErrorNotice, Loaded } from "../../components/Notice";
-import { Age, Badge, Card, Table, Time } from "../../components/parts";
+import { Badge, Card, Table, Time } from "../../components/parts";
 import { formatCount, formatValue, plural } from "../../format";
 import { toChart } from "../../map";
 import { routes } from "../../routes";
@@ -40,7 +42,7 @@ export function Instances() {
 async function nextMatches(
   client: Client,
   machine: string,
-  options: Filter & { order?: "newest"; cursor?: string; signal: AbortSignal },
+  options: Filter & { order?: "newest"; cursor?: string } & ReturnType<typeof readOptions>,
 ) {
   const deadline = performance.now() + SCAN_MS;
   for (let { cursor } = options; ; ) {
@@ -55,8 +57,13 @@ function useSearch(machine: string, filter: Filter, order?: "newest") {
   const client = useClient();
   return useInfiniteQuery({
     queryKey: ["instances", machine, filter, order],
-    queryFn: ({ pageParam: cursor, signal }) =>
-      nextMatches(client, machine, { ...filter, order, cursor, signal }),
+    queryFn: (context) =>
+      nextMatches(client, machine, {
+        ...filter,
+        order,
+        cursor: context.pageParam,
+        ...readOptions(context),
+      }),
     initialPageParam: undefined as string | undefined,
     getNextPageParam: (page) => page.cursor ?? undefined,
     refetchOnWindowFocus: false,
@@ -266,7 +273,7 @@ function Results(props: {
             <Badge tone={finals.has(state) ? undefined : "accent"}>{state}</Badge>
           </td>
           <td className="number">
-            <Age ms={since_ms ?? changed_ms} />
+            <Age since={waitingSince({ since_ms, changed_ms })} />
           </td>
           {props.columns.map((field) => (
             <td key={field} className="clip">

@@ -3,6 +3,7 @@
 import type { Schemas } from "quorate";
 import type { ReactNode } from "react";
 import type { Task } from "../../api/tasks";
+import { Age } from "../../components/Age";
 import type { Tone } from "../../components/Notice";
 import { Badge, Scroll } from "../../components/parts";
 import { Values } from "../../components/Values";
@@ -20,14 +21,23 @@ export function StatusBadge({ status }: Pick<Task, "status">) {
 }
 
 /** What a task is doing or waiting for at the time `now`. */
-export function describeTask(task: Task, now: number): string {
+export function Activity({ task, now }: { task: Task; now: number }) {
   switch (task.status) {
     case "ready":
-      return `waiting for ${formatDuration(now - (task.ready_ms ?? task.created_ms))}`;
+      // Not the age of its instance: a task is ready anew for each attempt.
+      return (
+        <>
+          ready for <Age since={task.ready_ms ?? task.created_ms} now={now} />
+        </>
+      );
     case "scheduled":
       return `next attempt in ${formatDuration((task.ready_ms ?? now) - now)}`;
     case "running":
-      return `on ${task.worker} for ${formatDuration(now - (task.started_ms ?? now))}`;
+      return (
+        <>
+          on {task.worker} for <Age since={task.started_ms ?? now} now={now} />
+        </>
+      );
     case "cancelling":
       return `waiting for the worker ${task.worker} to stop`;
     case "failed":
@@ -54,7 +64,7 @@ export function TaskDetails(props: { task: Task; now: number; children?: ReactNo
         <StatusBadge status={task.status} />
         <span className="hint">
           {task.attempt > 0 && `attempt ${task.attempt} of ${task.max_attempts} · `}
-          {describeTask(task, now)}
+          <Activity task={task} now={now} />
         </span>
       </div>
       {task.error && <TaskError error={task.error} />}

@@ -1,17 +1,19 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { Link } from "react-router";
+import { useNow } from "../../api/clock";
+import { readOptions } from "../../api/health";
 import { collect, REFRESH_MS } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
 import { STATUSES, type Task, type TaskQueue, useTaskQueues } from "../../api/tasks";
-import { useMachineName, useNow, useUrlState } from "../../components/hooks";
+import { useMachineName, useUrlState } from "../../components/hooks";
 import { Empty, Loaded } from "../../components/Notice";
 import { Card, Table } from "../../components/parts";
 import { plural } from "../../format";
 import { routes } from "../../routes";
 import { Queues } from "./Queues";
 import { type Resolution, ResolveButtons, ResolveDialog } from "./ResolveDialog";
-import { describeTask, StatusBadge } from "./TaskDetails";
+import { Activity, StatusBadge } from "./TaskDetails";
 
 const PAGE_SIZE = 50;
 
@@ -114,8 +116,11 @@ function TaskTable(props: {
   const count = Math.min(limit, total);
   const query = useQuery({
     queryKey: ["tasks", machine, task, status, count],
-    queryFn: ({ signal }) =>
-      collect(client.tasks.list(machine, { task, status, pageSize: PAGE_SIZE, signal }), count),
+    queryFn: (context) =>
+      collect(
+        client.tasks.list(machine, { task, status, pageSize: PAGE_SIZE, ...readOptions(context) }),
+        count,
+      ),
     refetchInterval: (REFRESH_MS * limit) / PAGE_SIZE,
     placeholderData: keepPreviousData,
   });
@@ -146,7 +151,7 @@ function TaskTable(props: {
                   {onResolve && task.status === "failed" ? (
                     <ResolveButtons name={task.task} only={task} onChoose={onResolve} />
                   ) : (
-                    describeTask(task, now)
+                    <Activity task={task} now={now} />
                   )}
                 </td>
               </tr>

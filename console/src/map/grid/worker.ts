@@ -1,0 +1,3 @@
+import { draw } from "./draw";
+
+self.onmessage = ({ data }) => self.postMessage(draw(data));

@@ -1,0 +1,1 @@
+"""A shop checkout on Quorate. See docs/tutorials/shop.md."""

@@ -58,7 +58,8 @@ with tempfile.TemporaryDirectory() as directory:
     page = (pathlib.Path(__file__).parent / "../../docs/guides/import-export.md").read_text()
     example = {}
     with contextlib.chdir(directory):
-        exec(page.split("```python\n")[1].split("```")[0], example)
+        section = page.split("\n## Analyze the history\n")[1]
+        exec(section.split("```python\n")[1].split("```")[0], example)
 
 counts = {"events": report["rows"], "instances": report["created"], "committed": report["committed"],
           "rejected": report["rejected"], "final_states": {state: n for state, n in states.items() if n}}

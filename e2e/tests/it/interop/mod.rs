@@ -1,6 +1,7 @@
 //! Quorate with third-party tools. `.ci/install-tools` installs them, and the scripts that drive
 //! them are in `e2e/interop`.
 
+mod data_tools;
 mod documentation;
 mod generated_clients;
 mod grpcurl;

@@ -1,0 +1,25 @@
+// The worker process. It keeps no state of its own, so you can run several, and kill any of them.
+
+import { Client } from "quorate";
+import { buildFeed } from "./feed.js";
+import { episode } from "./generated/episode.js";
+import { podcast } from "./generated/podcast.js";
+import { discard, encode, level, split, tidy } from "./handlers.js";
+
+const client = new Client();
+
+const episodes = client.worker(episode, { stopTimeoutMs: 1000 });
+episodes.task("split", split);
+episodes.task("level", level);
+episodes.task("encode", encode);
+episodes.task("tidy", tidy);
+episodes.task("discard", discard);
+
+const podcasts = client.worker(podcast);
+podcasts.task("build_feed", () => buildFeed(client));
+
+// Unfinished tasks are given back, so the next worker need not wait for their leases to expire.
+const stop = () => Promise.all([episodes.stop(), podcasts.stop()]);
+process.on("SIGINT", stop).on("SIGTERM", stop);
+
+await Promise.all([episodes.run(), podcasts.run()]);

@@ -1,0 +1,164 @@
+import assert from "node:assert/strict";
+import * as fs from "node:fs";
+import { join } from "node:path";
+import { after, before, describe, test } from "node:test";
+import { Client } from "quorate";
+import { normalize, sampleRecording, writeWav } from "../src/audio.js";
+import { episode } from "../src/generated/episode.js";
+import { copyApplication, eventually, launch, shell } from "./support.js";
+
+test("leveling brings loud and quiet audio to the same volume, and leaves silence alone", () => {
+  const square = (peak: number) => ({ rate: 4, samples: Float32Array.of(peak, -peak) });
+  for (const peak of [0.9, 0.02])
+    assert.equal(normalize(square(peak)).samples[0]?.toFixed(3), "0.100");
+  assert.equal(normalize(square(0)).samples[0], 0);
+});
+
+describe("the application", () => {
+  const { root, directory } = copyApplication();
+  let app: ReturnType<typeof launch>;
+  let addresses: Awaited<ReturnType<typeof app.ready>>;
+  let client: Client;
+
+  async function start() {
+    app = launch(root);
+    addresses = await app.ready();
+    client = new Client({ endpoints: addresses.cluster, token: "", certs: "" });
+  }
+  before(start);
+  after(() => app.pressCtrlC().then(() => fs.rmSync(root, { recursive: true })));
+
+  const get = (path: string) => fetch(addresses.url + path);
+  const cancel = (id: string) =>
+    fetch(`${addresses.url}/episodes/${id}/cancel`, { method: "POST" });
+  const filesIn = (path: string) => fs.readdirSync(join(directory, "data", path));
+
+  /** Uploads the start of the sample recording. */
+  async function submit(title: string, seconds: number) {
+    const { rate, samples } = sampleRecording();
+    const wav = await writeWav({ rate, samples: samples.subarray(0, seconds * rate) });
+    const body = new FormData();
+    body.set("title", title);
+    body.set("recording", new File([wav], "recording.wav"));
+    return (await fetch(`${addresses.url}/episodes`, { method: "POST", body })).status;
+  }
+
+  async function shown(id: string) {
+    type Shown = { id: string; state: string; progress: number };
+    return ((await (await get("/episodes")).json()) as Shown[]).find((it) => it.id === id);
+  }
+
+  /** Waits until the page shows a part of the encoding as done. */
+  const encodingHasBegun = (id: string) =>
+    eventually("the encoding", async () => {
+      const { state, progress = 0 } = (await shown(id)) ?? {};
+      assert(state !== "Published" && state !== "Failed", `${id} is ${state}`);
+      return state === "Encoding" && progress > 0 && progress < 0.5;
+    });
+
+  async function assertPublished(id: string, seconds: number) {
+    const result = await client.wait(episode, id);
+    assert.equal(result.outcome === "reached" && result.state, "Published");
+    for (const bitrate of [32, 96]) {
+      const mp3 = Buffer.from(await (await get(`/media/${id}/${bitrate}.mp3`)).arrayBuffer());
+      assert.equal(mp3.readUInt16BE(0) >> 5, 0x7ff, "an MP3 frame starts with eleven ones");
+      assert.equal(Math.round((mp3.length * 8) / (bitrate * 1000)), seconds);
+    }
+  }
+
+  test("serves its page, and prints the address of the console", async () => {
+    assert.match(await (await get("/")).text(), /Podcast publisher/);
+    assert.match(await (await fetch(addresses.console)).text(), /<html/);
+  });
+
+  test("encodes all chunks at each bitrate, within the rate limit", async () => {
+    assert.equal(await submit("First", 22), 201);
+    await assertPublished("first", 22);
+    assert.deepEqual([filesIn("uploads"), filesIn("work")], [[], []]);
+
+    assert.equal(await (await get("/leveler/calls")).text(), "5 accepted, 0 refused\n");
+    const times = [];
+    for await (const record of client.history(episode, "first")) times.push(record.time_ms);
+    const [, split = 0, leveled = 0] = times;
+    assert(leveled - split >= 4 * 500, `five calls took only ${leveled - split} ms`);
+  });
+
+  test("refuses a title that is taken, and the cancellation of a published episode", async () => {
+    assert.equal(await submit("First", 1), 409);
+    assert.deepEqual(filesIn("uploads"), []);
+    assert.equal((await cancel("first")).status, 409);
+    assert.equal((await cancel("nothing")).status, 404);
+  });
+
+  test("stops the handlers of a cancelled episode, and then deletes its files", async () => {
+    shell("quorate task limit episode/level --rate 4 --per 1s", directory, addresses.cluster);
+    await submit("Cancelled", 60);
+    await encodingHasBegun("cancelled");
+    assert.deepEqual(filesIn("media"), ["cancelled", "first"]);
+    assert.equal((await cancel("cancelled")).status, 202);
+    await client.wait(episode, "cancelled");
+
+    assert.equal((await shown("cancelled"))?.state, "Cancelled");
+    assert.deepEqual([filesIn("uploads"), filesIn("work"), filesIn("media")], [[], [], ["first"]]);
+    const history = shell("quorate history episode/cancelled", directory, addresses.cluster);
+    const stopped = /^.*invoke\.stopped.*$/m.exec(history)?.[0] ?? "";
+    assert.match(stopped, /"outcome":"failed"/);
+    assert.doesNotMatch(stopped, /"outcome":"completed"/);
+  });
+
+  test("finishes an episode after kill -9 of the worker", async () => {
+    await submit("Killed", 40);
+    await encodingHasBegun("killed");
+    shell("kill -9 $(cat data/worker.pid)", directory, addresses.cluster);
+    await eventually("a second attempt", async () => {
+      for await (const task of client.tasks.list(episode)) {
+        if (task.attempt > 1 && task.attempts[0]?.error?.code === "lease_expired") return true;
+      }
+    });
+    await assertPublished("killed", 40);
+  });
+
+  test("adds published episodes to the feed on its schedule", async () => {
+    const feed = await eventually("the feed", async () => {
+      const text = await (await get("/feed.xml")).text();
+      return text.includes("/media/first/96.mp3") ? text : "";
+    });
+    assert.doesNotMatch(feed, /cancelled/i);
+  });
+
+  test("uses a running cluster, and reports a port that is taken", async () => {
+    const [PORT, CLUSTER_PORT] = [addresses.url, addresses.cluster].map((it) => new URL(it).port);
+    const runs = [{ CLUSTER_PORT }, { QUORATE_ENDPOINTS: addresses.cluster }];
+    for (const { ended } of runs.map((variables) => launch(root, { PORT, ...variables }))) {
+      const { code, output } = await ended;
+      assert.equal(code, 1);
+      assert.match(output, new RegExp(`Port ${PORT} is in use`));
+    }
+  });
+
+  test("stops on Ctrl-C, and goes on with an edited definition", async () => {
+    await submit("Interrupted", 10);
+    const earlier = app.output();
+    const { output } = await app.pressCtrlC();
+    assert.doesNotMatch(output.slice(earlier.length), /failed|has stopped/);
+
+    const file = join(directory, "machines/podcast.toml");
+    const edit = (from: string, to: string) =>
+      fs.writeFileSync(file, fs.readFileSync(file, "utf8").replace(from, to));
+    edit("* * * * *", "0 6 * * *");
+    assert.match((await launch(root).ended).output, /raise the `version`/);
+    edit("version = 1", "version = 2");
+    await start();
+    assert.equal((await client.get("podcast", "main")).version, 2);
+    await assertPublished("interrupted", 10);
+  });
+
+  test("says so if quorate is missing", async () => {
+    const bin = join(root, "bin");
+    fs.mkdirSync(bin);
+    for (const name of ["node", "npm", "sh"]) {
+      fs.symlinkSync(shell(`command -v ${name}`, root, "").trim(), join(bin, name));
+    }
+    assert.match((await launch(root, { PATH: bin }).ended).output, /`quorate` is not on your PATH/);
+  });
+});

@@ -1,0 +1,73 @@
+// Starts the application as a reader does, but in a temporary copy and on free ports.
+
+import assert from "node:assert/strict";
+import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { cpSync, mkdirSync, mkdtempSync, symlinkSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+
+export const START = "npm start --prefix examples/pipeline";
+
+/** Copies the application, and returns its directory in the copy. */
+export function copyApplication() {
+  const root = mkdtempSync(join(tmpdir(), "pipeline-"));
+  const directory = join(root, "examples/pipeline");
+  mkdirSync(directory, { recursive: true });
+  symlinkSync(resolve("../../clients"), join(root, "clients"));
+  for (const name of ["node_modules", "package-lock.json"]) {
+    symlinkSync(resolve(name), join(directory, name));
+  }
+  for (const name of ["machines", "package.json", "public", "scripts", "src"]) {
+    cpSync(name, join(directory, name), { recursive: true });
+  }
+  return { root, directory };
+}
+
+/** Runs the start command in a process group of its own, as a terminal does. */
+export function launch(root: string, variables: NodeJS.ProcessEnv = {}) {
+  const inherited = Object.entries(process.env).filter(([name]) => !name.startsWith("QUORATE_"));
+  const env = { ...Object.fromEntries(inherited), PORT: "0", CLUSTER_PORT: "0", ...variables };
+  const child = spawn("/bin/sh", ["-c", `exec ${START}`], { cwd: root, env, detached: true });
+  let output = "";
+  for (const stream of [child.stdout, child.stderr]) stream.on("data", (data) => (output += data));
+  // The pipes close only when all processes have ended, including the cluster.
+  let isRunning = true;
+  const ended = once(child, "close").then(([code]) => {
+    isRunning = false;
+    return { code, output };
+  });
+  return {
+    ended,
+    output: () => output,
+    async ready() {
+      await eventually("the start", () => output.includes("Press Ctrl-C") || !isRunning);
+      assert(isRunning, output);
+      const field = (name: string) => new RegExp(`^${name}: +(.+)$`, "m").exec(output)?.[1] ?? "";
+      return { url: field("Application"), console: field("Console"), cluster: field("Cluster") };
+    },
+    pressCtrlC() {
+      if (isRunning) process.kill(-Number(child.pid), "SIGINT");
+      return ended;
+    },
+  };
+}
+
+/** Polls until `check` returns a truthy value, and returns that. */
+export async function eventually<T>(what: string, check: () => T | Promise<T>) {
+  for (const deadline = Date.now() + 150_000; Date.now() < deadline; await sleep(100)) {
+    const value = await check();
+    if (value) return value;
+  }
+  assert.fail(`timed out waiting for ${what}`);
+}
+
+/** Runs a shell command, and returns all that it prints. */
+export function shell(command: string, cwd: string, cluster: string) {
+  const env = { PATH: process.env.PATH, QUORATE_ENDPOINTS: cluster, QUORATE_TIMEOUT: "1m" };
+  const options = { cwd, env, encoding: "utf8", timeout: 150_000 } as const;
+  const { status, stdout } = spawnSync("sh", ["-c", `exec 2>&1; ${command}`], options);
+  assert.equal(status, 0, `$ ${command}\n${stdout}`);
+  return stdout;
+}

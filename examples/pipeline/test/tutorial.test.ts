@@ -1,0 +1,34 @@
+import assert from "node:assert/strict";
+import { readFileSync, rmSync } from "node:fs";
+import { test } from "node:test";
+import { copyApplication, launch, START, shell } from "./support.js";
+
+const PAGE = readFileSync("../../docs/tutorials/pipeline.md", "utf8");
+
+/** Removes what differs from run to run. */
+function masked(output: string) {
+  return output
+    .replace(/^waiting: .*\n/gm, "")
+    .replace(/[0-9a-f-]{36}\.wav/g, "UPLOAD")
+    .replace(/[1-9]\d* refused/, "some refused")
+    .replace(/ +/g, " ")
+    .trim();
+}
+
+test("the commands of the tutorial print what it shows", async (t) => {
+  assert(PAGE.includes(`\n${START}\n`));
+  const { root, directory } = copyApplication();
+  const app = launch(root);
+  t.after(() => app.pressCtrlC().then(() => rmSync(root, { recursive: true })));
+  const { url, cluster } = await app.ready();
+
+  const blocks = [...PAGE.matchAll(/^```console\n(.*?)^```/gms)].map((match) => match[1]);
+  const examples = blocks.join("").split(/^\$ /m).slice(1);
+  assert(examples.length > 20, "the tutorial has lost its commands");
+  for (const example of examples) {
+    const [command = "", ...shown] = example.split("\n");
+    const output = shell(command.replace("localhost:3000", url), directory, cluster);
+    const expected = masked(shown.join("\n"));
+    assert.equal(masked(output), expected, `$ ${command}\nprints\n${output}\n${app.output()}`);
+  }
+});

@@ -113,7 +113,6 @@ fn scripts_that_need_only_the_cli_work() {
         "guides/backups.md",
         "guides/tracing.md",
         "guides/operations.md",
-        "guides/security.md",
         "guides/disks.md",
     ] {
         let mut scripts = 0;

@@ -11,9 +11,9 @@ function explain(outage: Outage): [title: string, text: string] {
       const { up, voters, needed } = outage;
       return [
         "The cluster has lost its quorum.",
-        `Only ${up} of ${voters} nodes can be reached, and it needs ${needed}. Until then, nothing can ` +
-          "change, no timer fires and no task starts. Acknowledged changes are still on the nodes' " +
-          `disks. Start at least ${plural(needed - up, "more node")}, or repair the network.`,
+        `It needs ${needed} of its ${voters} nodes, and only ${up} can be reached. It accepts no changes, ` +
+          `fires no timers and starts no tasks until you start ${plural(needed - up, "more node")} or ` +
+          "repair the network. Then it goes on where it stopped.",
       ];
     }
     case "election":

@@ -15,11 +15,9 @@ import { isWithin, ROOT } from "./chart";
 import { type Figures, NO_FIGURES } from "./figures";
 import { ANY, type Arrow, type Graph, isStart, startOf } from "./graph";
 import type { Box } from "./grid";
-import type { Layout } from "./layout";
+import { type Layout, READABLE_ZOOM } from "./layout";
 import { ArrowLabel, ArrowLine, StateBox, type StateProps } from "./shapes";
 
-/** The zoom at which the smallest text has 9 pixels. */
-const READABLE_ZOOM = 0.75;
 const MAX_FIT_ZOOM = 1.3;
 const MIN_ZOOM = 0.05;
 const MARGIN = 10;

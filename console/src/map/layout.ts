@@ -46,6 +46,9 @@ export interface Options {
   captions: boolean;
 }
 
+/** The zoom at which the smallest text has 9 pixels. */
+export const READABLE_ZOOM = 0.75;
+
 const LINE = 15;
 const NAME_LINE = 17;
 /** The height of a task's name and of its counts, and the width of the counts. */
@@ -128,16 +131,23 @@ async function compute(
   const known = recall<Layout>(key);
   if (known) return known;
   await loadFont();
+  const layout = await choose(graph, options, room, signal);
+  remember(key, layout);
+  return layout;
+}
+
+async function choose(graph: Graph, options: Options, room: Size, signal: AbortSignal) {
+  const inLayers = () => placeInLayers(graph, options, room.width > room.height, signal);
   const suitsGrid =
     room.width >= MIN_GRID_WIDTH &&
     graph.states.filter((it) => it.leaf).length <= MAX_GRID_LEAVES &&
-    graph.arrows.length <= MAX_GRID_ARROWS &&
-    !graph.dense;
-  const layout =
-    (suitsGrid && (await placeOnGrid(graph, options, room, signal))) ||
-    (await placeInLayers(graph, options, room.width > room.height, signal));
-  remember(key, layout);
-  return layout;
+    graph.arrows.length <= MAX_GRID_ARROWS;
+  if (!suitsGrid) return inLayers();
+  // Layers keep a tangle of arrows in better order, so a dense map gets them if they fit.
+  const layered = graph.dense ? await inLayers() : undefined;
+  const zoom = ({ width, height }: Size) => Math.min(room.width / width, room.height / height);
+  if (layered && zoom(layered) >= READABLE_ZOOM) return layered;
+  return (await placeOnGrid(graph, options, room, signal)) ?? layered ?? inLayers();
 }
 
 /** The lines of a state's name, and the size of a leaf or of a parent's title. */

@@ -3,18 +3,17 @@
 import { isFailure, isWithin, ROOT, type Transition } from "./chart";
 import { type Arrow, type Graph, startOf } from "./graph";
 
-/** Without traffic to go by: success before events, and those before timers and errors. */
-function oddness(transition: Transition) {
-  if (isFailure(transition)) return 6;
-  const byKind = { task: 0, always: 0, done: 0, event: 2, timer: 4 }[transition.kind];
-  return byKind + (transition.guard ? 1 : 0);
-}
+/** Without traffic to go by, success is more usual than events, and those than timers and errors. */
+const ODDNESS = { task: 0, always: 0, done: 0, event: 2, timer: 4, failure: 6 };
+
+const oddness = (it: Transition) =>
+  ODDNESS[isFailure(it) ? "failure" : it.kind] + (it.guard ? 1 : 0);
 
 /** Follows the busiest arrow out of each state, until none leads to a state not yet visited. */
 export function mainPath({ states, arrows }: Graph) {
   const byPath = new Map(states.map((it) => [it.path, it]));
   const path = { states: [] as string[], arrows: new Set<Arrow>() };
-  const rank = ({ transitions }: Arrow) => Math.min(9, ...transitions.map(oddness));
+  const rank = ({ transitions }: Arrow) => Math.min(ODDNESS.failure, ...transitions.map(oddness));
   const endsHere = ({ to }: Arrow) => Number(byPath.get(to)?.final);
 
   let next = arrows.find((it) => it.from === startOf(ROOT) && it.declared);
@@ -33,6 +32,17 @@ export function mainPath({ states, arrows }: Graph) {
         b.from.length - a.from.length ||
         endsHere(a) - endsHere(b),
     );
+    // An optional step, such as a review, stands in line, and the usual arrow goes around it.
+    const [parent, after] = [byPath.get(here)?.parent, next?.to ?? ROOT];
+    const isSibling = (id: string) => byPath.get(id)?.leaf && byPath.get(id)?.parent === parent;
+    const optional = exits.find(
+      (exit) =>
+        exit !== next &&
+        rank(exit) < ODDNESS.timer &&
+        [here, exit.to, after].every(isSibling) &&
+        arrows.some(({ from, to }) => from === exit.to && to === after),
+    );
+    if (optional) path.states.push(optional.to);
   }
   return path;
 }

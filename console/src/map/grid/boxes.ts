@@ -5,7 +5,7 @@ import { PITCH } from "./router";
 import type { Box, Problem, Shape } from "./types";
 
 /** The part of an arrow that its label must leave visible, on both sides together. */
-const ARROW_ROOM = 34;
+const ARROW_ROOM = 30;
 /** Spare room widens a gap by at most this much. */
 const MAX_STRETCH = 60;
 
@@ -82,8 +82,8 @@ export function toBoxes(problem: Problem, spans: Map<string, Span>, slack: numbe
     measure(problem, spans, "x", slack),
     measure(problem, spans, "y", slack),
   ];
-  // The direction that does not limit the zoom has room to spare, less that for the start dot.
-  const scale = Math.max(columns.least / width, rows.least / height);
+  // Spare room goes to the gaps, where arrows need it. Some is kept for the start dot.
+  const scale = Math.max(1, columns.least / width, rows.least / height);
   const horizontal = columns.place(scale * width);
   const vertical = rows.place(Math.max(rows.least, scale * height - 90));
   return new Map(

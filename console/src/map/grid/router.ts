@@ -2,7 +2,7 @@
 // lattice. Each arrow gets its label at once, and later ones go around that.
 
 import TinyQueue from "tinyqueue";
-import type { Box, Drawing, Link, Point, Problem, Size } from "./types";
+import type { Box, Drawing, Link, Point, Problem, Shape, Size } from "./types";
 
 /** The distance between the points of the lattice, and so between parallel arrows. */
 export const PITCH = 12;
@@ -15,7 +15,7 @@ const DOT = 12;
 /** The costs of a route. One is that of a step on the lattice. */
 const COST = {
   bend: 6,
-  crossing: 14,
+  crossing: 20,
   /** For a step next to another arrow, or in the margin. */
   crowded: 0.6,
   /** For a step on the border of a parent. */
@@ -23,7 +23,7 @@ const COST = {
   /** For a step through a parent that contains neither end. */
   trespass: 2,
   /** For each step between the end of an arrow and the middle of the state's side. */
-  offCenter: 0.8,
+  offCenter: 1.2,
   /** For each point of another arrow or of a border that a label covers. */
   covered: 12,
 };
@@ -97,7 +97,7 @@ class Lattice {
     // The blocked rim keeps the search inside the array.
     this.#marks.fill(BLOCKED);
     for (const cell of this.cellsIn(grow(area, -PITCH))) this.#marks[cell] = CROWDED;
-    for (const cell of this.cellsIn(content)) this.#marks[cell] = 0;
+    for (const cell of this.cellsIn(grow(content, 4 * PITCH))) this.#marks[cell] = 0;
   }
 
   at = (cell: number) => this.#marks[cell] ?? BLOCKED;
@@ -275,7 +275,8 @@ export function route({ shapes, links }: Problem, placed: Map<string, Box>) {
   function start({ from, to, label }: Link): Way | undefined {
     const parent = ancestors.get(to)?.at(-1);
     const sides = parent ? [2, 3, 0, 1] : [3, 2, 1, 0];
-    const rank = (port: Port) => 1000 * sides.indexOf(port.heading) + Math.abs(port.offset);
+    const rank = (port: Port) =>
+      sides.indexOf(port.heading) + Math.floor(Math.abs(port.offset) / PITCH) * 4;
     for (const { point, heading } of lattice.portsOf(boxOf(to)).sort((a, b) => rank(a) - rank(b))) {
       const thickness = label ? (heading % 2 ? label.height : label.width) + 10 : 0;
       const tail = advance(point, heading, CLEARANCE + 1 + thickness);
@@ -318,7 +319,7 @@ export function route({ shapes, links }: Problem, placed: Map<string, Box>) {
     const portCost = ({ offset, heading }: Port) => {
       const wanted = hasTwin ? (from < to ? -1 : 1) * (heading % 2 ? 4 : 2) * PITCH : 0;
       return (
-        COST.offCenter * Math.min(Math.abs(offset - wanted) / PITCH, 5 + Math.abs(offset) / 200)
+        COST.offCenter * Math.min(Math.abs(offset - wanted) / PITCH, 6 + Math.abs(offset) / 200)
       );
     };
     const foreign = parents.filter(({ id }) => !isInside(from, id) && !isInside(to, id));
@@ -334,14 +335,23 @@ export function route({ shapes, links }: Problem, placed: Map<string, Box>) {
     return place && { points: way.points, label: place.box, cost: way.cost + place.cost };
   }
 
-  // Arrows between neighbors have no alternative, so they come first. The longest come last.
+  // Arrows between neighbors have no alternative, so they come first. Then come the start dots, the
+  // loops, the rest of the main path, and the others from the shortest to the longest.
   function turn({ from, to, isMain }: Link) {
-    if (!ancestors.has(from)) return 200;
-    if (from === to) return 201;
+    if (!ancestors.has(from)) return 2;
+    if (from === to) return 3;
     const gaps = [gapX(boxOf(from), boxOf(to)), gapY(boxOf(from), boxOf(to))];
     const distance = gaps.reduce((sum, gap) => sum + Math.max(0, gap), 0);
-    const isNeighbor = Math.min(...gaps) < 0 && distance < 200;
-    return isNeighbor ? (isMain ? 0 : 1) : 202 + (isMain ? 0 : distance);
+    const both = union([boxOf(from), boxOf(to)]);
+    const isInBetween = ({ id, isParent }: Shape) =>
+      !isParent &&
+      id !== from &&
+      id !== to &&
+      !isInside(id, from) &&
+      !isInside(id, to) &&
+      overlap(boxOf(id), both);
+    const isNeighbor = Math.min(...gaps) < 0 && !shapes.some(isInBetween);
+    return isNeighbor ? (isMain ? 0 : 1) : 4 + (isMain ? 0 : distance);
   }
 
   const lines: Drawing["lines"] = new Map();

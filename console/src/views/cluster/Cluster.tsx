@@ -35,7 +35,14 @@ export function Cluster() {
       </header>
       <div className="page">
         {outage?.kind !== "unreachable" && <ErrorNotice error={query.error} />}
-        {status && <Health status={status} />}
+        {/* The table of nodes needs the whole width for the details of Raft. */}
+        <div className={showsRaft ? "stack" : "columns"}>
+          {status && <Health status={status} />}
+          <div className="stack">
+            <Nodes status={status} />
+            {isDev && <WriteLoad />}
+          </div>
+        </div>
         <dl className="stats">
           <Stat label="Nodes responding">
             {status ? `${members.length} of ${members.length + failed.length}` : "—"}
@@ -69,8 +76,6 @@ export function Cluster() {
             </Stat>
           )}
         </dl>
-        <Nodes status={status} />
-        {isDev && <WriteLoad />}
         {showsRaft && <Elections term={leader?.term} />}
         <h2>Up to one hour{metrics.data && `, as recorded by node ${metrics.data.node}`}</h2>
         {!query.error && <ErrorNotice error={metrics.error} />}

@@ -1,64 +1,58 @@
-//! Checks the examples in `docs/reference/machines.md`. The valid definitions must be accepted. The invalid
-//! examples must produce the error messages that the document shows.
+//! Checks the examples in the reference pages on definitions.
 
 use quorate_machine::{Format, Limits, parse};
 
 use crate::apply::contexts::{create, driver};
 
-#[test]
-fn documented_definitions_and_errors_are_accurate() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/machines.md");
-    let page = std::fs::read_to_string(path).unwrap();
-    let (mut accepted, mut refused, mut last_fault) = (0, 0, String::new());
-    for block in page.split("\n```").skip(1).step_by(2) {
-        let (language, text) = block.split_once('\n').unwrap();
-        let text = format!("{text}\n");
-        match language {
-            "toml" | "json" => {
-                let format = if language == "toml" { Format::Toml } else { Format::Json };
-                let checked = parse(&text, format);
-                assert!(
-                    checked.errors.is_empty() && checked.warnings.is_empty(),
-                    "{text}\n{checked:?}"
-                );
-                accepted += 1;
-            }
-            "toml error" => {
-                let errors = parse(&text, Format::Toml).errors;
-                let summary: Vec<String> =
-                    errors.iter().map(|error| error.render("job.toml", &text)).collect();
-                last_fault = summary.join("\n");
-            }
-            "text" => {
-                assert_eq!(text, last_fault);
-                refused += 1;
-            }
-            "sh" => {}
-            other => panic!("a block of {other:?} is not checked"),
-        }
-    }
-    assert_eq!((accepted, refused), (5, 1));
+fn reference_page(name: &str) -> String {
+    let path = format!("{}/../../docs/reference/{name}", env!("CARGO_MANIFEST_DIR"));
+    std::fs::read_to_string(path).unwrap()
 }
 
-/// The blocks of `docs/reference/statecharts.md` are definitions without their first three keys.
+/// The language and the content of each code block.
+fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    page.split("\n```").skip(1).step_by(2).map(|block| block.split_once('\n').unwrap())
+}
+
 #[test]
-fn documented_statecharts_are_valid() {
-    let page = include_str!("../../../../docs/reference/statecharts.md");
-    let blocks: Vec<_> =
-        page.split("```toml\n").skip(1).map(|it| it.split_once("```").unwrap().0).collect();
-    assert_eq!(blocks.len(), 7);
-    for block in blocks {
-        let checked =
-            parse(&format!("format = 1\nmachine = 'm'\nversion = 1\n{block}"), Format::Toml);
-        assert!(checked.errors.is_empty() && checked.warnings.is_empty(), "{block}\n{checked:?}");
+fn documented_definitions_have_no_errors_or_warnings() {
+    for name in ["machines.md", "statecharts.md", "tasks.md", "children.md", "messages.md"] {
+        let mut definitions = 0;
+        for (language, text) in blocks(&reference_page(name)) {
+            let checked = match language {
+                "json" => parse(text, Format::Json),
+                "toml" if text.starts_with("format") => parse(text, Format::Toml),
+                // Short examples leave out the first three keys.
+                "toml" => {
+                    parse(&format!("format = 1\nmachine = 'm'\nversion = 1\n{text}"), Format::Toml)
+                }
+                _ => continue,
+            };
+            assert!(
+                checked.errors.is_empty() && checked.warnings.is_empty(),
+                "{name}\n{text}\n{checked:?}"
+            );
+            definitions += 1;
+        }
+        assert!(definitions >= 2, "{name} lost its examples");
     }
+}
+
+#[test]
+fn the_documented_invalid_definition_gives_the_errors_shown() {
+    let page = reference_page("machines.md");
+    let mut blocks = blocks(&page).skip_while(|(language, _)| *language != "toml error");
+    let (text, shown) = (blocks.next().unwrap().1, blocks.next().unwrap().1);
+    let errors = parse(text, Format::Toml).errors;
+    let rendered: Vec<String> = errors.iter().map(|error| error.render("job.toml", text)).collect();
+    assert_eq!(rendered.join("\n").trim_end(), shown);
 }
 
 /// Each example command in the rejection table of `docs/reference/machines.md` gives the documented code and
 /// message.
 #[test]
 fn documented_rejections_are_accurate() {
-    let page = include_str!("../../../../docs/reference/machines.md");
+    let page = reference_page("machines.md");
     let mut driver = driver();
     for id in ["41", "42"] {
         create(&mut driver, id, r#"{"customer":"c1","amount":30}"#);

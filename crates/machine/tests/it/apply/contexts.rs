@@ -10,7 +10,7 @@ use quorate_replica::state_machine::StateMachine;
 use crate::store::snapshot::{contents, snapshot_bytes};
 use crate::support::{Driver, summary};
 
-/// The example machine `order` from docs/reference/machines.md.
+/// A longer form of the example machine `order` in docs/reference/machines.md.
 pub(crate) const ORDER: &str = include_str!("order.toml");
 pub(crate) const MINUTE_MS: u64 = 60_000;
 

@@ -1,4 +1,4 @@
-//! The rules of `docs/guides/children.md` and `docs/guides/messages.md`.
+//! The rules of `docs/reference/children.md` and `docs/reference/messages.md`.
 
 mod children;
 mod deferred;

@@ -1,5 +1,5 @@
 //! What migration, forcing, deletion, import, a restore and the quota do to relations. See
-//! "Operations" in `docs/guides/children.md`.
+//! "Operations" in `docs/reference/children.md`.
 
 use quorate_machine::Command;
 use quorate_replica::state_machine::StateMachine;

@@ -1,5 +1,4 @@
 //! The cases in which other job queues and workflow engines go wrong, or disagree with each other.
-//! "Compared with other systems" in `docs/guides/children.md` lists them.
 
 use serde_json::json;
 

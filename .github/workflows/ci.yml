@@ -18,7 +18,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     # The tests use Debian's packages, and need root for network namespaces and loop devices.
     container:
       image: rust:1.95-bookworm
@@ -76,10 +76,13 @@ jobs:
         id: baseline
         run: |
           if tag=$(git describe --tags --abbrev=0 --match 'v[0-9]*' 2>/dev/null); then
-            printf 'rev=%s\nreleased=true\n' "$tag" >>"$GITHUB_OUTPUT"
+            # Until 1.0, only a new minor version may break an interface.
+            minor=$(sed -n 's/^version = "\([0-9]*\.[0-9]*\)\..*/\1/p' Cargo.toml)
+            case $tag in "v$minor".*) frozen=true ;; *) frozen=false ;; esac
+            printf 'rev=%s\nfrozen=%s\n' "$tag" "$frozen" >>"$GITHUB_OUTPUT"
           else
             # A pull request is checked out as a merge, whose first parent is the base branch.
-            printf 'rev=%s\nreleased=false\n' "$(git rev-parse HEAD^)" >>"$GITHUB_OUTPUT"
+            printf 'rev=%s\nfrozen=false\n' "$(git rev-parse HEAD^)" >>"$GITHUB_OUTPUT"
           fi
       - name: Rust crates
         id: crates
@@ -122,7 +125,7 @@ jobs:
         if: contains(steps.*.outcome, 'failure')
         env:
           BASELINE: ${{ steps.baseline.outputs.rev }}
-          RELEASED: ${{ steps.baseline.outputs.released }}
+          FROZEN: ${{ steps.baseline.outputs.frozen }}
         run: |
           tee -a "$GITHUB_STEP_SUMMARY" <<EOF
           | Interface | Comparison with $BASELINE |
@@ -132,11 +135,26 @@ jobs:
           | HTTP API | ${{ steps.http.outcome }} |
           | gRPC API | ${{ steps.grpc.outcome }} |
           EOF
-          if [ "$RELEASED" = true ]; then
+          if [ "$FROZEN" = true ]; then
             echo "::error::An interface is not compatible with $BASELINE."
             exit 1
           fi
           echo "::warning::This change breaks an interface. List it in CHANGELOG.md."
+
+  # `.ci/run` has only files that the last release wrote. This runs its binary in the same cluster.
+  upgrade:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: Swatinem/rust-cache@v2
+      - name: Build the last release, or else the previous commit
+        run: |
+          git worktree add ../previous "$(git describe --tags --abbrev=0 --match 'v[0-9]*' HEAD^ || echo HEAD^)"
+          cargo build --locked --manifest-path ../previous/Cargo.toml
+          echo "E2E_PREVIOUS_QUORATE=$(realpath ../previous/target/debug/quorate)" >>"$GITHUB_ENV"
+      - run: cargo test --workspace --test it operations::upgrade
 
   advisories:
     runs-on: ubuntu-24.04

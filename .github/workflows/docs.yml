@@ -18,7 +18,7 @@ jobs:
         with:
           environment-name: docs
           # The same versions as in .ci/install-tools.
-          create-args: -c conda-forge lychee=0.23.0 mdbook=0.5.2
+          create-args: -c conda-forge lychee=0.23.0 mdbook=0.5.2 mdbook-mermaid=0.17.0
       - uses: Swatinem/rust-cache@v2
       - run: micromamba run -n docs cargo xtask docs
       - uses: actions/upload-artifact@v4

@@ -30,6 +30,8 @@ pub struct ClusterOptions {
     pub data_dirs: BTreeMap<usize, PathBuf>,
     /// Fake wall clocks for the nodes; `None` for the system clock.
     pub clocks: Option<Clocks>,
+    /// The binary that the nodes run until [`Cluster::upgrade`]; `None` for the one under test.
+    pub binary: Option<PathBuf>,
 }
 
 impl Default for ClusterOptions {
@@ -44,6 +46,7 @@ impl Default for ClusterOptions {
             env: Vec::new(),
             data_dirs: BTreeMap::new(),
             clocks: None,
+            binary: None,
         }
     }
 }
@@ -74,6 +77,8 @@ pub struct Cluster {
     processes: Vec<Option<Child>>,
     /// The nodes that were removed from the cluster's membership.
     removed: BTreeSet<usize>,
+    /// The nodes that no longer run [`ClusterOptions::binary`].
+    upgraded: BTreeSet<usize>,
 }
 
 impl Cluster {
@@ -104,6 +109,7 @@ impl Cluster {
             addresses,
             processes,
             removed: BTreeSet::new(),
+            upgraded: BTreeSet::new(),
         };
         for node in 0..size {
             cluster.write_config(node)?;
@@ -164,7 +170,10 @@ impl Cluster {
     pub fn start_node(&mut self, node: usize) -> Result<()> {
         ensure!(self.processes[node].is_none(), "node {} is already running", node + 1);
         let log = File::options().create(true).append(true).open(self.log_path(node))?;
-        let program = quorate()?;
+        let program = match &self.options.binary {
+            Some(binary) if !self.upgraded.contains(&node) => binary,
+            _ => quorate()?,
+        };
         let mut command = match &self.net {
             Some(net) => net.command(node, program),
             None => Command::new(program),
@@ -191,6 +200,14 @@ impl Cluster {
         self.stop(node)?;
         self.options.settings = settings;
         self.write_config(node)?;
+        self.start_node(node)?;
+        self.wait_ready(node)
+    }
+
+    /// Restarts a node with the binary under test, and waits until it is ready.
+    pub fn upgrade(&mut self, node: usize) -> Result<()> {
+        self.stop(node)?;
+        self.upgraded.insert(node);
         self.start_node(node)?;
         self.wait_ready(node)
     }

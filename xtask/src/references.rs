@@ -44,7 +44,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
 
 /// Checks that the first code block in `text` is part of the file `path`, so that it is compiled
 /// and tested with that file. The block may be indented differently, be from a doc comment, and
-/// leave out lines where it has `// …`.
+/// leave out lines where it has `// …` or `# …`.
 fn check_excerpt(root: &Path, path: &str, text: &str) -> Result<Option<String>> {
     let normalize = |code: &str| -> String {
         let lines = code.lines().map(|line| {
@@ -57,7 +57,7 @@ fn check_excerpt(root: &Path, path: &str, text: &str) -> Result<Option<String>> 
     };
     let source = normalize(&read(&root.join(path))?);
     let mut rest = source.as_str();
-    for part in block.split("// …").map(normalize) {
+    for part in block.replace("# …", "// …").split("// …").map(normalize) {
         let Some((_, after)) = rest.split_once(&part) else {
             return Ok(Some(format!("the block differs from {path}")));
         };

@@ -85,3 +85,20 @@ def test_mypy_accepts_the_readme_and_finds_misspelt_names(
     wrong = [n for n, line in enumerate(MISTAKES.splitlines(), 1) if line.endswith("# wrong")]
     found = set(re.findall(r"(\w+\.py:\d+): error", report))
     assert found == {f"mistakes.py:{number}" for number in wrong}, report
+
+
+@pytest.mark.usefixtures("environment")
+def test_the_worker_on_the_front_page_has_the_flight_cancelled(
+    client: quorate.Client, tmp_path: Path
+) -> None:
+    page = (ROOT / "../../README.md").read_text(encoding="utf-8")
+    blocks = dict(re.findall(r"(?s)```(\w+)\n(.*?)```", page))
+    client.apply("trip", blocks["toml"])
+    client.create("trip", "42")
+    script = tmp_path / "worker.py"
+    other_step = 'worker.task("book_flight", lambda task: None)\nworker.run()'
+    script.write_text(blocks["python"].replace("worker.run()", other_step))
+    with python(script) as worker:
+        result = client.wait("trip", "42", states=["CancellingFlight"], wait=120)
+        worker.terminate()
+    assert result["outcome"] == "reached"

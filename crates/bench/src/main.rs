@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-use crate::capacity::{orders, replies, soak, timers};
+use crate::capacity::{orders, replies, scaling, soak, timers};
 use crate::faults::{failover, overload, paused_leader, resets, slow_clients, slow_follower};
 use crate::harness::{embedded, node, server};
 use crate::throughput::{children, compare, connector, floor, live, reads};
@@ -53,6 +53,7 @@ const EXAMPLES: &str = "Examples:
   quorate-bench orders --orders 2000000 --join --backup
   quorate-bench timers --nodes 1 --instances 20000000
   quorate-bench live --quorate path/to/older/quorate
+  quorate-bench scaling --workload batches --nodes 5
   quorate-bench queue --batches 10
   quorate-bench workers --idle-workers 300
   quorate-bench day --window 1000 --bytes 100 --seconds 60
@@ -90,6 +91,8 @@ enum Benchmark {
     Timers(timers::TimersArgs),
     /// Throughput of transitions in batches on many live instances
     Live(live::LiveArgs),
+    /// The CPU time of each thread, and the throughput that it allows with more cores
+    Scaling(scaling::ScalingArgs),
     /// The rate of the PostgreSQL mirror, and the latency of the outbox (needs PostgreSQL)
     Connector(connector::ConnectorArgs),
     /// A fan-out and fan-in of many children, compared with as many independent instances
@@ -191,6 +194,9 @@ fn main() -> Result<()> {
             in_temp_dir(&args.cluster.dir, |dir| timers::measure(&args, dir))
         }
         Benchmark::Live(args) => in_temp_dir(&args.cluster.dir, |dir| live::measure(&args, dir)),
+        Benchmark::Scaling(args) => {
+            in_temp_dir(&args.cluster.dir, |dir| scaling::measure(&args, dir))
+        }
         Benchmark::Connector(args) => {
             in_temp_dir(&args.cluster.dir, |dir| connector::measure(&args, dir))
         }

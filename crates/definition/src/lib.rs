@@ -3,8 +3,8 @@
 //!
 //! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s
 //! that point into the source. The language is described in `docs/reference/machines.md` and
-//! `docs/reference/statecharts.md`, and its expressions in `docs/reference/expressions.md`. This crate does no I/O and
-//! does not depend on the replication engine.
+//! `docs/reference/statecharts.md`, and its expressions in `docs/reference/expressions.md`. This
+//! crate does no I/O and does not depend on the replication engine.
 //!
 //! ```
 //! use quorate_definition::{Format, parse};

@@ -1,4 +1,4 @@
-//! Delivers the messages in the outbox (`docs/guides/messages.md`, ADR 81).
+//! Delivers the messages in the outbox (`docs/reference/messages.md`, ADR 81).
 //!
 //! Only timer entries do this, and only for messages that were there when they began. So however
 //! instances answer each other, one entry takes one bounded step, and other commands come between

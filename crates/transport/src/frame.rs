@@ -17,9 +17,9 @@ use quorate_raft::types::FORMAT_VERSION;
 
 use crate::error::FrameError;
 
-/// The oldest version of the wire format that this build speaks. Until the first release, it
-/// speaks only its own.
-pub const MIN_WIRE_VERSION: u16 = MAX_WIRE_VERSION;
+/// The oldest version of the wire format that this build speaks. Rolling upgrades need it to be
+/// that of the previous minor release.
+pub const MIN_WIRE_VERSION: u16 = 10;
 
 /// The newest version of the wire format that this build speaks.
 pub const MAX_WIRE_VERSION: u16 = FORMAT_VERSION as u16;

@@ -1,4 +1,5 @@
-//! The command line of the simulator, the model checker and the bug patches. See `docs/internals/testing.md`.
+//! The command line of the simulator, the model checker and the bug patches. See
+//! `docs/internals/testing.md`.
 
 use std::process::ExitCode;
 

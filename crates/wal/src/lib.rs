@@ -10,7 +10,8 @@
 //! - A full disk is not fatal. The failed operation changes nothing and can be retried, and space
 //!   for votes is reserved.
 //!
-//! `docs/internals/log-format.md` specifies the format, the assumptions about disks, and every recovery case.
+//! `docs/internals/log-format.md` specifies the format, the assumptions about disks, and every
+//! recovery case.
 //!
 //! # Usage
 //!

@@ -1,5 +1,5 @@
 //! What ties instances together: parents and children, messages, and deferred events
-//! (`docs/guides/children.md`, `docs/guides/messages.md`).
+//! (`docs/reference/children.md`, `docs/reference/messages.md`).
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};

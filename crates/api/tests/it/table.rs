@@ -5,8 +5,8 @@ use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
 use quorate_api::status_codes::{Exit, StatusCodes};
 
-/// `docs/reference/errors.md` must list every rejection code with its HTTP status and exit code. The test also
-/// checks that `RejectionCode::TABLE` is in the order of the enum's variants.
+/// `docs/reference/errors.md` must list every rejection code with its HTTP status and exit code.
+/// The test also checks that `RejectionCode::TABLE` is in the order of the enum's variants.
 #[test]
 fn every_rejection_has_its_documented_status_and_exit_code() {
     let page = include_str!("../../../../docs/reference/errors.md");

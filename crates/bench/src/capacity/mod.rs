@@ -1,7 +1,8 @@
-//! Memory use and pauses with a large state or a long log.
+//! The limits of one cluster: memory use and pauses with a large state or a long log, and scaling.
 
 pub(crate) mod orders;
 pub(crate) mod replies;
+pub(crate) mod scaling;
 pub(crate) mod soak;
 pub(crate) mod timers;
 

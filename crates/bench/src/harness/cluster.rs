@@ -111,6 +111,10 @@ impl Server {
         Ok(started.elapsed())
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// The peak resident memory since the last start.
     pub(crate) fn peak_mib(&self) -> Result<u64> {
         Ok(status_kib(self.child.id(), "VmHWM:")? >> 10)

@@ -98,6 +98,25 @@ pub(crate) fn tree_cpu_us(root: u32) -> Result<u64> {
     Ok(total_us)
 }
 
+/// A thread of a process, and the CPU time that it has used.
+pub(crate) struct Thread {
+    pub(crate) id: u32,
+    pub(crate) name: String,
+    pub(crate) cpu_us: u64,
+}
+
+/// Returns the threads that a process has now.
+pub(crate) fn threads(pid: u32) -> Result<Vec<Thread>> {
+    // A thread may end while it is being read.
+    let read = |entry: std::fs::DirEntry| {
+        let file = |name| std::fs::read_to_string(entry.path().join(name)).ok();
+        let cpu_ns: u64 = file("schedstat")?.split(' ').next()?.parse().ok()?;
+        let id = entry.file_name().to_str()?.parse().ok()?;
+        Some(Thread { id, name: file("comm")?.trim().to_owned(), cpu_us: cpu_ns / 1000 })
+    };
+    Ok(std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(read).collect())
+}
+
 /// Fields 4 and 14 to 17 of `stat` in proc(5).
 struct Stat {
     parent: u32,

@@ -387,7 +387,7 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
 }
 
 /// Like `closed_loop`, but each caller has a bare connection to the server at `address`.
-async fn bare_loop(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
+pub(crate) async fn bare_loop(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> {
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let filler = "x".repeat(load.bytes.saturating_sub(64));
     let bodies = EVENTS.map(|event| {

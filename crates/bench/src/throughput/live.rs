@@ -24,7 +24,7 @@ pub(crate) struct LiveArgs {
 }
 
 /// All instances take one transition before any takes the next, so none is in a CPU cache.
-const CYCLE: [Steps; 3] = [&[Some("start")], &[Some("stop")], &[Some("reset")]];
+pub(crate) const CYCLE: [Steps; 3] = [&[Some("start")], &[Some("stop")], &[Some("reset")]];
 
 pub(crate) fn measure(args: &LiveArgs, dir: &Path) -> Result<()> {
     runtime()?.block_on(async {

@@ -262,8 +262,8 @@ fn the_templates_have_no_warnings_and_their_commands_work() {
     sh("quorate check all.toml").check(0, &[]);
 }
 
-/// Every command in docs/guides/lost-quorum.md must work, because an operator first uses that document in
-/// an emergency. Known bug T22.
+/// Every command in docs/guides/lost-quorum.md must work, because an operator first uses that
+/// document in an emergency. Known bug T22.
 #[test]
 fn the_lost_quorum_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -332,7 +332,8 @@ fn the_guides_to_children_and_messages_work() {
         .check(0, &[r#"err:of "ping" will fail"#]);
 }
 
-/// The transaction in `docs/reference/machines.md` uses the queue of the guide, so it is tested here too.
+/// The transaction in `docs/reference/machines.md` uses the queue of the guide, so it is tested
+/// here too.
 #[test]
 fn the_queue_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,5 +1,6 @@
 //! Converts between definitions and the JSON form of [XState 5](https://stately.ai/docs/machines)
-//! machine configs, and reads those of XState 4 too. `docs/guides/xstate.md` describes the mapping.
+//! machine configs, and reads those of XState 4 too. `docs/reference/xstate.md` describes the
+//! mapping.
 //!
 //! ```
 //! use quorate_definition::{Format, xstate};

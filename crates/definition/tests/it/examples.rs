@@ -9,7 +9,7 @@ pub(crate) fn root() -> PathBuf {
 }
 
 /// The files under `dir` with this extension, and their contents.
-fn files(dir: &Path, extension: &str) -> Vec<(String, String)> {
+pub(crate) fn files(dir: &Path, extension: &str) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         let is_generated = ["target", ".venv", "node_modules"].iter().any(|it| path.ends_with(it));

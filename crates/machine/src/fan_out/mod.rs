@@ -1,5 +1,5 @@
 //! Fan-outs: runs the children or the tasks of an invocation, and gives the parent their outcome
-//! (`docs/guides/children.md`, ADR 81).
+//! (`docs/reference/children.md`, ADR 81).
 //!
 //! ```text
 //!   state entered ──▶ running ───── all items have ended ─────▶ ended: onDone

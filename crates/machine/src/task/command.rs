@@ -1,7 +1,7 @@
 //! The commands of workers and operators, and how they are made from the bodies of requests.
 //!
-//! The log stores these types as they are declared, without tags. Changing or reordering a field or
-//! a variant therefore needs a new `FORMAT_VERSION`.
+//! The log stores these types as they are declared, without tags. So never change or reorder a field
+//! or a variant; add a variant, and use it from a new feature level on.
 
 use std::fmt;
 use std::str::FromStr;

@@ -48,8 +48,8 @@ fn the_documented_invalid_definition_gives_the_errors_shown() {
     assert_eq!(rendered.join("\n").trim_end(), shown);
 }
 
-/// Each example command in the rejection table of `docs/reference/machines.md` gives the documented code and
-/// message.
+/// Each example command in the rejection table of `docs/reference/machines.md` gives the documented
+/// code and message.
 #[test]
 fn documented_rejections_are_accurate() {
     let page = reference_page("machines.md");

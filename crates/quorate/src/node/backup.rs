@@ -1,5 +1,6 @@
-//! Online backups. A backup is a snapshot (`docs/internals/log-format.md`) that covers a linearizable read.
-//! For a state machine on disk, that is a checkpoint with the files of its storage.
+//! Online backups. A backup is a snapshot (`docs/internals/log-format.md`) that covers a
+//! linearizable read. For a state machine on disk, that is a checkpoint with the files of its
+//! storage.
 
 use std::sync::Arc;
 use std::{fmt, io};

@@ -1,5 +1,5 @@
-//! The names and help texts of a node's Prometheus metrics. `docs/reference/metrics.md` is generated from
-//! them.
+//! The names and help texts of a node's Prometheus metrics. `docs/reference/metrics.md` is
+//! generated from them.
 //!
 //! Names follow <https://prometheus.io/docs/practices/naming/>. The encoder adds `_total` to
 //! counters.

@@ -1,7 +1,7 @@
 //! The sections of `quorate.toml`.
 //!
-//! Users read the doc comments of these fields in `docs/reference/settings.md` and in `GET /v1/config`, so
-//! they refer to other settings by key.
+//! Users read the doc comments of these fields in `docs/reference/settings.md` and in `GET
+//! /v1/config`, so they refer to other settings by key.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Generates `docs/reference/metrics.md` from `/metrics` and `deploy/alerts.yml`. Checks that the alerts and
-//! the dashboard use only existing metrics.
+//! Generates `docs/reference/metrics.md` from `/metrics` and `deploy/alerts.yml`. Checks that the
+//! alerts and the dashboard use only existing metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

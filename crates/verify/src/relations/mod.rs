@@ -1,8 +1,8 @@
 //! The simulator workload for parents, children, messages and deferred events.
 //!
 //! When a message is delivered depends on budgets that a model would only copy. So this workload has
-//! no model. It checks the promises of `docs/guides/children.md` and `docs/guides/messages.md` against what has
-//! happened:
+//! no model. It checks the promises of `docs/reference/children.md` and
+//! `docs/reference/messages.md` against what has happened:
 //!
 //! | Module | Contents |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! Reads a segment batch by batch, and checks whether each batch is intact. `docs/internals/log-format.md`
-//! lists the kinds of damage.
+//! Reads a segment batch by batch, and checks whether each batch is intact.
+//! `docs/internals/log-format.md` lists the kinds of damage.
 
 use quorate_raft::entry::HardState;
 use quorate_raft::types::{EntryId, GroupId};
@@ -70,8 +70,8 @@ pub(crate) struct BrokenBatch {
     pub(crate) reason: String,
 }
 
-/// The ways in which a batch can be invalid, as numbered in `docs/internals/log-format.md`. A crash can cause
-/// the first three if the batch was not synced; it cannot cause the others.
+/// The ways in which a batch can be invalid, as numbered in `docs/internals/log-format.md`. A crash
+/// can cause the first three if the batch was not synced; it cannot cause the others.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BatchFault {
     /// The first sector is all zeros (case T1).

@@ -159,7 +159,8 @@ fn verify<D: Disk + Clone>(
 
 /// Checks that the log is consistent with a snapshot that this node took. The snapshot's last
 /// entry, `last`, must be in the log or already compacted. The check also works for a damaged
-/// snapshot, because `last` comes from the file name. See case D18 in `docs/internals/log-format.md`.
+/// snapshot, because `last` comes from the file name. See case D18 in
+/// `docs/internals/log-format.md`.
 fn check_taken(last: EntryId, index: &LogIndex) -> Result<(), LogError> {
     if last.index < index.base().index || holds(index, last) {
         return Ok(());

@@ -1,5 +1,5 @@
 //! Golden tests for the exact bytes of a data directory. After a change to the format,
-//! `QUORATE_GOLDEN_UPDATE=1` rewrites the files; see docs/reference/compatibility.md.
+//! `QUORATE_GOLDEN_UPDATE=1` rewrites the files; see docs/internals/changing-formats.md.
 
 use std::path::PathBuf;
 
@@ -71,7 +71,7 @@ fn the_golden_directory_opens_and_is_written_the_same() {
         let bytes = std::fs::read(golden(name)).unwrap();
         assert!(
             disk.contents(name).unwrap() == bytes,
-            "{name} differs from its golden file; see docs/reference/compatibility.md"
+            "{name} differs from its golden file; see docs/internals/changing-formats.md"
         );
         old.overwrite(name, &bytes);
     }

@@ -91,8 +91,8 @@ fn a_proxy_that_responds_with_502(clients: &[&'static str]) {
     });
 }
 
-/// Follows "CA rotation" in `docs/reference/cli.md`. The node restarts after each step, because a connection
-/// that stays open would hide a client that does not reload its files.
+/// Follows "Replace the CA" in `docs/guides/security.md`. The node restarts after each step,
+/// because a connection that stays open would hide a client that does not reload its files.
 fn a_rotated_ca(clients: &[&'static str]) {
     let (dir, api, peer) =
         (tempfile::tempdir().unwrap(), free_address().unwrap(), free_address().unwrap());

@@ -1,5 +1,6 @@
-//! What operators do to a running cluster: restarts, membership changes and imports.
+//! What operators do to a running cluster: restarts, upgrades, membership changes and imports.
 
 mod import;
 mod maintenance;
 mod restarts;
+mod upgrade;

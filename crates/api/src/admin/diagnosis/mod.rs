@@ -439,11 +439,7 @@ fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
             member.certificate_expires_in_s,
             "renew it with `quorate cert node`; the node reloads it without a restart. A node with an expired certificate cannot connect",
         ),
-        (
-            "CA certificate",
-            member.ca_expires_in_s,
-            "replace the CA; see docs/guides/security.md",
-        ),
+        ("CA certificate", member.ca_expires_in_s, "replace the CA; see docs/guides/security.md"),
     ];
     all.into_iter().filter_map(|(which, left_s, action)| {
         let when = match left_s.filter(|left_s| *left_s < CERTIFICATE_WARNING_S)? {

@@ -228,7 +228,8 @@ fn no_pair_of_operands_breaks_the_invariants() {
     }
 }
 
-/// Checks the rows of the tables in `docs/reference/expressions.md` that have an expression and its value.
+/// Checks the rows of the tables in `docs/reference/expressions.md` that have an expression and its
+/// value.
 #[test]
 fn documented_values_are_accurate() {
     let page = include_str!("../../../../../docs/reference/expressions.md");

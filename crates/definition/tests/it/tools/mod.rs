@@ -50,6 +50,19 @@ fn mermaid_and_graphviz_draw_the_states_and_labels_of_every_example() {
     }
 }
 
+#[test]
+#[ignore = "needs node and Mermaid"]
+fn mermaid_draws_every_diagram_of_the_documentation() {
+    let mut diagrams = Vec::new();
+    for (name, page) in examples::files(&examples::root().join("docs"), "md") {
+        let blocks = page.split("```mermaid\n").skip(1).filter_map(|rest| rest.split("```").next());
+        diagrams.extend(blocks.map(|source| json!({ "page": name, "source": source })));
+    }
+    assert!(!diagrams.is_empty());
+    let errors = node(include_str!("documentation.js"), &diagrams.into());
+    assert!(errors.is_empty(), "{errors:#?}");
+}
+
 /// The drawing has exactly the states of `definition`, and shows each transition.
 fn check_drawing(definition: &Definition, drawing: &Value, what: &str) {
     let count = definition.state_count();

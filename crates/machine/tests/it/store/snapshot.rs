@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
         "07c109db3df659a83333a16b5f78dce383ffd10ba8f64dc3c1406546e9c1022a",
-        "the format has changed; see \"How to change a format\" in docs/reference/compatibility.md"
+        "the format has changed; see docs/internals/changing-formats.md"
     );
 }
 

@@ -1,5 +1,5 @@
-//! The rules of `docs/reference/tasks.md`. The helpers speak the JSON of the HTTP API, and the clock moves only
-//! when a test says so.
+//! The rules of `docs/reference/tasks.md`. The helpers speak the JSON of the HTTP API, and the
+//! clock moves only when a test says so.
 
 mod attempts;
 mod cancellation;

@@ -254,7 +254,7 @@ fn the_stored_format_is_pinned() {
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
         "4f1ea0c38bd747e5457976f56c5b4f440922ed2c3d5da086b7f79beb5a39e7eb",
-        "the format has changed; see \"How to change a format\" in docs/reference/compatibility.md"
+        "the format has changed; see docs/internals/changing-formats.md"
     );
 }
 

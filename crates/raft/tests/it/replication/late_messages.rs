@@ -32,8 +32,8 @@ fn matched_and_next(cluster: &Cluster, peer: NodeId) -> (u64, u64) {
 
 /// A late acknowledgement or a late rejection of an append does not lower the match index.
 ///
-/// Regression test for bugs in docs/internals/known-bugs.md: T33 (CCF #2803 and others), R18 and R19
-/// (openraft).
+/// Regression test for bugs in docs/internals/known-bugs.md: T33 (CCF #2803 and others), R18 and
+/// R19 (openraft).
 #[test]
 fn late_response_never_lowers_progress() {
     let mut cluster = settled_leader();

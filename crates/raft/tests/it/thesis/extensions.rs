@@ -355,7 +355,8 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
 /// The leader counts itself in the quorum for an entry only after the entry is durable on its own
 /// disk.
 ///
-/// Regression test for bugs in docs/internals/known-bugs.md: R22 (openraft #2118) and T29 (etcd #14370).
+/// Regression test for bugs in docs/internals/known-bugs.md: R22 (openraft #2118) and T29 (etcd
+/// #14370).
 #[test]
 fn s10_2_1_a_leader_counts_itself_only_once_its_own_write_is_durable() {
     let mut cluster = Cluster::new(3);

@@ -1,8 +1,9 @@
 //! Checks a new definition against the machines that it reaches, and those that reach it.
 //!
 //! These checks read the cluster before the definition is proposed, so they can be outdated. That is
-//! harmless, because what they miss fails at run time with an event (`docs/guides/children.md`). The check
-//! of the author's roles is the only one that protects anything, and it reads no definition.
+//! harmless, because what they miss fails at run time with an event (`docs/reference/children.md`).
+//! The check of the author's roles is the only one that protects anything, and it reads no
+//! definition.
 
 use std::sync::Arc;
 

@@ -88,7 +88,7 @@ def test_mypy_accepts_the_readme_and_finds_misspelt_names(
 
 
 @pytest.mark.usefixtures("environment")
-def test_the_worker_on_the_front_page_has_the_flight_cancelled(
+def test_the_worker_on_the_front_page_starts_the_compensation(
     client: quorate.Client, tmp_path: Path
 ) -> None:
     page = (ROOT / "../../README.md").read_text(encoding="utf-8")
@@ -99,6 +99,6 @@ def test_the_worker_on_the_front_page_has_the_flight_cancelled(
     other_step = 'worker.task("book_flight", lambda task: None)\nworker.run()'
     script.write_text(blocks["python"].replace("worker.run()", other_step))
     with python(script) as worker:
-        result = client.wait("trip", "42", states=["CancellingFlight"], wait=120)
+        result = client.wait("trip", "42", states=["CancellingHotel"], wait=120)
         worker.terminate()
     assert result["outcome"] == "reached"

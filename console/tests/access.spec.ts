@@ -1,8 +1,9 @@
+import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { routes } from "../src/routes";
 import { expect, expectAccessible, ROOT, startCluster, test } from "./support";
 
-test("a read-only token shows its machines, and no way to change them", async ({ page }) => {
+test("a read-only token shows its machines, and no way to change them", async ({ page }, info) => {
   const cluster = await startCluster(1, "--tls");
   try {
     await cluster.run("token", "create", "dev", "--role=operator", "--certificate");
@@ -11,7 +12,13 @@ test("a read-only token shows its machines, and no way to change them", async ({
     const created = await cluster.run("token", "create", "ann", ...roles, "-o", "json");
     const { token } = JSON.parse(created);
     await cluster.run("apply", join(ROOT, "clients/typescript/examples/jobs.toml"));
-    await cluster.run("create", "lifecycle/1");
+    const secret = info.outputPath("secret.toml");
+    await writeFile(
+      secret,
+      'format = 1\nmachine = "secret"\nversion = 1\ninitial = "A"\nstates.A = {}',
+    );
+    await cluster.run("apply", secret);
+    await cluster.run("create", "secret/1");
 
     const signIn = async (token: string) => {
       await page.getByLabel("Token").fill(token);
@@ -35,6 +42,12 @@ test("a read-only token shows its machines, and no way to change them", async ({
       "Feed",
       "Cluster",
     ]);
+
+    // The search neither shows the other machine's instance, nor fails to read it.
+    await page.getByRole("combobox", { name: "Find by id" }).fill("1");
+    await expect(page.getByText("Press Enter to open.")).toBeVisible();
+    await expect(page.getByRole("option")).toHaveText([/^lifecycle\/1/]);
+    await page.keyboard.press("Escape");
 
     await page.getByRole("link", { name: "Instances" }).click();
     await expect(page.getByRole("heading", { name: "1 instance" })).toBeVisible();

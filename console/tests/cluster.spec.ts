@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { type Cluster, expect, startCluster, test } from "./support";
+import { type Cluster, expect, raftDetails, startCluster, test } from "./support";
 
 let cluster: Cluster;
 test.beforeAll(async () => {
@@ -21,6 +21,32 @@ async function leadership() {
     if (leader && term) return { leader, term };
   }
 }
+
+test("the details of Raft are hidden until the switch is on, which is remembered", async ({
+  page,
+}) => {
+  const main = page.locator("main");
+  const details = /\bterm\b|Committed|Applied|Elections|follower|Lag|Fsync p99/i;
+  await page.goto(cluster.url(routes.cluster));
+  // A busy host can cause a warning, such as that of a slow disk.
+  const health = page.getByRole("region", { name: "Health" });
+  await expect(health).toContainText(/The cluster is (healthy|working).*if 1 node fails/);
+  await expect(node(page, 3)).toContainText("up");
+  // The text of a finding is up to the node.
+  const text = async () => (await main.innerText()).replace(await health.innerText(), "");
+  await expect.poll(text).not.toMatch(details);
+  await expect(page.getByRole("region", { name: "Lag" })).toBeHidden();
+
+  await raftDetails(page).check();
+  const other = await page.context().newPage();
+  await other.goto(cluster.url(routes.cluster));
+  await expect(raftDetails(other)).toBeChecked();
+  await expect(other.getByRole("columnheader", { name: "Committed" })).toBeVisible();
+  await expect(other.getByRole("region", { name: "Lag" })).toBeVisible();
+  await expect(elections(other)).toBeVisible();
+  await raftDetails(other).uncheck();
+  await expect(elections(other)).toBeHidden();
+});
 
 test("the rate is that of a known load, also after a node has replayed its log", async ({
   page,
@@ -64,6 +90,7 @@ test("the rate is that of a known load, also after a node has replayed its log",
 
 test("restarting a follower shows no election", async ({ page }) => {
   await page.goto(cluster.url(routes.cluster));
+  await raftDetails(page).check();
   // A starved host may hold a real election. Then the nodes have a new term, and the test repeats.
   for (;;) {
     const before = await leadership();
@@ -79,6 +106,8 @@ test("restarting a follower shows no election", async ({ page }) => {
     const seen: string[][] = [];
     for (const endpoint of cluster.endpoints) {
       await page.goto(`${endpoint}/ui/#${routes.cluster}`);
+      // Each node is another origin, with a switch of its own.
+      await raftDetails(page).check();
       await expect(elections(page)).toBeVisible();
       seen.push(await times());
     }
@@ -90,6 +119,7 @@ test("restarting a follower shows no election", async ({ page }) => {
 
 test("killing the leader under load shows an election, and loses nothing", async ({ page }) => {
   await page.goto(cluster.url(routes.cluster));
+  await raftDetails(page).check();
   await click(page, "Start write load");
   const check = page.getByRole("region", { name: "Write load" }).getByRole("status");
   const acknowledged = async () => Number.parseInt((await check.innerText()).replace(",", ""), 10);
@@ -98,8 +128,8 @@ test("killing the leader under load shows an election, and loses nothing", async
   const old = await leadership();
   await click(page, `Kill node ${old.leader}`);
   await expect(node(page, old.leader)).toContainText("stopped");
-  await expect(page.getByRole("region", { name: "Findings" })).toContainText(
-    new RegExp(`(node |n)${old.leader}`),
+  await expect(page.getByRole("region", { name: "Health" })).toContainText(
+    new RegExp(`It stops if one more node fails.*(node |n)${old.leader}.*What to do`),
   );
   await expect(async () => {
     const { leader, term } = await leadership();
@@ -111,7 +141,7 @@ test("killing the leader under load shows an election, and loses nothing", async
 
   const other = (old.leader % 3) + 1;
   await click(page, `Pause node ${other}`);
-  await expect(page.getByText("No quorum")).toBeVisible();
+  await expect(page.getByText("The cluster has lost its quorum")).toBeVisible();
   const stalled = await acknowledged();
   await click(page, `Resume node ${other}`);
   await expect(node(page, other)).not.toContainText("paused");

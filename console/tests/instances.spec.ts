@@ -1,6 +1,6 @@
 import type { Locator, Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { type Cluster, expect, expectAccessible, test } from "./support";
+import { type Cluster, expect, expectAccessible, raftDetails, test } from "./support";
 import { numbered, orders } from "./support/order";
 
 const ids = (page: Page) => page.getByRole("region", { name: "Instances" }).locator("td a");
@@ -56,9 +56,11 @@ test("proposals show their outcome, their steps and the timeline", async ({ page
   await page.getByLabel("cents").fill("500");
   await button(page, "Propose pay").click();
   await expect(page.getByTestId("state")).toHaveText("Paid");
-  await expect(page.getByRole("list", { name: "Steps of the proposal" })).toContainText(
-    /Node 1 appended entry \d+:\d+[\d.,]+ ms/,
-  );
+  const steps = page.getByRole("list", { name: "Steps of the proposal" });
+  await expect(page.getByText("Committed pay: New → Paid.")).toBeVisible();
+  await expect(steps).toBeHidden();
+  await raftDetails(page).check();
+  await expect(steps).toContainText(/Node 1 appended entry \d+:\d+[\d.,]+ ms/);
 
   await cluster.client.propose(machine, "7", "ship", { data: { tracking: "T9" }, actor: "ann" });
   await expect(history).toHaveText([

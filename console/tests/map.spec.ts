@@ -4,6 +4,7 @@ import type { Page } from "@playwright/test";
 import { routes } from "../src/routes";
 import { type Cluster, expect, expectAccessible, ROOT, test } from "./support";
 import { numbered, orderDefinition, orders } from "./support/order";
+import { nestedDefinition, sagaDefinition } from "./support/saga";
 
 const shape = (page: Page, id: string) => page.locator(`[data-shape="${id}"]`);
 
@@ -41,10 +42,15 @@ function looseArrows(canvas: Element) {
  * Checks that all states and labels are in view, apart from each other, and hold their text, and that
  * the arrows connect their states.
  */
-async function expectReadable(page: Page, leaves: number, labels: number) {
+async function expectReadable(
+  page: Page,
+  leaves: number,
+  labels: number,
+  { zoomOut = false } = {},
+) {
   await expect(page.locator(".map-state")).toHaveCount(leaves);
   await expect(page.locator(".map-label")).toHaveCount(labels);
-  await page.getByRole("button", { name: "Show everything" }).click();
+  if (zoomOut) await page.getByRole("button", { name: "Show everything" }).click();
   const defects = (canvas: Element) => {
     const frame = canvas.getBoundingClientRect();
     const shapes = canvas.querySelectorAll<HTMLElement>(".map-face, .map-label");
@@ -74,6 +80,64 @@ const skipHour = (page: Page) =>
     await route.fulfill({ json: { ...json, time_ms: json.time_ms + 3_600_000 } });
   });
 
+/** The arrows that pass through a state that has no children. Runs in the page. */
+function strayArrows(canvas: Element) {
+  const leaves = [...canvas.querySelectorAll(".map-state")].map((it) => it.getBoundingClientRect());
+  return [...canvas.querySelectorAll<SVGPathElement>(".map-line")].flatMap((line) => {
+    const toScreen = line.getScreenCTM() as DOMMatrix;
+    for (let length = 0; length < line.getTotalLength(); length += 10) {
+      const { x, y } = line.getPointAtLength(length).matrixTransform(toScreen);
+      const depth = (it: DOMRect) => Math.min(x - it.left, it.right - x, y - it.top, it.bottom - y);
+      if (leaves.some((it) => depth(it) > 2)) return line.parentElement?.dataset.arrow;
+    }
+    return [];
+  });
+}
+
+for (const [machine, definition, leaves, labels] of [
+  ["saga", sagaDefinition, 20, 30],
+  ["nested", nestedDefinition, 16, 19],
+] as const) {
+  for (const [width, height] of [
+    [1440, 900],
+    [1920, 1080],
+  ] as const) {
+    test(`a ${machine} map of 20 states opens whole in ${width} × ${height}`, async ({
+      page,
+      cluster,
+    }) => {
+      await cluster.client.apply(machine, definition(machine));
+      await page.setViewportSize({ width, height });
+      await page.goto(cluster.url(routes.machine(machine)));
+      await expectReadable(page, leaves, labels);
+      const canvas = page.locator(".map-canvas");
+      expect(await canvas.evaluate(strayArrows)).toEqual([]);
+      const { zoom, share } = await canvas.evaluate((it) => {
+        const drawing = it.querySelector(".map-lines") as SVGSVGElement;
+        const share = drawing.getBoundingClientRect().width / it.clientWidth;
+        return { zoom: drawing.getScreenCTM()?.a, share };
+      });
+      // The smallest text has 12 pixels at zoom 1.
+      expect(zoom).toBeGreaterThanOrEqual(0.75);
+      expect(share).toBeGreaterThan(0.8);
+    });
+  }
+}
+
+test("the steps of a saga are in a line, and its errors stand out", async ({ page, cluster }) => {
+  await cluster.client.apply("saga", sagaDefinition("saga"));
+  await page.goto(cluster.url(routes.machine("saga")));
+  const boxOf = (id: string) => shape(page, id).evaluate((it) => it.getBoundingClientRect());
+  let previous = await boxOf("Validating");
+  for (const step of ["Reserving", "Scoring", "Redeeming", "Charging"]) {
+    const box = await boxOf(step);
+    expect(box.y).toBeCloseTo(previous.y);
+    expect(box.x).toBeGreaterThan(previous.right);
+    previous = box;
+  }
+  await expect(page.locator('[data-arrow="Charging>Crediting"]')).toHaveClass(/is-error/);
+});
+
 test("a dense map shows the figures of an imported log", async ({ page, cluster }, info) => {
   const names = numbered("Accepted_Wait_", 14);
   await define(cluster, "dense", names, (i) => [i + 1, 1, i + 3, i % 2 ? i : i - 2]);
@@ -95,7 +159,7 @@ test("a dense map shows the figures of an imported log", async ({ page, cluster 
   const width = async (id: string) =>
     Number(await page.locator(`[data-arrow="${id}"] .map-line`).getAttribute("stroke-width"));
   expect(await width(main)).toBeGreaterThan(await width(shortcut));
-  await expectReadable(page, 14, 50);
+  await expectReadable(page, 14, 50, { zoomOut: true });
   await expectAccessible(page);
 
   // Each state keeps its busiest way in.
@@ -215,7 +279,7 @@ test("a machine with 100 states is readable", async ({ page, cluster }) => {
   const targets = (i: number) => (i % 5 === 4 ? [i + 1, i - 3] : [i + 1]);
   await define(cluster, "hundred", numbered("Step", 100), targets);
   await page.goto(cluster.url(routes.machine("hundred")));
-  await expectReadable(page, 100, 120);
+  await expectReadable(page, 100, 120, { zoomOut: true });
   // In one column, a state would be less than 10 pixels wide.
   expect((await shape(page, "Step000").boundingBox())?.width).toBeGreaterThan(40);
   // The order in the page is that of Tab.

@@ -14,7 +14,9 @@ export function Change({ record }: { record: HistoryRecord }) {
     case "committed":
       return (
         <>
-          <Badge tone="accent">{record.event}</Badge>
+          <Badge tone={record.event.startsWith("(error ") ? "danger" : "accent"}>
+            {record.event}
+          </Badge>
           {move}
         </>
       );

@@ -252,8 +252,8 @@ function Legend({
             ))}
         </>
       )}
-      <li className="map-stuck">
-        <TriangleAlert /> stuck: over {STUCK_FACTOR} × the usual wait
+      <li className="map-stuck" title={`Over ${STUCK_FACTOR} times the usual wait`}>
+        <TriangleAlert /> stuck
       </li>
       <li className="map-since">
         {since_ms == null ? "No transitions counted yet" : `Counted since ${formatTime(since_ms)}`}

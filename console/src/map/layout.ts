@@ -62,7 +62,7 @@ export const TIP = 7;
 /** Larger graphs get only the quickest layout. */
 const MAX_SMALL_ARROWS = 80;
 /** The limits of the grid layout. Beyond them, a map would not be readable as a whole anyway. */
-const [MAX_GRID_LEAVES, MAX_GRID_ARROWS] = [36, 64];
+const [MAX_GRID_LEAVES, MAX_GRID_ARROWS] = [28, 56];
 /** On a phone, one column that scrolls is easier to read than a grid. */
 const MIN_GRID_WIDTH = 480;
 const CORNER_RADIUS = 14;
@@ -350,8 +350,8 @@ function labelSize({ from }: Arrow, caption: Line[], { figures, captions }: Opti
   const counted = figures && (!isStart(from) || from === startOf(ROOT));
   if (!counted && caption.length === 0) return undefined;
   // A creation has no duration.
-  const parts = isStart(from) ? ["88.8M"] : ["88.8M", "8.8 min"];
-  const widest = !counted ? [] : captions ? [parts.join(" ")] : parts;
+  const parts = isStart(from) ? ["88.8K"] : ["88.8K", "8.8 min"];
+  const widest = !counted ? [] : captions ? [parts.join("\u2009·\u2009")] : parts;
   const text = caption.map((line) => line.text);
   const width = Math.max(measure(text, LABEL_FONT), measure(widest, FIGURE_FONT));
   return { width: width + (captions ? 12 : 4), height: (text.length + widest.length) * LINE + 4 };

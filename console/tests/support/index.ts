@@ -35,6 +35,8 @@ export const test = base.extend<object, { cluster: Cluster }>({
   },
 });
 
+export const raftDetails = (page: Page) => page.getByRole("switch", { name: "Raft details" });
+
 /** Fails if axe-core has a serious or critical finding. */
 export async function expectAccessible(page: Page) {
   // The legacy mode needs no second page, and differs only for frames.

@@ -12,6 +12,8 @@ import type { Drawing, Problem } from "./types";
 const [GRIDS, SEEDS] = [3, 2];
 /** The best placements get their arrows routed, until this many arrows have been. */
 const ARROW_BUDGET = 150;
+/** Bounds the time that is lost on a machine for which no placement can be routed. */
+const MAX_ROUTED = 10;
 /** The first row of a main path, and the distance between its rows. */
 const WINDINGS = [
   [0, 1],
@@ -94,17 +96,16 @@ export function draw(problem: Problem): Drawing | undefined {
     const boxes = [...toBoxes(problem, placement.spans, 0).values()];
     const width = Math.max(...boxes.map((it) => it.x + it.width));
     const height = Math.max(...boxes.map((it) => it.y + it.height));
-    // Attempts often agree, and one of them is enough.
     const cost = placement.cost * (attempt.mainCells ? 1 : FREE_HANDICAP);
-    placements.set(JSON.stringify(boxes), {
-      ...placement,
-      cost,
-      estimate: cost + shrinkCost(width, height),
-    });
+    // Attempts often agree, and the cheapest of them is enough.
+    const key = JSON.stringify(boxes);
+    if (cost >= (placements.get(key)?.cost ?? Number.POSITIVE_INFINITY)) continue;
+    placements.set(key, { ...placement, cost, estimate: cost + shrinkCost(width, height) });
   }
 
+  const ranked = [...placements.values()].sort((a, b) => a.estimate - b.estimate);
   const finalists: { drawing: Drawing; cost: number }[] = [];
-  for (const { spans, cost } of [...placements.values()].sort((a, b) => a.estimate - b.estimate)) {
+  for (const { spans, cost } of ranked.slice(0, MAX_ROUTED)) {
     for (const slack of SLACKS) {
       const routed = route(problem, toBoxes(problem, spans, slack));
       if (!routed) continue;

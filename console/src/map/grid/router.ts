@@ -323,16 +323,24 @@ export function route({ shapes, links }: Problem, placed: Map<string, Box>) {
       );
     };
     const foreign = parents.filter(({ id }) => !isInside(from, id) && !isInside(to, id));
-    const way = lattice.findWay(
-      lattice.portsOf(boxOf(from), isInside(to, from)),
-      lattice.portsOf(boxOf(to), isInside(from, to)),
-      boxOf(to),
-      portCost,
-      foreign.map(({ id }) => boxOf(id)),
-    );
-    if (!way || !label) return way;
-    const place = lattice.findLabel(way.points, label);
-    return place && { points: way.points, label: place.box, cost: way.cost + place.cost };
+    const sources = lattice.portsOf(boxOf(from), isInside(to, from));
+    const targets = lattice.portsOf(boxOf(to), isInside(from, to));
+    const avoid = foreign.map(({ id }) => boxOf(id));
+    const attempt = (sources: Port[], targets: Port[]) => {
+      const way = lattice.findWay(sources, targets, boxOf(to), portCost, avoid);
+      if (!way || !label) return way;
+      const place = lattice.findLabel(way.points, label);
+      return place && { points: way.points, label: place.box, cost: way.cost + place.cost };
+    };
+    const way = attempt(sources, targets);
+    if (way || !label) return way;
+    // Between a parent and its child, the shortest way is often too short for a label.
+    const far = (parent: string, child: string) =>
+      [true, false]
+        .flatMap((inwards) => lattice.portsOf(boxOf(parent), inwards))
+        .filter(({ point }) => !overlap(around(point, NO_SIZE), grow(boxOf(child), label.width)));
+    if (isInside(to, from)) return attempt(far(from, to), targets);
+    if (isInside(from, to)) return attempt(sources, far(to, from));
   }
 
   // Arrows between neighbors have no alternative, so they come first. Then come the start dots, the

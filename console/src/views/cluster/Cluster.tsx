@@ -36,12 +36,9 @@ export function Cluster() {
       <div className="page">
         {outage?.kind !== "unreachable" && <ErrorNotice error={query.error} />}
         {/* The table of nodes needs the whole width for the details of Raft. */}
-        <div className={showsRaft ? "stack" : "columns"}>
+        <div className={showsRaft ? "stack" : "columns even"}>
           {status && <Health status={status} />}
-          <div className="stack">
-            <Nodes status={status} />
-            {isDev && <WriteLoad />}
-          </div>
+          <Nodes status={status} />
         </div>
         <dl className="stats">
           <Stat label="Nodes responding">
@@ -76,6 +73,7 @@ export function Cluster() {
             </Stat>
           )}
         </dl>
+        {isDev && <WriteLoad />}
         {showsRaft && <Elections term={leader?.term} />}
         <h2>Up to one hour{metrics.data && `, as recorded by node ${metrics.data.node}`}</h2>
         {!query.error && <ErrorNotice error={metrics.error} />}

@@ -23,7 +23,7 @@ const withCode = (text: string) =>
 
 function describeMargin(status: Status): string {
   const { voters, up, needed } = countVoters(status);
-  if (voters === 1) return "It has one voting node, so it stops whenever that node does.";
+  if (voters === 1) return "With one voting node, it stops if that node fails.";
   if (up < needed) return `It needs ${needed} of its ${voters} voting nodes.`;
   if (up === needed) return "It stops if one more node fails.";
   return `It keeps working if ${plural(up - needed, "node")} ${up - needed === 1 ? "fails" : "fail"}.`;
@@ -52,7 +52,8 @@ export function Health({ status }: { status: Status }) {
                 <div>
                   <h2>{title}</h2>
                   <p className="hint">
-                    {describeMargin(status)} {tone === "ok" && "There is nothing to do."}
+                    {tone === "ok" && "There is nothing to do. "}
+                    {describeMargin(status)}
                   </p>
                 </div>
               </div>

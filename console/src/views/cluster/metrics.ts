@@ -54,8 +54,8 @@ export const CHARTS: ChartSpec<Sample>[] = [
     title: "Write latency, upper bounds",
     format: formatMicros,
     lines: [
-      { label: "median", color: "--accent", value: (s) => s.commit_p50_us },
-      { label: "99th percentile", color: "--warn", value: (s) => s.commit_p99_us },
+      { label: "p50", color: "--accent", value: (s) => s.commit_p50_us },
+      { label: "p99", color: "--warn", value: (s) => s.commit_p99_us },
     ],
   },
   {
@@ -69,7 +69,7 @@ export const RAFT_CHARTS: ChartSpec<Sample>[] = [
   {
     title: "Fsync latency, upper bound",
     format: formatMicros,
-    lines: [{ label: "99th percentile", color: "--accent", value: (s) => s.fsync_p99_us }],
+    lines: [{ label: "p99", color: "--accent", value: (s) => s.fsync_p99_us }],
   },
   {
     title: "Lag",

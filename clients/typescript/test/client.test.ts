@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
-import { getEventListeners } from "node:events";
+import { getEventListeners, once } from "node:events";
 import { readFile } from "node:fs/promises";
+import { type AddressInfo, createServer } from "node:net";
 import { test } from "node:test";
 import { context, propagation, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
@@ -13,6 +14,7 @@ import {
   InvalidDefinitionError,
   LeaseLostError,
   NotFoundError,
+  QuorateError,
   RejectedError,
   UnavailableError,
 } from "quorate";
@@ -250,4 +252,24 @@ test("the active trace context is passed on", async () => {
   });
   const sent = new Set(requests.map((request) => request.headers.get("traceparent")));
   assert.deepEqual([...sent], [null, `00-${span.traceId}-${span.spanId}-01`, traceparent]);
+});
+
+test("a connection that closes after an early response does not end the process", async (t) => {
+  const problem = JSON.stringify({ code: "too_large", applied: "no", detail: "too large" });
+  const server = createServer((socket) => {
+    socket.on("error", () => {});
+    socket.once("data", () => {
+      socket.pause();
+      socket.write(`HTTP/1.1 413 Too Large\r\ncontent-length: ${problem.length}\r\n\r\n${problem}`);
+      setImmediate(() => socket.destroy());
+    });
+  }).listen(0, "127.0.0.1");
+  t.after(() => server.close());
+  await once(server, "listening");
+  const { port } = server.address() as AddressInfo;
+  const refused = new Client({ endpoints: `127.0.0.1:${port}`, timeoutMs: 300 });
+  const context = { text: "x".repeat(6_000_000) };
+  for (let round = 0; round < 10; round++) {
+    await assert.rejects(refused.create("lifecycle", { context }), QuorateError);
+  }
 });

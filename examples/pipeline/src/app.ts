@@ -1,6 +1,6 @@
 // The web server. It creates episodes, reads them and cancels them; the worker does the rest.
 
-import { randomUUID } from "node:crypto";
+import { createHash, randomUUID } from "node:crypto";
 import { rm, writeFile } from "node:fs/promises";
 import { serveStatic } from "@hono/node-server/serve-static";
 import { Hono } from "hono";
@@ -19,6 +19,8 @@ import { episode } from "./generated/episode.js";
 import { leveler } from "./leveler.js";
 
 const MAX_UPLOAD_MB = 20;
+/** A title goes into the feed, which is XML, so it has neither markup nor control characters. */
+const TITLE = /^[^<>\p{Cc}\p{Cs}\p{Noncharacter_Code_Point}]{1,200}$/u;
 
 export function createApp(client: Client) {
   const app = new Hono();
@@ -29,9 +31,14 @@ export function createApp(client: Client) {
   });
 
   app.post("/episodes", limit, async (c) => {
-    const { title, recording } = await c.req.parseBody();
+    const { title, recording } = await c.req.parseBody().catch((cause) => {
+      throw new HTTPException(400, { message: "The form is malformed.\n", cause });
+    });
     if (typeof title !== "string" || !title.trim()) return c.text("The title is missing.\n", 400);
-    const id = slug(title) || randomUUID();
+    if (!TITLE.test(title)) {
+      return c.text("A title is one line of up to 200 characters, without < and >.\n", 400);
+    }
+    const id = slug(title);
 
     // The file comes first, because a worker may want it as soon as the episode exists.
     const upload = `${randomUUID()}.wav`;
@@ -99,8 +106,10 @@ async function describe(client: Client, id: string, running: Schemas["Task"][]) 
   };
 }
 
-/** Turns "Hello, World!" into "hello-world". */
+/** Turns "Hello World" into "hello-world". If that loses something, it adds a hash of the title. */
 function slug(title: string) {
   const words = title.toLowerCase().match(/[a-z0-9]+/g) ?? [];
-  return words.join("-").slice(0, 60);
+  if (/^[a-z0-9 ]{1,60}$/i.test(title)) return words.join("-");
+  const hash = createHash("sha256").update(title).digest("hex").slice(0, 8);
+  return [...words, hash].join("-").slice(-60).replace(/^-/, "");
 }

@@ -10,7 +10,9 @@ export type Audio = { rate: number; samples: Float32Array };
 /** Reads a WAV file, and mixes its channels. Throws if it is not one. */
 export function readWav(bytes: Uint8Array): Audio {
   const { channelData: channels, sampleRate } = decodeWav(bytes);
-  if (!channels[0] || sampleRate === 0) throw new Error("the recording is empty");
+  if (!channels[0]) throw new Error("the recording is empty");
+  // At a tiny rate, a small file would last for days, and be cut into millions of chunks.
+  if (sampleRate < 8000) throw new Error("the sample rate is below 8 kHz");
   const samples = channels[0].map(
     (_, index) =>
       channels.reduce((sum, channel) => sum + (channel[index] ?? 0), 0) / channels.length,

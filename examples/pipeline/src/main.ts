@@ -78,13 +78,14 @@ function isListening(port: number) {
 async function startCluster() {
   const options = ["--nodes=1", `--api-port=${CLUSTER_PORT}`, "--data-dir=data/cluster"];
   // Being detached, the cluster does not get Ctrl-C, and is still there when the worker stops.
-  const child = spawn("quorate", ["dev", ...options, "--quiet", "--output=jsonl"], {
+  // The shell stops it when our end of its stdin closes, which happens even on `kill -9`.
+  const script = 'quorate dev "$@" & exec >&-; read _; kill $! 2>/dev/null; wait';
+  const child = spawn("sh", ["-c", script, "sh", ...options, "--quiet", "--output=jsonl"], {
     detached: true,
-    stdio: ["ignore", "pipe", "inherit"],
+    stdio: ["pipe", "pipe", "inherit"],
   });
   cluster = child;
   for await (const line of createInterface({ input: child.stdout })) {
-    child.on("exit", () => stop("The cluster has stopped."));
     const [node] = JSON.parse(line);
     return { endpoints: node.api as string, consoleUrl: node.console as string };
   }
@@ -101,7 +102,9 @@ function quorate(args: string[], advice: string) {
 
 /** Starts the worker, and replaces it if it is killed, as systemd or Kubernetes would. */
 function startWorker() {
-  worker = spawn(process.execPath, ["--import", "tsx", "src/worker.ts"], { stdio: "inherit" });
+  worker = spawn(process.execPath, ["--import", "tsx", "src/worker.ts"], {
+    stdio: ["ignore", "inherit", "inherit", "ipc"],
+  });
   writeFileSync("data/worker.pid", `${worker.pid}\n`);
   worker.on("exit", (code, signal) => {
     if (isStopping) return;
@@ -114,9 +117,8 @@ function startWorker() {
 async function stop(error?: string) {
   if (isStopping) return;
   isStopping = true;
-  for (const child of [worker, cluster]) {
-    if (child?.kill()) await once(child, "exit");
-  }
+  if (worker?.kill()) await once(worker, "exit");
+  if (cluster?.stdin?.end()) await once(cluster, "exit");
   if (error) console.error(error);
   process.exit(error ? 1 : 0);
 }

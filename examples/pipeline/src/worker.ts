@@ -21,5 +21,8 @@ podcasts.task("build_feed", () => buildFeed(client));
 // Unfinished tasks are given back, so the next worker need not wait for their leases to expire.
 const stop = () => Promise.all([episodes.stop(), podcasts.stop()]);
 process.on("SIGINT", stop).on("SIGTERM", stop);
+// The process that has started this one has died.
+process.on("disconnect", () => process.exit(1));
 
 await Promise.all([episodes.run(), podcasts.run()]);
+process.exit(0);

@@ -3,7 +3,7 @@ import * as fs from "node:fs";
 import { join } from "node:path";
 import { after, before, describe, test } from "node:test";
 import { Client } from "quorate";
-import { normalize, sampleRecording, writeWav } from "../src/audio.js";
+import { normalize, readWav, sampleRecording, writeWav } from "../src/audio.js";
 import { episode } from "../src/generated/episode.js";
 import { copyApplication, eventually, launch, shell } from "./support.js";
 
@@ -12,6 +12,11 @@ test("leveling brings loud and quiet audio to the same volume, and leaves silenc
   for (const peak of [0.9, 0.02])
     assert.equal(normalize(square(peak)).samples[0]?.toFixed(3), "0.100");
   assert.equal(normalize(square(0)).samples[0], 0);
+});
+
+test("a recording with a tiny sample rate is refused", async () => {
+  const wav = await writeWav({ rate: 100, samples: new Float32Array(100) });
+  assert.throws(() => readWav(wav), /below 8 kHz/);
 });
 
 describe("the application", () => {
@@ -90,6 +95,20 @@ describe("the application", () => {
     assert.equal((await cancel("nothing")).status, 404);
   });
 
+  test("refuses titles that do not belong in a feed, and a malformed form", async () => {
+    for (const title of ["<b>Bold</b>", "Two\tcolumns", "x".repeat(201)]) {
+      assert.equal(await submit(title, 1), 400);
+    }
+    const headers = { "Content-Type": "multipart/form-data; boundary=x" };
+    const response = await fetch(`${addresses.url}/episodes`, {
+      method: "POST",
+      headers,
+      body: "",
+    });
+    assert.equal(response.status, 400);
+    assert.deepEqual(filesIn("uploads"), []);
+  });
+
   test("stops the handlers of a cancelled episode, and then deletes its files", async () => {
     shell("quorate task limit episode/level --rate 4 --per 1s", directory, addresses.cluster);
     await submit("Cancelled", 60);
@@ -151,6 +170,17 @@ describe("the application", () => {
     await start();
     assert.equal((await client.get("podcast", "main")).version, 2);
     await assertPublished("interrupted", 10);
+  });
+
+  test("tells titles apart that have no Latin letters", async () => {
+    const statuses = [];
+    for (const title of ["Выпуск 1", "Интервью 1", "Выпуск 1"])
+      statuses.push(await submit(title, 1));
+    assert.deepEqual(statuses, [201, 201, 409]);
+  });
+
+  test("leaves no process behind after kill -9 of the server", async () => {
+    await app.killServer(fs.readFileSync(join(directory, "data/worker.pid"), "utf8").trim());
   });
 
   test("says so if quorate is missing", async () => {

@@ -47,6 +47,12 @@ export function launch(root: string, variables: NodeJS.ProcessEnv = {}) {
       const field = (name: string) => new RegExp(`^${name}: +(.+)$`, "m").exec(output)?.[1] ?? "";
       return { url: field("Application"), console: field("Console"), cluster: field("Cluster") };
     },
+    /** Kills the process that runs the web server, and waits for the end of the others. */
+    killServer(workerPid: string) {
+      const parent = spawnSync("ps", ["-o", "ppid=", "-p", workerPid], { encoding: "utf8" });
+      process.kill(Number.parseInt(parent.stdout, 10), "SIGKILL");
+      return ended;
+    },
     pressCtrlC() {
       if (isRunning) process.kill(-Number(child.pid), "SIGINT");
       return ended;

@@ -30,6 +30,7 @@ def test_invalid_requests_are_refused(shop: Shop) -> None:
     assert [shop.post("a", "piano"), shop.post("a"), shop.post("a/b", "mug")] == [422, 422, 422]
     assert shop.http.get("/orders/a").status_code == 404
     assert shop.send("a", "approve") == 404
+    assert shop.send("%00", "cancel") == 400
 
 
 def test_a_declined_card_releases_the_stock(shop: Shop) -> None:

@@ -25,6 +25,11 @@ export function nodeHttp(tls: SecureContextOptions = {}): Http {
     let message: IncomingMessage | undefined;
     const response = new Promise<HttpResponse>((resolve, reject) => {
       request.on("error", reject);
+      // If the response ends while the body is still being written, Node 20 stops listening to the
+      // socket, and a failed write would be an uncaught exception.
+      request.on("socket", (socket) => {
+        if (!request.reusedSocket) socket.on("error", () => {});
+      });
       request.on("response", (received) => {
         message = received;
         resolve(toResponse(received));

@@ -27,6 +27,7 @@ use super::extract::common::Timeout;
 use super::extract::require_media_type;
 use super::{NDJSON, response};
 use crate::error::{ApiError, Result};
+use crate::middleware::discard_body;
 use crate::net::connection::{Connection, Reservation};
 use crate::service::{BatchKind, BatchLine, RequestContext, Service, parse_json};
 
@@ -34,8 +35,6 @@ use crate::service::{BatchKind, BatchLine, RequestContext, Service, parse_json};
 const CHUNK_BYTES: usize = 64 << 10;
 /// Enough for most response lines, so that a frame is not copied while it grows.
 const TYPICAL_RESPONSE_BYTES: usize = 192;
-/// How long the unread rest of a request is discarded.
-const LINGER: Duration = Duration::from_secs(1);
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default().routes(routes!(propose_batch))
@@ -166,18 +165,9 @@ impl Upload {
 }
 
 impl Drop for Upload {
-    /// Closing a socket with unread data resets the connection, and the client could lose the
-    /// response that says why its batch was refused.
     fn drop(&mut self) {
-        if let (Some(mut body), Ok(runtime)) =
-            (self.body.take(), tokio::runtime::Handle::try_current())
-        {
-            runtime.spawn(async move {
-                let _ = tokio::time::timeout(LINGER, async {
-                    while let Some(Ok(_)) = body.next().await {}
-                })
-                .await;
-            });
+        if let Some(body) = self.body.take() {
+            discard_body(body);
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody as _};
+use axum::body::{Body, BodyDataStream, HttpBody as _};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -22,6 +22,8 @@ use crate::service::{RequestContext, Service};
 const MAX_SMALL_BODY_BYTES: usize = 4 << 10;
 /// If a body takes longer than this to arrive, the caller's roles are checked again.
 const MAX_UNCHECKED_DELAY: Duration = Duration::from_millis(100);
+/// How long the unread rest of a refused request is discarded.
+const LINGER: Duration = Duration::from_secs(1);
 /// The size of the encode and decode buffers that tonic keeps for an open stream.
 const GRPC_STREAM_BUFFER_BYTES: usize = 16 << 10;
 /// A compression flag and a big-endian `u32` length ("Length-Prefixed-Message" in gRPC over
@@ -64,6 +66,10 @@ pub(super) async fn read(
         }
         RouteKind::Http { body: expected, .. } => {
             if body.size_hint().lower() > max_bytes as u64 {
+                // A client without credentials gets no more of the node's time.
+                if !route.is_public {
+                    discard_body(body.into_data_stream());
+                }
                 return Err(body_too_large(max_bytes));
             }
             // Only bytes that have arrived are charged, never the announced length.
@@ -97,6 +103,16 @@ pub(super) async fn read(
             let bytes = buffer(service, context, body, |chunk| scanner.scan(chunk)).await?;
             Ok((bytes.into(), BodyMemory { _request: Some(scanner.reservation), stream }))
         }
+    }
+}
+
+/// Reads and drops the rest of a refused request in the background. Closing a socket with unread
+/// data resets the connection, and the client could lose the response that says what was wrong
+/// (RFC 9112, section 9.6).
+pub(crate) fn discard_body(mut body: BodyDataStream) {
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        let read = async move { while let Some(Ok(_)) = body.next().await {} };
+        runtime.spawn(tokio::time::timeout(LINGER, read));
     }
 }
 

@@ -29,6 +29,7 @@ use quorate_api::problem::WasApplied;
 use tower::Service as _;
 use tracing::Instrument;
 
+pub(crate) use self::body::discard_body;
 pub(crate) use self::browser::{AllowedHosts, media_type};
 pub(crate) use self::budget::{Interruptible, head_bytes};
 pub(crate) use self::context::single_header;

@@ -46,6 +46,8 @@ async def on_quorate_error(request: Request, error: quorate.QuorateError) -> JSO
             status = 404
         case quorate.RejectedError():
             status = 409
+        case quorate.QuorateError(code="invalid_argument"):
+            status = 400
         case quorate.UnavailableError():
             status = 503
         case _:

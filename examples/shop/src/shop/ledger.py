@@ -9,6 +9,7 @@ SCHEMA = """
 CREATE TABLE IF NOT EXISTS entries (
     key TEXT, order_id TEXT, action TEXT, quantity INTEGER, item TEXT, UNIQUE (key, action, item)
 );
+CREATE INDEX IF NOT EXISTS entries_by_order ON entries (order_id);
 CREATE TABLE IF NOT EXISTS undone (order_id TEXT, action TEXT, UNIQUE (order_id, action));
 """
 

@@ -340,10 +340,7 @@ fn was_created(defined: &Defined) -> Result<bool> {
             format!(
                 "version {version} of machine {machine:?} already exists with different content (hash {hash})"
             ),
-            format!(
-                "versions are immutable: set the version to {} or higher",
-                version.saturating_add(1)
-            ),
+            "versions are immutable: set a higher version than any that was applied".to_owned(),
         ),
         DefineOutcome::NotNewer { latest } => (
             ProblemCode::VersionConflict,

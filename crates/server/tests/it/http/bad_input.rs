@@ -94,6 +94,34 @@ async fn a_huge_body_is_refused_before_it_is_read() {
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201, "the server goes on");
 }
 
+/// Many clients read only after they have written everything. They used to get a reset instead of
+/// the reason, and repeated the request until their deadline.
+#[tokio::test]
+async fn a_client_can_finish_sending_a_body_that_is_refused() {
+    let cluster = Cluster::one_with(|config| config.limits.max_body_bytes = 4096).await;
+    // More than the buffers of the sockets can hold.
+    let body = vec![b' '; 16 << 20];
+    let head = format!(
+        "POST {INSTANCES} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
+         content-length: {}\r\n\r\n",
+        body.len()
+    );
+    let attempt = async || {
+        let mut stream = TcpStream::connect(cluster.address()).await?;
+        stream.write_all(head.as_bytes()).await?;
+        stream.write_all(&body).await?;
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.map(|_| status)
+    };
+    // The server waits only for a second, which may not be enough on a busy host.
+    for _ in 0..30 {
+        if let Ok(status) = attempt().await {
+            return assert_eq!(&status, b"HTTP/1.1 413");
+        }
+    }
+    panic!("the server resets the connection");
+}
+
 /// Sends only the head of a request that announces a body of `length` bytes, and waits for the
 /// server's `100 Continue`.
 async fn begin_body(cluster: &Cluster, length: usize) -> TcpStream {

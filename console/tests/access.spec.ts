@@ -19,6 +19,7 @@ test("a read-only token shows its machines, and no way to change them", async ({
     );
     await cluster.run("apply", secret);
     await cluster.run("create", "secret/1");
+    await cluster.run("create", "lifecycle/1");
 
     const signIn = async (token: string) => {
       await page.getByLabel("Token").fill(token);

@@ -26,7 +26,7 @@ test("the details of Raft are hidden until the switch is on, which is remembered
   page,
 }) => {
   const main = page.locator("main");
-  const details = /\bterm\b|Committed|Applied|Elections|follower|Lag|Fsync p99/i;
+  const details = /\b[Tt]erm\b|Committed|Applied|Elections|follower|Lag|Fsync/;
   await page.goto(cluster.url(routes.cluster));
   // A busy host can cause a warning, such as that of a slow disk.
   const health = page.getByRole("region", { name: "Health" });

@@ -3,7 +3,6 @@
 import { type QueryClient, useQuery, useQueryClient } from "@tanstack/react-query";
 import { type Schemas, UnavailableError } from "quorate";
 import { createContext, useContext, useEffect, useRef } from "react";
-import { isDev } from "./dev";
 import { useClient } from "./session";
 
 type Status = Schemas["ClusterStatus"];
@@ -15,12 +14,12 @@ export type Outage =
 
 const STATUS_KEY = ["cluster"];
 
-export function useClusterStatus() {
+export function useClusterStatus(refetchInterval = 3000) {
   const client = useClient();
   return useQuery({
     queryKey: STATUS_KEY,
     queryFn: ({ signal }) => client.cluster.status({ signal, timeoutMs: 2000 }),
-    refetchInterval: isDev ? 1000 : 3000,
+    refetchInterval,
     // One slow response is no outage.
     retry: (failures, error) => failures < 1 && error instanceof UnavailableError,
     retryDelay: 0,

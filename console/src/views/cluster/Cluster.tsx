@@ -17,7 +17,7 @@ import { WriteLoad } from "./WriteLoad";
 const MAX_ELECTIONS = 10;
 
 export function Cluster() {
-  const query = useClusterStatus();
+  const query = useClusterStatus(isDev ? 1000 : REFRESH_MS);
   const outage = useOutage();
   const showsRaft = useRaftDetails();
   // An old status would show a leader that may be gone.

@@ -24,13 +24,13 @@ const readme = await readFile(join(ROOT, "README.md"), "utf8");
 const definition = readme.split("```toml\n")[1]?.split("```")[0] ?? "";
 const cluster = await startCluster(1);
 const { client } = cluster;
-const worker = client.worker("trip", { concurrency: 200 });
+const worker = client.worker("trip", { concurrency: 200, onError: () => {} });
 const browser = await chromium.launch({ executablePath: chromiumPath() });
 
 async function travel(id: string) {
   await client.create("trip", { id });
-  const { state } = await client.wait("trip", id, { states: ["Reserved", "Failed"] });
-  if (state !== "Reserved" || Math.random() > SHARE_THAT_CONFIRMS) return;
+  const { outcome } = await client.wait("trip", id, { states: ["Reserved"] });
+  if (outcome !== "reached" || Math.random() > SHARE_THAT_CONFIRMS) return;
   await sleep(1000 + 4000 * Math.random());
   await client.propose("trip", id, "confirm");
 }

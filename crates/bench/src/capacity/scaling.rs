@@ -173,7 +173,7 @@ mod tests {
         let after =
             [thread(1, "applier", 1500), thread(2, "tokio", 1500), thread(3, "tokio", 1500)];
         let demand = Demand::new(&before, &after, 100);
-        let bounds = [1, 2, 4, 8].map(|cores| demand.max_throughput(cores) as u64);
-        assert_eq!(bounds, [25_000, 50_000, 100_000, 100_000]);
+        let bounds = [1, 2, 4, 8].map(|cores| demand.max_throughput(cores).to_string());
+        assert_eq!(bounds, ["25000", "50000", "100000", "100000"]);
     }
 }

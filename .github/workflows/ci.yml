@@ -64,8 +64,7 @@ jobs:
           node-version: 20
       - run: cargo xtask package
 
-  # Breaking changes since the latest release fail this job. Until there is a release, they are
-  # allowed, and the job only reports those of this change; see docs/reference/compatibility.md.
+  # Compares the interfaces with the last release; see docs/internals/changing-formats.md.
   breaking-changes:
     runs-on: ubuntu-24.04
     steps:

@@ -143,6 +143,9 @@ fn a_damaged_incomplete_or_foreign_archive_is_refused() {
     for archive in [&own, &other] {
         let cluster =
             Cluster::start_with(options(1, archive.path().to_str().unwrap(), &[])).unwrap();
+        // A first base that came late would have a second file with the documents. No restore of the
+        // newest state needs that one, so damage to it would go unnoticed below.
+        wait_until("there is a base", || !files_below(&archive.path().join("base")).is_empty());
         define_documents(cluster.api(0));
         create_documents(cluster.api(0), 0..5);
         // This brings a base that has files, and then some segments after it.

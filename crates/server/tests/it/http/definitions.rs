@@ -89,7 +89,7 @@ async fn versions_are_immutable_and_increasing() {
     let (status, problem) =
         cluster.check(put_toml("/v1/machines/job", &version_2.replace("Batch", "Other"))).await;
     assert_eq!((status, problem["code"].as_str()), (409, Some("version_conflict")), "{problem}");
-    assert!(problem["hint"].as_str().unwrap().contains('3'), "{problem}");
+    assert!(problem["hint"].as_str().unwrap().contains("a higher version"), "{problem}");
     let (status, problem) = cluster.check(put_toml("/v1/machines/job", JOB)).await;
     assert_eq!((status, problem["code"].as_str()), (409, Some("version_conflict")), "{problem}");
     let (status, problem) = cluster.get("/v1/machines/job?version=7").await;

@@ -20,7 +20,7 @@ use crate::storage::Storage;
 use crate::storage::key::{Feature, Key};
 
 /// The migrations of all releases. The number of each is its position, counted from 1, so only ever
-/// append to this list. It is empty because 0.2 is the first release.
+/// append to this list. It is empty because no release is published yet.
 pub(crate) const MIGRATIONS: &[StoreMigration] = &[];
 
 /// Rewrites all entries with one kind of key.

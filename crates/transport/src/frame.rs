@@ -18,8 +18,8 @@ use quorate_raft::types::FORMAT_VERSION;
 use crate::error::FrameError;
 
 /// The oldest version of the wire format that this build speaks. Rolling upgrades need it to be
-/// that of the previous minor release.
-pub const MIN_WIRE_VERSION: u16 = 10;
+/// that of the previous minor release, but no release is published yet.
+pub const MIN_WIRE_VERSION: u16 = MAX_WIRE_VERSION;
 
 /// The newest version of the wire format that this build speaks.
 pub const MAX_WIRE_VERSION: u16 = FORMAT_VERSION as u16;

@@ -30,8 +30,8 @@ use crate::webhook::Webhooks;
 
 /// The highest feature level that this release of the registry supports.
 ///
-/// Release 0.2 has level 1. A release that adds a command or changes the effect of one must raise
-/// it, and must keep the old behavior while the cluster's level is lower.
+/// The first release will have level 1. A later one that adds a command or changes the effect of
+/// one must raise it, and must keep the old behavior while the cluster's level is lower.
 pub const MAX_FEATURE_LEVEL: u16 = 1;
 
 /// The replicated state: all machines and their instances, the change feed, principals and

@@ -3,6 +3,7 @@
 //! `e2e/data/release` has what that release left behind after [`start_work`]: the data directory of
 //! a node that was killed, a backup file, a continuous backup, and its responses to [`QUERIES`]. To
 //! record them anew, which is a step of each minor release, set `E2E_RECORD_RELEASE=1`.
+//! While no release is published, they are from a recent build, and follow each change of a format.
 
 use std::collections::BTreeMap;
 use std::path::Path;

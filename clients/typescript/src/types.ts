@@ -149,6 +149,8 @@ export interface ProposalFields<T extends MachineTypes> {
   /** Creates the instance first, with `context`, if it does not exist. */
   create?: boolean | undefined;
   context?: T["input"] | undefined;
+  /** Operators only: this is imported from another system, so it sends no messages. */
+  imported?: boolean | undefined;
   /** Operators only: when an imported event happened, in Unix milliseconds. */
   original_time_ms?: number | undefined;
 }
@@ -159,6 +161,8 @@ export type CreationFields<T extends MachineTypes> = Field<"context", T["input"]
   id?: string | undefined;
   /** Operators only: the state in which an imported instance starts. */
   state?: T["state"] | undefined;
+  /** Operators only: this is imported from another system, so it sends no messages. */
+  imported?: boolean | undefined;
   /** Operators only: when an imported instance was created, in Unix milliseconds. */
   original_time_ms?: number | undefined;
 };

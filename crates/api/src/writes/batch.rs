@@ -42,6 +42,10 @@ pub struct Mutation {
     /// For a creation, and operators only: imports the instance in this state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// Operators only: this repeats what has happened in another system, so it sends no messages.
+    /// `state` and `original_time_ms` imply it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub imported: bool,
     /// Operators only: when this happened in the system from which it is imported, in milliseconds
     /// since the Unix epoch. The history records it beside the log time.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -73,7 +73,7 @@ impl Row {
 
     fn common(&self) -> Mutation {
         let (id, original_time_ms) = (self.fields.id.clone(), self.fields.original_time_ms);
-        Mutation { id, original_time_ms, ..Mutation::default() }
+        Mutation { id, imported: true, original_time_ms, ..Mutation::default() }
     }
 
     /// The approximate memory of the row in bytes: the cells, a second copy of them in the
@@ -86,7 +86,15 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use super::{MAX_DATA_BYTES, Mutation, check};
+    use super::{MAX_DATA_BYTES, Mutation, Row, check};
+
+    #[test]
+    fn a_row_without_a_time_is_sent_as_an_import() {
+        let fields = Mutation { event: Some("pay".to_owned()), ..Mutation::default() };
+        let mut row = Row { number: 1, line: 2, creates: true, fields, cells: Vec::new() };
+        assert!(row.take_creation().imported);
+        assert!(row.take_proposal().imported);
+    }
 
     #[test]
     fn data_is_measured_as_json() {

@@ -265,7 +265,7 @@ impl Session {
                 let is_forbidden = matches!(&error, ClientError::Refused { problem, .. } if problem.code == ProblemCode::Forbidden);
                 let mut failure = CliError::from(error);
                 if is_forbidden {
-                    failure = failure.hint("only an operator can import states and original times; a log without its time column (--ignore) needs the role proposer");
+                    failure = failure.hint("an import needs the role operator for its machine");
                 }
                 Err(match line {
                     Some(line) => failure.context(format_args!("line {line}")),

@@ -67,11 +67,12 @@ impl From<Mutation> for Write {
 
 impl From<Create> for Write {
     fn from(Create { draft, body }: Create) -> Write {
-        let CreateInstance { id, context, state, original_time_ms } = body;
+        let CreateInstance { id, context, state, imported, original_time_ms } = body;
         let id = id.or_else(|| draft.request_id.as_ref().map(|it| derive_id(it, "")));
         let has_random_id = id.is_none();
         let id = id.unwrap_or_else(random_key);
-        let line = Mutation { id, context, state, original_time_ms, ..Mutation::default() };
+        let line =
+            Mutation { id, context, state, imported, original_time_ms, ..Mutation::default() };
         Write { has_random_id, ..Write::new(draft, line) }
     }
 }
@@ -87,8 +88,17 @@ fn derive_id(request_id: &RequestId, suffix: &str) -> String {
 
 impl<M> From<Propose<M>> for Write {
     fn from(Propose { mut draft, id, body, explain, signer, .. }: Propose<M>) -> Write {
-        let proposal::Propose { event, to, data, expect, create, context, force, original_time_ms } =
-            body;
+        let proposal::Propose {
+            event,
+            to,
+            data,
+            expect,
+            create,
+            context,
+            force,
+            imported,
+            original_time_ms,
+        } = body;
         if force.is_some() || signer.is_some() || explain {
             draft.fail(format!("{LINE} cannot be forced, signed or explained"));
         }
@@ -100,6 +110,7 @@ impl<M> From<Propose<M>> for Write {
             expect,
             create,
             context,
+            imported,
             original_time_ms,
             ..Mutation::default()
         };

@@ -231,6 +231,13 @@ impl Create {
         self
     }
 
+    /// Marks the creation as imported from another system, so that it sends no messages. Requires
+    /// the operator role.
+    pub fn imported(mut self) -> Self {
+        self.body.imported = true;
+        self
+    }
+
     /// Records when the instance was created in the system from which it is imported, in
     /// milliseconds since the Unix epoch. Requires the operator role.
     pub fn original_time_ms(mut self, time_ms: u64) -> Self {
@@ -327,6 +334,13 @@ impl<M: Machine> Propose<M> {
     /// the operator role; the history keeps `reason`.
     pub fn force(mut self, reason: impl Into<String>) -> Self {
         self.body.force = Some(reason.into());
+        self
+    }
+
+    /// Marks the event as imported from another system, so that it sends no messages. Requires
+    /// the operator role.
+    pub fn imported(mut self) -> Self {
+        self.body.imported = true;
         self
     }
 

@@ -100,6 +100,8 @@ struct RawProposal<'a> {
     create: bool,
     #[serde(borrow)]
     context: Option<&'a RawValue>,
+    #[serde(default)]
+    imported: bool,
     original_time_ms: Option<u64>,
 }
 
@@ -118,8 +120,10 @@ impl SignedProposal {
             return Err(malformed(WHAT)(format!("`purpose` must be {PURPOSE:?}")));
         }
         check_key(&key).map_err(malformed("signed text: invalid `key`"))?;
-        if proposal.original_time_ms.is_some() {
-            return Err(malformed(WHAT)("a signed proposal cannot have `original_time_ms`"));
+        if proposal.imported || proposal.original_time_ms.is_some() {
+            return Err(malformed(WHAT)(
+                "a signed proposal cannot have `imported` or `original_time_ms`",
+            ));
         }
         let trigger = match (proposal.event, proposal.to, proposal.force) {
             (_, _, Some(_)) => return Err(malformed(WHAT)("a signed proposal cannot use `force`")),

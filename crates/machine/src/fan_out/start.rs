@@ -183,6 +183,7 @@ impl FanOutWriter<'_> {
             id: &id,
             context: Some(&context),
             state: None,
+            is_imported: false,
             original_time_ms: None,
             origin: Some(&fan_out.parent),
             parent: Some(&parent),

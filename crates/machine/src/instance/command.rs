@@ -46,10 +46,20 @@ impl ProposeCommand {
     /// Builds a proposal from the body of a request. `None` if the body names both an event and a
     /// target state, or neither, if it combines `force` with an event or with data, or if it has a
     /// `context` without `create`. The original time is for
-    /// [`Command::proposal`](crate::Command::proposal).
+    /// [`Command::proposal`](crate::Command::proposal), and `imported` is for
+    /// [`Command::imported_if`](crate::Command::imported_if).
     pub fn from_request(machine: String, id: String, propose: Propose) -> Option<ProposeCommand> {
-        let Propose { event, to, force, data, expect, create, context, original_time_ms: _ } =
-            propose;
+        let Propose {
+            event,
+            to,
+            force,
+            data,
+            expect,
+            create,
+            context,
+            imported: _,
+            original_time_ms: _,
+        } = propose;
         if context.is_some() && !create {
             return None;
         }
@@ -88,8 +98,9 @@ impl ProposeCommand {
     }
 }
 
-/// A creation or a proposal that repeats what happened in another system. It can bypass the
-/// definition and backdate the history, so the server accepts it only from operators.
+/// A creation or a proposal that repeats what happened in another system. It sends no messages,
+/// and can bypass the definition and backdate the history, so the server accepts it only from
+/// operators.
 ///
 /// An original time is in milliseconds since the Unix epoch, up to the end of the year 9999. It is
 /// recorded beside the log time. `now` and timers always use the log time.
@@ -126,8 +137,8 @@ pub enum ImportCommand {
     Event {
         /// The proposal. An instance that it creates has the same original time.
         proposal: ProposeCommand,
-        /// When the event happened.
-        original_time_ms: u64,
+        /// When the event happened, if that is known.
+        original_time_ms: Option<u64>,
     },
 }
 
@@ -150,7 +161,7 @@ impl ImportCommand {
             }
             ImportCommand::Event { proposal, original_time_ms } => {
                 proposal.check()?;
-                *original_time_ms
+                original_time_ms.unwrap_or_default()
             }
         };
         if time_ms > MAX_ORIGINAL_TIME_MS {

@@ -28,6 +28,8 @@ pub(crate) struct NewInstance<'a> {
     pub(crate) id: &'a str,
     /// The context values that differ from the defaults, as a JSON object.
     pub(crate) context: Option<&'a str>,
+    /// Whether it was first created in another system.
+    pub(crate) is_imported: bool,
     /// For an import: the present state, in which the instance rests without any assignment.
     pub(crate) state: Option<&'a str>,
     /// For an import: when the instance was created.
@@ -42,8 +44,8 @@ pub(crate) struct NewInstance<'a> {
 pub(crate) enum Source<'a> {
     Caller,
     Signed(Signature<'a>),
-    /// Another system, in which it happened at this time.
-    Import(u64),
+    /// Another system, in which it happened at this time, if that is known.
+    Import(Option<u64>),
     /// Another instance.
     Instance(&'a Origin),
 }
@@ -57,8 +59,12 @@ impl<'a> Source<'a> {
         self.origin().is_some_and(|origin| origin.kind == EventCauseKind::Parent)
     }
 
+    fn is_import(self) -> bool {
+        matches!(self, Source::Import(_))
+    }
+
     fn original_time_ms(self) -> Option<u64> {
-        if let Source::Import(time_ms) = self { Some(time_ms) } else { None }
+        if let Source::Import(time_ms) = self { time_ms } else { None }
     }
 }
 
@@ -135,6 +141,7 @@ impl Writer<'_> {
             machine: &proposal.machine,
             id: &proposal.id,
             context: proposal.create.as_deref(),
+            is_imported: source.is_import(),
             state: None,
             original_time_ms: source.original_time_ms(),
             origin: source.origin(),
@@ -184,7 +191,12 @@ impl Writer<'_> {
             fire(&instance.definition, &eval, trigger, &Payload::new(data), expect)
         };
         let reason = match decision {
-            Decision::Transition { event, change } => {
+            Decision::Transition { event, mut change } => {
+                // An import repeats what has happened elsewhere, where its consequences have
+                // happened too.
+                if source.is_import() {
+                    change.messages.clear();
+                }
                 let committed = self.take_transition(instance, event, change, details);
                 return committed.map(Accepted::Committed).map_err(|it| instance.reject(entry, it));
             }

@@ -162,7 +162,7 @@ impl Writer<'_> {
         if let Some(parent) = new.parent {
             instance.record.relations_mut().parent = Some(parent.clone());
         }
-        if original_time_ms.is_none() {
+        if !new.is_imported {
             self.send_events(&instance, change.messages);
         }
         self.revise(&mut instance, Movement::Creation, kind, details);
@@ -178,10 +178,7 @@ impl Writer<'_> {
         details: Details<'_>,
     ) {
         self.meter.charge(instance.index_cost());
-        // An import repeats what has happened elsewhere, where its consequences have happened too.
-        if details.original_time_ms.is_none() {
-            self.send_events(instance, std::mem::take(&mut change.messages));
-        }
+        self.send_events(instance, std::mem::take(&mut change.messages));
         if let Some(values) = change.context.take() {
             instance.set_context(values.into());
         }

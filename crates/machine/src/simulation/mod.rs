@@ -71,7 +71,8 @@ impl Simulation {
 
     /// Applies a creation or a proposal to the simulated machine, whichever `mutation` names.
     pub fn mutate(&mut self, mutation: Mutation, Caller { actor, roles }: Caller) -> Outcome {
-        let Mutation { id, event, to, context, data, state, original_time_ms, .. } = mutation;
+        let Mutation { id, event, to, context, data, state, imported, original_time_ms, .. } =
+            mutation;
         let [context, data] = [context, data].map(|it| it.map(|it| Value::Object(it).to_string()));
         let machine = self.machine.clone();
         let command = match event.map(Trigger::Event).or(to.map(Trigger::State)) {
@@ -83,6 +84,7 @@ impl Simulation {
                 Command::proposal(proposal, original_time_ms)
             }
         };
+        let command = command.imported_if(imported);
         if let Err(error) = command.check() {
             // The registry would reject it too, but without the details.
             let rejection = Rejection::new(RejectionCode::PayloadInvalid, error.to_string());

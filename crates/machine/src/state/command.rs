@@ -163,11 +163,32 @@ impl Command {
 
     /// Builds a proposal, which is an import if it has an original time.
     pub fn proposal(proposal: ProposeCommand, original_time_ms: Option<u64>) -> Command {
-        match original_time_ms {
-            Some(original_time_ms) => {
-                Command::Import(ImportCommand::Event { proposal, original_time_ms })
+        if original_time_ms.is_none() {
+            return Command::Propose(proposal);
+        }
+        Command::Import(ImportCommand::Event { proposal, original_time_ms })
+    }
+
+    /// If `is_imported`, turns a creation or a proposal into an import without an original time.
+    /// Any other command is returned as it is.
+    #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other command can be imported")]
+    pub fn imported_if(self, is_imported: bool) -> Command {
+        if !is_imported {
+            return self;
+        }
+        match self {
+            Command::Create { machine, id, context } => Command::Import(ImportCommand::Instance {
+                machine,
+                id,
+                context,
+                state: None,
+                original_time_ms: None,
+            }),
+            Command::Propose(proposal) => {
+                Command::Import(ImportCommand::Event { proposal, original_time_ms: None })
             }
-            None => Command::Propose(proposal),
+            other => other,
         }
     }
 
@@ -217,6 +238,7 @@ impl Command {
                 machine,
                 id,
                 context,
+                is_imported: false,
                 state: None,
                 original_time_ms: None,
                 origin: None,
@@ -237,6 +259,7 @@ impl Command {
             machine,
             id,
             context: context.as_deref(),
+            is_imported: true,
             state: state.as_deref(),
             original_time_ms: *original_time_ms,
             origin: None,

@@ -42,6 +42,7 @@ impl Quorate for GrpcApi {
             id: message.id,
             context: parse_object("context", message.context)?,
             state: message.state,
+            imported: message.imported.unwrap_or_default(),
             original_time_ms: message.original_time_ms,
         };
         reply(self.0.create_instance(&context, message.machine, request).await?)
@@ -70,6 +71,7 @@ impl Quorate for GrpcApi {
             expect: parse_expect(expect)?,
             create: message.create.unwrap_or_default(),
             context: parse_object("context", message.context)?,
+            imported: message.imported.unwrap_or_default(),
             original_time_ms: message.original_time_ms,
         };
         reply(self.0.propose(&context, machine, id, request, explain.unwrap_or_default()).await?)

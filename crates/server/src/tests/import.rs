@@ -1,4 +1,4 @@
-//! Only operators may import states and times.
+//! Only operators may import.
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -12,13 +12,15 @@ const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 #[tokio::test]
 async fn every_http_path_of_an_import_needs_an_operator_of_the_machine() {
     let server = TestServer::start(&["definer", "operator:job", "operator:lifecycle"]).await;
-    let creations = [r#""state":"Running""#, r#""original_time_ms":5"#];
+    let creations = [r#""state":"Running""#, r#""original_time_ms":5"#, r#""imported":true"#];
     let proposal = r#""event":"start","create":true,"original_time_ms":5"#;
     let mut requests = vec![(format!("{INSTANCES}/p/proposals"), format!("{{{proposal}}}"))];
+    let untimed = r#""event":"start","create":true,"imported":true"#;
+    requests.push((format!("{INSTANCES}/u/proposals"), format!("{{{untimed}}}")));
     for fields in creations {
         requests.push((INSTANCES.to_owned(), format!("{{{fields}}}")));
     }
-    for (number, fields) in creations.into_iter().chain([proposal]).enumerate() {
+    for (number, fields) in creations.into_iter().chain([proposal, untimed]).enumerate() {
         let line = |id: &str| format!(r#"{{"machine":"lifecycle","id":"{id}{number}",{fields}}}"#);
         requests.push(("/v1/transactions".to_owned(), format!(r#"{{"steps":[{}]}}"#, line("t"))));
         requests.push(("/v1/proposals".to_owned(), line("b")));
@@ -60,12 +62,18 @@ async fn every_grpc_method_of_an_import_needs_an_operator() {
         original_time_ms,
         ..Default::default()
     };
+    let imported = Some(true);
+    let untimed = pb::ProposeRequest { imported, original_time_ms: None, ..propose.clone() };
     let mut calls = vec![
+        ("Propose", untimed.encode_to_vec()),
+        ("Create", pb::CreateRequest { imported, ..create.clone() }.encode_to_vec()),
         ("Create", pb::CreateRequest { state: state(), ..create.clone() }.encode_to_vec()),
         ("Create", pb::CreateRequest { original_time_ms, ..create }.encode_to_vec()),
         ("Propose", propose.encode_to_vec()),
     ];
     for line in [
+        pb::Line { imported, ..line.clone() },
+        pb::Line { event: event(), imported, ..line.clone() },
         pb::Line { state: state(), ..line.clone() },
         pb::Line { event: event(), create: Some(true), original_time_ms, ..line },
     ] {

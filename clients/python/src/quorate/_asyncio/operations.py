@@ -69,6 +69,7 @@ class AsyncOperations:
         *,
         key: str | None = None,
         state: str | None = None,
+        imported: bool = False,
         original_time_ms: int | None = None,
     ) -> types.OutcomeCreated:
         """Creates an instance.
@@ -79,6 +80,7 @@ class AsyncOperations:
             context: Its data.
             key: An idempotency key, if your application may repeat this call.
             state: For imports by an operator: the state in which it starts.
+            imported: Whether an operator imports this from another system. It sends no messages.
             original_time_ms: For imports by an operator: when it was first created.
 
         Raises:
@@ -88,7 +90,13 @@ class AsyncOperations:
         # With a key the server picks the id, because a repeated call must have the same body.
         if id is None and key is None:
             id = random_id()
-        body = present(id=id, context=context, state=state, original_time_ms=original_time_ms)
+        body = present(
+            id=id,
+            context=context,
+            state=state,
+            imported=imported or None,
+            original_time_ms=original_time_ms,
+        )
         result = await self._write("POST", _machine(machine, "instances"), body, key)
         return cast(types.OutcomeCreated, result)
 
@@ -107,6 +115,7 @@ class AsyncOperations:
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
+        imported: bool = False,
         original_time_ms: int | None = None,
         explain: bool = False,
     ) -> Proposed:
@@ -125,6 +134,7 @@ class AsyncOperations:
             context: The context for `create`.
             key: An idempotency key, if your application may repeat this call.
             force: An operator's reason for setting `to` although no transition leads there.
+            imported: Whether an operator imports this from another system. It sends no messages.
             original_time_ms: For imports by an operator: when the event happened.
             explain: Whether to trace the proposal through the cluster.
 
@@ -140,6 +150,7 @@ class AsyncOperations:
             create=create or None,
             context=context,
             force=force,
+            imported=imported or None,
             original_time_ms=original_time_ms,
         )
         route = _machine(machine, "instances", id, "proposals")

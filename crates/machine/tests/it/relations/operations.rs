@@ -101,6 +101,29 @@ fn an_imported_event_starts_children_but_sends_no_message() {
 }
 
 #[test]
+fn an_import_without_a_time_sends_no_message() {
+    let chart = r#"
+        states.A.always = { target = "B", send = { machine = "child", id = "id + '-new'", event = "stick", create = true } }
+        states.B.on.go = { target = "C", send = { machine = "child", id = "id + '-go'", event = "stick", create = true } }
+        states.C = {}
+    "#;
+    for is_imported in [false, true] {
+        let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+        let Command::Propose(mut creating) = propose("parent/q go") else { panic!() };
+        creating.create = Some("{}".into());
+        for command in [
+            Command::creation("parent".into(), "p".into(), None, None, None),
+            propose("parent/p go"),
+            Command::Propose(creating),
+        ] {
+            machines.apply(&command.imported_if(is_imported));
+        }
+        assert_eq!([machines.state("parent/p"), machines.state("parent/q")], ["C", "C"]);
+        assert_eq!(machines.count("child"), if is_imported { 0 } else { 4 });
+    }
+}
+
+#[test]
 fn a_restored_snapshot_goes_on_with_what_was_on_its_way() {
     let mut machines = Machines::family("");
     machines.propose("child/p.1.0 finish");

@@ -25,6 +25,10 @@ pub struct CreateRequest {
     /// Operators only: when the instance was created in the system from which it is imported.
     #[prost(uint64, optional, tag = "6")]
     pub original_time_ms: ::core::option::Option<u64>,
+    /// Operators only: this repeats what has happened in another system, so it sends no messages.
+    /// `state` and `original_time_ms` imply it.
+    #[prost(bool, optional, tag = "7")]
+    pub imported: ::core::option::Option<bool>,
 }
 /// Proposes a transition of an instance. Set either `event` (the name of an event) or `to` (the
 /// target state).
@@ -56,6 +60,10 @@ pub struct ProposeRequest {
     /// Operators only: when the event happened in the system from which it is imported.
     #[prost(uint64, optional, tag = "12")]
     pub original_time_ms: ::core::option::Option<u64>,
+    /// Operators only: this repeats what has happened in another system, so it sends no messages.
+    /// `original_time_ms` implies it.
+    #[prost(bool, optional, tag = "13")]
+    pub imported: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignedRequest {
@@ -101,6 +109,8 @@ pub struct Line {
     pub state: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "12")]
     pub original_time_ms: ::core::option::Option<u64>,
+    #[prost(bool, optional, tag = "14")]
+    pub imported: ::core::option::Option<bool>,
     /// Transactions only: completes a task. The step then has no other field but `machine`.
     #[prost(message, optional, tag = "13")]
     pub complete: ::core::option::Option<CompleteTask>,

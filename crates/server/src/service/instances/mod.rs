@@ -63,7 +63,7 @@ impl Service {
         let fields = fields.map(|fields| Value::Object(fields).to_string());
         let command =
             Command::creation(machine, id, fields, request.state, request.original_time_ms);
-        let command = self.authorize_import(context, command)?;
+        let command = self.authorize_import(context, command.imported_if(request.imported))?;
         self.record_outcome(self.execute(options, command).await?)
     }
 

@@ -169,6 +169,7 @@ impl Service {
             expect,
             create,
             state,
+            imported,
             original_time_ms,
             complete,
             key,
@@ -197,7 +198,7 @@ impl Service {
             }
             let fields = fields.map(|fields| Value::Object(fields).to_string());
             let command = Command::creation(machine, id, fields, state, original_time_ms);
-            return self.authorize_import(context, command);
+            return self.authorize_import(context, command.imported_if(imported));
         }
         if state.is_some() {
             let hint = "use `to` for a target state, or `expect.state` for a precondition";
@@ -211,12 +212,13 @@ impl Service {
             expect,
             create,
             context: fields,
+            imported,
             original_time_ms,
         };
         self.authorize_import(context, propose_command(context, machine, id, request)?)
     }
 
-    /// An import bypasses the definition or backdates the history, so it needs an operator.
+    /// An import withholds messages, and can set any state and time, so it needs an operator.
     pub(in crate::service) fn authorize_import(
         &self,
         context: &RequestContext,
@@ -266,14 +268,16 @@ fn propose_command(
             "use `data` for its payload, or set `create` to create the instance if it is missing",
         ));
     }
-    let (roles, original_time_ms) = (context.roles_for(&machine), request.original_time_ms);
+    let roles = context.roles_for(&machine);
+    let Propose { imported, original_time_ms, .. } = request;
     let command = ProposeCommand::from_request(machine, id, request).ok_or_else(|| {
         ApiError::invalid_argument(
             "a proposal needs exactly one of `event` and `to`; `force` requires `to` and excludes `data`",
             r#"send {"event": "start"} or {"to": "Running"}"#,
         )
     })?;
-    Ok(Command::proposal(ProposeCommand { roles, ..command }, original_time_ms))
+    Ok(Command::proposal(ProposeCommand { roles, ..command }, original_time_ms)
+        .imported_if(imported))
 }
 
 fn explain_step(step: &Step) -> ExplainStep {

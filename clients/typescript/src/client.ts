@@ -343,7 +343,15 @@ export class Client {
   ): Promise<BulkResult> {
     const { onStep, ...rest } = options;
     const url = path`/v1/machines/${machine}/bulk`;
-    const counts = { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0, skipped: 0 };
+    const counts = {
+      scanned: 0,
+      matched: 0,
+      committed: 0,
+      ignored: 0,
+      deferred: 0,
+      rejected: 0,
+      skipped: 0,
+    };
     let rejections: Schemas["BulkRejection"][] = [];
     for (let next = {}; ; ) {
       const step = await this.#api.write<Schemas["BulkOutcome"]>("POST", url, rest, next);

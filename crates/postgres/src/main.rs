@@ -77,7 +77,7 @@ struct RunArgs {
     /// How often an empty outbox is checked for new rows
     #[arg(long, default_value = "20ms", value_parser = poll_interval, value_name = "DURATION")]
     poll_interval: Duration,
-    /// How long rows stay in the outbox once they are applied
+    /// How long rows stay in the outbox once they are applied or deferred
     #[arg(long, default_value = "7d", value_parser = retention, value_name = "DURATION")]
     outbox_retention: Duration,
     /// Serve /livez, /readyz and /metrics on this address

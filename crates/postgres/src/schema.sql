@@ -17,7 +17,7 @@ CREATE TABLE outbox (
     first_attempt_at timestamptz,
     principal text,
     status text NOT NULL DEFAULT 'pending'
-        CHECK (status IN ('pending', 'applied', 'rejected', 'failed', 'unknown')),
+        CHECK (status IN ('pending', 'applied', 'deferred', 'rejected', 'failed', 'unknown')),
     outcome jsonb,
     finished_at timestamptz,
     -- Instances take turns in this order. If two have the same hash, they only share their turn.
@@ -25,7 +25,7 @@ CREATE TABLE outbox (
 );
 CREATE INDEX ON outbox (instance_hash, id) WHERE status = 'pending' AND first_attempt_at IS NULL;
 CREATE INDEX ON outbox (first_attempt_at, id) WHERE status = 'pending';
-CREATE INDEX ON outbox (finished_at) WHERE status = 'applied';
+CREATE INDEX ON outbox (finished_at) WHERE status IN ('applied', 'deferred');
 
 CREATE TABLE events (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,

@@ -33,7 +33,15 @@ interface Run {
 }
 
 const NO_PROGRESS = {
-  counts: { scanned: 0, matched: 0, committed: 0, ignored: 0, rejected: 0, skipped: 0 },
+  counts: {
+    scanned: 0,
+    matched: 0,
+    committed: 0,
+    ignored: 0,
+    deferred: 0,
+    rejected: 0,
+    skipped: 0,
+  },
   rejections: [],
 };
 
@@ -85,7 +93,8 @@ export function BulkDialog(props: {
   });
 
   const scope = describeFilter(filter);
-  const isConfirming = run?.isDry && !run.cursor && run.counts.committed > 0;
+  const affected = run ? run.counts.committed + run.counts.deferred : 0;
+  const isConfirming = run?.isDry && !run.cursor && affected > 0;
   return (
     <Dialog title="Bulk action" onClose={onClose}>
       <p className="break">
@@ -131,7 +140,7 @@ export function BulkDialog(props: {
           )}
           {isConfirming && (
             <SubmitButton isPending={steps.isPending} className="destructive">
-              {run.request.delete ? "Delete" : "Change"} {plural(run.counts.committed, "instance")}
+              {run.request.delete ? "Delete" : "Change"} {plural(affected, "instance")}
             </SubmitButton>
           )}
         </Form>
@@ -224,6 +233,7 @@ function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRu
         </b>{" "}
         {formatCount(counts.matched)} matched: {formatCount(counts.committed)} {be}
         {request.delete ? "deleted" : "changed"}, {formatCount(counts.ignored)} {be}ignored,{" "}
+        {counts.deferred > 0 && `${formatCount(counts.deferred)} ${be}deferred, `}
         {formatCount(counts.rejected)} {be}rejected.
         {!isDone && ` ${formatCount(counts.scanned)} examined.`}
       </Notice>
@@ -252,7 +262,7 @@ function Progress({ machine, run, isRunning }: { machine: string; run: Run; isRu
           new bulk action might.
         </p>
       )}
-      {isDry && isDone && counts.committed > 0 && (
+      {isDry && isDone && counts.committed + counts.deferred > 0 && (
         <p className="hint">
           This cannot be undone. Instances that have changed since the dry run are left out.
         </p>

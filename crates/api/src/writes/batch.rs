@@ -95,7 +95,7 @@ pub struct BatchEnd {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(untagged, try_from = "ResponseFields")]
 pub enum LineResult {
-    /// This line of the batch request has an outcome: created, committed, ignored or rejected.
+    /// This line has an outcome: created, committed, ignored, deferred or rejected.
     Outcome(Outcome),
     /// This line of the batch failed with an error. The other lines still get their own responses.
     Problem(Problem),

@@ -106,12 +106,14 @@ pub struct BulkStep {
 pub struct BulkCounts {
     /// The instances that were examined.
     pub scanned: u64,
-    /// Those that matched the filter: the sum of the following three.
+    /// Those that matched the filter: the sum of the following four.
     pub matched: u64,
     /// Those that made a transition or were deleted.
     pub committed: u64,
     /// Those whose state ignores the event.
     pub ignored: u64,
+    /// Those that keep the event for a later state, which may still reject it.
+    pub deferred: u64,
     /// Those that rejected the event or the deletion.
     pub rejected: u64,
     /// The instances that match the filter, but were left out because something else changed them
@@ -139,6 +141,7 @@ impl std::ops::AddAssign for BulkCounts {
         self.matched += other.matched;
         self.committed += other.committed;
         self.ignored += other.ignored;
+        self.deferred += other.deferred;
         self.rejected += other.rejected;
         self.skipped += other.skipped;
     }

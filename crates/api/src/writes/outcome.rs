@@ -325,6 +325,9 @@ pub enum RejectionCode {
     LeaseLost,
     /// The machine has no task with this name, or no open task with this id.
     TaskNotFound,
+    /// The state defers the event, but a step of a transaction, a proposal with `expect` and an
+    /// import cannot wait.
+    WouldDefer,
     /// A code that this client does not know. No server sends it.
     #[serde(other)]
     Other = 255,
@@ -333,7 +336,7 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
     /// variants.
-    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 18] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 19] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
@@ -352,6 +355,7 @@ impl RejectionCode {
         (RejectionCode::QuotaExceeded, "quota_exceeded", of(409, Exit::Rejected)),
         (RejectionCode::LeaseLost, "lease_lost", of(409, Exit::Conflict)),
         (RejectionCode::TaskNotFound, "task_not_found", of(404, Exit::NotFound)),
+        (RejectionCode::WouldDefer, "would_defer", of(409, Exit::Rejected)),
     ];
 
     /// Returns the name of this rejection code, as it appears in JSON.

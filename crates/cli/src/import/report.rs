@@ -82,8 +82,14 @@ impl Counts {
                 (&mut self.committed, Some(committed.index), None)
             }
             Some(Outcome::Ignored(ignored)) => (&mut self.ignored, Some(ignored.index), None),
-            // The instance has taken the event, and keeps it for a later state.
-            Some(Outcome::Deferred(deferred)) => (&mut self.committed, Some(deferred.index), None),
+            // The cluster rejects such a row with `would_defer`. Should it not, the row has still
+            // made no transition, and the user must hear of it.
+            Some(Outcome::Deferred(deferred)) => {
+                let code = "deferred";
+                *self.rejected_by_code.entry(code.to_owned()).or_default() += 1;
+                let detail = "the instance keeps the event for a later state".to_owned();
+                (&mut self.rejected, Some(deferred.index), Some((code, detail)))
+            }
             Some(Outcome::Rejected(rejection)) => {
                 let code = rejection.code.as_str();
                 *self.rejected_by_code.entry(code.to_owned()).or_default() += 1;

@@ -113,6 +113,10 @@ fn play(
         &matches!(outcome, Some(Outcome::Ignored(_))),
     )?;
     let is_deferred = matches!(outcome, Some(Outcome::Deferred(_)));
+    if is_deferred && step.expect.deferred.is_none() {
+        let message = "the event was deferred; if that is intended, add `expect.deferred = true`";
+        return Err(Fault::at(spanned, message.to_owned()));
+    }
     equal(step.expect.deferred.as_ref(), "deferred =", &is_deferred)?;
     equal(step.expect.exists.as_ref(), "exists =", &instance.is_some())?;
     let Expect { state, revision, context, condition, timers, .. } = &step.expect;

@@ -171,6 +171,19 @@ fn every_kind_of_expectation_can_fail() {
 }
 
 #[test]
+fn a_deferred_event_fails_a_scenario_unless_it_is_expected() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write(
+        dir.path(),
+        "lamp.toml",
+        LAMP.replace(r#"on.fix = "Fixing""#, "on.fix = 'defer'\non.hit = 'Fixing'"),
+    );
+    let run = |step| quorate(&["test", &write(dir.path(), "lamp.test.toml", scenario(step))]);
+    run(r#"{ event = "fix" }"#).check(1, &["err:the event was deferred"]);
+    run(r#"{ event = "fix", expect.deferred = true }"#).check(0, &[]);
+}
+
+#[test]
 fn an_invalid_file_is_refused_with_the_position() {
     let dir = tempfile::tempdir().expect("a directory");
     for (steps, message) in [

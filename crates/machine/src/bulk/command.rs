@@ -87,6 +87,7 @@ struct BulkCountsDef {
     matched: u64,
     committed: u64,
     ignored: u64,
+    deferred: u64,
     rejected: u64,
     skipped: u64,
 }

@@ -31,6 +31,7 @@ const SORT_BUDGET: usize = 50_000;
 enum Effect {
     Committed,
     Ignored,
+    Deferred,
 }
 
 impl Writer<'_> {
@@ -85,7 +86,10 @@ impl Writer<'_> {
             if cursor.start_ms.saturating_sub(since_ms) < bulk.min_age_ms {
                 break;
             }
-            if instance.record.history.last() >= cursor.start {
+            // Deferring adds nothing to the history, yet a repeated step must not defer again.
+            let has_deferred_since =
+                instance.has_deferred() && instance.record.bulk_operation >= Some(cursor.index);
+            if instance.record.history.last() >= cursor.start || has_deferred_since {
                 counts.skipped += u64::from(is_skipped(&instance, cursor, &mut condition, meter));
                 continue;
             }
@@ -98,6 +102,7 @@ impl Writer<'_> {
             match self.apply_action(instance, bulk, &payload) {
                 Ok(Effect::Committed) => counts.committed += 1,
                 Ok(Effect::Ignored) => counts.ignored += 1,
+                Ok(Effect::Deferred) => counts.deferred += 1,
                 Err(reason) => {
                     counts.rejected += 1;
                     if reply.rejections.len() < MAX_SAMPLED_REJECTIONS {
@@ -147,7 +152,7 @@ impl Writer<'_> {
                         meter.charge(details.data_bytes() / JSON_BYTES_PER_UNIT);
                         self.take_transition(&mut instance, event, change, details)?;
                     }
-                    Decision::Defer { .. } if bulk.dry_run => {}
+                    Decision::Defer { .. } if bulk.dry_run => return Ok(Effect::Deferred),
                     Decision::Defer { event } => {
                         let event = trigger.event_name(&instance.definition, event).to_owned();
                         self.defer(
@@ -157,6 +162,7 @@ impl Writer<'_> {
                             roles.as_deref(),
                             &details,
                         )?;
+                        return Ok(Effect::Deferred);
                     }
                     Decision::Ignore { .. } => return Ok(Effect::Ignored),
                     Decision::Reject { reason } => return Err(reason),

@@ -229,6 +229,8 @@ pub enum Reason {
     CancelIgnored,
     /// The disks of the cluster are above their watermark.
     DiskSpaceLow,
+    /// The state defers the event, but the caller needs its outcome now.
+    WouldDefer,
 }
 
 /// Where an invalid field value came from.
@@ -322,6 +324,7 @@ impl Reason {
             }
             Reason::Final { .. } => RejectionCode::Final,
             Reason::LeaseLost => RejectionCode::LeaseLost,
+            Reason::WouldDefer => RejectionCode::WouldDefer,
             Reason::Conflict { .. }
             | Reason::EtagChanged
             | Reason::NotLatestVersion { .. }
@@ -413,6 +416,10 @@ impl std::fmt::Display for Reason {
                 write!(f, "the instance has no room to defer another event; it keeps {events} already")
             }
             Reason::CancelIgnored => f.write_str("its state ignores or defers the event"),
+            Reason::WouldDefer => f.write_str(
+                "the state defers this event, but a transaction, a proposal with `expect` and an import cannot wait; \
+                 try again in a state that handles it, or send it as a plain proposal",
+            ),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::OutputChanged { work, field } => write!(
                 f,

@@ -88,9 +88,13 @@ impl Instance<'_> {
         Key::new(kind::DEFERRED).number(self.record.history.created().0)
     }
 
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.record.relations().deferred.bytes > 0
+    }
+
     /// Makes the deferred events due, if there are any.
     pub(super) fn offer_deferred_at(&mut self, time_ms: u64) {
-        if self.record.relations().deferred.bytes > 0 {
+        if self.has_deferred() {
             self.record.relations_mut().deferred.due_ms = Some(time_ms);
         }
     }

@@ -429,6 +429,7 @@ fn replies() -> Vec<Reply> {
         Reason::TooLarge,
         Reason::QuotaExceeded { used_bytes: 10, quota_bytes: 9 },
         Reason::DiskSpaceLow,
+        Reason::WouldDefer,
         Reason::StateLimit { state: text("Init"), max: 1, group: Some(text("7")) },
         Reason::MissingRole { event: text("start"), roles: vec![text("a"), text("b")] },
         Reason::GuardFalse { event: text("start"), guard: text("false") },
@@ -487,10 +488,11 @@ fn replies() -> Vec<Reply> {
     replies.extend(outcomes.map(|outcome| Reply::Table(TableChanged { outcome, index, term })));
     replies.push(Reply::Bulk(BulkReply {
         counts: BulkCounts {
-            scanned: 7,
-            matched: 6,
+            scanned: 12,
+            matched: 11,
             committed: 3,
             ignored: 2,
+            deferred: 5,
             rejected: 1,
             skipped: 4,
         },

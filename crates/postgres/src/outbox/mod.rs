@@ -96,13 +96,13 @@ const FINISH: &str = "
 
 const CLEAN_UP: &str = "
     DELETE FROM outbox WHERE id = ANY (ARRAY(
-        SELECT id FROM outbox WHERE status = 'applied' AND finished_at < now() - make_interval(secs => $1)
+        SELECT id FROM outbox WHERE status IN ('applied', 'deferred') AND finished_at < now() - make_interval(secs => $1)
         ORDER BY finished_at LIMIT $2 FOR UPDATE SKIP LOCKED))";
 
 #[derive(Copy, Clone)]
 pub(crate) struct Settings {
     pub(crate) poll_interval: Duration,
-    /// How long applied rows are kept.
+    /// How long applied and deferred rows are kept.
     pub(crate) retention: Duration,
 }
 

@@ -83,7 +83,11 @@ pub(super) fn finish(
         Ok(accepted) => {
             return Ok(Finished {
                 id,
-                status: "applied",
+                status: if matches!(accepted, Accepted::Deferred(_)) {
+                    "deferred"
+                } else {
+                    "applied"
+                },
                 outcome: serde_json::to_value(accepted)?,
             });
         }
@@ -115,4 +119,19 @@ pub(super) fn finish(
             "failed"
         };
     Ok(Finished::without_outcome(id, status, problem.code, &problem.detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Accepted, finish, json};
+
+    #[test]
+    fn a_deferred_event_does_not_count_as_applied() {
+        let deferred = json!({
+            "event": "pay", "state": "Draft", "revision": 1, "version": 1, "index": 5, "term": 1,
+            "etag": "e-00000000000000ab-1099511627776.2",
+        });
+        let accepted = Accepted::Deferred(serde_json::from_value(deferred).unwrap());
+        assert_eq!(finish(1, Ok(accepted), false).unwrap().status, "deferred");
+    }
 }

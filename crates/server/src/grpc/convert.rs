@@ -305,7 +305,8 @@ impl From<BulkOutcome> for pb::BulkOutcome {
                 };
             }
         };
-        let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = counts;
+        let BulkCounts { scanned, matched, committed, ignored, deferred, rejected, skipped } =
+            counts;
         let sample = |BulkRejection { id, code, detail }| pb::bulk_outcome::Rejection {
             id,
             code: code.as_str().to_owned(),
@@ -319,6 +320,7 @@ impl From<BulkOutcome> for pb::BulkOutcome {
             matched,
             committed,
             ignored,
+            deferred,
             rejected,
             skipped,
             rejections: rejections.into_iter().map(sample).collect(),

@@ -44,7 +44,7 @@ struct ProposeParams {
             description = "The Ed25519 signature of the body in hex. The body is then a signed text; see docs/reference/http.md."),
     ),
     request_body = Propose,
-    responses((status = 200, description = "The outcome is `committed` or `ignored`.", body = ProposalResponse), Rejections),
+    responses((status = 200, description = "The outcome is `committed`, `ignored` or `deferred`.", body = ProposalResponse), Rejections),
 )]
 async fn propose(
     State(service): State<Service>,

@@ -401,7 +401,15 @@ class AsyncOperations:
         total = await self.bulk_step(machine, operation)
         while cursor := total.get("cursor"):
             step = await self.bulk_step(machine, {**operation, "cursor": cursor})
-            for name in ("scanned", "matched", "committed", "ignored", "rejected", "skipped"):
+            for name in (
+                "scanned",
+                "matched",
+                "committed",
+                "ignored",
+                "deferred",
+                "rejected",
+                "skipped",
+            ):
                 step[name] += total[name]
             step["rejections"] = (total["rejections"] + step["rejections"])[:3]
             total = step

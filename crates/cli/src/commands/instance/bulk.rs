@@ -137,7 +137,8 @@ pub(crate) async fn run(context: &mut Context, command: BulkCommand) -> Result<E
         (Ok(()), _) => Ok(if summary.counts.rejected == 0 { Exit::Ok } else { Exit::Rejected }),
         (Err(failure), Some(cursor)) if is_resumable(failure.exit) => {
             // The other exit codes would say that nothing was changed.
-            let exit = if summary.counts.committed > 0 { Exit::Error } else { failure.exit };
+            let has_changed = summary.counts.committed > 0 || summary.counts.deferred > 0;
+            let exit = if has_changed { Exit::Error } else { failure.exit };
             if summary.counts.skipped > 0 && !dry_run {
                 // The resumed command will not count these again.
                 incomplete(summary.counts).report();
@@ -215,9 +216,11 @@ fn show(context: &mut Context, summary: &Summary) -> Result<(), CliError> {
     if !context.output.is_table() {
         return context.output.value(summary);
     }
-    let BulkCounts { scanned, matched, committed, ignored, rejected, skipped } = summary.counts;
-    let head = ["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "REJECTED", "SKIPPED"];
-    let row = [scanned, matched, committed, ignored, rejected, skipped].map(number).to_vec();
+    let BulkCounts { scanned, matched, committed, ignored, deferred, rejected, skipped } =
+        summary.counts;
+    let head = ["SCANNED", "MATCHED", "COMMITTED", "IGNORED", "DEFERRED", "REJECTED", "SKIPPED"];
+    let row =
+        [scanned, matched, committed, ignored, deferred, rejected, skipped].map(number).to_vec();
     context.output.table(&head, vec![row])?;
     for BulkRejection { id, code, detail } in &summary.rejections {
         note(&format!("{id}: {}: {detail}", code.as_str()));

@@ -309,3 +309,25 @@ fn a_cursor_survives_a_new_leader_but_not_a_restore_of_an_earlier_state() {
     let reply = restored.apply(&Command::Bulk(resume));
     assert!(restored.describe(&reply).starts_with("conflict: the cursor is not"), "{reply:?}");
 }
+
+#[test]
+fn deferred_events_are_counted_apart_and_a_repeated_step_does_not_defer_them_again() {
+    let mut driver = Driver::new(Limits::default());
+    driver.define(&JOB.replace("ignore", "defer"));
+    create(&mut driver, 0);
+    let mut apply = |bulk| {
+        let Reply::Bulk(reply) = driver.apply(&Command::Bulk(bulk)) else { panic!("rejected") };
+        reply
+    };
+    let deferred = BulkCounts { scanned: 1, matched: 1, deferred: 1, ..BulkCounts::default() };
+    assert_eq!(apply(BulkCommand { dry_run: true, ..propose("redrive") }).counts, deferred);
+
+    let cursor = apply(BulkCommand { limit: 0, ..propose("redrive") }).cursor;
+    let step = BulkCommand { cursor, ..propose("redrive") };
+    assert_eq!(apply(step.clone()).counts, deferred);
+    assert_eq!(apply(step.clone()).counts.matched, 0);
+
+    // Another operation reaches the instance, and does not make the first one forget it.
+    assert_eq!(apply(propose("redrive")).counts, deferred);
+    assert_eq!(apply(step).counts.matched, 0);
+}

@@ -582,6 +582,8 @@ pub struct BulkOutcome {
     pub committed: u64,
     #[prost(uint64, tag = "7")]
     pub ignored: u64,
+    #[prost(uint64, tag = "15")]
+    pub deferred: u64,
     #[prost(uint64, tag = "8")]
     pub rejected: u64,
     /// Matches that were left out, because something else changed them after the operation began.

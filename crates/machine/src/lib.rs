@@ -18,6 +18,7 @@
 //! | `catalog` | definitions and their versions |
 //! | `events` | the event log: histories, the feed and retention |
 //! | `statistics` | counts and durations of transitions |
+//! | `suspension` | the machines whose background work is suspended after a panic |
 //! | `outbox` | the queues of messages between instances |
 //! | `instance` | records, indexes, timers, the quota and the write path |
 //! | [`task`] | the work that states invoke |
@@ -48,6 +49,7 @@ pub mod simulation;
 mod state;
 mod statistics;
 mod storage;
+mod suspension;
 pub mod task;
 mod time_zone;
 mod upgrade;

@@ -5,6 +5,7 @@
 //! the steps. The machines take turns, and each gets an equal part of the budget.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal::Expect;
@@ -16,8 +17,8 @@ use crate::catalog::Machine;
 use crate::chart::{Cause, Outgoing, Trigger};
 use crate::events::{Details, Origin};
 use crate::fan_out::{FanOutWriter, FanOuts};
-use crate::instance::{ProposeCommand, Source};
-use crate::outbox::{Message, RejectedEvent, Turn};
+use crate::instance::{Database, ProposeCommand, Source};
+use crate::outbox::{Message, RejectedEvent, Turn, holding_queue, machine_of};
 use crate::storage::broken_invariant;
 use crate::task::TaskWriter;
 
@@ -29,7 +30,7 @@ const MIN_ADVANCE_BUDGET: usize = 16;
 /// Does one step of the work of the outbox and of fan-outs.
 pub(crate) fn deliver(work: &mut TaskWriter<'_>, fan_outs: &mut FanOuts, entry: &Context) {
     let budget = work.db.limits().message_budget;
-    let turns = work.db.outbox.turns(MAX_TURNS);
+    let turns = work.db.outbox.turns(MAX_TURNS, &work.db.suspensions);
     let mut spent = 0;
     for (done, turn) in turns.iter().enumerate() {
         // One message can cost far more than its turn has. The next entry goes on from here.
@@ -49,9 +50,18 @@ pub(crate) fn deliver(work: &mut TaskWriter<'_>, fan_outs: &mut FanOuts, entry: 
 fn take_turn(writer: &mut FanOutWriter<'_>, turn: &Turn) {
     let budget = writer.meter.budget();
     let mut changed = BTreeSet::new();
+    let machine: Arc<str> = machine_of(&turn.queue).into();
+    let before_turn = writer.work.db.suspensions.begin_work(&machine);
     for _ in 0..turn.len {
-        let message = writer.work.db.receive(&turn.machine, writer.meter);
-        match message.unwrap_or_else(|| broken_invariant("a queue has lost a message")) {
+        let db = &mut *writer.work.db;
+        let message = db.receive(&turn.queue, writer.meter);
+        let message = message.unwrap_or_else(|| broken_invariant("a queue has lost a message"));
+        let receiver = receiver_of(db, &message).unwrap_or_else(|| Arc::clone(&machine));
+        let outer = db.suspensions.begin_work(&receiver);
+        match message {
+            _ if receiver != machine && must_hold(db, &receiver) => {
+                db.send(&holding_queue(&receiver), &message, writer.meter);
+            }
             Message::Event { origin, roles, event } => deliver_event(writer, origin, &roles, event),
             Message::Rejected(rejected) => deliver_rejection(writer, &rejected),
             Message::Start(start) => changed.extend(writer.on_start(*start)),
@@ -71,6 +81,7 @@ fn take_turn(writer: &mut FanOutWriter<'_>, turn: &Turn) {
                 changed.insert(item.fan_out);
             }
         }
+        writer.work.db.suspensions.end_work(outer);
         // The other half is for the fan-outs.
         if writer.meter.spent() >= budget / 2 {
             break;
@@ -86,6 +97,24 @@ fn take_turn(writer: &mut FanOutWriter<'_>, turn: &Turn) {
     };
     changed.into_iter().for_each(|key| advancing.advance(key));
     writer.meter.charge(meter.spent());
+    writer.work.db.suspensions.end_work(before_turn);
+}
+
+/// The machine that a message changes, if that can be another than the one whose queue it is in.
+fn receiver_of(db: &Database, message: &Message) -> Option<Arc<str>> {
+    match message {
+        Message::Event { event, .. } => Some(Arc::clone(&event.machine)),
+        Message::Rejected(rejected) => Some(Arc::clone(&rejected.sender.machine)),
+        Message::Ended { item, .. } => db.machine_of_fan_out(item.fan_out),
+        Message::Start(_) | Message::Cancel(_) | Message::Continue(_) | Message::Release { .. } => {
+            None
+        }
+    }
+}
+
+/// After a machine is resumed, new messages must not overtake those that are still held.
+fn must_hold(db: &Database, receiver: &str) -> bool {
+    db.suspensions.contains(receiver) || db.outbox.len_of(&holding_queue(receiver)) > 0
 }
 
 /// Proposes the event of a `send` to its receiver.

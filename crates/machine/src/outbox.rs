@@ -8,8 +8,12 @@
 //! |---|---|
 //! | `OUTBOX` machine of the sender, sequence number | a [`Message`] |
 //!
+//! Messages to a suspended machine move to its [holding queue](holding_queue), so that they hold up
+//! nothing else.
+//!
 //! This module only stores messages. `messaging` delivers them.
 
+use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
@@ -26,6 +30,7 @@ use crate::events::{Address, EventId, Origin};
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{SharedMap, Storage, broken_invariant};
+use crate::suspension::Suspensions;
 
 /// Something that an instance, or a fan-out on its behalf, asks for. Variants are stored by number,
 /// so add new ones at the end.
@@ -114,9 +119,23 @@ pub(crate) struct Outbox {
 
 /// The turn of one machine in a timer entry.
 pub(crate) struct Turn {
-    pub(crate) machine: Arc<str>,
+    /// The name of the machine, or of its [`holding_queue`].
+    pub(crate) queue: Arc<str>,
     /// How many messages it had when the entry began.
     pub(crate) len: u64,
+}
+
+/// No name of a machine has a slash.
+const HOLDING_SUFFIX: &str = "/held";
+
+/// Names the queue in which messages to `machine` wait until it is resumed.
+pub(crate) fn holding_queue(machine: &str) -> Arc<str> {
+    [machine, HOLDING_SUFFIX].concat().into()
+}
+
+/// The machine to which a queue belongs.
+pub(crate) fn machine_of(queue: &str) -> &str {
+    queue.strip_suffix(HOLDING_SUFFIX).unwrap_or(queue)
 }
 
 fn message_key(machine: &str, sequence: u64) -> Key {
@@ -124,8 +143,13 @@ fn message_key(machine: &str, sequence: u64) -> Key {
 }
 
 impl Outbox {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.queues.is_empty()
+    pub(crate) fn has_deliverable(&self, suspensions: &Suspensions) -> bool {
+        self.queues.keys().any(|queue| !suspensions.contains(machine_of(queue)))
+    }
+
+    /// The machines that have messages in either of their queues.
+    pub(crate) fn machines(&self) -> BTreeSet<&str> {
+        self.queues.keys().map(|queue| machine_of(queue)).collect()
     }
 
     /// The number of messages of a machine that wait for their delivery.
@@ -178,15 +202,16 @@ impl Outbox {
     }
 
     /// Returns up to `limit` machines that have messages, starting after the one that was served
-    /// last.
-    pub(crate) fn turns(&self, limit: usize) -> Vec<Turn> {
+    /// last. Suspended machines get no turn.
+    pub(crate) fn turns(&self, limit: usize, suspensions: &Suspensions) -> Vec<Turn> {
         let last = self.last_turn.as_deref().unwrap_or_default();
         let later = self.queues.range::<str, _>((Bound::Excluded(last), Bound::Unbounded));
         let earlier = self.queues.range::<str, _>((Bound::Unbounded, Bound::Included(last)));
         let turn = |(machine, queue): (&Arc<str>, &Range<u64>)| Turn {
-            machine: Arc::clone(machine),
+            queue: Arc::clone(machine),
             len: queue.end - queue.start,
         };
-        later.chain(earlier).take(limit).map(turn).collect()
+        let turns = later.chain(earlier).map(turn);
+        turns.filter(|turn| !suspensions.contains(machine_of(&turn.queue))).take(limit).collect()
     }
 }

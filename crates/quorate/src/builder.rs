@@ -236,11 +236,12 @@ impl<S: StateMachine> NodeBuilder<S> {
         self
     }
 
-    /// Skips a log entry on which `apply` panics, and which would otherwise stop every node on
-    /// every start.
+    /// Skips the command or the background work that panics in a log entry, and would otherwise
+    /// stop every node on every start. Call it once for each.
     ///
-    /// `name` has the form `term:index:checksum`; copy it from [`NodeError::Panicked`]. The skipped
-    /// proposal fails with [`ProposeError::InvalidCommand`], even if it is retried with its request id.
+    /// Copy `name` from [`NodeError::Panicked`]. A skipped proposal fails with
+    /// [`ProposeError::InvalidCommand`], even if it is retried with its request id. Background work
+    /// is [suspended](crate::StateMachine::suspend) from that entry on.
     ///
     /// Skip the entry on all nodes, including those that join later, until each has a snapshot that
     /// covers it. If some nodes have already applied the command, skipping it on the others makes

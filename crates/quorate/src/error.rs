@@ -100,6 +100,9 @@ pub enum NodeError {
         component: &'static str,
         /// The panic message.
         message: String,
+        /// What to give to [`NodeBuilder::skip_entry`](crate::NodeBuilder::skip_entry), as text, if
+        /// that gets a node past the panic.
+        skip: Option<Box<crate::SkippedEntry>>,
     },
     /// A worker thread fell tens of thousands of jobs behind.
     #[error(

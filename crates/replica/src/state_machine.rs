@@ -149,9 +149,22 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Panics
     ///
-    /// A panic stops every node until all run a fixed binary. The entry cannot be skipped, because
-    /// the timer would still be due.
+    /// A panic stops every node. The entry cannot simply be skipped, because the timer would still
+    /// be due. So it takes a fixed binary, unless the work can be [suspended](Self::suspend).
     fn wake(&mut self, _context: &Context) {}
+
+    /// Names the background work that was running when `apply` or `wake` panicked, if
+    /// [`suspend`](Self::suspend) can stop that work. It is called only after such a panic.
+    fn interrupted_work(&self) -> Option<&str> {
+        None
+    }
+
+    /// Suspends the work that [`interrupted_work`](Self::interrupted_work) has named.
+    ///
+    /// A node that was started with `NodeBuilder::skip_entry` calls this just before it applies the
+    /// entry that panicked. Keep the suspension in the state and its snapshots, leave the work out
+    /// of [`wake_at_ms`](Self::wake_at_ms), and offer a command that resumes it.
+    fn suspend(&mut self, _work: &str) {}
 
     /// Captures the current state. Another thread calls the result while `apply` continues.
     ///

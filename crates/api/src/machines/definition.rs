@@ -99,3 +99,18 @@ pub struct MachineDefinition {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub building_indexes: bool,
 }
+
+/// The name under which the background work that belongs to no machine is suspended and resumed,
+/// such as the retention of the feed. No machine can have it, because of the dot.
+pub const HOUSEKEEPING: &str = "quorate.housekeeping";
+
+/// The response to `POST /v1/machines/{machine}/resume`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct MachineResumed {
+    /// The machine name.
+    pub machine: String,
+    /// False if nothing was suspended under this name, so that nothing has changed.
+    pub was_suspended: bool,
+}

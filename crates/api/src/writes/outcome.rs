@@ -325,6 +325,8 @@ pub enum RejectionCode {
     LeaseLost,
     /// The machine has no task with this name, or no open task with this id.
     TaskNotFound,
+    /// An operator has suspended the machine, because its background work panics.
+    MachineSuspended,
     /// The state defers the event, but a step of a transaction, a proposal with `expect` and an
     /// import cannot wait.
     WouldDefer,
@@ -355,6 +357,7 @@ impl RejectionCode {
         (RejectionCode::QuotaExceeded, "quota_exceeded", of(409, Exit::Rejected)),
         (RejectionCode::LeaseLost, "lease_lost", of(409, Exit::Conflict)),
         (RejectionCode::TaskNotFound, "task_not_found", of(404, Exit::NotFound)),
+        (RejectionCode::MachineSuspended, "machine_suspended", of(409, Exit::Rejected)),
         (RejectionCode::WouldDefer, "would_defer", of(409, Exit::Rejected)),
     ];
 

@@ -229,6 +229,8 @@ pub enum Reason {
     CancelIgnored,
     /// The disks of the cluster are above their watermark.
     DiskSpaceLow,
+    /// An operator has suspended the machine.
+    MachineSuspended,
     /// The state defers the event, but the caller needs its outcome now.
     WouldDefer,
 }
@@ -334,6 +336,7 @@ impl Reason {
             | Reason::CancelIgnored
             | Reason::OutputChanged { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
+            Reason::MachineSuspended => RejectionCode::MachineSuspended,
             Reason::TaskNotFound { .. } => RejectionCode::TaskNotFound,
             Reason::TooLarge
             | Reason::OutputTooLarge { .. }
@@ -386,6 +389,9 @@ impl std::fmt::Display for Reason {
             Reason::QuotaExceeded { used_bytes, quota_bytes } => write!(
                 f,
                 "the storage quota is exceeded ({used_bytes} of {quota_bytes} bytes); delete instances, or ask an operator to raise it"
+            ),
+            Reason::MachineSuspended => f.write_str(
+                "the machine is suspended until an operator resumes it (see `quorate doctor`)",
             ),
             Reason::DiskSpaceLow => f.write_str(
                 "the disks of the cluster are almost full; an operator must delete instances or add space (see `quorate doctor`)",

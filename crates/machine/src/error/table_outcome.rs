@@ -11,7 +11,7 @@ pub enum TableOutcome {
     /// different public key.
     AlreadyExists,
     /// No principal or webhook has this name, or a delivery report predates the position that an
-    /// operator set.
+    /// operator set, or the machine to resume is not suspended.
     Unknown,
     /// The maximum number of principals, webhooks or secrets of a webhook is reached.
     LimitReached {

@@ -83,6 +83,12 @@ impl EventLog {
         }
     }
 
+    /// Leaves the work of [`clean_up`](Self::clean_up) to later timer entries. Otherwise it would
+    /// add up, and the next call would do all of it in one entry.
+    pub(crate) fn postpone_clean_up(&mut self) {
+        self.sweep.written_bytes = 0;
+    }
+
     /// Does one step of the work that only timer entries do: sweeps, and compactions.
     pub(crate) fn maintain(
         &mut self,

@@ -32,11 +32,11 @@ use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
 pub(crate) use self::record::FanOuts;
-use self::record::{FanOut, ItemStatus, Phase};
+use self::record::{FanOut, ItemStatus, Phase, Work};
 use crate::error::{ItemError, Reason};
 use crate::events::{COMPACTION_DELAY_MS, EventId};
 use crate::instance::Writer;
-use crate::outbox::{FanOutKey, ItemKey, Message, Outcome};
+use crate::outbox::{FanOutKey, ItemKey, Message, Outcome, holding_queue};
 use crate::task::TaskWriter;
 
 /// The most fan-outs that one message releases, or that are retried in one entry.
@@ -117,6 +117,31 @@ impl FanOutWriter<'_> {
     /// rest, which so waits behind the other messages of its machine.
     pub(crate) fn advance(&mut self, key: FanOutKey) {
         let Some(mut fan_out) = self.work.db.read_fan_out(key, self.meter) else { return };
+        if let Some(queue) = self.suspended_machine(&fan_out).map(holding_queue) {
+            if !fan_out.is_scheduled {
+                fan_out.is_scheduled = true;
+                self.work.db.send(&queue, &Message::Continue(key), self.meter);
+                self.write(&mut fan_out);
+            }
+            return;
+        }
+        let outer = self.work.db.suspensions.begin_work(&fan_out.parent.instance.machine);
+        self.take_step(fan_out);
+        self.work.db.suspensions.end_work(outer);
+    }
+
+    /// The machine of the parent or of the children, if the fan-out must wait for it to be resumed.
+    fn suspended_machine<'a>(&self, fan_out: &'a FanOut) -> Option<&'a str> {
+        let children = match &fan_out.work {
+            Work::Children { machine, .. } => Some(&**machine),
+            Work::Tasks { .. } => None,
+        };
+        let mut machines = std::iter::once(&*fan_out.parent.instance.machine).chain(children);
+        machines.find(|machine| self.work.db.suspensions.contains(machine))
+    }
+
+    fn take_step(&mut self, mut fan_out: FanOut) {
+        let key = fan_out.key;
         if fan_out.can_start() && !self.meter.is_exhausted() {
             self.start_items(&mut fan_out);
         }

@@ -277,6 +277,12 @@ impl Database {
         self.storage.get(&key_of(FAN_OUT, key)).map(|record| decode(&record))
     }
 
+    /// The machine of a fan-out's parent. It is not charged, because the caller goes on to read the
+    /// same record.
+    pub(crate) fn machine_of_fan_out(&self, key: FanOutKey) -> Option<Arc<str>> {
+        Some(self.read_fan_out(key, &Meter::default())?.parent.instance.machine)
+    }
+
     /// Reads a fan-out that an item or an index refers to.
     pub(super) fn indexed_fan_out(&self, key: FanOutKey, meter: &Meter) -> FanOut {
         self.read_fan_out(key, meter).unwrap_or_else(|| broken_invariant("a fan-out is missing"))

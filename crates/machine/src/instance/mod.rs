@@ -36,6 +36,7 @@ mod write;
 use std::io;
 use std::sync::Arc;
 
+use quorate_api::definition::HOUSEKEEPING;
 use quorate_definition::BUILT_IN;
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
@@ -63,6 +64,7 @@ use crate::statistics::Statistics;
 use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
 use crate::storage::{SharedMap, Storage, inconsistent};
+use crate::suspension::Suspensions;
 use crate::time_zone::TimeZones;
 
 /// The instances of all machines, with the features that they depend on. A clone is a cheap,
@@ -76,6 +78,7 @@ pub(crate) struct Database {
     pub(crate) statistics: Statistics,
     pub(crate) quota: Quota,
     pub(crate) outbox: Outbox,
+    pub(crate) suspensions: Suspensions,
     instances: Instances,
 }
 
@@ -150,6 +153,7 @@ impl Database {
             statistics: Statistics::default(),
             quota: Quota::default(),
             outbox: Outbox::default(),
+            suspensions: Suspensions::default(),
         }
     }
 
@@ -161,6 +165,7 @@ impl Database {
         self.statistics = Statistics::load(&self.storage, &self.catalog)?;
         self.quota = self.storage.load_metadata(&Feature::Quota.key())?;
         self.outbox = self.storage.load_metadata(&Feature::Outbox.key())?;
+        self.suspensions = self.storage.load_metadata(&Feature::Suspensions.key())?;
         self.instances = Instances::load(&self.storage, &self.catalog)?;
         Ok(())
     }
@@ -171,6 +176,7 @@ impl Database {
         self.statistics.save(&mut self.storage);
         self.storage.put(Feature::Quota.key(), to_slice(&self.quota));
         self.storage.put(Feature::Outbox.key(), to_slice(&self.outbox));
+        self.storage.put(Feature::Suspensions.key(), to_slice(&self.suspensions));
         self.storage.put(Feature::Instances.key(), to_slice(&self.instances));
     }
 
@@ -219,12 +225,20 @@ impl Database {
 
     /// The log time at which a timer entry has work to do.
     pub(crate) fn wake_at_ms(&self) -> Option<u64> {
+        let has_backlog =
+            self.next_index_build().is_some() || self.outbox.has_deliverable(&self.suspensions);
+        let backlog_ms = has_backlog.then_some(self.now_ms());
+        [backlog_ms, self.next_deadline_ms(), self.housekeeping_at_ms()].into_iter().flatten().min()
+    }
+
+    fn housekeeping_at_ms(&self) -> Option<u64> {
+        if self.suspensions.contains(HOUSEKEEPING) {
+            return None;
+        }
         let has_backlog = self.events.has_backlog(&self.quota.settings, self.limits())
-            || self.has_index_backlog()
-            || !self.outbox.is_empty();
+            || self.has_obsolete_indexes();
         let purges_ms = self.events.purges.wake_at_ms(self.now_ms());
-        let all = [has_backlog.then_some(self.now_ms()), self.next_deadline_ms(), purges_ms];
-        all.into_iter().flatten().min()
+        [has_backlog.then_some(self.now_ms()), purges_ms].into_iter().flatten().min()
     }
 
     /// Does the retention work that follows each command and each timer entry.
@@ -233,11 +247,11 @@ impl Database {
         self.events.clean_up(&mut self.storage, &self.quota.settings, histories, meter);
     }
 
-    /// Does one step of the work that only timer entries do.
+    /// Does one step of the housekeeping that only timer entries do.
     pub(crate) fn maintain(&mut self, entry: &Context) {
         let histories = history_finder(&self.catalog);
         self.events.maintain(&mut self.storage, &self.quota.settings, &histories, entry);
         drop(histories);
-        self.maintain_indexes();
+        self.remove_obsolete_indexes();
     }
 }

@@ -23,9 +23,21 @@ impl Writer<'_> {
     /// Reads an instance for a command. Its expired timers fire first, in order, so that none is
     /// due afterwards. Returns `None` if the machine or the instance does not exist, or if its
     /// retention has ended.
+    ///
+    /// Nothing fires in a suspended machine, whose instances are read only to be deleted.
     pub(crate) fn load_current<'a>(&mut self, machine: &str, id: &'a str) -> Option<Instance<'a>> {
+        let instance = self.db.load(self.db.catalog.get(machine)?, id, self.meter)?;
+        if self.db.suspensions.contains(machine) {
+            return Some(instance);
+        }
+        let outer = self.db.suspensions.begin_work(&instance.definition.shared_name());
+        let instance = self.fire_expired(instance);
+        self.db.suspensions.end_work(outer);
+        instance
+    }
+
+    fn fire_expired<'a>(&mut self, mut instance: Instance<'a>) -> Option<Instance<'a>> {
         let Writer { entry, meter, .. } = *self;
-        let mut instance = self.db.load(self.db.catalog.get(machine)?, id, meter)?;
         let now_ms = entry.timestamp_ms;
         let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
         for fired in 1.. {
@@ -116,6 +128,7 @@ impl Writer<'_> {
     pub(crate) fn fire_due_timers(&mut self) {
         let now_ms = self.entry.timestamp_ms;
         let mut machines = self.db.machines_due(now_ms);
+        machines.retain(|machine| !self.db.suspensions.contains(machine));
         let last_turn = self.db.instances.last_timer_turn.as_ref();
         let first = machines.partition_point(|name| Some(name) <= last_turn);
         machines.rotate_left(first);
@@ -130,7 +143,9 @@ impl Writer<'_> {
             let part = (room / (machines.len() - number)).max(1);
             for id in self.db.instances_due(machine, now_ms, part) {
                 room -= 1;
+                let outer = self.db.suspensions.begin_work(machine);
                 self.load_current(machine, text_of(&id));
+                self.db.suspensions.end_work(outer);
                 if self.meter.is_exhausted() {
                     return;
                 }

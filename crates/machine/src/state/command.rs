@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_api::definition::HOUSEKEEPING;
 use quorate_api::storage::StorageChange;
 use quorate_api::token::Etag;
 use quorate_definition::{BUILT_IN, Hash};
@@ -13,7 +14,7 @@ use crate::bulk::BulkCommand;
 use crate::catalog::MAX_DEFINITION_BYTES;
 use crate::error::{CheckError, at_most, check_instance, check_json, check_machine};
 use crate::instance::{ImportCommand, NewInstance, ProposeCommand};
-use crate::task::TaskCommand;
+use crate::task::{Operation, TaskCommand};
 use crate::time_zone::TimeZones;
 use crate::webhook::WebhookChange;
 
@@ -135,6 +136,12 @@ pub enum Command {
         /// Whether too few nodes have free space.
         is_reached: bool,
     },
+    /// Ends a [suspension](quorate_replica::state_machine::StateMachine::suspend). The outcome is
+    /// [`Unknown`](crate::TableOutcome::Unknown) if there is none.
+    Resume {
+        /// The name of a machine, which may have been deleted, or [`HOUSEKEEPING`].
+        machine: String,
+    },
 }
 
 /// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
@@ -217,7 +224,8 @@ impl Command {
             Command::Drop { machine } if machine == BUILT_IN => Err(CheckError::Malformed {
                 detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
             }),
-            Command::Drop { machine } => check_machine(machine),
+            Command::Resume { machine } if machine == HOUSEKEEPING => Ok(()),
+            Command::Drop { machine } | Command::Resume { machine } => check_machine(machine),
             Command::Migrate { machine, after, .. } => {
                 check_machine(machine)?;
                 at_most("cursor", after.as_ref().map_or(0, String::len), MAX_CURSOR_BYTES)
@@ -227,6 +235,41 @@ impl Command {
             Command::Webhook { name, change } => change.check(name),
             Command::UpdateTimeZones(zones) => zones.check(),
             Command::Configure(_) | Command::Compact | Command::Watermark { .. } => Ok(()),
+        }
+    }
+
+    /// The machine whose suspension rejects this command, because the command relies on overdue
+    /// timers firing first. Signed proposals and transactions are checked as they are taken apart.
+    pub(super) fn machine_that_must_run(&self) -> Option<&str> {
+        match self {
+            Command::Create { machine, .. }
+            | Command::Import(ImportCommand::Instance { machine, .. })
+            | Command::Migrate { machine, .. }
+            | Command::Abandon { machine, .. } => Some(machine),
+            Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
+                Some(&proposal.machine)
+            }
+            Command::Bulk(bulk) => Some(&bulk.machine),
+            // Workers keep their leases, so that they can report once the machine is resumed.
+            Command::Task(TaskCommand {
+                operation: Operation::Identify | Operation::Renew(_),
+                ..
+            }) => None,
+            Command::Task(command) => Some(&command.machine),
+            Command::Signed(_)
+            | Command::Transact(_)
+            | Command::Define { .. }
+            | Command::Delete { .. }
+            | Command::Purge { .. }
+            | Command::Drop { .. }
+            | Command::Access(_)
+            | Command::AccessBy { .. }
+            | Command::Webhook { .. }
+            | Command::Configure(_)
+            | Command::UpdateTimeZones(_)
+            | Command::Compact
+            | Command::Watermark { .. }
+            | Command::Resume { .. } => None,
         }
     }
 

@@ -29,6 +29,9 @@ impl Registry {
         {
             return reject_invalid(entry, &command, &error);
         }
+        if let Err(rejected) = self.check_running(entry, command.machine_that_must_run()) {
+            return Reply::Rejected(*rejected);
+        }
         match command {
             Command::Propose(proposal) => {
                 self.propose(entry, &proposal, Source::Caller, meter).into()
@@ -82,7 +85,23 @@ impl Registry {
                 self.view.db.quota.is_watermark_reached = is_reached;
                 table_reply(entry, TableOutcome::Done)
             }
+            Command::Resume { machine } => table_reply(entry, self.resume(&machine)),
         }
+    }
+
+    fn check_running(&self, entry: &Context, machine: Option<&str>) -> Applied<()> {
+        match machine.filter(|machine| self.db.suspensions.contains(machine)) {
+            Some(machine) => Err(Rejected::new(entry, machine, Reason::MachineSuspended)),
+            None => Ok(()),
+        }
+    }
+
+    fn resume(&mut self, machine: &str) -> TableOutcome {
+        if !self.view.db.suspensions.resume(machine) {
+            return TableOutcome::Unknown;
+        }
+        self.view.tasks.touch(machine);
+        TableOutcome::Done
     }
 
     /// Applies a proposal outside a transaction. A rejected one leaves no new instance behind.
@@ -110,6 +129,7 @@ impl Registry {
     ) -> Applied<Accepted> {
         let Authenticated { proposal, signer, public_key } =
             self.view.access.authenticate(&mut self.view.db, entry, signed)?;
+        self.check_running(entry, Some(&proposal.machine))?;
         let signature =
             Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
         let entry = entry.clone().with_actor(Some(signer));
@@ -124,6 +144,7 @@ impl Registry {
                 if meter.is_exhausted() {
                     return Err(Rejected::new(entry, "", Reason::OverBudget));
                 }
+                registry.check_running(entry, step.machine_that_must_run())?;
                 let reply = registry.apply_step(entry, step, meter);
                 if let Reply::Rejected(rejected) = reply {
                     return Err(Box::new(rejected));
@@ -220,6 +241,7 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::Configure(_)
         | Command::Compact
         | Command::Watermark { .. }
+        | Command::Resume { .. }
         | Command::UpdateTimeZones(_) => table_reply(entry, TableOutcome::Invalid),
         Command::Create { .. }
         | Command::Propose(_)

@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_api::definition::HOUSEKEEPING;
 use quorate_definition::Definition;
 use quorate_definition::meter::Meter;
 use quorate_raft::types::EntryId;
@@ -96,7 +97,7 @@ pub trait StateObserver: Send + Sync {
 struct Observers {
     principals: Option<Box<ObserverFn>>,
     apply: Option<Box<dyn ApplyObserver>>,
-    state: Option<Arc<dyn StateObserver>>,
+    state: Vec<Arc<dyn StateObserver>>,
 }
 
 type ObserverFn = dyn Fn(&Principals) + Send + Sync;
@@ -190,10 +191,9 @@ impl Registry {
         self.observers.apply = Some(Box::new(observer));
     }
 
-    /// Registers an observer of the state. It replaces any earlier one, and clones of the registry
-    /// do not inherit it.
+    /// Adds an observer of the state. Clones of the registry do not inherit it.
     pub fn observe_state(&mut self, observer: Arc<dyn StateObserver>) {
-        self.observers.state = Some(observer);
+        self.observers.state.push(observer);
     }
 
     fn table_mut(&mut self) -> &mut Table {
@@ -205,13 +205,13 @@ impl Registry {
     }
 
     pub(super) fn with_tasks<T>(&mut self, work: impl FnOnce(&mut TaskWriter<'_>) -> T) -> T {
-        let observer = self.observers.state.as_ref();
-        let on_step = &|step: TaskStep<'_>| observer.iter().for_each(|it| it.task_step(step));
+        let observers = &self.observers.state;
+        let on_step = &|step: TaskStep<'_>| observers.iter().for_each(|it| it.task_step(step));
         work(&mut TaskWriter { tasks: &mut self.view.tasks, db: &mut self.view.db, on_step })
     }
 
     fn notify_changed(&self) {
-        if let Some(observer) = &self.observers.state {
+        for observer in &self.observers.state {
             observer.changed();
         }
     }
@@ -246,8 +246,20 @@ impl Registry {
     }
 
     fn finish(&mut self, meter: &Meter) {
-        self.view.db.clean_up(meter);
-        self.view.access.expire_signatures(&mut self.view.db, meter);
+        self.do_housekeeping(|view| {
+            view.db.clean_up(meter);
+            view.access.expire_signatures(&mut view.db, meter);
+        });
+    }
+
+    /// Does background work that belongs to no machine, unless that is suspended.
+    fn do_housekeeping(&mut self, work: impl FnOnce(&mut View)) {
+        if self.db.suspensions.contains(HOUSEKEEPING) {
+            return self.view.db.events.postpone_clean_up();
+        }
+        let outer = self.view.db.suspensions.begin_housekeeping();
+        work(&mut self.view);
+        self.view.db.suspensions.end_work(outer);
     }
 }
 
@@ -284,18 +296,23 @@ impl StateMachine for Registry {
         // group.
         let meter = Meter::default();
         let is_fully_metered = is_fully_metered(&command);
+        let is_resume = matches!(command, Command::Resume { .. });
         let earlier_purges = self.db.events.purges.count;
         let reply = self.dispatch(entry, command, &meter);
         self.view.webhooks.discard_purged(&mut self.view.db, earlier_purges);
         self.count_rejection(&reply);
         self.with_tasks(|tasks| tasks.deliver_newly_stopped(entry, &meter));
-        if let Some(observer) = &self.observers.state {
+        for observer in &self.observers.state {
             observer.applied(&self.view, entry, &reply);
         }
         if let Some(observer) = &mut self.observers.apply {
             observer.after(entry);
         }
-        self.finish(&meter);
+        // If resumed housekeeping panicked in this entry, a suspension at this entry could not help:
+        // the command would lift it again.
+        if !is_resume {
+            self.finish(&meter);
+        }
         let units = if is_fully_metered { meter.spent() } else { usize::MAX };
         self.entry_work.add(entry.entry, units);
         reply
@@ -321,9 +338,15 @@ impl StateMachine for Registry {
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        let upgrade_ms = self.upgrade.pending(self.migrations).map(|_| self.db.now_ms());
-        let all =
-            [self.db.wake_at_ms(), self.tasks.wake_at_ms(), self.fan_outs.wake_at_ms(), upgrade_ms];
+        let suspensions = &self.db.suspensions;
+        let must_upgrade =
+            self.upgrade.pending(self.migrations).is_some() && !suspensions.contains(HOUSEKEEPING);
+        let all = [
+            self.db.wake_at_ms(),
+            self.tasks.wake_at_ms(suspensions),
+            self.fan_outs.wake_at_ms(),
+            must_upgrade.then_some(self.db.now_ms()),
+        ];
         all.into_iter().flatten().min()
     }
 
@@ -340,9 +363,22 @@ impl StateMachine for Registry {
             tasks.deliver_newly_stopped(entry, &Meter::default());
         });
         self.finish(&Meter::default());
-        self.view.db.maintain(entry);
-        self.view.upgrade.step(&mut self.view.db.storage, self.migrations);
+        self.view.db.build_indexes();
+        let migrations = self.migrations;
+        self.do_housekeeping(|view| {
+            view.db.maintain(entry);
+            view.upgrade.step(&mut view.db.storage, migrations);
+        });
         self.notify_changed();
+    }
+
+    fn interrupted_work(&self) -> Option<&str> {
+        self.db.suspensions.interrupted_work()
+    }
+
+    /// Suspends the machine with this name, or [`HOUSEKEEPING`], until a [`Command::Resume`].
+    fn suspend(&mut self, work: &str) {
+        self.view.db.suspensions.suspend(work);
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {

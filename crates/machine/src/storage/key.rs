@@ -59,6 +59,7 @@ pub(crate) enum Feature {
     Upgrade = 9,
     Outbox = 10,
     FanOuts = 11,
+    Suspensions = 12,
 }
 
 impl Feature {

@@ -36,7 +36,10 @@ impl Expiring {
 impl TaskWriter<'_> {
     /// Does the background work of a timer entry.
     pub(crate) fn wake_tasks(&mut self, entry: &Context) {
-        let due = self.tasks.due_queues().take(self.db.limits().max_tasks_per_step);
+        let is_active =
+            |id: &QueueId| !self.db.suspensions.contains(&self.tasks.queue(*id).machine);
+        let due =
+            self.tasks.due_queues().filter(is_active).take(self.db.limits().max_tasks_per_step);
         let due: Vec<QueueId> = due.collect();
         self.catch_up(entry, due, &Meter::new(self.db.limits().task_budget));
     }
@@ -52,6 +55,7 @@ impl TaskWriter<'_> {
             if meter.is_exhausted() || !self.tasks.is_due(id) {
                 continue;
             }
+            let outer = self.db.suspensions.begin_work(&self.tasks.queue(id).machine);
             // Each kind of work handles at least one entry, so none can starve the others.
             self.recheck_keys(id, meter);
             self.expire_starts(id, meter);
@@ -67,6 +71,7 @@ impl TaskWriter<'_> {
                 }
             }
             self.plan_next_step(id, meter);
+            self.db.suspensions.end_work(outer);
         }
     }
 

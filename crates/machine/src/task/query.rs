@@ -119,7 +119,8 @@ impl TaskReader<'_> {
         let queues = request.tasks.iter().map(|task| self.queue_named(machine, task));
         let queues = queues.collect::<Result<BTreeSet<QueueId>, QueryError>>()?;
         let key = request.key.as_deref();
-        if key.is_some_and(|key| key.len() > MAX_KEY_BYTES) {
+        if key.is_some_and(|key| key.len() > MAX_KEY_BYTES) || self.db.suspensions.contains(machine)
+        {
             return Ok(0);
         }
         reading(|| {

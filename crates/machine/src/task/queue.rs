@@ -19,6 +19,7 @@ use crate::statistics::Histogram;
 use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
 use crate::storage::{SharedMap, SharedSet, Storage, broken_invariant};
+use crate::suspension::Suspensions;
 
 /// The metadata of tasks: all queues. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -371,8 +372,17 @@ impl Tasks {
     }
 
     /// The log time at which a queue needs a timer entry.
-    pub(crate) fn wake_at_ms(&self) -> Option<u64> {
-        self.due.first().map(|(due_ms, _)| self.log_time(*due_ms))
+    pub(crate) fn wake_at_ms(&self, suspensions: &Suspensions) -> Option<u64> {
+        let first = self.due.iter().find(|(_, id)| !suspensions.contains(&self.queue(*id).machine));
+        first.map(|(due_ms, _)| self.log_time(*due_ms))
+    }
+
+    /// Marks the queues of a machine as changed, so that the polls that wait look at them again.
+    pub(crate) fn touch(&mut self, machine: &str) {
+        let ids: Vec<QueueId> = self.of_machine(machine).map(|(id, _)| id).collect();
+        for id in ids {
+            self.queue_mut(id);
+        }
     }
 
     /// The queues whose time has come, starting with the one that has waited the longest.

@@ -106,6 +106,7 @@ fn commands() -> Vec<Command> {
         Command::Purge { machine: "job".into(), id: "1".into(), force: true, etag: None },
         Command::Compact,
         Command::Watermark { is_reached: true },
+        Command::Resume { machine: "order".into() },
         bulk(BulkAction::Purge { force: true }),
         Command::Configure(quorate_machine::StorageChange {
             quota_bytes: Some(0),
@@ -429,6 +430,7 @@ fn replies() -> Vec<Reply> {
         Reason::TooLarge,
         Reason::QuotaExceeded { used_bytes: 10, quota_bytes: 9 },
         Reason::DiskSpaceLow,
+        Reason::MachineSuspended,
         Reason::WouldDefer,
         Reason::StateLimit { state: text("Init"), max: 1, group: Some(text("7")) },
         Reason::MissingRole { event: text("start"), roles: vec![text("a"), text("b")] },

@@ -5,6 +5,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_raft::types::NodeId;
+use quorate_replica::apply::SkippablePanic;
 use quorate_replica::state_machine::{StateMachine, StorageFailure};
 use quorate_wal::LogError;
 use tokio::sync::{oneshot, watch};
@@ -164,10 +165,14 @@ fn panicked(component: &'static str, panic: Box<dyn Any + Send>) -> NodeError {
         Ok(failure) => return NodeError::state(failure.0),
         Err(panic) => panic,
     };
+    if let Some(SkippablePanic { message, skip }) = panic.downcast_ref() {
+        let skip = Some(Box::new(skip.clone()));
+        return NodeError::Panicked { component, message: message.clone(), skip };
+    }
     let message = panic
         .downcast_ref::<&str>()
         .map(ToString::to_string)
         .or_else(|| panic.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "no message".to_owned());
-    NodeError::Panicked { component, message }
+    NodeError::Panicked { component, message, skip: None }
 }

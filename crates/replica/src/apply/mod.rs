@@ -4,7 +4,7 @@
 //! - `queue`: the replica's view of the batches in flight to the applier.
 //! - `timer`: proposes the entries that fire the state machine's timers.
 //! - `divergence`: compares state checksums between nodes.
-//! - `skip`: names an entry that an operator wants skipped because it makes `apply` panic.
+//! - `skip`: names a command or background work that an operator wants skipped because it panics.
 
 pub(crate) mod applier;
 pub(crate) mod divergence;
@@ -14,4 +14,4 @@ pub(crate) mod timer;
 
 pub use applier::{Applier, ApplyResult, LocalResponse, PendingCheckpoint};
 pub use divergence::{CHECKSUM_INTERVAL, Divergence, StateChecksum};
-pub use skip::{ParseSkippedEntryError, SkippedEntry};
+pub use skip::{ParseSkippedEntryError, SkippablePanic, SkippedEntry};

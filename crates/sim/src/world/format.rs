@@ -5,6 +5,7 @@ use std::any::Any;
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::ready::Write;
+use quorate_replica::apply::SkippablePanic;
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use super::message_format;
@@ -87,6 +88,9 @@ pub fn ids(entries: &[Entry]) -> String {
 
 /// The message of a panic.
 pub fn panic(panic: &(dyn Any + Send)) -> String {
+    if let Some(panic) = panic.downcast_ref::<SkippablePanic>() {
+        return panic.message.clone();
+    }
     match (panic.downcast_ref::<String>(), panic.downcast_ref::<&str>()) {
         (Some(text), _) => text.clone(),
         (None, Some(text)) => (*text).to_owned(),

@@ -73,9 +73,13 @@ pub(in crate::instance) struct IndexWork {
 }
 
 impl Database {
-    pub(in crate::instance) fn has_index_backlog(&self) -> bool {
-        let work = &self.instances.index_work;
-        !work.builds.is_empty() || !work.obsolete.is_empty()
+    pub(in crate::instance) fn has_obsolete_indexes(&self) -> bool {
+        !self.instances.index_work.obsolete.is_empty()
+    }
+
+    /// The place of the first build in the queue that is not suspended.
+    pub(in crate::instance) fn next_index_build(&self) -> Option<usize> {
+        self.instances.index_work.builds.iter().position(|name| !self.suspensions.contains(name))
     }
 
     /// Starts a build if the newest version of a machine needs other indexes, and does its first
@@ -106,26 +110,32 @@ impl Database {
         indexes.pending = Some(IndexSet { generation, fields, bytes: 0 });
         indexes.built = None;
         indexes.end = end;
-        self.build_step(name);
+        if !self.suspensions.contains(name) {
+            self.build_step(name);
+        }
         let is_queued = self.instances.index_work.builds.iter().any(|other| **other == *name);
         if self.is_building_indexes(name) && !is_queued {
             self.index_work_mut().builds.push_back(name.into());
         }
     }
 
-    /// Does one step of a build, and one of removing obsolete entries.
-    pub(in crate::instance) fn maintain_indexes(&mut self) {
-        if !self.has_index_backlog() {
-            return;
-        }
-        if let Some(name) = self.index_work_mut().builds.pop_front()
+    /// Does one step of a build.
+    pub(crate) fn build_indexes(&mut self) {
+        if let Some(place) = self.next_index_build()
+            && let Some(name) = self.index_work_mut().builds.remove(place)
             && self.is_building_indexes(&name)
         {
+            let outer = self.suspensions.begin_work(&name);
             self.build_step(&name);
+            self.suspensions.end_work(outer);
             if self.is_building_indexes(&name) {
                 self.index_work_mut().builds.push_back(name);
             }
         }
+    }
+
+    /// Does one step of removing obsolete entries.
+    pub(in crate::instance) fn remove_obsolete_indexes(&mut self) {
         let Some(generation) = self.instances.index_work.obsolete.front() else { return };
         let max = self.limits().max_instances_per_build_step.saturating_mul(REMOVALS_PER_INSTANCE);
         let entries = self.storage.scan(&generation.prefix());

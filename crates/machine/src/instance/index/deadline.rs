@@ -136,11 +136,12 @@ impl Clone for DeadlineCache {
 }
 
 impl Database {
-    /// The earliest deadline of all instances.
+    /// The earliest deadline of all machines that are not suspended.
     pub(in crate::instance) fn next_deadline_ms(&self) -> Option<u64> {
         let mut bounds = self.instances.deadlines.lock();
         loop {
-            let (at_ms, name) = bounds.by_time.first()?.clone();
+            let (at_ms, name) =
+                bounds.by_time.iter().find(|(_, name)| !self.suspensions.contains(name))?.clone();
             if bounds.earliest(&self.storage, &name, at_ms).is_some() {
                 return Some(at_ms);
             }

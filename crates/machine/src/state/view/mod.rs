@@ -171,6 +171,12 @@ impl View {
         self.db.describe(rejected)
     }
 
+    /// Returns the names of the suspended machines, sorted. They can include deleted machines, and
+    /// [`HOUSEKEEPING`](quorate_api::definition::HOUSEKEEPING).
+    pub fn suspended_machines(&self) -> Vec<String> {
+        self.db.suspensions.machines().map(str::to_owned).collect()
+    }
+
     /// Returns the storage settings, and how much is stored.
     pub fn storage_usage(&self) -> StorageUsage {
         self.db.storage_usage()

@@ -7,6 +7,7 @@ use quorate_definition::Definition;
 
 use super::View;
 use crate::error::{QueryError, reading};
+use crate::outbox::holding_queue;
 
 impl View {
     /// Returns the latest versions of the other machines that invoke `machine` or send it messages.
@@ -45,14 +46,14 @@ impl View {
     }
 
     /// Returns how many messages of a machine are in the outbox. That includes all that passes
-    /// between parents and children.
+    /// between parents and children, and those to the machine that its suspension has held back.
     pub fn pending_messages(&self, machine: &str) -> u64 {
-        self.db.outbox.len_of(machine)
+        self.db.outbox.len_of(machine) + self.db.outbox.len_of(&holding_queue(machine))
     }
 
     /// Returns each machine that has [pending messages](Self::pending_messages), with their number.
     pub fn outbox_lengths(&self) -> Vec<(String, u64)> {
-        let turns = self.db.outbox.turns(usize::MAX).into_iter();
-        turns.map(|turn| (turn.machine.to_string(), turn.len)).collect()
+        let machines = self.db.outbox.machines().into_iter();
+        machines.map(|machine| (machine.to_owned(), self.pending_messages(machine))).collect()
     }
 }

@@ -24,7 +24,7 @@ const RECEIVER: &str = r#"
     states.Closed.type = "final"
 "#;
 
-fn pair(limits: Limits) -> Machines {
+pub(super) fn pair(limits: Limits) -> Machines {
     let mut machines = Machines::with_limits(&[("sender", SENDER), ("receiver", RECEIVER)], limits);
     machines.create("sender/s", json!({}));
     machines

@@ -5,6 +5,7 @@ mod deferred;
 mod messages;
 mod operations;
 mod peers;
+mod suspensions;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::instance::Instance;

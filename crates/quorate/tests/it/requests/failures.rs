@@ -31,7 +31,7 @@ async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     }
     let cause = failure(&node).await;
     assert!(
-        matches!(&cause, NodeError::Panicked { component: "applier", message } if message.contains("asked to panic")),
+        matches!(&cause, NodeError::Panicked { component: "applier", message, .. } if message.contains("asked to panic")),
         "{cause}"
     );
     assert!(bounded(node.read(|words| words.0.len())).await.is_err());
@@ -271,14 +271,12 @@ async fn undecodable_reply_is_reported_as_applied() {
     assert_eq!(error.applied(), WasApplied::Yes, "{error}");
 }
 
-/// Extracts the argument for `skip_entry` from the error message of a node that panicked in
-/// `apply`.
+/// The argument for `skip_entry`, from the error of a node that panicked in `apply`.
 fn entry_to_skip(cause: &NodeError) -> String {
-    let text = cause.to_string();
-    let name = text.split_once("skip_entry(\"").and_then(|(_, rest)| rest.split_once('"'));
-    name.unwrap_or_else(|| panic!("the error does not say how to get past the entry: {text}"))
-        .0
-        .to_owned()
+    let NodeError::Panicked { skip: Some(skip), .. } = cause else {
+        panic!("the error does not say how to get past the entry: {cause}")
+    };
+    skip.to_string()
 }
 
 /// Regression test: one command that panicked in `apply` stopped all nodes at every start, and only

@@ -3,6 +3,7 @@
 mod on_disk;
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::{fmt, io};
@@ -16,7 +17,7 @@ use quorate_raft::types::{EntryId, Index, Term};
 pub use self::on_disk::PendingCheckpoint;
 use self::on_disk::StorageState;
 use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum};
-use crate::apply::skip::SkippedEntry;
+use crate::apply::skip::{SkippablePanic, SkippedEntry};
 use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
 use crate::error::{CommandError, ProposeError};
 use crate::hash::{mix, mix_bytes};
@@ -135,8 +136,8 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Sets the entries to skip. Their commands fail as malformed. All nodes must skip the same
-    /// entries: one that does not will panic, or diverge and be outvoted.
+    /// Sets the commands to skip, and the work to suspend. All nodes must skip the same: one that
+    /// does not will panic, or diverge and be outvoted.
     pub fn skip(&mut self, entries: Vec<SkippedEntry>) {
         self.skipped = entries;
     }
@@ -254,6 +255,7 @@ impl<S: StateMachine> Applier<S> {
                 self.reply.clear();
                 self.reply.shrink_to(REPLY_BUFFER_BYTES);
                 self.is_entry_full = false;
+                self.start_suspensions();
                 let applied = self.apply_command(bytes);
                 let outcome = applied.as_ref().map(|()| &self.reply[..]);
                 self.state_hash = mix_outcome(mix(self.state_hash, entry.id.index.0), outcome);
@@ -430,11 +432,7 @@ impl<S: StateMachine> Applier<S> {
         if is_due {
             let context = self.context(None, None);
             if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.machine.wake(&context))) {
-                let panic = unless_storage_failed(panic);
-                let (what, id) = (panic_message(panic.as_ref()), self.applied);
-                resume_unwind(Box::new(format!(
-                    "{what}\n`wake` panicked at entry {id}. Every node will stop at this entry, even after a restart. Restart all nodes with a fixed binary"
-                )));
+                self.pass_on(panic, None);
             }
         }
         let next_ms = self.machine.wake_at_ms().unwrap_or(u64::MAX);
@@ -460,15 +458,43 @@ impl<S: StateMachine> Applier<S> {
             self.is_entry_full = self.machine.is_entry_full();
             true
         }));
-        applied.unwrap_or_else(|panic| {
-            let panic = unless_storage_failed(panic);
-            let name = SkippedEntry::new(id, body);
-            resume_unwind(Box::new(format!(
-                "{}\n`apply` panicked at entry {id}. Every node will stop at this entry, even after a restart. Restart all nodes with a binary that can apply this \
-                 command, or skip the entry on all nodes: NodeBuilder::skip_entry(\"{name}\")",
-                panic_message(panic.as_ref())
-            )))
-        })
+        applied.unwrap_or_else(|panic| self.pass_on(panic, Some(body)))
+    }
+
+    /// Suspends the work that an operator has named for the current entry.
+    fn start_suspensions(&mut self) {
+        if self.skipped.is_empty() {
+            return;
+        }
+        // The nodes may have been given the names in different orders.
+        let named =
+            self.skipped.iter().filter_map(|it| it.work_at(self.applied, self.timestamp_ms));
+        for work in named.collect::<BTreeSet<_>>() {
+            self.machine.suspend(work);
+            // This exposes a node that gets past the entry without the suspension.
+            self.state_hash = mix_bytes(self.state_hash, work.as_bytes());
+        }
+    }
+
+    /// Raises a panic of the state machine again, with the way past it. `command` is `None` in a
+    /// timer entry.
+    fn pass_on(&self, panic: Box<dyn Any + Send>, command: Option<&Bytes>) -> ! {
+        let panic = unless_storage_failed(panic);
+        let id = self.applied;
+        let method = if command.is_some() { "apply" } else { "wake" };
+        let message = format!(
+            "{}\n`{method}` panicked at entry {id}. If a bug is the cause, every node stops there, \
+             even after a restart, until it runs a fixed binary",
+            panic_message(panic.as_ref())
+        );
+        let skip = match (self.machine.interrupted_work(), command) {
+            // Skipping a command would only leave this work to the next entry.
+            (Some(work), _) => SkippedEntry::suspension(id, self.timestamp_ms, work),
+            (None, Some(command)) => SkippedEntry::new(id, command),
+            (None, None) => resume_unwind(Box::new(message)),
+        };
+        let message = format!("{message} or is told to skip {skip}");
+        resume_unwind(Box::new(SkippablePanic { message, skip }))
     }
 
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {

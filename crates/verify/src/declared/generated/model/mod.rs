@@ -215,6 +215,7 @@ impl Model {
             | Command::Configure(_)
             | Command::UpdateTimeZones { .. }
             | Command::Watermark { .. }
+            | Command::Resume { .. }
             | Command::Abandon { .. }
             | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
         };

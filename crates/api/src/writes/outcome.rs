@@ -338,7 +338,7 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
     /// variants.
-    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 19] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 20] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),

@@ -195,7 +195,8 @@ fn make_directory(directory: &Path) -> Result<(), TlsError> {
 /// Writes a file under a temporary name and then renames it, so that a reader never sees a partial
 /// file.
 fn write(path: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
-    let new = path.with_extension("new");
+    // An operator who rotates certificates may well have a `ca.new`.
+    let new = path.with_extension("quorate-part");
     let written = fs::remove_file(&new).or(Ok(())).and_then(|()| {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
         file.write_all(text.as_bytes())?;

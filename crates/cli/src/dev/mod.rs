@@ -207,6 +207,10 @@ fn check_data(args: &DevArgs) -> Result<(), CliError> {
             ))
         })?;
     }
+    let marker = dir.join(INITIALIZED_FILE);
+    if initialized_size(dir).is_none() && marker.metadata().is_ok_and(|file| file.len() > 0) {
+        return Err(foreign_file(&marker));
+    }
     let found = initialized_size(dir).unwrap_or_else(|| (1..=9).filter(exists).count() as u64);
     if found == 0 || found == args.nodes {
         return Ok(());
@@ -221,6 +225,11 @@ fn check_data(args: &DevArgs) -> Result<(), CliError> {
 /// The number of nodes with which the cluster in `dir` was initialized, if it was.
 fn initialized_size(dir: &Path) -> Option<u64> {
     std::fs::read_to_string(dir.join(INITIALIZED_FILE)).ok()?.trim().parse().ok()
+}
+
+fn foreign_file(file: &Path) -> CliError {
+    let what = format!("{} exists and was not written by `quorate dev`", file.display());
+    CliError::new(Exit::Error, what).hint("choose another directory with --data-dir")
 }
 
 fn node_dir(dir: &Path, id: u64) -> PathBuf {
@@ -356,10 +365,7 @@ fn write_settings(
     if std::fs::read(&file)
         .is_ok_and(|found| !found.is_empty() && !found.starts_with(SETTINGS_HEADER.as_bytes()))
     {
-        let what = format!("{} exists and was not written by `quorate dev`", file.display());
-        return Err(
-            CliError::new(Exit::Error, what).hint("choose another directory with --data-dir")
-        );
+        return Err(foreign_file(&file));
     }
     std::fs::write(&file, text).map_err(|error| CliError::file(&file, "write", &error))?;
     Ok(file)

@@ -104,10 +104,12 @@ fn backups_are_not_overwritten_and_corruption_is_detected() {
     let create = ["backup", "create", "--file", &file];
     dev.run(&create).check(1, &["err:a.backup already exists", "err:--overwrite"]);
     assert_eq!(std::fs::read(&file).expect("a file"), b"mine");
-    // A `.part` file that an interrupted backup left behind does not affect the next backup.
-    write(dir.path(), "a.backup.part", "x".repeat(100_000));
+    // A partial file that an interrupted backup left behind does not affect the next backup.
+    write(dir.path(), "a.backup.quorate-part", "x".repeat(100_000));
+    let foreign = write(dir.path(), "a.backup.part", "mine");
     let made = dev.run(&[&create[..], &["--overwrite", "-o", "json"]].concat()).json();
-    assert!(!dir.path().join("a.backup.part").exists(), "the file has its name");
+    assert!(!dir.path().join("a.backup.quorate-part").exists(), "the file has its name");
+    assert_eq!(std::fs::read(foreign).expect("a file"), b"mine");
     assert_eq!(
         (&made["members"], &made["definitions"]),
         (&serde_json::json!([1]), &serde_json::json!(1))
@@ -134,7 +136,7 @@ fn backups_are_not_overwritten_and_corruption_is_detected() {
     let refused = quorate(&["backup", "create", "--file", &at("c"), "--endpoint", "127.0.0.1:1"]);
     refused.check(6, &["err:connection refused"]);
     assert!(
-        !dir.path().join("c").exists() && !dir.path().join("c.part").exists(),
+        !dir.path().join("c").exists() && !dir.path().join("c.quorate-part").exists(),
         "nothing is left"
     );
 }

@@ -20,6 +20,14 @@ fn cert_init_keeps_a_ca_certificate_whose_key_is_elsewhere() {
 }
 
 #[test]
+fn cert_init_keeps_a_file_with_a_similar_name() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = write(dir.path(), "ca.new", "precious");
+    quorate(&["cert", "init", "--dir", &dir.path().to_string_lossy()]).check(0, &[]);
+    assert_eq!(std::fs::read(file).expect("the file is still there"), b"precious");
+}
+
+#[test]
 fn cert_node_renews_its_own_files_and_keeps_those_of_another_ca() {
     let dir = tempfile::tempdir().expect("a directory");
     let certs = dir.path().to_string_lossy();
@@ -55,4 +63,22 @@ fn dev_keeps_settings_that_it_has_not_written() {
     let arguments =
         ["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &dir.path().to_string_lossy()];
     check(dir.path(), "n1.toml", &arguments, 1, "err:was not written by `quorate dev`");
+}
+
+#[test]
+fn dev_keeps_a_marker_that_it_has_not_written() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let arguments =
+        ["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &dir.path().to_string_lossy()];
+    check(dir.path(), "INITIALIZED", &arguments, 1, "err:was not written by `quorate dev`");
+}
+
+#[test]
+fn a_new_node_keeps_a_foreign_state_directory() {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::create_dir_all(dir.path().join("state/tables")).expect("a directory");
+    let data = dir.path().to_string_lossy();
+    let arguments =
+        ["server", "--listen-api=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--data-dir", &data];
+    check(dir.path(), "state/tables/2024", &arguments, 1, "err:files that belong to no node");
 }

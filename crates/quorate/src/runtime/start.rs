@@ -160,7 +160,7 @@ async fn run<S: StateMachine>(
 async fn assemble<S: StateMachine>(
     mut options: NodeOptions,
     mut members: BTreeMap<NodeId, String>,
-    machine: S,
+    mut machine: S,
     links: &Handle,
 ) -> Result<(Assembled<S>, Node<S>), StartError> {
     let (id, config) = (options.id, options.config.clone());
@@ -175,6 +175,12 @@ async fn assemble<S: StateMachine>(
         address.clone_from(&bound_address);
     }
 
+    if machine.on_disk().is_some() {
+        let directory = options.data_dir.clone();
+        StateDir(directory.clone())
+            .check_not_foreign()
+            .map_err(|source| StartError::Data { directory, source })?;
+    }
     let supported = Level::supported_with(machine.max_feature_level());
     let identities = Arc::new(IdentityStore::new());
     let mut applier = Applier::new(machine, supported, SessionLimits::default());

@@ -20,6 +20,21 @@ const DAMAGED_MARKER: &str = "STATE_DAMAGED";
 pub(crate) struct StateDir(pub(crate) PathBuf);
 
 impl StateDir {
+    /// Fails if the directory has contents although no node has ever used the data directory. They
+    /// would pass for damaged storage, and be replaced.
+    pub(super) fn check_not_foreign(&self) -> Result<(), LogError> {
+        let is_of_node = ["LOCK", "NODE", "LOG"].iter().any(|name| self.0.join(name).exists());
+        let has_contents = fs::read_dir(self.0.join(STATE_DIR))
+            .is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != "lost+found"));
+        if is_of_node || !has_contents {
+            return Ok(());
+        }
+        let reason =
+            "it has files that belong to no node; move it away, or choose another directory";
+        let source = io::Error::new(io::ErrorKind::AlreadyExists, reason);
+        Err(LogError::Io { action: "cannot create", file: STATE_DIR.to_owned(), source })
+    }
+
     /// Opens the state machine's storage, if it has any. The data directory must be locked.
     pub(super) fn open<S: StateMachine>(
         &self,

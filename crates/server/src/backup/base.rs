@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quorate::{Export, Pinned};
 
-use super::format::{Base, BaseName, FILES, Name, PART_BYTES, PurgesName, SegmentName, parts};
+use super::format::{
+    Base, BaseName, FILES, Name, PART_BYTES, PurgesName, SegmentName, is_part_name, parts,
+};
 use super::upload::Session;
 use super::{ArchiveError, Result, blocking};
 use crate::service::now_ms;
@@ -131,7 +133,8 @@ impl Session<'_> {
             first_purge = first_purge.min(base.purges);
         }
         let files = archive.list_directory(FILES).await?.into_iter().map(|(name, _)| name);
-        let mut garbage: Vec<String> = files.filter(|name| !needed.contains(name)).collect();
+        let mut garbage: Vec<String> =
+            files.filter(|name| is_part_name(name) && !needed.contains(name)).collect();
         let segments: Vec<SegmentName> = archive.names().await?;
         garbage.extend(segments.into_iter().filter(|it| it.last <= oldest.index).map(Name::name));
         let purges: Vec<PurgesName> = archive.names().await?;

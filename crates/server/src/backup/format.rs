@@ -1,10 +1,13 @@
 //! The objects of an archive. Only `head` is ever replaced.
 //!
+//! The location may also hold other people's files. Only a name of exactly one of these forms counts
+//! as the archive's, and may be deleted.
+//!
 //! | name | contents |
 //! |---|---|
 //! | `head` | a [`Head`] |
 //! | `base/INDEX-TIME-TAKEN` | a [`Base`] |
-//! | `files/CHECKSUM-PART` | up to 8 MiB of a file of the store, as it is |
+//! | `files/CHECKSUM-PART.quorate` | up to 8 MiB of a file of the store, as it is |
 //! | `log/FIRST-LAST-TIME` | consecutive log entries, as `Entry::encode` writes them |
 //! | `purges/FIRST-END` | the [`Purge`](quorate_machine::Purge)s with these numbers |
 //!
@@ -26,6 +29,8 @@ use super::{Archive, ArchiveError, Result, blocking};
 const MAGIC: &[u8; 4] = b"QARC";
 pub(super) const HEAD: &str = "head";
 pub(super) const FILES: &str = "files";
+/// Other programs also name files by a hash and a number, as S3 does with its etags.
+const PART_SUFFIX: &str = ".quorate";
 
 /// Files are split into objects of this size. Unlike the parts of a multipart upload, those that an
 /// interrupted upload leaves behind can be found, reused and deleted.
@@ -84,7 +89,21 @@ impl Base {
 }
 
 pub(super) fn part_name(file: &FileInfo, part: u64) -> String {
-    format!("{FILES}/{:032x}-{part}", file.checksum)
+    format_part_name(file.checksum, part)
+}
+
+fn format_part_name(checksum: u128, part: u64) -> String {
+    format!("{FILES}/{checksum:032x}-{part}{PART_SUFFIX}")
+}
+
+/// Whether [`part_name`] can have returned `name`.
+pub(super) fn is_part_name(name: &str) -> bool {
+    let reformat = || {
+        let stem = name.strip_prefix(FILES)?.strip_prefix('/')?.strip_suffix(PART_SUFFIX)?;
+        let (checksum, part) = stem.split_once('-')?;
+        Some(format_part_name(u128::from_str_radix(checksum, 16).ok()?, part.parse().ok()?))
+    };
+    reformat().is_some_and(|own| own == name)
 }
 
 /// The names and the sizes of the objects that hold a file.
@@ -111,7 +130,9 @@ pub(super) trait Name<const N: usize>: Copy + Ord {
         // With this bound, no arithmetic on a name overflows.
         let parse = |text: &str| text.parse().ok().filter(|number| *number < 1 << 62);
         let numbers: Vec<u64> = numbers.map(parse).collect::<Option<_>>()?;
-        Some(Self::from_numbers(numbers.try_into().ok()?))
+        let parsed = Self::from_numbers(numbers.try_into().ok()?);
+        // Somebody else's `log/2024-01-31` consists of three numbers too.
+        (parsed.name() == name).then_some(parsed)
     }
 }
 
@@ -279,5 +300,28 @@ impl Objects {
         };
         let (object, name) = blocking(encode).await?;
         self.archive.put(&name, object).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Name, SegmentName, format_part_name, is_part_name};
+
+    #[test]
+    fn only_names_of_the_exact_form_belong_to_the_archive() {
+        let part = format_part_name(0xab, 3);
+        assert!(is_part_name(&part));
+        for foreign in [
+            "files/invoice-1.pdf",
+            "files/ab-3.quorate",
+            "files/d41d8cd98f00b204e9800998ecf8427e-3",
+            &format!("{part}.bak"),
+            &part.replace("files/", "files/copy/"),
+        ] {
+            assert!(!is_part_name(foreign), "{foreign}");
+        }
+        let segment = SegmentName { first: 2024, last: 1, time_ms: 31 };
+        assert_eq!(SegmentName::parse(&segment.name()), Some(segment));
+        assert_eq!(SegmentName::parse("log/2024-01-31"), None);
     }
 }

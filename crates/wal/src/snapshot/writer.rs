@@ -12,7 +12,7 @@ use crate::format::segment::TMP_SUFFIX;
 use crate::snapshot::attachment::{self, Attachments};
 use crate::snapshot::file::{
     CHUNK_HEADER_BYTES, Header, Origin, SNAPSHOT_DIR, SnapshotOptions, extend_checksum, file_name,
-    seal_chunk,
+    parse_name, seal_chunk,
 };
 
 /// A snapshot being written. Stream the state into it through [`io::Write`], which buffers at most
@@ -174,7 +174,11 @@ impl<D: Disk + Clone> io::Write for SnapshotWriter<D> {
 /// Removes the temporary files of snapshots of this origin.
 pub(crate) fn remove_unfinished<D: Disk>(disk: &D, origin: Origin) -> io::Result<()> {
     for name in disk.list(SNAPSHOT_DIR)? {
-        if name.strip_suffix(TMP_SUFFIX).is_some_and(|name| name.ends_with(origin.suffix())) {
+        if name
+            .strip_suffix(TMP_SUFFIX)
+            .and_then(parse_name)
+            .is_some_and(|(_, found)| found == origin)
+        {
             disk.remove(&format!("{SNAPSHOT_DIR}/{name}"))?;
         }
     }

@@ -109,7 +109,7 @@ struct BackupSummary {
     instances: Option<u64>,
 }
 
-/// Downloads to `FILE.part`, verifies it, and only then renames it.
+/// Downloads to `FILE.quorate-part`, verifies it, and only then renames it.
 async fn create(
     context: &mut Context,
     global: &GlobalArgs,
@@ -125,7 +125,8 @@ async fn create(
     };
     check_name()?;
     let mut partial = path.clone().into_os_string();
-    partial.push(".part");
+    // A plain `.part` may be the download of another program.
+    partial.push(".quorate-part");
     let partial = PathBuf::from(partial);
     let locked = lock(&partial)?;
     let downloaded = download(context, &mut &locked, &partial, timeout).await;
@@ -222,7 +223,7 @@ fn not_restored(error: &RecoveryError) -> CliError {
     CliError::new(Exit::Error, error.to_string())
 }
 
-/// Opens and locks the `.part` file of a download, so that no other process writes it at the same
+/// Opens and locks the partial file of a download, so that no other process writes it at the same
 /// time.
 fn lock(path: &Path) -> Result<File, CliError> {
     let identity = |file: Metadata| Some((file.dev(), file.ino()));

@@ -1,4 +1,5 @@
-//! `GET /v1/backup`. The tests of the command line check what a backup holds.
+//! `GET /v1/backup`, and the location of a continuous backup. The tests of the command line check
+//! what a backup holds.
 
 use std::time::{Duration, Instant};
 
@@ -53,4 +54,37 @@ async fn a_client_that_does_not_read_its_backup_is_cut_off() {
     let mut rest = Vec::new();
     let end = stream.read_to_end(&mut rest).await;
     assert!(end.is_err() || rest.len() < 9_000_000, "the client got the whole backup");
+}
+
+#[tokio::test]
+async fn a_continuous_backup_deletes_only_its_own_objects() {
+    let location = tempfile::tempdir().unwrap();
+    let put = |name: &str| {
+        let path = location.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(&path, "the only copy").unwrap();
+        path
+    };
+    let foreign =
+        ["files/invoice-1.pdf", "files/contracts/lease.txt", "base/2024-01-31", "log/2024-01-31"]
+            .map(put);
+    let url = location.path().display().to_string();
+    let _cluster = Cluster::one_with(|config| {
+        config.backup.url = Some(url.clone());
+        config.backup.interval = Duration::from_secs(1);
+        config.backup.base_interval = Duration::from_secs(1);
+    })
+    .await;
+    // Once a second leftover has gone, the expiry that has deleted the first is complete.
+    for part in 0..2 {
+        let leftover = put(&format!("files/{:032x}-{part}.quorate", 1));
+        let begin = Instant::now();
+        while leftover.exists() {
+            assert!(begin.elapsed() < DEADLINE, "nothing has expired");
+            pause().await;
+        }
+    }
+    for path in foreign {
+        assert!(path.exists(), "{} was deleted", path.display());
+    }
 }

@@ -298,3 +298,11 @@ fn a_snapshot_that_was_not_finished_leaves_everything_as_it_was() {
 
 const LAST: EntryId = EntryId::new(1, 9);
 const SEGMENT_BYTES: u64 = 4096;
+
+#[test]
+fn a_foreign_file_is_not_taken_for_an_unfinished_snapshot() {
+    let (disk, _log) = sound();
+    disk.overwrite("snapshot/photos.taken.tmp", b"mine");
+    take(&disk, EntryId::new(1, 12), 100).unwrap();
+    assert_eq!(disk.contents("snapshot/photos.taken.tmp").unwrap(), b"mine");
+}

@@ -7,6 +7,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use quorate_raft::types::{ClusterId, EntryId, Index, NodeId};
+use quorate_replica::apply::UndecodableCommand;
 use quorate_replica::error::ReadError;
 use quorate_replica::state_machine::DecodeError;
 use quorate_transport::LinkStatus;
@@ -116,6 +117,10 @@ pub enum NodeError {
     /// Nothing is lost: restart the node with the same binary as its peers.
     #[error("the node stopped because its binary is too old: {0}")]
     BinaryTooOld(#[source] Arc<dyn Error + Send + Sync>),
+    /// A committed command does not decode, usually because this release has changed its type. The
+    /// log still has it, so the release that wrote it can start on the same data directory.
+    #[error("the node stopped because {0}")]
+    Undecodable(#[source] UndecodableCommand),
     /// [`StateMachine::restore`](crate::StateMachine::restore) failed on an intact snapshot from a
     /// peer. Run the binary that wrote the snapshot, or fix `restore`.
     #[error("the node stopped because the state machine rejected a snapshot: {0}")]

@@ -29,9 +29,9 @@ use serde::de::DeserializeOwned;
 /// # Compatibility
 ///
 /// Commands stay in the log across upgrades, and two releases read them during one. Give each new
-/// field a `#[serde(default)]`, and do not rename fields. An older node rejects a new variant and
-/// diverges, so only propose one after the feature level has risen (see "Upgrades" in
-/// `docs/guides/library.md`).
+/// field a `#[serde(default)]`, and do not rename fields. A node stops at a committed command that
+/// it cannot decode, so only propose a new variant after the feature level has risen (see
+/// "Upgrades" in `docs/guides/library.md`).
 ///
 /// # Panics
 ///

@@ -84,6 +84,7 @@ pub use quorate_raft::types::{
     ClusterId, EntryId, FORMAT_VERSION, Index, InvalidClusterId, InvalidNodeId, NodeId, Term,
 };
 pub use quorate_replica::admin::ClusterError;
+pub use quorate_replica::apply::UndecodableCommand;
 pub use quorate_replica::apply::{ParseSkippedEntryError, SkippedEntry};
 pub use quorate_replica::error::{CommandError, ProposeError, ReadError, ReplyError, WasApplied};
 pub use quorate_replica::request::{PrincipalId, RequestId};

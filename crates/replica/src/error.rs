@@ -127,10 +127,12 @@ pub enum CommandError {
         /// The message of the error that `check` returned.
         message: String,
     },
-    /// An operator skipped the command's entry, or the node that first applied it could not decode
-    /// it.
+    /// An operator skipped the command's entry, or it had an invalid request id in a group.
     #[error("it was skipped or rejected when it was first applied")]
     Skipped,
+    /// The command decodes on this node but not on the leader, which probably runs another release.
+    #[error("the leader cannot decode it: {0}")]
+    LeaderCannotDecode(DecodeError),
 }
 
 impl From<CommandError> for ProposeError {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
+use bytes::Bytes;
 use quorate_raft::entry::Entry;
 use quorate_raft::level::Level;
 use quorate_raft::raft::Raft;
@@ -15,6 +16,7 @@ use quorate_raft::status::Role;
 use quorate_raft::types::{Index, NodeId, Term};
 
 use crate::admin::{AdminCall, AdminStage};
+use crate::apply::decode::check_envelope;
 use crate::apply::divergence::{DivergenceDetector, StateChecksum};
 use crate::apply::queue::ApplyQueue;
 use crate::apply::timer::Timer;
@@ -30,6 +32,7 @@ use crate::snapshot::checkpoint::Checkpoints;
 use crate::snapshot::export::Exports;
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::snapshot::transfer::{ChunkRequest, SnapshotFetcher, SnapshotServer};
+use crate::state_machine::{Codec, DecodeError};
 use crate::status::{ReplicaMetrics, ReplicaStatus};
 use crate::trace::leader::CommittedTrace;
 use crate::wire::{ForwardResponse, PeerMessage};
@@ -41,6 +44,8 @@ use crate::wire::{ForwardResponse, PeerMessage};
 pub struct Replica {
     pub(crate) config: ReplicaConfig,
     pub(crate) raft: Raft,
+    /// Checks the encoded envelope of a forwarded proposal before it enters the log.
+    pub(crate) check_forwarded: fn(&Bytes) -> Result<(), DecodeError>,
     pub(crate) now: Now,
     /// Ticks since the start.
     pub(crate) tick: u64,
@@ -119,6 +124,7 @@ impl Replica {
             snapshot_policy.wanted = true;
         }
         Replica {
+            check_forwarded: check_envelope::<Bytes>,
             now: Now::default(),
             tick: 0,
             number,
@@ -152,6 +158,14 @@ impl Replica {
             raft,
             config,
         }
+    }
+
+    /// Sets the type of the state machine's commands, which by default are any bytes. A leader
+    /// refuses a forwarded command that does not decode as `C`. Local callers must check their own.
+    #[must_use]
+    pub fn with_command_type<C: Codec>(mut self) -> Replica {
+        self.check_forwarded = check_envelope::<C>;
+        self
     }
 
     /// Replaces the empty Raft state of a node that has just been bootstrapped. Pending requests

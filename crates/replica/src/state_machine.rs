@@ -305,8 +305,9 @@ pub trait Codec: Sized + Send + 'static {
     ///
     /// # Errors
     ///
-    /// A command that fails to decode is rejected. All nodes must agree on that, so propose a new
-    /// kind of command only after the feature level has risen.
+    /// A new command that fails to decode is refused before it enters the log. A committed one stops
+    /// the node, so keep reading the commands of earlier releases, and propose a new kind of command
+    /// only after the feature level has risen.
     fn decode(bytes: &Bytes) -> Result<Self, DecodeError>;
 }
 

@@ -26,8 +26,8 @@ impl<S: StateMachine> GroupCommand<S> {
     ///
     /// # Errors
     ///
-    /// Returns [`ProposeError::InvalidCommand`] if [`StateMachine::check`] refuses the command, or
-    /// the request id is invalid.
+    /// Returns [`ProposeError::InvalidCommand`] if [`StateMachine::check`] refuses the command, if
+    /// it does not decode again, or if the request id is invalid.
     pub fn new(command: &S::Command, request_id: Option<&RequestId>) -> Result<Self, ProposeError> {
         let encoded = group::encode_command(request_id, &encode_checked::<S>(command)?);
         Ok(GroupCommand { encoded: encoded.map_err(CommandError::Decode)?, machine: PhantomData })
@@ -129,7 +129,7 @@ impl<S: StateMachine> Node<S> {
         }
         let mut body = Vec::with_capacity(commands.iter().map(GroupCommand::bytes).sum());
         commands.iter().for_each(|command| body.extend_from_slice(&command.encoded));
-        let pending = self.submit_encoded(CommandKind::Group, body, proposal)?;
+        let pending = self.submit_encoded(CommandKind::Group, body.into(), proposal)?;
         Ok(PendingGroup { pending, reply: PhantomData })
     }
 }

@@ -29,6 +29,7 @@ pub use self::admin::NewMember;
 pub use self::backup::Backup;
 pub(crate) use self::backup::BackupSource;
 pub use self::group::{GroupCommand, PendingGroup};
+pub(crate) use self::propose::encode_decodable;
 pub use self::propose::{Pending, Proposal, Proposed};
 pub(crate) use self::read::MAX_CONCURRENT_READS;
 pub use self::read::Stale;

@@ -6,10 +6,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_replica::apply::decode_command;
 use quorate_replica::effect::ProposalResponse;
 use quorate_replica::error::{CommandError, ProposeError, ReplyError};
 use quorate_replica::request::{CommandEnvelope, CommandKind, PrincipalId, RequestId};
-use quorate_replica::state_machine::{Codec, StateMachine};
+use quorate_replica::state_machine::{Codec, DecodeError, StateMachine};
 use quorate_replica::trace::Step;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot;
@@ -283,7 +284,7 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn submit_encoded<C, R>(
         &self,
         kind: CommandKind,
-        body: Vec<u8>,
+        body: Bytes,
         proposal: Proposal<C>,
     ) -> Result<Pending<R>, ProposeError> {
         let Proposal {
@@ -309,7 +310,7 @@ impl<S: StateMachine> Node<S> {
             actor,
             trace,
             baggage,
-            body: Bytes::from(body),
+            body,
             ..CommandEnvelope::default()
         };
         let (reply, response) = oneshot::channel();
@@ -403,11 +404,17 @@ impl<S: StateMachine> Node<S> {
 }
 
 /// Validates a command with [`StateMachine::check`] and encodes it.
-pub(super) fn encode_checked<S: StateMachine>(
-    command: &S::Command,
-) -> Result<Vec<u8>, ProposeError> {
+pub(super) fn encode_checked<S: StateMachine>(command: &S::Command) -> Result<Bytes, ProposeError> {
     S::check(command).map_err(|error| CommandError::Check { message: error.to_string() })?;
+    Ok(encode_decodable(command).map_err(CommandError::Decode)?)
+}
+
+/// Encodes a command, and checks that it decodes again, because otherwise it would stop every node.
+/// JSON, for one, writes a NaN as `null`, which it does not read as a number.
+pub(crate) fn encode_decodable<C: Codec>(command: &C) -> Result<Bytes, DecodeError> {
     let mut body = Vec::with_capacity(INITIAL_COMMAND_CAPACITY);
     command.encode(&mut body);
+    let body = Bytes::from(body);
+    decode_command::<C>(&body)?;
     Ok(body)
 }

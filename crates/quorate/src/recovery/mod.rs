@@ -78,6 +78,9 @@ pub enum RecoveryError {
         "log time cannot be set back while entries are replayed: restore to a moment before the clocks went wrong"
     )]
     TimeOfEntries,
+    /// A command for [`restore_parts`] does not decode again, and would stop the new cluster.
+    #[error("a command for the new cluster cannot be decoded: {0}")]
+    InvalidCommand(#[source] crate::DecodeError),
     /// A data directory could not be read or written.
     #[error("cannot use the data directory {}: {source}", .directory.display())]
     Data {

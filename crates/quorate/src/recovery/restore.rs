@@ -8,13 +8,14 @@ use quorate_raft::level::Level;
 use quorate_raft::snapshot::LevelTooNew;
 use quorate_raft::types::{EntryId, NodeId};
 use quorate_replica::request::CommandEnvelope;
-use quorate_replica::state_machine::MIN_FEATURE_LEVEL;
+use quorate_replica::state_machine::{Codec, MIN_FEATURE_LEVEL};
 use quorate_wal::{
     BackupContents, BootstrapPlan, LogError, RealDisk, SnapshotFile, bootstrap_from_backup,
 };
 
 use super::new_cluster::{Destination, LastEntry, sole_voter};
 use super::{Recovered, RecoveryError};
+use crate::node::encode_decodable;
 
 /// Options for [`restore`].
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,7 +95,7 @@ pub fn restore(
         files: &backup,
         log: &mut std::iter::empty(),
     };
-    restore_parts(contents, None, &[], into, options)
+    restore_parts::<()>(contents, None, &[], into, options)
 }
 
 /// Like [`restore`], from the parts of an [`export`](crate::Node::export) and the entries that
@@ -102,22 +103,23 @@ pub fn restore(
 /// when it starts.
 ///
 /// `last` is the last of the entries in `contents.log`, or `None` if there are none. They must be
-/// consecutive, and follow the snapshot directly. `commands` are encoded commands that the new
-/// cluster applies before any other.
+/// consecutive, and follow the snapshot directly. `commands` are commands of the state machine that
+/// the new cluster applies before any other.
 ///
 /// # Errors
 ///
 /// As [`restore`]. An error of `contents.log` or `contents.files` fails the restore too.
 /// [`RestoreOptions::reset_time`] is refused if there are entries, because they must be applied at
-/// their original times.
+/// their original times. Returns [`RecoveryError::InvalidCommand`] if one of `commands` does not
+/// decode again.
 ///
 /// # Panics
 ///
 /// Panics if the entries have a gap, or do not end with `last`.
-pub fn restore_parts(
+pub fn restore_parts<C: Codec>(
     contents: BackupContents<'_>,
     last: Option<&Entry>,
-    commands: &[Bytes],
+    commands: &[C],
     into: impl AsRef<Path>,
     options: &RestoreOptions,
 ) -> Result<Recovered, RecoveryError> {
@@ -127,6 +129,8 @@ pub fn restore_parts(
     if options.reset_time && last.is_some() {
         return Err(RecoveryError::TimeOfEntries);
     }
+    let commands: Result<Vec<_>, _> = commands.iter().map(encode_decodable).collect();
+    let commands = commands.map_err(RecoveryError::InvalidCommand)?;
     let destination = Destination::new(into.as_ref())?;
     destination.prepare()?;
 
@@ -148,7 +152,7 @@ pub fn restore_parts(
     // running.
     let membership = sole_voter(node, &meta.membership, meta.membership.highest_id());
     let (tombstone, mut plan) = destination.plan(node, last, membership)?;
-    plan.first_entries = first_entries(&plan, commands);
+    plan.first_entries = first_entries(&plan, &commands);
 
     let written = RealDisk::open(&destination.staging)
         .and_then(|disk| bootstrap_from_backup(contents, &disk, &plan));

@@ -210,7 +210,8 @@ async fn assemble<S: StateMachine>(
     let (raft_config, replica_config) =
         replica_config(id, &config, members.clone(), features, incarnation)?;
     let raft_config = RaftConfig { checkpoints: state != StateStorage::InMemory, ..raft_config };
-    let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored));
+    let mut replica = Replica::new(replica_config, Raft::new(raft_config.clone(), stored))
+        .with_command_type::<S::Command>();
     if config.retain_log {
         replica.step(Input::RetainLog(Some(Index(0))));
     }

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use quorate_raft::types::NodeId;
 use quorate_replica::apply::SkippablePanic;
+use quorate_replica::apply::UndecodableCommand;
 use quorate_replica::state_machine::{StateMachine, StorageFailure};
 use quorate_wal::LogError;
 use tokio::sync::{oneshot, watch};
@@ -149,6 +150,7 @@ fn root_cause(errors: Vec<NodeError>) -> NodeError {
         NodeError::Panicked { .. } => 0,
         NodeError::Diverged { .. }
         | NodeError::BinaryTooOld(_)
+        | NodeError::Undecodable(_)
         | NodeError::Restore(_)
         | NodeError::Superseded { .. }
         | NodeError::Storage(_)
@@ -161,6 +163,10 @@ fn root_cause(errors: Vec<NodeError>) -> NodeError {
 }
 
 fn panicked(component: &'static str, panic: Box<dyn Any + Send>) -> NodeError {
+    let panic = match panic.downcast::<UndecodableCommand>() {
+        Ok(command) => return NodeError::Undecodable(*command),
+        Err(panic) => panic,
+    };
     let panic = match panic.downcast::<StorageFailure>() {
         Ok(failure) => return NodeError::state(failure.0),
         Err(panic) => panic,

@@ -19,7 +19,8 @@ pub struct SkippedEntry {
 }
 
 impl SkippedEntry {
-    pub(crate) fn new(id: EntryId, command: &Bytes) -> SkippedEntry {
+    /// Names the encoded `command` in the entry `id`.
+    pub fn new(id: EntryId, command: &Bytes) -> SkippedEntry {
         SkippedEntry { id, checksum: mix_bytes(CHECKSUM_SEED, command), work: None }
     }
 

@@ -102,6 +102,7 @@ impl Replica {
             stage: Stage::New,
             sent_to: BTreeSet::new(),
             sent: false,
+            resent: false,
             overloads: 0,
             admitted_us: now_us,
             trace,
@@ -130,6 +131,11 @@ impl Replica {
                 || self.is_applier_behind()
             {
                 self.respond(peer, ticket, ForwardResponse::Overloaded);
+            } else if let Err(error) = (self.check_forwarded)(&command) {
+                // The peer may run another release, so it gets a response and stays connected.
+                let outcome = Err(CommandError::LeaderCannotDecode(error).into());
+                let response = ProposalResponse { outcome, trace: None };
+                self.respond(peer, ticket, ForwardResponse::Proposal(response));
             } else {
                 let bytes = command.len();
                 let command = ProposalCommand::Encoded { bytes: command, own: None };
@@ -157,6 +163,7 @@ impl Replica {
                 continue;
             };
             self.metrics.proposals_retried += u64::from(proposal.stage != Stage::New);
+            proposal.resent = proposal.sent;
             if leader == self.raft.node() {
                 proposal.stage = Stage::Submitted;
                 self.raft.step(ready::Input::Propose { ticket: number, command, timestamp_ms });
@@ -299,10 +306,16 @@ impl Replica {
         let is_read = self.reads.was_sent_to(number, from);
         let proposal =
             self.proposals.get_mut(number).filter(|proposal| proposal.sent_to.contains(&from));
+        let was_resent = proposal.as_ref().is_some_and(|proposal| proposal.resent);
         // A late rejection is ignored if the proposal has since been sent elsewhere.
         let (was_asked, is_at_sender) = proposal
             .map_or((false, false), |proposal| (true, proposal.stage == Stage::Forwarded(from)));
         match response {
+            // A leader of another release may have accepted another copy, so the outcome is unknown.
+            ForwardResponse::Proposal(ProposalResponse {
+                outcome: Err(ProposeError::InvalidCommand(CommandError::LeaderCannotDecode(_))),
+                trace,
+            }) if was_resent => self.complete(number, Err(ProposeError::TimedOut), trace),
             // All copies of a proposal have the same outcome, so accept it from any node that was
             // sent one.
             ForwardResponse::Proposal(ProposalResponse { outcome, trace }) if was_asked => {

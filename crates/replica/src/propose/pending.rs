@@ -39,6 +39,8 @@ pub(crate) struct PendingProposal {
     /// Whether the proposal was ever forwarded to a leader or appended by this node. If so, it may
     /// still be applied.
     pub(crate) sent: bool,
+    /// Whether another attempt has followed one that was sent.
+    pub(crate) resent: bool,
     /// How many attempts in a row failed because the leader was overloaded.
     pub(crate) overloads: u8,
     /// When the replica accepted the proposal, on the monotonic clock in microseconds.

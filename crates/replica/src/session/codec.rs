@@ -148,7 +148,7 @@ fn write_record(out: &mut dyn Write, record: &ReplyRecord) -> io::Result<()> {
             out.write_all(&[0])?;
             write_bytes(out, reply)
         }
-        CachedReply::Malformed => out.write_all(&[1]),
+        CachedReply::Skipped => out.write_all(&[1]),
     }
 }
 
@@ -160,7 +160,7 @@ fn read_record(source: &mut dyn Read) -> io::Result<ReplyRecord> {
             read_bytes(source, len, &mut reply)?;
             CachedReply::Reply(reply.into())
         }
-        [1] => CachedReply::Malformed,
+        [1] => CachedReply::Skipped,
         _ => return Err(invalid("unknown kind of cached reply")),
     };
     Ok(ReplyRecord { command_hash, cached })

@@ -14,7 +14,7 @@ use crate::session::table::{RECORD_OVERHEAD_BYTES, SessionLimits};
 
 /// A chunk has at most this size, unless it holds a single longer record.
 const CHUNK_BYTES: usize = 8 << 10;
-/// The reply length that stands for a malformed command.
+/// The reply length that stands for a skipped command.
 const NO_REPLY: u32 = u32::MAX;
 
 /// The keys of all principals.
@@ -87,7 +87,7 @@ pub(crate) struct Record<'a> {
     pub(crate) uptime_ms: u64,
     pub(crate) command_hash: u64,
     pub(crate) key: &'a [u8],
-    /// `None` if the command was malformed.
+    /// `None` if the command was skipped.
     pub(crate) reply: Option<&'a [u8]>,
 }
 

@@ -71,9 +71,8 @@ impl Default for SessionLimits {
 pub enum CachedReply {
     /// The encoded reply.
     Reply(Arc<[u8]>),
-    /// The command failed to decode or was skipped. The error message may differ between releases,
-    /// so it is not stored.
-    Malformed,
+    /// An operator has skipped the command.
+    Skipped,
 }
 
 /// The session table and the key table, which together detect retries.
@@ -243,7 +242,7 @@ impl Sessions {
                         Err(ProposeError::IdempotencyConflict)
                     }
                     Some(Record { reply, .. }) => {
-                        Ok(Some(reply.map_or(CachedReply::Malformed, |reply| {
+                        Ok(Some(reply.map_or(CachedReply::Skipped, |reply| {
                             CachedReply::Reply(reply.into())
                         })))
                     }
@@ -423,7 +422,7 @@ impl CachedReply {
     fn reply(&self) -> Option<&[u8]> {
         match self {
             CachedReply::Reply(reply) => Some(reply),
-            CachedReply::Malformed => None,
+            CachedReply::Skipped => None,
         }
     }
 }

@@ -156,6 +156,7 @@ wire! { enum CommandError {
     0 => Decode(error),
     1 => Check { message },
     2 => Skipped,
+    3 => LeaderCannotDecode(error),
 } }
 
 wire! { enum ReplyError {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::apply::Applier;
+use quorate_replica::apply::{Applier, SkippedEntry};
 use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
 use quorate_replica::error::{CommandError, ProposeError, WasApplied};
 use quorate_replica::input::Ticket;
@@ -33,7 +33,7 @@ pub(crate) enum CallKind {
     Key(&'static str, u64),
     /// A retry of a request with a key. Fields: key, amount, milliseconds since the first attempt.
     Again(&'static str, u64, u64),
-    /// A command whose body does not decode. Fields: session, sequence.
+    /// A command whose body does not decode, and whose entry is skipped. Fields: session, sequence.
     Bad(u128, u64),
 }
 
@@ -132,6 +132,9 @@ impl Script {
                 CommandEnvelope { principal: self.principal, ..command }.encode().unwrap(),
             ),
         };
+        if matches!(ask, Bad(..)) {
+            self.applier.skip(vec![SkippedEntry::new(entry.id, &Bytes::from_static(b"bad"))]);
+        }
         let waiting = vec![Waiter { index, ticket: Ticket(7), forwarded: false, trace: None }];
         let mut applied = self.applier.apply(ApplyBatch { entries: vec![entry], waiters: waiting });
         assert_eq!(applied.responses.len(), 1, "each waiter gets one response");
@@ -249,16 +252,15 @@ fn a_session_that_is_not_open_is_refused() {
 }
 
 #[test]
-fn an_undecodable_command_is_rejected_the_same_way_on_retry() {
-    let malformed =
-        Err(CommandError::Decode(DecodeError::new("expected eight bytes, found 3 bytes")).into());
+fn a_skipped_command_is_rejected_the_same_way_on_retry() {
+    let skipped = Err(CommandError::Skipped.into());
     Script::check(
         SessionLimits::default(),
         0,
         &[
             (0, Open(1), opened()),
-            (0, Bad(1, 1), malformed.clone()),
-            (0, Bad(1, 1), malformed),
+            (0, Bad(1, 1), skipped.clone()),
+            (0, Bad(1, 1), skipped),
             (0, Add(1, 1, 0, 5), Err(ProposeError::IdempotencyConflict)),
             (
                 0,

@@ -8,7 +8,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use quorate::recovery::{BackupContents, Recovered, RestoreOptions, restore_parts};
-use quorate::{Codec, Entry, FileInfo, Files, read_verified};
+use quorate::{Entry, FileInfo, Files, read_verified};
 use quorate_machine::{Command, Purge};
 use tokio::runtime::Handle;
 
@@ -82,7 +82,7 @@ impl Archive {
         let time_ms = last.as_ref().map_or(meta.timestamp_ms, |entry| entry.timestamp_ms);
         let purges = listing.purges_from(base.purges).await?;
         let later = purges.into_iter().filter(|purge| purge.index > index);
-        let commands: Vec<Bytes> = later.map(repeat).collect();
+        let commands: Vec<Command> = later.map(repeat).collect();
 
         let (into, objects) = (into.into(), listing.objects);
         blocking(move || {
@@ -125,10 +125,8 @@ impl Archive {
 }
 
 /// The command that repeats a purge.
-fn repeat(Purge { machine, id, .. }: Purge) -> Bytes {
-    let mut bytes = Vec::new();
-    Command::Purge { machine, id, force: true, etag: None }.encode(&mut bytes);
-    bytes.into()
+fn repeat(Purge { machine, id, .. }: Purge) -> Command {
+    Command::Purge { machine, id, force: true, etag: None }
 }
 
 /// Streams the entries with `after < index <= through`, each of them once.

@@ -252,7 +252,7 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
         files: &**export.files(),
         log: &mut log.chunks(100).map(|entries| Ok(entries.to_vec())),
     };
-    let (commands, options) = (["0000".into()], RestoreOptions::default());
+    let (commands, options) = (["0000".to_owned()], RestoreOptions::default());
     let new = restore_parts(contents, log.last(), &commands, dir.path().join("new"), &options);
     let new = new.expect("a new cluster");
     expected.remove(0);

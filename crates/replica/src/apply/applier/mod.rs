@@ -16,6 +16,7 @@ use quorate_raft::types::{EntryId, Index, Term};
 
 pub use self::on_disk::PendingCheckpoint;
 use self::on_disk::StorageState;
+use crate::apply::decode::{decode_command, stop_at};
 use crate::apply::divergence::{CHECKSUM_INTERVAL, StateChecksum};
 use crate::apply::skip::{SkippablePanic, SkippedEntry};
 use crate::effect::{ApplyBatch, ProposalResponse, ProposeResult};
@@ -148,7 +149,8 @@ impl<S: StateMachine> Applier<S> {
     /// # Panics
     ///
     /// Panics if the batch does not directly follow the previous one, or if the state machine
-    /// panics. The node must then stop.
+    /// panics. If a command does not decode, the payload is an
+    /// [`UndecodableCommand`](crate::apply::UndecodableCommand). The node must then stop.
     pub fn apply(&mut self, batch: ApplyBatch) -> ApplyResult {
         let mut waiting = batch.waiters.into_iter().peekable();
         let mut responses = Vec::with_capacity(waiting.len());
@@ -274,7 +276,21 @@ impl<S: StateMachine> Applier<S> {
     /// Applies a command and leaves its reply in `self.reply`. A retry gets the cached reply, even
     /// if the state has changed since.
     fn apply_command(&mut self, bytes: &Bytes) -> Result<(), ProposeError> {
-        self.apply_envelope(CommandEnvelope::decode(bytes).map_err(CommandError::Decode)?)
+        let envelope = self.decode_unless_skipped(bytes, CommandEnvelope::decode);
+        self.apply_envelope(envelope.ok_or(CommandError::Skipped)?)
+    }
+
+    /// Decodes a part of the current entry, and stops the node if that fails. Returns `None` if an
+    /// operator has skipped that part.
+    fn decode_unless_skipped<T>(
+        &self,
+        bytes: &Bytes,
+        decode: impl FnOnce(&Bytes) -> Result<T, DecodeError>,
+    ) -> Option<T> {
+        if self.skipped.iter().any(|skipped| skipped.is(self.applied, bytes)) {
+            return None;
+        }
+        Some(decode(bytes).unwrap_or_else(|error| stop_at(self.applied, bytes, error)))
     }
 
     fn apply_envelope(&mut self, envelope: CommandEnvelope) -> Result<(), ProposeError> {
@@ -299,12 +315,12 @@ impl<S: StateMachine> Applier<S> {
             } else if applier.apply_once(&body, actor, request_id) {
                 CachedReply::Reply(applier.reply.as_slice().into())
             } else {
-                CachedReply::Malformed
+                CachedReply::Skipped
             }
         };
         let Some(request) = request_id else {
             let cached = apply(self, None);
-            return result::<S>(&cached, &body);
+            return result(&cached);
         };
         if matches!(request, RequestId::Session { sequence: 0, .. }) {
             return Err(invalid_entry("session sequence numbers start at 1"));
@@ -333,7 +349,7 @@ impl<S: StateMachine> Applier<S> {
                         age_ms,
                     ) != Ok(None)
                 {
-                    return result::<S>(&cached, &body);
+                    return result(&cached);
                 }
                 self.sessions.record(
                     &request,
@@ -352,13 +368,15 @@ impl<S: StateMachine> Applier<S> {
                 cached
             }
         };
-        result::<S>(&cached, &body)
+        result(&cached)
     }
 
     /// Applies the commands of a group in order, until their entry is full (ADR 71). Each inherits
     /// the fields of `shared`.
     fn apply_group(&mut self, body: &Bytes, shared: &CommandEnvelope) -> CachedReply {
-        let Ok(commands) = group::decode_commands(body) else { return CachedReply::Malformed };
+        let Some(commands) = self.decode_unless_skipped(body, group::decode_commands) else {
+            return CachedReply::Skipped;
+        };
         let mut results = Writer(BytesMut::with_capacity(body.len()));
         for (request_id, body) in commands {
             if self.is_entry_full || results.0.len() >= group::MAX_GROUP_REPLY_BYTES {
@@ -369,7 +387,7 @@ impl<S: StateMachine> Applier<S> {
             // A command without an id has nothing to do with the session table.
             let result = if request_id.is_none() {
                 let applied = self.apply_once(&body, shared.actor.clone(), None);
-                if applied { Ok(()) } else { result::<S>(&CachedReply::Malformed, &body) }
+                if applied { Ok(()) } else { Err(CommandError::Skipped.into()) }
             } else {
                 self.apply_envelope(CommandEnvelope { request_id, body, ..shared.clone() })
             };
@@ -440,19 +458,15 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Decodes and applies a command, and leaves its reply in `self.reply`. Returns false if it is
-    /// malformed or its entry is skipped. A panic is re-raised with the entry's name added.
+    /// skipped. A panic is re-raised with the entry's name added.
     fn apply_once(
         &mut self,
         body: &Bytes,
         actor: Option<String>,
         request_id: Option<RequestId>,
     ) -> bool {
-        let id = self.applied;
-        if self.skipped.iter().any(|skipped| skipped.is(id, body)) {
-            return false;
-        }
+        let Some(command) = self.decode_unless_skipped(body, decode_command) else { return false };
         let applied = catch_unwind(AssertUnwindSafe(|| {
-            let Ok(command) = S::Command::decode(body) else { return false };
             let context = self.context(actor, request_id);
             self.machine.apply(&context, command).encode(&mut self.reply);
             self.is_entry_full = self.machine.is_entry_full();
@@ -673,7 +687,7 @@ fn unless_storage_failed(panic: Box<dyn Any + Send>) -> Box<dyn Any + Send> {
     if panic.is::<StorageFailure>() { resume_unwind(panic) } else { panic }
 }
 
-fn panic_message(panic: &(dyn Any + Send)) -> &str {
+pub(super) fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message")
 }
@@ -687,15 +701,11 @@ fn session_of(entry: &Entry) -> Option<u128> {
     }
 }
 
-/// Converts a cached reply to the caller's result. Error messages may differ between releases and
-/// are not replicated, so a malformed command is decoded again to get one.
-fn result<S: StateMachine>(cached: &CachedReply, body: &Bytes) -> Result<(), ProposeError> {
+/// Converts a cached reply to the caller's result.
+fn result(cached: &CachedReply) -> Result<(), ProposeError> {
     match cached {
         CachedReply::Reply(_) => Ok(()),
-        CachedReply::Malformed => Err(match S::Command::decode(body) {
-            Err(error) => CommandError::Decode(error).into(),
-            Ok(_) => CommandError::Skipped.into(),
-        }),
+        CachedReply::Skipped => Err(CommandError::Skipped.into()),
     }
 }
 

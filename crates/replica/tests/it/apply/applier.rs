@@ -1,18 +1,20 @@
 //! Tests of the applier: the order of entries, the responses to callers, and the state hash.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::level::Level;
-use quorate_raft::types::{EntryId, Index, NodeId, Term};
-use quorate_replica::apply::Applier;
-use quorate_replica::effect::{ApplyBatch, ProposeResult, Waiter};
-use quorate_replica::error::{CommandError, ProposeError};
+use quorate_raft::types::{EntryId, Index};
+use quorate_replica::apply::{Applier, UndecodableCommand};
+use quorate_replica::effect::{ApplyBatch, Waiter};
+use quorate_replica::error::ProposeError;
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
 use quorate_replica::session::SessionLimits;
-use quorate_replica::state_machine::{Codec, Context, DecodeError, Snapshot, StateMachine};
+use quorate_replica::state_machine::{Context, Snapshot, StateMachine};
+use quorate_replica::wire::group::{MAX_GROUP_LEN, encode_command};
 
 /// A state machine that adds up amounts and replies with the sum. So a reply shows whether a
 /// command was applied twice.
@@ -242,93 +244,41 @@ fn the_state_hash_covers_replies_and_indices() {
         "the order of the replies"
     );
     assert_ne!(base, hash(vec![add(1, 1, 0, 5), add(1, 2, 0, 6)]), "the places");
-    let malformed = entry(1, 3, 0, Payload::Command(Bytes::from_static(b"\x09")));
-    assert_ne!(base, hash(vec![noop(), add(1, 2, 0, 5), malformed]), "a refusal");
+    let unknown = RequestId::Session { session: 9, sequence: 1, acknowledged: 0 };
+    let refused = entry(1, 3, 0, Payload::Command(envelope(Some(unknown), 6).encode().unwrap()));
+    assert_ne!(base, hash(vec![noop(), add(1, 2, 0, 5), refused]), "a refusal");
 }
 
-/// A command that never decodes. The error text depends on `BINARY`, to simulate different
-/// releases.
-#[derive(Clone, Debug)]
-struct Worded<const BINARY: usize>;
-
-impl<const BINARY: usize> Codec for Worded<BINARY> {
-    fn encode(&self, _out: &mut Vec<u8>) {}
-
-    fn decode(_bytes: &Bytes) -> Result<Self, DecodeError> {
-        Err(DecodeError::new(format!("the words of binary {BINARY}")))
-    }
-}
-
-impl<const BINARY: usize> StateMachine for Worded<BINARY> {
-    type Command = Worded<BINARY>;
-    type Reply = ();
-
-    fn apply(&mut self, _context: &Context, _command: Self) {
-        unreachable!("no command decodes")
-    }
-
-    fn snapshot(&self, _level: u16) -> Snapshot {
-        Box::new(|_| Ok(()))
-    }
-
-    fn restore(&mut self, _source: &mut dyn io::Read) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Applies four commands that fail to decode: one in a session, its retry, one with a request key,
-/// and one without a request id. Returns the state hash, the snapshot and the responses.
-fn refusals_of<const BINARY: usize>() -> (u64, Vec<u8>, Vec<ProposeResult>) {
-    let mut applier = Applier::new(Worded::<BINARY>, Level::FIRST, SessionLimits::default());
-    let open = CommandEnvelope {
-        kind: CommandKind::OpenSession,
-        request_id: Some(RequestId::Session { session: 1, sequence: 0, acknowledged: 0 }),
-        ..CommandEnvelope::default()
-    };
-    let numbered = RequestId::Session { session: 1, sequence: 1, acknowledged: 0 };
-    let key = RequestId::Key(Bytes::from_static(b"k"));
-    let commands = [
-        open,
-        envelope(Some(numbered.clone()), 1),
-        envelope(Some(numbered), 1),
-        envelope(Some(key), 1),
-        envelope(None, 1),
-    ];
-    let commands = commands.map(|command| Payload::Command(command.encode().unwrap()));
-    let bootstrap = Payload::Membership(Membership::from_voters([NodeId::new(1)]).into());
-    let entries = [bootstrap].into_iter().chain(commands).zip(1..);
-    let entries = entries.map(|(payload, index)| entry(1, index, 0, payload)).collect();
-    let waiting = (3..7).map(|index| waiting(index, index, false)).collect();
-    let applied = applier.apply(ApplyBatch { entries, waiters: waiting });
-    let mut bytes = Vec::new();
-    applier.snapshot(Term(1)).1(&mut bytes).unwrap();
-    (
-        applier.state_hash(),
-        bytes,
-        applied.responses.into_iter().map(|respond| respond.outcome).collect(),
-    )
-}
-
-/// During a rolling upgrade two binaries run in one cluster. If they word a refusal differently,
-/// their states are still equal, and no node may be stopped.
 #[test]
-fn error_messages_do_not_affect_the_state() {
-    let (hash, bytes, responses) = refusals_of::<1>();
-    let (other_hash, other_bytes, other_responses) = refusals_of::<2>();
-    assert_eq!(hash, other_hash, "the running hash mixes the kind of a refusal, not its words");
-    assert_eq!(bytes, other_bytes, "a snapshot holds no words of a binary");
-    let highest_seen = |binary| {
-        vec![
-            Err(CommandError::Decode(DecodeError::new(format!("the words of binary {binary}")))
-                .into());
-            4
-        ]
+fn a_committed_command_that_does_not_decode_stops_the_applier_unless_it_is_skipped() {
+    let encode = |kind, body: &[u8]| {
+        let body = Bytes::copy_from_slice(body);
+        CommandEnvelope { kind, body, ..CommandEnvelope::default() }.encode().unwrap()
     };
-    assert_eq!(
-        (responses, other_responses),
-        (highest_seen(1), highest_seen(2)),
-        "each binary uses its own error message, also on a retry"
-    );
+    let key = RequestId::Key("key".into());
+    let valid = encode_command(None, &1_u64.to_le_bytes()).unwrap();
+    for command in [
+        encode(CommandKind::User, b"bad"),
+        encode(CommandKind::Group, &encode_command(None, b"bad").unwrap()),
+        encode(CommandKind::Group, &encode_command(Some(&key), b"bad").unwrap()),
+        encode(CommandKind::Group, &valid.repeat(2)[..valid.len() + 9]),
+        encode(CommandKind::Group, &valid.repeat(MAX_GROUP_LEN + 1)),
+        Bytes::from_static(b"not an envelope"),
+    ] {
+        let entries =
+            vec![add(1, 1, 0, 5), entry(1, 2, 0, Payload::Command(command)), add(1, 3, 0, 6)];
+        let batch = || ApplyBatch { entries: entries.clone(), waiters: vec![] };
+        let mut applier = fresh();
+        let cause = catch_unwind(AssertUnwindSafe(|| applier.apply(batch()))).unwrap_err();
+        let cause = cause.downcast::<UndecodableCommand>().unwrap();
+        assert_eq!(cause.entry, EntryId::new(1, 2));
+        assert_eq!(applier.state().sum, 5);
+
+        let mut applier = fresh();
+        applier.skip(vec![cause.name.parse().unwrap()]);
+        applier.apply(batch());
+        assert_eq!(applier.state().sum, 11);
+    }
 }
 
 #[test]

@@ -9,6 +9,7 @@ use quorate_replica::request::CommandEnvelope;
 use quorate_replica::trace::{LeaderTrace, Step, StepKind};
 use quorate_replica::wire::ForwardResponse;
 
+use crate::apply::applier::envelope;
 use crate::support::single_node::{ME, PEER, SingleNode, key, propose, raft, respond};
 
 #[test]
@@ -52,14 +53,10 @@ fn a_follower_joins_its_steps_with_those_of_the_leader() {
 fn the_leader_traces_a_proposal_until_all_nodes_have_its_entry() {
     let mut driver = SingleNode::leader_of(3, |_| {});
     let (trace, baggage) = (Some("00-aa-bb-01".to_owned()), Some("tenant=7".to_owned()));
-    let traced =
-        CommandEnvelope { trace, baggage, request_id: key(), ..CommandEnvelope::default() };
+    let traced = CommandEnvelope { trace, baggage, ..envelope(key(), 1) };
     let propose =
         |ticket, command| Input::Propose { ticket, command, explain: true, timeout_ticks: None };
-    driver.turn(vec![
-        propose(Ticket(1), traced.clone()),
-        propose(Ticket(2), CommandEnvelope::default()),
-    ]);
+    driver.turn(vec![propose(Ticket(1), traced.clone()), propose(Ticket(2), envelope(None, 2))]);
     let matched = driver.replica.raft().last().index;
     let acknowledge = |peer| raft(peer, 1, Message::AppendResponse { matched });
     driver.turn(vec![acknowledge(PEER)]);

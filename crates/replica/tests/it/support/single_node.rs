@@ -79,7 +79,7 @@ impl SingleNode {
         config.forward_retry_ticks = 100;
         change(&mut config);
         SingleNode {
-            replica: Replica::new(config, raft),
+            replica: Replica::new(config, raft).with_command_type::<u64>(),
             applier: Applier::new(Tally::default(), Level::FIRST, SessionLimits::default()),
             now_us: 0,
             batches: Vec::new(),

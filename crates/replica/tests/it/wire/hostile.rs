@@ -5,9 +5,13 @@ use bytes::Bytes;
 use quorate_raft::message::{Envelope, Message};
 use quorate_raft::types::{Index, NodeId, Term};
 use quorate_replica::apply::StateChecksum;
+use quorate_replica::effect::ProposalResponse;
+use quorate_replica::error::{CommandError, ProposeError};
 use quorate_replica::input::{Input, Ticket};
 use quorate_replica::request::{CommandEnvelope, CommandKind, RequestId};
-use quorate_replica::wire::PeerMessage;
+use quorate_replica::state_machine::DecodeError;
+use quorate_replica::wire::group::encode_command;
+use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::support::single_node::{
     ME, PEER, SingleNode, heartbeat, key, proposal_response, propose, raft, respond,
@@ -114,4 +118,52 @@ fn unknown_nodes_are_heard_only_while_there_is_no_leader() {
     let mut driver = SingleNode::new(3, |_| {});
     driver.turn(vec![raft(non_member, 5, heartbeat)]);
     assert_eq!(driver.replica.raft().leader(), Some(non_member));
+}
+
+fn cannot_decode(message: &str) -> ProposeError {
+    CommandError::LeaderCannotDecode(DecodeError::new(message)).into()
+}
+
+fn failure(error: ProposeError) -> ForwardResponse {
+    ForwardResponse::Proposal(ProposalResponse { outcome: Err(error), trace: None })
+}
+
+#[test]
+fn a_forwarded_command_that_does_not_decode_stays_out_of_the_log() {
+    let mut driver = SingleNode::leader_of(3, |_| {});
+    let last = driver.replica.raft().last();
+    let group =
+        [encode_command(None, &[0; 8]).unwrap(), encode_command(None, b"bad").unwrap()].concat();
+    for (kind, body, message) in [
+        (CommandKind::User, &b"bad"[..], "expected eight bytes, found 3 bytes"),
+        (CommandKind::Group, &group, "expected eight bytes, found 3 bytes"),
+        (CommandKind::Group, &group[..3], "truncated message"),
+    ] {
+        let body = Bytes::copy_from_slice(body);
+        let command = CommandEnvelope { kind, body, request_id: key(), ..Default::default() };
+        let proposals = vec![(Ticket(1), command.encode().unwrap(), false)];
+        driver.sent.clear();
+        driver.turn(vec![Input::Received {
+            from: PEER,
+            message: PeerMessage::Forward { proposals },
+        }]);
+        assert_eq!(driver.replica.raft().last(), last);
+        let responses = vec![(Ticket(1), failure(cannot_decode(message)))];
+        assert_eq!(driver.sent, [(PEER, PeerMessage::ForwardResponses { responses })]);
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_decode_a_retry_says_nothing_about_the_first_attempt() {
+    for is_resent in [false, true] {
+        let mut driver = SingleNode::follower(|config| config.forward_retry_ticks = 2);
+        driver.turn(vec![propose(1, key(), 5, false)]);
+        let (leader, ticket, _) = driver.forwarded().remove(0);
+        if is_resent {
+            driver.tick(2);
+        }
+        driver.turn(vec![respond(leader, ticket, failure(cannot_decode("unknown")))]);
+        let expected = if is_resent { ProposeError::TimedOut } else { cannot_decode("unknown") };
+        assert_eq!(driver.outcomes(), [(1, Err(expected))]);
+    }
 }

@@ -29,6 +29,7 @@ use quorate_replica::input::{Input, Now, Ticket};
 use quorate_replica::replica::Replica;
 use quorate_replica::request::CommandKind;
 use quorate_replica::state_machine::Snapshot;
+use quorate_replica::state_machine::StateMachine;
 use quorate_replica::wire;
 use quorate_replica::wire::PeerMessage;
 use quorate_wal::{
@@ -232,7 +233,8 @@ impl Process {
         let raft = Raft::new(Config { checkpoints: id.is_some(), ..core }, stored);
         let mut running = Process {
             pid,
-            replica: Replica::new(config::replica_config(pid, &env.profile, &limits), raft),
+            replica: Replica::new(config::replica_config(pid, &env.profile, &limits), raft)
+                .with_command_type::<<CombinedMachine as StateMachine>::Command>(),
             limits,
             log,
             disk,

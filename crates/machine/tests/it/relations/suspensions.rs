@@ -107,7 +107,7 @@ fn an_index_is_built_after_the_suspension() {
     let mut machines = Machines::new(&[("order", TIMED)]);
     machines.create("order/1", json!({}));
     machines.suspend("order");
-    machines.define("order", 2, &format!("indexes = ['n']\n{TIMED}"));
+    machines.define("order", 2, &format!("indexes = ['ctx.n']\n{TIMED}"));
     machines.wait(0);
     assert!(machines.driver.registry.is_building_indexes("order"));
     machines.resume("order");

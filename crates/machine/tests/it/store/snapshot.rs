@@ -145,7 +145,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "07c109db3df659a83333a16b5f78dce383ffd10ba8f64dc3c1406546e9c1022a",
+        "5647e2579d976a25c57ad27dd77069b5e10273bef36340483662b496ddd2648c",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -113,6 +113,7 @@ def use_machines(client: Client) -> None:
     assert [record["version"] for record in simulated["records"]] == [1, 1]
     assert "digraph" in client.draw_machine("q", format="dot")
     client.bulk("q", {"all": True, "delete": True, "force": "a test"})
+    assert not client.resume_machine("q")["was_suspended"]
     client.delete_machine("q")
     assert [machine["machine"] for machine in client.list_machines()] == ["lifecycle"]
 

@@ -703,6 +703,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/machines/{machine}/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Resume a machine that was suspended after a panic
+         * @description If the cause of the panic is still there, all nodes stop again.
+         */
+        post: operations["resume_machine"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/machines/{machine}/simulate": {
         parameters: {
             query?: never;
@@ -1763,12 +1783,17 @@ export interface components {
             committed: number;
             /**
              * Format: int64
+             * @description Those that keep the event for a later state, which may still reject it.
+             */
+            deferred: number;
+            /**
+             * Format: int64
              * @description Those whose state ignores the event.
              */
             ignored: number;
             /**
              * Format: int64
-             * @description Those that matched the filter: the sum of the following three.
+             * @description Those that matched the filter: the sum of the following four.
              */
             matched: number;
             /**
@@ -1801,6 +1826,11 @@ export interface components {
             cursor?: string | null;
             /**
              * Format: int64
+             * @description Those that keep the event for a later state, which may still reject it.
+             */
+            deferred: number;
+            /**
+             * Format: int64
              * @description Those whose state ignores the event.
              */
             ignored: number;
@@ -1811,7 +1841,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description Those that matched the filter: the sum of the following three.
+             * @description Those that matched the filter: the sum of the following four.
              */
             matched: number;
             /** @enum {string} */
@@ -1899,6 +1929,11 @@ export interface components {
             cursor?: string | null;
             /**
              * Format: int64
+             * @description Those that keep the event for a later state, which may still reject it.
+             */
+            deferred: number;
+            /**
+             * Format: int64
              * @description Those whose state ignores the event.
              */
             ignored: number;
@@ -1909,7 +1944,7 @@ export interface components {
             index: number;
             /**
              * Format: int64
-             * @description Those that matched the filter: the sum of the following three.
+             * @description Those that matched the filter: the sum of the following four.
              */
             matched: number;
             /**
@@ -2004,6 +2039,11 @@ export interface components {
             members: components["schemas"]["Member"][];
             node?: components["schemas"]["NodeId"] | null;
             storage?: components["schemas"]["StorageUsage"] | null;
+            /**
+             * @description The machines that are suspended after a panic, sorted by name; absent if none.
+             *     `quorate.housekeeping` stands for the background work that belongs to no machine.
+             */
+            suspended_machines?: string[];
             /** @description The task queues that need an operator, sorted by machine and task; absent if none. */
             task_problems?: components["schemas"]["TaskQueueProblems"][];
             time_zones?: components["schemas"]["TimeZoneRules"] | null;
@@ -2114,6 +2154,11 @@ export interface components {
             } | null;
             /** @description The id of the new instance; if it is absent, the server chooses a random one. */
             id?: string | null;
+            /**
+             * @description Operators only: this repeats what has happened in another system, so it sends no messages.
+             *     `state` and `original_time_ms` imply it.
+             */
+            imported?: boolean;
             /**
              * Format: int64
              * @description Operators only: when this happened in the system from which it is imported, in milliseconds
@@ -4601,6 +4646,13 @@ export interface components {
             /** @description The machines of this page, sorted by name. */
             machines: components["schemas"]["MachineSummary"][];
         };
+        /** @description The response to `POST /v1/machines/{machine}/resume`. */
+        MachineResumed: {
+            /** @description The machine name. */
+            machine: string;
+            /** @description False if nothing was suspended under this name, so that nothing has changed. */
+            was_suspended: boolean;
+        };
         /** @description One machine in a list. */
         MachineSummary: {
             /**
@@ -4995,6 +5047,11 @@ export interface components {
             expect?: components["schemas"]["Expect"] | null;
             /** @description The instance id. Required, except with `complete`. */
             id?: string;
+            /**
+             * @description Operators only: this repeats what has happened in another system, so it sends no messages.
+             *     `state` and `original_time_ms` imply it.
+             */
+            imported?: boolean;
             /** @description Batches only: the idempotency key of this line, as in the `Idempotency-Key` header. */
             key?: string | null;
             /** @description The machine name. */
@@ -5645,6 +5702,11 @@ export interface components {
              */
             force?: string | null;
             /**
+             * @description Operators only: this repeats what has happened in another system, so it sends no messages.
+             *     `original_time_ms` implies it.
+             */
+            imported?: boolean;
+            /**
              * Format: int64
              * @description Operators only: when this happened in the system from which it is imported, in milliseconds
              *     since the Unix epoch. The history records it beside the log time.
@@ -5776,7 +5838,7 @@ export interface components {
          *     `Other`.
          * @enum {string}
          */
-        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "task_not_found" | "other";
+        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "task_not_found" | "machine_suspended" | "would_defer" | "other";
         /** @description The body of `POST /v1/machines/{machine}/tasks/renew`. */
         Renew: {
             /** @description Up to 10,000 leases. */
@@ -8903,7 +8965,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The outcome is `committed` or `ignored`. */
+            /** @description The outcome is `committed`, `ignored` or `deferred`. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */
@@ -9099,6 +9161,54 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["MigrationBatch"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    resume_machine: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The machine is no longer suspended. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MachineResumed"];
                 };
             };
             /** @description An error. */

@@ -74,6 +74,7 @@ test("machines and instances", async () => {
   const { edges } = await client.machines.statistics("m");
   assert.deepEqual(edges[0]?.triggers, { "(create)": edges[0]?.count });
   assert.equal((await client.bulk("m", { all: true, delete: true, force: "test" })).committed, 1);
+  assert.equal((await client.machines.resume("m")).was_suspended, false);
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });
 

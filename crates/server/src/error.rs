@@ -1,6 +1,8 @@
 //! [`ApiError`], the error of every operation, and its conversions from the errors of the node.
 
-use quorate::{AdminRefusal, BackupError, ClusterError, InitError, ProposeError, ReadError};
+use quorate::{
+    AdminRefusal, BackupError, ClusterError, CommandError, InitError, ProposeError, ReadError,
+};
 use quorate_api::problem::{HintCode, Location, Problem, ProblemCode, WasApplied};
 use quorate_machine::QueryError;
 
@@ -133,6 +135,10 @@ impl From<ProposeError> for ApiError {
             ProposeError::SessionUnknown => (
                 ProblemCode::SessionUnknown,
                 "open the session first; if it has expired, read the instance before you retry",
+            ),
+            ProposeError::InvalidCommand(CommandError::Skipped) => (
+                ProblemCode::Refused,
+                "this request stopped the cluster; do not send it again until the bug is fixed",
             ),
             ProposeError::IdempotencyConflict => {
                 (ProblemCode::IdempotencyConflict, "use a new key for each distinct request")

@@ -34,6 +34,7 @@
 //! - `query.rs`: runs reads that may touch the disk, off the thread that applies commands
 //! - `config/`, `telemetry/`: settings; logs, metrics and traces
 //! - `server.rs`: startup and shutdown
+//! - `panic_advice.rs`: what the log tells an operator after a panic
 //!
 //! The server decides nothing about commands; the replicated `Registry` does.
 
@@ -47,6 +48,7 @@ mod grpc;
 mod http;
 mod middleware;
 mod net;
+mod panic_advice;
 mod query;
 mod server;
 mod service;
@@ -63,5 +65,6 @@ pub use config::{
 };
 pub use grpc::proto;
 pub use http::{CONSOLE_DIR_VARIABLE, console_file};
+pub use panic_advice::panic_advice;
 pub use server::{Listeners, RunningServer, Server, StartError, verify_store};
 pub use telemetry::{TelemetryError, TelemetryGuard, init_telemetry};

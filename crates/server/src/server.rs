@@ -291,6 +291,9 @@ fn node_builder(
     if let Some(tls) = tls {
         builder = builder.tls(tls);
     }
+    for name in &config.node.skip {
+        builder = builder.skip_entry(name);
+    }
     builder
 }
 

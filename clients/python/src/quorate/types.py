@@ -229,13 +229,17 @@ class BulkCounts(TypedDict):
     """
     Those that made a transition or were deleted.
     """
+    deferred: int
+    """
+    Those that keep the event for a later state, which may still reject it.
+    """
     ignored: int
     """
     Those whose state ignores the event.
     """
     matched: int
     """
-    Those that matched the filter: the sum of the following three.
+    Those that matched the filter: the sum of the following four.
     """
     rejected: int
     """
@@ -303,6 +307,11 @@ class CreateInstance(TypedDict):
     id: NotRequired[str | None]
     """
     The id of the new instance; if it is absent, the server chooses a random one.
+    """
+    imported: NotRequired[bool]
+    """
+    Operators only: this repeats what has happened in another system, so it sends no messages.
+    `state` and `original_time_ms` imply it.
     """
     original_time_ms: NotRequired[int | None]
     """
@@ -1157,6 +1166,21 @@ class MachineDefinition(TypedDict):
     """
 
 
+class MachineResumed(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/resume`.
+    """
+
+    machine: str
+    """
+    The machine name.
+    """
+    was_suspended: bool
+    """
+    False if nothing was suspended under this name, so that nothing has changed.
+    """
+
+
 class MachineSummary(TypedDict):
     """
     One machine in a list.
@@ -1640,6 +1664,11 @@ class Propose(TypedDict):
     If present, the proposal forces the instance into the target state (field `to`), even if no
     transition leads there. The value is the operator's reason, which the history keeps.
     """
+    imported: NotRequired[bool]
+    """
+    Operators only: this repeats what has happened in another system, so it sends no messages.
+    `original_time_ms` implies it.
+    """
     original_time_ms: NotRequired[int | None]
     """
     Operators only: when this happened in the system from which it is imported, in milliseconds
@@ -1709,6 +1738,8 @@ RejectionCode: TypeAlias = Literal[
     "quota_exceeded",
     "lease_lost",
     "task_not_found",
+    "machine_suspended",
+    "would_defer",
     "other",
 ]
 """
@@ -3334,6 +3365,10 @@ class BulkStep(TypedDict):
     """
     The cursor for the next step; absent after the last one.
     """
+    deferred: int
+    """
+    Those that keep the event for a later state, which may still reject it.
+    """
     ignored: int
     """
     Those whose state ignores the event.
@@ -3344,7 +3379,7 @@ class BulkStep(TypedDict):
     """
     matched: int
     """
-    Those that matched the filter: the sum of the following three.
+    Those that matched the filter: the sum of the following four.
     """
     rejected: int
     """
@@ -5241,6 +5276,11 @@ class Mutation(TypedDict):
     """
     The instance id. Required, except with `complete`.
     """
+    imported: NotRequired[bool]
+    """
+    Operators only: this repeats what has happened in another system, so it sends no messages.
+    `state` and `original_time_ms` imply it.
+    """
     key: NotRequired[str | None]
     """
     Batches only: the idempotency key of this line, as in the `Idempotency-Key` header.
@@ -6085,6 +6125,10 @@ class BulkOutcomeProcessed(TypedDict):
     """
     The cursor for the next step; absent after the last one.
     """
+    deferred: int
+    """
+    Those that keep the event for a later state, which may still reject it.
+    """
     ignored: int
     """
     Those whose state ignores the event.
@@ -6095,7 +6139,7 @@ class BulkOutcomeProcessed(TypedDict):
     """
     matched: int
     """
-    Those that matched the filter: the sum of the following three.
+    Those that matched the filter: the sum of the following four.
     """
     outcome: Literal["processed"]
     rejected: int
@@ -6726,6 +6770,11 @@ class ClusterStatus(TypedDict):
     """
     node: NotRequired[NodeId | None]
     storage: NotRequired[StorageUsage | None]
+    suspended_machines: NotRequired[list[str]]
+    """
+    The machines that are suspended after a panic, sorted by name; absent if none.
+    `quorate.housekeeping` stands for the background work that belongs to no machine.
+    """
     task_problems: NotRequired[list[TaskQueueProblems]]
     """
     The task queues that need an operator, sorted by machine and task; absent if none.

@@ -63,6 +63,12 @@ export class Machines {
     );
   }
 
+  /** Resumes a machine that was suspended after a panic. Fix the cause first. */
+  async resume(machine: MachineRef, options: CallOptions = {}): Promise<Schemas["MachineResumed"]> {
+    const request = { method: "POST", path: path`/v1/machines/${machine}/resume` } as const;
+    return this.#api.send<Schemas["MachineResumed"]>(request, keyed(options));
+  }
+
   /** Shows where `migrate` would move the instances of each older version and state. */
   async *planMigration(
     machine: MachineRef,

@@ -79,6 +79,10 @@ pub struct ClusterStatus {
     /// Some of the fan-outs that cannot go on, a few for each machine; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocked_fan_outs: Vec<BlockedFanOut>,
+    /// The machines that are suspended after a panic, sorted by name; absent if none.
+    /// `quorate.housekeeping` stands for the background work that belongs to no machine.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspended_machines: Vec<String>,
     /// How much the cluster stores, as far as the reporting node has applied the log. Absent if its
     /// state machine did not respond in time.
     #[serde(default, skip_serializing_if = "Option::is_none")]

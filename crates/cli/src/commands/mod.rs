@@ -114,7 +114,7 @@ pub(crate) enum Command {
     Schema,
     /// Upload machine definitions
     Apply(machine::apply::ApplyArgs),
-    /// List and show machines
+    /// List, show and resume machines
     #[command(subcommand, arg_required_else_help = true)]
     Machine(machine::MachineCommand),
     /// Draw a machine

@@ -139,12 +139,13 @@ pub(crate) async fn run(output: &mut Output, args: &DevArgs) -> Result<Exit, Cli
     result.map(|()| Exit::Ok)
 }
 
-/// Nodes inherit only the settings for logs, traces and single sign-on, and the console's directory from the
-/// environment.
+/// Nodes inherit only the settings for logs, traces, single sign-on and skipped entries, and the
+/// console's directory from the environment.
 fn is_inherited(name: &str) -> bool {
     name.starts_with("QUORATE_LOG__")
         || name.starts_with("QUORATE_TRACES__")
         || name.starts_with(OIDC_PREFIX)
+        || name == "QUORATE_NODE__SKIP"
         || name == CONSOLE_DIR_VARIABLE
 }
 

@@ -1,6 +1,6 @@
 //! Machine definitions and migrations.
 
-use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList, MachineResumed};
 use quorate_api::deletion::DeletedMachine;
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::simulation::{Simulate, Simulated};
@@ -98,6 +98,20 @@ impl Client {
     /// the [common errors](Client#errors); it needs the role `definer`.
     pub fn delete_machine(&self, machine: impl Machine) -> Delete<DeletedMachine> {
         Delete::new(self, &["v1", "machines", machine.name()])
+    }
+
+    /// Resumes a machine that was suspended after a panic. If the cause is still there, all nodes
+    /// stop again.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors); it needs the role `operator`.
+    pub async fn resume_machine(
+        &self,
+        machine: impl Machine,
+    ) -> Result<MachineResumed, ClientError> {
+        self.call(&Operation::post(&["v1", "machines", machine.name(), "resume"]).random_key()?)
+            .await
     }
 
     /// Draws a machine, by default its latest version, with the number of instances in each state.

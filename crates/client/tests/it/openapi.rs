@@ -56,6 +56,7 @@ async fn call_everything(client: &Client) {
         client.machine("m"),
         client.diagram("m", None, DiagramFormat::Text),
         client.delete_machine("m"),
+        client.resume_machine("m"),
         client.statistics("m"),
         client.migration("m"),
         client.migrate("m", None, None),

@@ -24,6 +24,10 @@ pub struct NodeSettings {
     pub data_dir: PathBuf,
     /// Leadership priority, from 0 to 100. A node with priority 0 leads only if no other node can.
     pub priority: u8,
+    /// The commands and the background work to skip because they panic. Copy the value from the
+    /// last lines of a stopped node's log. Must be the same on all nodes.
+    #[serde(with = "List")]
+    pub skip: Vec<String>,
 }
 
 impl Default for NodeSettings {
@@ -32,6 +36,7 @@ impl Default for NodeSettings {
             id: 1,
             data_dir: "./quorate-data".into(),
             priority: quorate::Config::default().priority,
+            skip: Vec::new(),
         }
     }
 }

@@ -43,6 +43,9 @@ impl ServerConfig {
         ] {
             errors.require(!is_empty, key, "must not be empty");
         }
+        for name in &self.node.skip {
+            errors.check("node.skip", name.parse::<quorate::SkippedEntry>());
+        }
         self.validate_members(&mut errors);
         self.validate_addresses(&mut errors);
         self.validate_access(&mut errors);

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
+use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList, MachineResumed};
 use quorate_api::deletion::{DeletedMachine, Deletion};
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::simulation::{Simulate, Simulated};
@@ -27,6 +27,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(list_machines))
         .routes(routes!(define_machine, get_machine, delete_machine))
         .routes(routes!(draw_machine))
+        .routes(routes!(resume_machine))
         .routes(routes!(simulate))
         .routes(routes!(get_statistics))
         .routes(routes!(plan_migration, migrate))
@@ -116,6 +117,21 @@ async fn delete_machine(
 ) -> Result<Response> {
     let deletion = service.delete_machine(&context, path.machine).await?;
     Ok(response::outcome(deletion.status_codes(), &deletion))
+}
+
+/// Resume a machine that was suspended after a panic
+///
+/// If the cause of the panic is still there, all nodes stop again.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/resume", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The machine is no longer suspended.", body = MachineResumed)),
+)]
+async fn resume_machine(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Json<MachineResumed>> {
+    service.resume_machine(&context, path.machine).await.map(Json)
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -68,6 +68,7 @@ const OPERATIONS: &str = r#"
     definer  PUT    /v1/machines/{machine}                          -
     definer  DELETE /v1/machines/{machine}                          -
     definer  POST   /v1/machines/{machine}/migration                -
+    operator POST   /v1/machines/{machine}/resume                   -
     operator GET    /v1/backup                                      -
     operator GET    /v1/config                                      -
     operator PUT    /v1/log-level                                   -                  {"level":"info"}

@@ -4,6 +4,7 @@ mod authorization;
 mod batches;
 mod import;
 mod links;
+mod panics;
 mod revocation;
 mod signatures;
 mod storage;

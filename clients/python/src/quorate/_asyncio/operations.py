@@ -634,6 +634,10 @@ class AsyncOperations:
         result = await self._write("DELETE", _machine(machine))
         return cast(types.DeletionDeletedMachineDeleted, result)
 
+    async def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
+        """Resumes a machine that was suspended after a panic. Fix the cause first."""
+        return cast(types.MachineResumed, await self._write("POST", _machine(machine, "resume")))
+
     def plan_migration(self, machine: AnyMachine) -> AsyncIterator[types.MigrationRow]:
         """Yields what `migrate` would do with the instances of each version and state."""
         route = _machine(machine, "migration")

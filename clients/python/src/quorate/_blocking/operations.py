@@ -70,6 +70,7 @@ class Operations:
         *,
         key: str | None = None,
         state: str | None = None,
+        imported: bool = False,
         original_time_ms: int | None = None,
     ) -> types.OutcomeCreated:
         """Creates an instance.
@@ -80,6 +81,7 @@ class Operations:
             context: Its data.
             key: An idempotency key, if your application may repeat this call.
             state: For imports by an operator: the state in which it starts.
+            imported: Whether an operator imports this from another system. It sends no messages.
             original_time_ms: For imports by an operator: when it was first created.
 
         Raises:
@@ -89,7 +91,13 @@ class Operations:
         # With a key the server picks the id, because a repeated call must have the same body.
         if id is None and key is None:
             id = random_id()
-        body = present(id=id, context=context, state=state, original_time_ms=original_time_ms)
+        body = present(
+            id=id,
+            context=context,
+            state=state,
+            imported=imported or None,
+            original_time_ms=original_time_ms,
+        )
         result = self._write("POST", _machine(machine, "instances"), body, key)
         return cast(types.OutcomeCreated, result)
 
@@ -108,6 +116,7 @@ class Operations:
         context: NoInfer[InputT] | None = None,
         key: str | None = None,
         force: str | None = None,
+        imported: bool = False,
         original_time_ms: int | None = None,
         explain: bool = False,
     ) -> Proposed:
@@ -126,6 +135,7 @@ class Operations:
             context: The context for `create`.
             key: An idempotency key, if your application may repeat this call.
             force: An operator's reason for setting `to` although no transition leads there.
+            imported: Whether an operator imports this from another system. It sends no messages.
             original_time_ms: For imports by an operator: when the event happened.
             explain: Whether to trace the proposal through the cluster.
 
@@ -141,6 +151,7 @@ class Operations:
             create=create or None,
             context=context,
             force=force,
+            imported=imported or None,
             original_time_ms=original_time_ms,
         )
         route = _machine(machine, "instances", id, "proposals")
@@ -391,7 +402,15 @@ class Operations:
         total = self.bulk_step(machine, operation)
         while cursor := total.get("cursor"):
             step = self.bulk_step(machine, {**operation, "cursor": cursor})
-            for name in ("scanned", "matched", "committed", "ignored", "rejected", "skipped"):
+            for name in (
+                "scanned",
+                "matched",
+                "committed",
+                "ignored",
+                "deferred",
+                "rejected",
+                "skipped",
+            ):
                 step[name] += total[name]
             step["rejections"] = (total["rejections"] + step["rejections"])[:3]
             total = step
@@ -611,6 +630,10 @@ class Operations:
         """Deletes a machine. Raises `ConflictError` if it has instances."""
         result = self._write("DELETE", _machine(machine))
         return cast(types.DeletionDeletedMachineDeleted, result)
+
+    def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
+        """Resumes a machine that was suspended after a panic. Fix the cause first."""
+        return cast(types.MachineResumed, self._write("POST", _machine(machine, "resume")))
 
     def plan_migration(self, machine: AnyMachine) -> Iterator[types.MigrationRow]:
         """Yields what `migrate` would do with the instances of each version and state."""

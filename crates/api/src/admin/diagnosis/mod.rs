@@ -10,9 +10,11 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
+use crate::definition::HOUSEKEEPING;
 use crate::monitoring::FindingSeverity;
 use crate::relations::BlockedFanOut;
 use crate::task::TaskQueueProblems;
+use crate::text::escape;
 use crate::webhooks::WebhookState;
 
 /// The kinds of problems, most severe first.
@@ -40,6 +42,8 @@ pub enum FindingCode {
     LogTimeBehind,
     /// Log time is ahead of the wall clocks.
     LogTimeAhead,
+    /// A machine is suspended, because its background work has panicked.
+    MachineSuspended,
     /// The cluster has used up its storage quota, or most of it.
     StorageQuota,
     /// The disk of a node is almost full, or will be within a day.
@@ -106,6 +110,7 @@ impl FindingCode {
             | FindingCode::NoSpaceForSnapshot
             | FindingCode::LogTimeBehind
             | FindingCode::LogTimeAhead
+            | FindingCode::MachineSuspended
             | FindingCode::Rejected
             | FindingCode::Unreachable
             | FindingCode::Damaged
@@ -180,6 +185,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(best.task_problems.iter().flat_map(task_problems));
     findings.extend(best.blocked_fan_outs.iter().map(blocked_fan_out));
+    findings.extend(best.suspended_machines.iter().map(|machine| suspended(machine)));
     findings.extend(storage::of_cluster(best));
     findings.extend(outdated_time_zones(&views));
     findings.extend(tokens_ignored(best));
@@ -203,6 +209,22 @@ fn running_members<'a>(
     let elsewhere = views.iter().flat_map(|status| &status.members);
     let missed = elsewhere.filter(|member| best.failed.iter().any(|failed| failed.id == member.id));
     missed.chain(&best.members).map(|member| (member.id, member)).collect()
+}
+
+fn suspended(machine: &str) -> Finding {
+    let detail = if machine == HOUSEKEEPING {
+        "housekeeping is suspended after a panic, so old events and purged data stay on the disks"
+            .to_owned()
+    } else {
+        format!(
+            "machine {machine} is suspended after a panic: its timers, tasks and messages wait, and it rejects proposals"
+        )
+    };
+    let action = format!(
+        "once all nodes run a fixed binary, run `quorate machine resume {}`",
+        escape(machine)
+    );
+    Finding { code: FindingCode::MachineSuspended, node: None, detail, action }
 }
 
 fn different_clusters(statuses: &[ClusterStatus]) -> Option<Finding> {

@@ -1,4 +1,4 @@
-//! Commands for machine definitions. `quorate machine list` and `show` are in this file; `file`
+//! Commands for machine definitions. The subcommands of `quorate machine` are in this file; `file`
 //! reads the definition files for the other commands; `simulate` is `check --run`.
 
 pub(crate) mod apply;
@@ -38,13 +38,31 @@ pub(crate) enum MachineCommand {
         #[arg(long, value_name = "N")]
         version: Option<u64>,
     },
+    /// Resume a machine that was suspended after a panic; fix the cause first
+    Resume {
+        /// The name that `quorate doctor` shows
+        name: String,
+    },
 }
 
 pub(crate) async fn run(context: &mut Context, command: MachineCommand) -> Result<Exit, CliError> {
     match command {
         MachineCommand::List { limit } => list(context, limit).await,
         MachineCommand::Show { name, version } => show(context, &name, version).await,
+        MachineCommand::Resume { name } => resume(context, &name).await,
     }
+}
+
+async fn resume(context: &mut Context, name: &str) -> Result<Exit, CliError> {
+    let resumed = context.client.resume_machine(name).await.map_err(CliError::from_write)?;
+    if !context.output.is_table() {
+        context.output.value(&resumed)?;
+    } else if resumed.was_suspended {
+        context.output.line(&format!("resumed {name}"))?;
+    } else {
+        context.output.line(&format!("{name} is not suspended"))?;
+    }
+    Ok(Exit::Ok)
 }
 
 async fn list(context: &mut Context, limit: Option<u64>) -> Result<Exit, CliError> {

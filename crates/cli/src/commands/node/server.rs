@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use quorate_api::status_codes::Exit;
 use quorate_server::{
     ConfigError, Override, RunningServer, Server, ServerConfig, StartError, init_telemetry,
+    panic_advice,
 };
 use tokio::sync::oneshot;
 
@@ -46,6 +47,9 @@ pub(crate) struct ServerArgs {
     /// Allow listening on non-loopback addresses without TLS
     #[arg(long)]
     insecure: bool,
+    /// Get past a panic that stops all nodes; copy the value from the last lines of the log
+    #[arg(long, value_name = "ENTRIES")]
+    skip: Option<String>,
     /// Log level: error, warn, info or debug
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
@@ -79,6 +83,7 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     // After joining, because exported spans carry the node id.
     let _telemetry = init_telemetry(&config).map_err(|error| CliError::usage(error.to_string()))?;
     let scheme = if config.tls.certs.is_some() { "https" } else { "http" };
+    let skipped = config.node.skip.clone();
     let running =
         Server::start_on(config, listeners).await.map_err(|error| start_failure(&error))?;
     if !args.attached {
@@ -113,7 +118,10 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     }
     match failed {
         None => Ok(Exit::Ok),
-        Some(cause) => Err(CliError::new(Exit::Error, cause.to_string())),
+        Some(cause) => {
+            let advice = panic_advice(&cause, &skipped).unwrap_or_default();
+            Err(CliError::new(Exit::Error, cause.to_string()).hint(advice))
+        }
     }
 }
 
@@ -152,6 +160,7 @@ fn overrides(global: &GlobalArgs, args: &ServerArgs) -> Result<Vec<Override>, Cl
     let named = [
         ("node.id", "--id", args.id.map(|id| id.to_string())),
         ("node.data_dir", "--data-dir", args.data_dir.clone()),
+        ("node.skip", "--skip", args.skip.clone()),
         ("listen.api", "--listen-api", args.listen_api.clone()),
         ("listen.peer", "--listen-peer", args.listen_peer.clone()),
         ("advertise.api", "--advertise-api", args.advertise_api.clone()),

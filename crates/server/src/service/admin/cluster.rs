@@ -71,10 +71,11 @@ impl Service {
             return Err(ClusterError::Removed.into());
         }
         let timeout = status_timeout(timeout);
-        let (reports, queues, blocked, webhooks, time_zones, usage) = tokio::join!(
+        let (reports, queues, blocked, suspended, webhooks, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),
             with_timeout(Some(timeout), self.local_task_queues(context)),
             with_timeout(Some(timeout), self.local_blocked_fan_outs(context)),
+            with_timeout(Some(timeout), self.local_suspensions(context)),
             self.feed.webhooks(&context.client, timeout),
             self.local_time_zones(timeout),
             self.local_usage(timeout)
@@ -105,6 +106,7 @@ impl Service {
             }),
             task_problems: queues.iter().filter_map(|it| it.problems(log_time_ms)).collect(),
             blocked_fan_outs: blocked.and_then(Result::ok).unwrap_or_default(),
+            suspended_machines: suspended.and_then(Result::ok).unwrap_or_default(),
             storage: usage.map(|(_, storage)| storage),
             backup: self.backup_status(statuses().collect()),
             time_zones,

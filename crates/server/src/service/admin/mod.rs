@@ -6,6 +6,7 @@
 //! - `principals`: tokens, roles and signing keys
 //! - `metadata`: what the server adds to the status of its node
 //! - `storage`: the storage quota, the retention of the feed, verification and compaction
+//! - `suspensions`: the machines that are suspended after a panic
 //! - `watermark`: refuses new work before the disks are full
 //! - `time_zones`: the rules of time zones
 
@@ -15,6 +16,7 @@ pub(super) mod metadata;
 pub(super) mod monitoring;
 pub(super) mod principals;
 pub(super) mod storage;
+pub(super) mod suspensions;
 pub(super) mod time_zones;
 pub(super) mod watermark;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate::Codec;
 use quorate_api::access::Role;
+use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::WasApplied;
 use quorate_api::strict::{check_json, json_error_message};
 use quorate_api::task::{
@@ -32,6 +33,8 @@ use crate::service::{RequestContext, Service};
 const MAX_HANDOFF_AGE_MS: u64 = 100;
 /// The parser reads 127 levels, and in a request body an output starts at the fourth.
 const MAX_JSON_DEPTH: usize = 124;
+/// Workers send unprocessed reports again at once, so a suspended machine delays that answer.
+const SUSPENDED_PAUSE: Duration = Duration::from_millis(250);
 
 /// How the wait of a poll has ended.
 enum Waited<'a> {
@@ -181,13 +184,23 @@ impl Service {
         mut command: Command,
     ) -> Result<Granted, Failure> {
         let left_out = shed_reports(&mut command, self.limits.max_command_bytes);
-        let TaskReply::Polled { results, leases, .. } = self.execute_task(context, command).await?
-        else {
+        let unprocessed = ReportResult { result: ReportStatus::Unprocessed, error: None };
+        let reports = left_out + count_reports(&command);
+        let reply = match self.execute_task(context, command).await {
+            // A rejection would end the worker, and lose the outcomes that it holds.
+            Err(Failure::Rejected(rejection))
+                if rejection.code == RejectionCode::MachineSuspended =>
+            {
+                sleep(SUSPENDED_PAUSE).await;
+                return Ok(Granted { results: vec![unprocessed; reports], leases: Vec::new() });
+            }
+            reply => reply?,
+        };
+        let TaskReply::Polled { results, leases, .. } = reply else {
             return Err(ApiError::unexpected_reply().into());
         };
         let mut results: Vec<ReportResult> = results.into_iter().map(Into::into).collect();
         results.iter_mut().for_each(hide_instance);
-        let unprocessed = ReportResult { result: ReportStatus::Unprocessed, error: None };
         results.extend(std::iter::repeat_n(unprocessed, left_out));
         Ok(Granted { results, leases })
     }
@@ -209,6 +222,15 @@ impl Service {
             query::run(permit, move || view.leased_tasks(&machine, &leases, cluster, now_ms));
         Ok(deduct(tasks.await?, elapsed_ms(read_at)))
     }
+}
+
+fn count_reports(command: &Command) -> usize {
+    if let Command::Task(command) = command
+        && let Operation::Poll { reports, .. } = &command.operation
+    {
+        return reports.len();
+    }
+    0
 }
 
 /// Removes the reason why a transition has failed. It can quote the context, which a worker may not

@@ -268,6 +268,7 @@ async fn each_response_matches_the_schema_of_its_status() {
         ("open_session", 200, post("/v1/sessions", r#"{"id":"00112233445566778899aabbccddeeff"}"#)),
         ("set_storage", 200, put("/v1/storage", r#"{"feed_max_age_ms":3600000}"#)),
         ("verify_storage", 200, post("/v1/storage/verify", "")),
+        ("resume_machine", 200, post("/v1/machines/quorate.housekeeping/resume", "")),
         ("compact_storage", 200, post("/v1/storage/compact", "")),
         ("get_storage", 200, get("/v1/storage")),
         ("update_time_zones", 200, post("/v1/time-zones/update", "")),
@@ -370,6 +371,7 @@ async fn the_document_suits_code_generators() {
                 && !path.starts_with("/v1/storage/")
                 && !path.ends_with("promote")
                 && !path.ends_with("abandon")
+                && !path.ends_with("resume")
                 && !path.ends_with("migration"),
             "{method} {path}"
         );

@@ -8,7 +8,7 @@ async fn the_index_lists_exactly_the_existing_routes() {
     let (status, index) = cluster.get("/").await;
     assert_eq!((status, index["name"].as_str()), (200, Some("quorate")));
     let routes = index["routes"].as_array().unwrap();
-    assert_eq!(routes.len(), 78);
+    assert_eq!(routes.len(), 79);
     for route in routes {
         let path = path_of(route);
         let method = route["method"].as_str().unwrap().to_owned().leak();

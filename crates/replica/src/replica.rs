@@ -87,6 +87,8 @@ pub struct Replica {
     pub(crate) level: Level,
     /// The earliest tick for proposing a feature level again.
     pub(crate) level_not_before: u64,
+    /// The last index of the log when this process started.
+    pub(crate) replay_end: Index,
     pub(crate) timer: Timer,
     /// The start number that each peer last accepted from this process.
     accepted_by: BTreeMap<NodeId, u64>,
@@ -149,6 +151,7 @@ impl Replica {
             divergence: DivergenceDetector::default(),
             level: Level::default(),
             level_not_before: 0,
+            replay_end: raft.last().index,
             timer: Timer::default(),
             accepted_by: BTreeMap::new(),
             marked_for: 0,

@@ -26,6 +26,12 @@ impl Replica {
         if current == Level::default() || self.tick < self.level_not_before {
             return;
         }
+        // This binary may yet stop at an old command, and the previous one must then still start
+        // (ADR 93).
+        let is_replaying = self.apply.applied < self.replay_end.min(self.raft.last().index);
+        if is_replaying && !self.raft.leads_new_cluster() {
+            return;
+        }
         if let Some(level) = self.raft.next_feature_level(current) {
             self.propose_internal(
                 CommandKind::RaiseLevel,

@@ -1,12 +1,13 @@
-//! A new cluster raises its feature level before it appends its first proposal.
+//! A new cluster raises its feature level before it appends its first proposal. A restarted one
+//! waits until it has applied its log again.
 
 use quorate_raft::config::Config;
-use quorate_raft::entry::{Membership, Payload};
+use quorate_raft::entry::{Entry, HardState, Membership, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::message::Message;
 use quorate_raft::raft::Raft;
 use quorate_raft::stored::Stored;
-use quorate_raft::types::{Index, NodeId};
+use quorate_raft::types::{EntryId, Index, NodeId, Term};
 use quorate_replica::input::Input;
 use quorate_replica::request::{CommandEnvelope, CommandKind};
 
@@ -73,4 +74,28 @@ fn a_missing_member_delays_proposals_by_one_election_timeout() {
         driver.tick(1);
     }
     assert_eq!(appended(&driver), [false]);
+}
+
+#[test]
+fn a_restarted_leader_raises_the_level_only_after_its_replay() {
+    let first = Entry::bootstrap(Membership::from_voters([ME]));
+    let second = Entry { id: EntryId::new(1, 2), payload: Payload::Noop { epoch: 1 }, ..first };
+    let stored = Stored::from_entries(
+        HardState { term: Term(1), ..HardState::default() },
+        vec![first, second],
+    );
+    let node = Raft::new(Config { features: SECOND, ..Config::new(ME) }, stored);
+    let mut driver = SingleNode::with_raft(node, |config| config.max_apply_batch_len = 1);
+    driver.turn(vec![Input::Campaign]);
+    let last = driver.replica.raft().last().index;
+
+    let rest = driver.batches.split_off(1);
+    driver.apply();
+    driver.tick(1);
+    assert_eq!(driver.replica.raft().last().index, last);
+
+    driver.batches.splice(..0, rest);
+    driver.apply();
+    driver.tick(1);
+    assert_eq!(driver.replica.raft().last().index, last.next());
 }

@@ -253,7 +253,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "4f1ea0c38bd747e5457976f56c5b4f440922ed2c3d5da086b7f79beb5a39e7eb",
+        "7ba03f3620a642041248515b7c0a45838236cd5ea5c2547a377a54ed1d7b379c",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -27,6 +27,7 @@ use crate::chart::Outgoing;
 use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST};
 use crate::error::ItemError;
 use crate::events::{Address, EventId, Origin};
+use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{SharedMap, Storage, broken_invariant};
@@ -213,5 +214,18 @@ impl Outbox {
         };
         let turns = later.chain(earlier).map(turn);
         turns.filter(|turn| !suspensions.contains(machine_of(&turn.queue))).take(limit).collect()
+    }
+
+    /// Recounts the messages, and returns them.
+    pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) -> Vec<Message> {
+        for (machine, queue) in &self.queues {
+            queue.clone().for_each(|sequence| audit.expect_key(message_key(machine, sequence)));
+        }
+        let mut messages = Vec::new();
+        for (_, record) in storage.scan(&Key::new(kind::OUTBOX)) {
+            audit.quota_bytes += record.len() as u64;
+            messages.push(decode(&record));
+        }
+        messages
     }
 }

@@ -19,6 +19,8 @@ use self::replay::UsedSignatures;
 pub use self::signed::{MAX_SIGNED_BYTES, SignedProposal, Statement, verify_signature};
 use crate::error::{Applied, Reason, Rejected, SignatureError};
 use crate::instance::{Database, ProposeCommand};
+use crate::storage::Storage;
+use crate::storage::audit::Audit;
 
 /// The metadata of access control. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -67,5 +69,9 @@ impl Access {
     /// Forgets some of the signatures that would be refused as expired anyway.
     pub(crate) fn expire_signatures(&mut self, db: &mut Database, meter: &Meter) {
         self.used_signatures.expire(db, meter);
+    }
+
+    pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) {
+        self.used_signatures.audit(storage, audit);
     }
 }

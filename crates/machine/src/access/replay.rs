@@ -17,6 +17,8 @@ use super::signed::Statement;
 use crate::cost::LOOKUP_COST;
 use crate::error::SignatureError;
 use crate::instance::Database;
+use crate::storage::Storage;
+use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind, last_number, text_of};
 
 /// The logical size of a remembered signature.
@@ -84,5 +86,12 @@ impl UsedSignatures {
             db.storage.delete(key);
             db.quota.resize(SIGNATURE_BYTES, 0);
         }
+    }
+
+    pub(super) fn audit(&self, storage: &Storage, audit: &mut Audit) {
+        let signatures = audit.records(storage, &Key::new(kind::SIGNATURE));
+        audit.quota_bytes += SIGNATURE_BYTES * signatures.len() as u64;
+        let first_ms = signatures.first().map(|(key, _)| expiry_ms(key));
+        audit.compare("the next expiry of a signature", self.next_expiry_ms, first_ms);
     }
 }

@@ -20,6 +20,7 @@ pub(crate) use self::define::verify_and_parse;
 pub use self::define::{DefineOutcome, Defined, MAX_DEFINITION_BYTES};
 pub(crate) use self::machine::{DefinitionId, Machine, MachineId, Version};
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
+use crate::storage::audit::Audit;
 use crate::storage::key::{Feature, Key, kind};
 use crate::storage::record::{to_slice, try_decode};
 use crate::storage::{SharedMap, Storage, broken_invariant, inconsistent};
@@ -216,5 +217,18 @@ impl Catalog {
             }
         }
         machine
+    }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        let mut recounted = Usage::default();
+        for version in self.machines().flat_map(Machine::versions) {
+            recounted.add(&version.definition);
+            if version.definition.name() != quorate_definition::BUILT_IN {
+                audit.expect_key(definition_key(version.id));
+            }
+        }
+        audit.compare("definitions", self.total.definitions, recounted.definitions);
+        audit.compare("memory of definitions", self.total.memory_bytes, recounted.memory_bytes);
+        audit.quota_bytes += recounted.stored_bytes;
     }
 }

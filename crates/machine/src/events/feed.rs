@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::Event;
 use super::time_resets::TimeResets;
+use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind, last_number};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{SharedMap, SharedSet, Storage, broken_invariant, record};
@@ -293,5 +294,19 @@ impl Feed {
         change(machine);
         self.order.insert(name, machine);
         *machine
+    }
+
+    pub(super) fn audit(&self, storage: &Storage, audit: &mut Audit) {
+        let mut total_bytes = 0;
+        for (name, machine) in self.machines() {
+            let mut closed_bytes = 0;
+            for (block, segment) in self.segments(storage, name, 0) {
+                audit.expect_key(segment_key(name, block));
+                closed_bytes += segment.bytes;
+            }
+            audit.compare("bytes of a machine's feed", machine.closed_bytes, closed_bytes);
+            total_bytes += closed_bytes + machine.open.map_or(0, |segment| segment.bytes);
+        }
+        audit.compare("bytes of the feed", self.bytes, total_bytes);
     }
 }

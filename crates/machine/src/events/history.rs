@@ -14,6 +14,7 @@ use super::context::{Baseline, NewContext};
 use super::event::Event;
 use crate::cost::{LOOKUP_COST, WRITE_COST};
 use crate::error::PAGE_BYTES;
+use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{Storage, broken_invariant};
@@ -136,6 +137,17 @@ impl History {
         self.oldest_revision += excess;
         self.event_bytes = self.event_bytes - freed + bytes;
         freed
+    }
+
+    pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) {
+        for number in self.first_rejection..self.next_rejection {
+            audit.expect_key(self.rejection_key(number));
+        }
+        let bytes = self.rejections(storage).map(|stored| stored.len() as u64).sum();
+        audit.compare("bytes of rejections", self.rejection_bytes, bytes);
+        if let Some(baseline) = self.baseline {
+            audit.expect_key(baseline.base.key());
+        }
     }
 }
 

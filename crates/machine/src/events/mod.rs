@@ -55,7 +55,9 @@ pub use self::read::{FeedEvent, FeedPage};
 use self::retention::Sweep;
 use self::time_resets::TimeResets;
 use crate::storage::Storage;
+use crate::storage::audit::Audit;
 use crate::storage::key::Feature;
+use crate::storage::key::{Key, kind};
 use crate::storage::record::to_slice;
 
 /// The metadata of the event log. A clone is cheap.
@@ -172,5 +174,14 @@ impl EventLog {
     fn close_block(&mut self, storage: &mut Storage) {
         self.feed.close_segments(storage, self.blocks.open_block);
         self.sweep.written_bytes += self.blocks.close(storage);
+    }
+
+    pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) {
+        // Garbage stays until a sweep, so a leak of these keys shows only once all is deleted.
+        for kind in [kind::BLOCK, kind::SKIP_POINTER, kind::BASE_CONTEXT] {
+            audit.records(storage, &Key::new(kind));
+        }
+        self.feed.audit(storage, audit);
+        self.audit_purges(storage, audit);
     }
 }

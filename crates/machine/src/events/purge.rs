@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::event::{Details, Event, EventKind};
 use super::{Address, EventId, EventLog};
+use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{Storage, broken_invariant};
@@ -238,5 +239,14 @@ impl EventLog {
     fn oldest_purge(&self, storage: &Storage) -> Purge {
         let stored = storage.get(&purge_key(self.purges.listed_from));
         decode(&stored.unwrap_or_else(|| broken_invariant("a purge is missing")))
+    }
+
+    pub(super) fn audit_purges(&self, storage: &Storage, audit: &mut Audit) {
+        for number in self.purges.listed_from..self.purges.count {
+            audit.expect_key(purge_key(number));
+        }
+        for purge in self.purges_from(storage, 0) {
+            audit.expect_key(mark_key(&purge.machine, &purge.id));
+        }
     }
 }

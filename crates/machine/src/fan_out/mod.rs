@@ -19,7 +19,9 @@
 //! | `start`, `cancel` | creates items, and cancels them |
 //! | `finish` | tells the parent |
 //! | `query` | reads |
+//! | `audit` | recounts, for tests |
 
+mod audit;
 mod cancel;
 mod finish;
 mod query;

@@ -29,13 +29,13 @@ use crate::storage::broken_invariant;
 use crate::storage::key::{Key, kind, last_number, second_last_number};
 use crate::storage::record::{decode, to_slice};
 
-const FAN_OUT: u8 = kind::FAN_OUTS;
-const SNAPSHOT: u8 = kind::FAN_OUTS + 1;
+pub(super) const FAN_OUT: u8 = kind::FAN_OUTS;
+pub(super) const SNAPSHOT: u8 = kind::FAN_OUTS + 1;
 const ITEM: u8 = kind::FAN_OUTS + 2;
 const RETRY: u8 = kind::FAN_OUTS + 3;
 
 /// The logical size of a fan-out, without its snapshot and its items.
-const FAN_OUT_BYTES: u64 = 256;
+pub(super) const FAN_OUT_BYTES: u64 = 256;
 /// The logical size of the key of an item.
 const ITEM_KEY_BYTES: u64 = 32;
 /// The bounds of the wait before a blocked fan-out tries again. It doubles each time.
@@ -147,7 +147,7 @@ pub(super) struct Item {
     pub(super) status: ItemStatus,
     /// The logical size with which it was last read or written, or 0 if it is new.
     #[serde(skip)]
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -253,15 +253,15 @@ impl FanOut {
     }
 }
 
-fn key_of(kind: u8, key: FanOutKey) -> Key {
+pub(super) fn key_of(kind: u8, key: FanOutKey) -> Key {
     Key::new(kind).number(key.owner.0).number(key.number)
 }
 
-fn item_key(key: ItemKey) -> Key {
+pub(super) fn item_key(key: ItemKey) -> Key {
     key_of(ITEM, key.fan_out).number(key.index.into())
 }
 
-fn retry_key(time_ms: u64, key: FanOutKey) -> Key {
+pub(super) fn retry_key(time_ms: u64, key: FanOutKey) -> Key {
     Key::new(RETRY).number(time_ms).number(key.owner.0).number(key.number)
 }
 

@@ -84,7 +84,7 @@ impl DeferredEvent {
 }
 
 impl Instance<'_> {
-    fn deferred_key(&self) -> Key {
+    pub(super) fn deferred_key(&self) -> Key {
         Key::new(kind::DEFERRED).number(self.record.history.created().0)
     }
 

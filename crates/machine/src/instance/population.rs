@@ -11,6 +11,7 @@ use super::index::Indexes;
 use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 use crate::events::EventId;
+use crate::storage::audit::Audit;
 
 /// A leaf state of one version of a machine.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -118,6 +119,31 @@ impl Counts {
 
     fn is_older(&self, definition: &Definition) -> bool {
         self.versions.last_key_value().is_some_and(|(newest, _)| *newest != definition.version())
+    }
+
+    /// Returns the counts for the same versions and indexes, without any instance.
+    pub(super) fn emptied(&self) -> Counts {
+        let mut versions = self.versions.clone();
+        for counts in versions.values_mut() {
+            counts.total = 0;
+            counts.states.fill(Occupants::default());
+        }
+        Counts { versions, indexes: self.indexes.emptied(), ..Counts::default() }
+    }
+
+    pub(super) fn audit(&self, recounted: &Counts, audit: &mut Audit) {
+        audit.compare("instances of a machine", self.total, recounted.total);
+        audit.compare("older instances", &self.in_older_versions, &recounted.in_older_versions);
+        audit.compare("bytes of indexes", self.indexes.bytes(), recounted.indexes.bytes());
+        audit.quota_bytes += recounted.indexes.bytes();
+        for (stored, recounted) in self.versions.values().zip(recounted.versions.values()) {
+            audit.compare("instances of a version", stored.total, recounted.total);
+            for (stored, recounted) in stored.states.iter().zip(&recounted.states) {
+                audit.compare("instances in a state", stored.count, recounted.count);
+                let is_bound = stored.count == 0 || stored.oldest <= recounted.oldest;
+                audit.require("no instance is older than the oldest", is_bound, stored);
+            }
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //! [`QueryError::Storage`](crate::QueryError::Storage) in a query. A record that contradicts the
 //! rest of the state is a bug, and panics with [`broken_invariant`].
 
+pub(crate) mod audit;
 pub(crate) mod key;
 pub(crate) mod record;
 pub(crate) mod values;

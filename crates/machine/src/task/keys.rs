@@ -75,6 +75,10 @@ impl Position {
     }
 }
 
+pub(super) fn all_tasks() -> Key {
+    Key::new(TASK)
+}
+
 pub(super) fn task(number: u64) -> Key {
     Key::new(TASK).number(number)
 }

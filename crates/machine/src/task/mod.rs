@@ -55,7 +55,9 @@
 //! | `poll`, `report`, `resolve` | start an attempt, end one, and repair a failed task |
 //! | `expiry` | what the passing of time does |
 //! | `query` | reads |
+//! | `audit` | recounts, for tests |
 
+mod audit;
 mod command;
 mod expiry;
 mod invoke;

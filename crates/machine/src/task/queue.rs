@@ -206,6 +206,11 @@ impl Queue {
             && self.recent_starts == 0
             && self.recheck_from.is_none()
     }
+
+    /// Whether a timer entry will look at the queue.
+    pub(super) fn is_scheduled(&self) -> bool {
+        self.due_ms.is_some()
+    }
 }
 
 /// How much of a limit is unused.
@@ -289,6 +294,11 @@ impl Tasks {
     pub(super) fn find(&self, machine: &str, task: &str) -> Result<QueueId, Reason> {
         let id = self.by_machine.get(machine).and_then(|queues| queues.get(task));
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
+    }
+
+    /// All queues, including those of deleted machines.
+    pub(super) fn all_queues(&self) -> impl Iterator<Item = (QueueId, &Queue)> {
+        self.queues.iter().map(|(id, queue)| (*id, queue))
     }
 
     /// The queues of a machine, sorted by name.

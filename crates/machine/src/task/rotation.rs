@@ -10,6 +10,7 @@
 //! entries. One seek refills the front when it has run empty.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use super::queue::{Queue, room};
 use super::record::{Phase, Task};
 use super::{TaskReader, TaskWriter, keys};
 use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
+use crate::storage::audit::Audit;
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, text_of};
 use crate::storage::record::{decode, to_slice};
@@ -136,6 +138,47 @@ impl TaskReader<'_> {
         let first = self.db.storage.scan_from(&open, &open.clone().number(from)).next();
         let (entry, _) = first.unwrap_or_else(|| broken_invariant("a key has lost its tasks"));
         self.indexed_task(last_number(&entry), meter)
+    }
+
+    /// Recounts the keys and the rotation of a queue, given its `tasks`.
+    pub(super) fn audit_keys(&self, id: QueueId, tasks: &[&Task], audit: &mut Audit) {
+        let meter = &Meter::default();
+        let queue = self.tasks.queue(id);
+        let starts = audit.records(&self.db.storage, &keys::starts(id));
+        audit.compare("recent starts of a queue", queue.recent_starts, starts.len() as u64);
+        let started_keys = starts.iter().map(|(_, key)| text_of(key));
+        let all_keys: BTreeSet<&str> =
+            tasks.iter().map(|task| &*task.key).chain(started_keys.clone()).collect();
+        let mut eligible_keys = 0;
+        for key in all_keys {
+            audit.expect_key(keys::key_states(id).text(key));
+            let Some(mut state) = self.key_state(id, key, meter) else { continue };
+            let own = tasks.iter().filter(|task| *task.key == *key);
+            let ready: BTreeSet<_> = own.clone().filter_map(|task| task.ready_position()).collect();
+            let leased = own.clone().filter(|task| task.grant().is_some()).count();
+            let started = started_keys.clone().filter(|started| *started == key).count();
+            audit.compare("open tasks of a key", state.open, own.count() as u64);
+            audit.compare("ready tasks of a key", state.ready, ready.len());
+            audit.compare("leased tasks of a key", state.leased, leased as u64);
+            audit.compare("recent starts of a key", state.recent_starts, started as u64);
+
+            let mut ready = ready.into_iter();
+            for task in &state.front {
+                audit.compare("the front of a key", Some(task.position), ready.next());
+            }
+            for position in ready {
+                audit.expect_key(keys::ready(id, key).bytes(&position.to_bytes()));
+            }
+            if let Some(position) = state.position {
+                audit.expect_key(keys::rotation(id).bytes(&position.to_bytes()));
+                eligible_keys += 1;
+            }
+            if queue.recheck_from.is_none() {
+                let may_start = self.candidate(id, key, &mut state, meter).is_some();
+                audit.compare("a key is in the rotation", state.position.is_some(), may_start);
+            }
+        }
+        audit.compare("keys in the rotation", queue.eligible_keys, eligible_keys);
     }
 }
 

@@ -13,13 +13,13 @@ use crate::error::Failure;
 use crate::storage::record::to_slice;
 
 impl Task {
-    fn status_entry(&self) -> Slice {
+    pub(super) fn status_entry(&self) -> Slice {
         let of_status = keys::status(self.queue, self.phase.status());
         of_status.number(self.phase.rank()).number(self.number).into()
     }
 
     /// The entries by which its worker and its instance find a cancelling task.
-    fn cancellation_entries(&self) -> Option<[Slice; 2]> {
+    pub(super) fn cancellation_entries(&self) -> Option<[Slice; 2]> {
         let Phase::Cancelling(grant) = &self.phase else { return None };
         let prefixes =
             [keys::by_worker(self.queue, &grant.worker), keys::by_instance(self.instance_created)];

@@ -16,6 +16,7 @@ use super::{Webhook, Webhooks};
 use crate::error::PAGE_BYTES;
 use crate::events::{Event, FeedEvent};
 use crate::instance::Database;
+use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{Storage, broken_invariant};
@@ -125,6 +126,14 @@ impl Webhooks {
                     let webhook = self.by_name.get_mut(name).expect("no webhook is removed here");
                     webhook.unpark(db, *position);
                 }
+            }
+        }
+    }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for webhook in self.by_name.values() {
+            for position in webhook.parked.positions(None) {
+                audit.expect_key(webhook.parked_key(position));
             }
         }
     }

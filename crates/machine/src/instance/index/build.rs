@@ -18,6 +18,7 @@ use crate::events::EventId;
 use crate::instance::Database;
 use crate::instance::quota::Quota;
 use crate::storage::Storage;
+use crate::storage::audit::Audit;
 
 /// The budget for building in one entry.
 const BUILD_BUDGET: usize = 50_000;
@@ -61,6 +62,18 @@ impl Indexes {
             pending.update(storage, quota, &Reindexing { old, new, ..*change }, meter);
         }
     }
+
+    /// Returns the same indexes without any entry.
+    pub(in crate::instance) fn emptied(&self) -> Indexes {
+        let mut empty = self.clone();
+        empty.active.iter_mut().chain(&mut empty.pending).for_each(|set| set.bytes = 0);
+        empty
+    }
+
+    /// What both generations add to the storage quota.
+    pub(in crate::instance) fn bytes(&self) -> u64 {
+        self.active.iter().chain(&self.pending).map(|set| set.bytes).sum()
+    }
 }
 
 /// The work on indexes that waits for a timer entry.
@@ -70,6 +83,14 @@ pub(in crate::instance) struct IndexWork {
     /// The machines that may have a build in progress. They take turns.
     builds: VecDeque<Arc<str>>,
     obsolete: VecDeque<Generation>,
+}
+
+impl IndexWork {
+    pub(super) fn audit(&self, storage: &Storage, audit: &mut Audit) {
+        for generation in &self.obsolete {
+            audit.records(storage, &generation.prefix());
+        }
+    }
 }
 
 impl Database {

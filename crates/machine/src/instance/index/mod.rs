@@ -8,6 +8,7 @@
 //! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the *declared* `indexes` of a machine (ADR 48) |
 
 mod age;
+mod audit;
 mod build;
 mod deadline;
 mod keys;

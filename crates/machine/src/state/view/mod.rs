@@ -1,5 +1,6 @@
 //! The read-only queries of the registry. Each is implemented by the feature that owns its data.
 
+mod audit;
 mod feed;
 mod instances;
 mod relations;

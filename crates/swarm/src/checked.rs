@@ -1,0 +1,305 @@
+//! A registry that checks what must always be true, whatever the definitions and commands are.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_machine::task::{Operation, TaskCommand};
+use quorate_machine::{
+    BulkAction, BulkCommand, Command, EventFilter, Expect, Filter, ImportCommand, Limits,
+    MAX_FEATURE_LEVEL, QueryError, Registry, Reply, StorageChange, Transacted, View, WebhookChange,
+};
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::{Codec, Context, OnDisk, StateMachine};
+use quorate_sim::MemoryStore;
+use quorate_sim::check::Violation;
+
+use crate::definitions::MACHINES;
+
+const ATOMIC: &str = "a transaction is applied wholly or not at all";
+const RECOUNT: &str = "counters and indexes equal a recount";
+const NOTHING_LEFT: &str = "no key is left once everything is deleted";
+
+/// Far more than the largest run needs to wind down, one item per entry.
+const MAX_ENTRIES_UNTIL_REST: usize = 200_000;
+
+const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
+
+#[derive(Debug)]
+pub(crate) struct Checked {
+    pub(crate) registry: Registry,
+    /// The entry that was applied last.
+    pub(crate) last: Context,
+    store: MemoryStore,
+    limits: Limits,
+}
+
+pub(crate) fn encode(value: &impl Codec) -> Bytes {
+    let mut bytes = Vec::new();
+    value.encode(&mut bytes);
+    bytes.into()
+}
+
+pub(crate) fn decode<T: Codec>(bytes: &Bytes) -> T {
+    T::decode(bytes).expect("every encoded command and reply decodes")
+}
+
+pub(crate) fn snapshot(registry: &Registry) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    registry.snapshot(MAX_FEATURE_LEVEL)(&mut bytes).expect("the store is intact");
+    bytes
+}
+
+/// Applies a command as the server would propose it.
+pub(crate) fn apply(registry: &mut Registry, entry: &Context, command: Command) -> Reply {
+    let mut entry = entry.clone();
+    if let Command::Signed(signed) = &command {
+        entry.request_id = signed.parse().ok().map(|statement| statement.request_id());
+    }
+    registry.apply(&entry, command)
+}
+
+fn open(store: &MemoryStore, limits: &Limits) -> Registry {
+    let mut registry = Registry::with_store(store.clone(), 0, limits.clone());
+    registry.open(Path::new("state")).expect("a registry opens its own checkpoint");
+    registry
+}
+
+impl Checked {
+    pub(crate) fn new(limits: &Limits) -> Checked {
+        let store = MemoryStore::new();
+        let last = Context::new(EntryId::new(1, 1), 0);
+        Checked { registry: open(&store, limits), last, store, limits: limits.clone() }
+    }
+
+    pub(crate) fn next_entry(&self, timestamp_ms: u64) -> Context {
+        let id = EntryId::new(self.last.entry.term.0, self.last.entry.index.0 + 1);
+        Context::new(id, timestamp_ms).with_epoch(self.last.epoch).with_level(MAX_FEATURE_LEVEL)
+    }
+
+    pub(crate) fn apply(&mut self, entry: Context, command: &Command) -> Result<Reply, Violation> {
+        let before = matches!(command, Command::Transact(_)).then(|| self.registry.clone());
+        let reply = apply(&mut self.registry, &entry, decode(&encode(command)));
+        assert_eq!(decode::<Reply>(&encode(&reply)), reply, "a reply survives its encoding");
+        self.last = entry;
+        if let (Command::Transact(steps), Reply::Transacted(outcome), Some(before)) =
+            (command, &reply, before)
+        {
+            match outcome.failed {
+                Some(_) => self.check_rolled_back(steps, before)?,
+                None => self.check_committed(steps, outcome)?,
+            }
+        }
+        if matches!(reply, Reply::Deferred(_)) && needs_answer_now(command) {
+            return Err(Violation::safety("deferring is not success", format!("{reply:?}")));
+        }
+        Ok(reply)
+    }
+
+    pub(crate) fn wake(&mut self, entry: Context) {
+        self.registry.wake(&entry);
+        self.last = entry;
+    }
+
+    /// Each step must have had its effect by the end of the entry.
+    fn check_committed(&self, steps: &[Command], outcome: &Transacted) -> Result<(), Violation> {
+        for (number, step) in steps.iter().enumerate() {
+            let reply = outcome.replies.get(number);
+            let revision = match reply {
+                Some(Reply::Created(created)) => Some(created.revision),
+                Some(Reply::Committed(committed)) => Some(committed.revision),
+                Some(Reply::Ignored(ignored)) => Some(ignored.revision),
+                _ => None,
+            };
+            if !revision.is_some_and(|revision| self.shows_effect(step, revision)) {
+                return Err(Violation::safety(
+                    ATOMIC,
+                    format!("a step has had no effect: number {number}, with {reply:?}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn shows_effect(&self, step: &Command, revision: u64) -> bool {
+        if let Command::Task(TaskCommand {
+            machine,
+            cluster,
+            operation: Operation::Complete { lease, .. },
+        }) = step
+        {
+            let held =
+                self.registry.leased_tasks(machine, &[*lease], *cluster, self.last.timestamp_ms);
+            return held.is_ok_and(|tasks| tasks.is_empty());
+        }
+        let instance =
+            address(step).and_then(|(machine, id)| self.registry.instance(machine, id).ok());
+        instance.is_some_and(|instance| instance.revision >= revision)
+    }
+
+    fn check_rolled_back(&self, steps: &[Command], mut before: Registry) -> Result<(), Violation> {
+        // Some cleaning follows every command, so compare with one that is invalid.
+        before.apply(&self.last, Command::Transact(Vec::new()));
+        let observe = |view: &View| {
+            let instances: Vec<_> = steps
+                .iter()
+                .filter_map(address)
+                .map(|(machine, id)| view.instance(machine, id).ok())
+                .collect();
+            let tasks = MACHINES.map(|machine| view.task_changes(machine));
+            (instances, tasks, view.outbox_lengths(), view.feed_end(), view.storage_usage())
+        };
+        let expected = observe(&before);
+        let found = observe(&self.registry);
+        if found == expected {
+            return Ok(());
+        }
+        Err(Violation::safety(
+            ATOMIC,
+            format!("a rollback has left a trace: {found:?}, not {expected:?}"),
+        ))
+    }
+
+    /// Recounts the state, and reads it as clients would.
+    pub(crate) fn audit(&self) -> Result<(), Violation> {
+        if let Some(problem) = self.registry.audit().into_iter().next() {
+            return Err(Violation::safety(RECOUNT, problem));
+        }
+        self.query().map_err(|error| Violation::safety("valid queries succeed", error.to_string()))
+    }
+
+    fn query(&self) -> Result<(), QueryError> {
+        let view = &self.registry;
+        let now_ms = self.last.timestamp_ms;
+        for machine in MACHINES.into_iter().filter(|it| view.definition(it, None).is_ok()) {
+            view.histories(machine, &Filter::default(), 20, None)?;
+            view.list(machine, &Filter { newest_first: true, ..Filter::default() }, 5, None)?;
+            view.list_tasks(machine, None, None, 10, None)?;
+            view.task_queues(machine, 0)?;
+            view.statistics(machine, now_ms)?;
+            view.migration(machine, now_ms, None)?;
+        }
+        let all = &EventFilter::default();
+        if let Some(start) = view.feed_start(all) {
+            view.feed_after(start.log, all, 20)?
+                .events
+                .iter()
+                .for_each(|event| drop(event.record()));
+        }
+        for (_, webhook) in view.webhooks().iter() {
+            view.parked(webhook, webhook.parked.positions(None))?;
+        }
+        view.counters();
+        view.state_usage()?;
+        view.blocked_fan_outs().map(drop)
+    }
+
+    pub(crate) fn checkpoint(&mut self) {
+        self.registry.checkpoint(self.last.entry)().expect("the store is intact");
+    }
+
+    /// Continues with a new registry that has only what a checkpoint has saved.
+    pub(crate) fn restart(&mut self) -> Result<(), Violation> {
+        let observe = |registry: &Registry| (registry.wake_at_ms(), snapshot(registry));
+        let before = observe(&self.registry);
+        self.checkpoint();
+        self.registry = open(&self.store, &self.limits);
+        if observe(&self.registry) == before {
+            return Ok(());
+        }
+        Err(Violation::safety(
+            "a restart changes nothing",
+            "the snapshots or the next timers differ".into(),
+        ))
+    }
+
+    /// Continues from a snapshot in a new epoch, as a cluster does that is restored from a backup.
+    pub(crate) fn restore(&mut self) {
+        let bytes = snapshot(&self.registry);
+        self.registry.restore(&mut &bytes[..]).expect("a registry restores its own snapshot");
+        self.last.epoch += 1;
+    }
+
+    /// Deletes everything, lets the background work end, and checks that nothing has stayed behind.
+    pub(crate) fn delete_everything(&mut self) -> Result<(), Violation> {
+        for machine in MACHINES {
+            while self.registry.count(machine).is_ok_and(|count| count.total > 0) {
+                self.send(&Command::Bulk(BulkCommand {
+                    machine: machine.to_owned(),
+                    state: None,
+                    condition: None,
+                    min_age_ms: 0,
+                    action: BulkAction::Delete { force: true },
+                    dry_run: false,
+                    limit: 1_000,
+                    cursor: None,
+                }))?;
+            }
+            self.send(&Command::Drop { machine: machine.to_owned() })?;
+            self.send(&Command::Webhook {
+                name: machine.to_owned(),
+                change: WebhookChange::Remove,
+            })?;
+        }
+        self.come_to_rest()?;
+
+        // The feed and the used signatures only go with time.
+        self.last.timestamp_ms += YEAR_MS;
+        self.send(&Command::Configure(StorageChange {
+            feed_max_age_ms: Some(1),
+            ..StorageChange::default()
+        }))?;
+        self.send(&Command::Compact)?;
+        self.come_to_rest()?;
+        self.audit()?;
+        if let Some(key) = self.registry.data_keys().first() {
+            return Err(Violation::safety(
+                NOTHING_LEFT,
+                format!("kind {}: {:?}", key[0], &key[1..]),
+            ));
+        }
+        match self.registry.event_log_bytes() {
+            0 => Ok(()),
+            bytes => {
+                Err(Violation::safety(RECOUNT, format!("bytes of an empty event log: {bytes}")))
+            }
+        }
+    }
+
+    fn send(&mut self, command: &Command) -> Result<Reply, Violation> {
+        self.apply(self.next_entry(self.last.timestamp_ms), command)
+    }
+
+    fn come_to_rest(&mut self) -> Result<(), Violation> {
+        for _ in 0..MAX_ENTRIES_UNTIL_REST {
+            let Some(at_ms) = self.registry.wake_at_ms() else { return Ok(()) };
+            self.wake(self.next_entry(at_ms.max(self.last.timestamp_ms)));
+        }
+        let what = format!("messages in the outbox: {:?}", self.registry.outbox_lengths());
+        Err(Violation::liveness("an empty cluster comes to rest", what))
+    }
+}
+
+/// The machine and the id that a step of a transaction names.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other step names an instance")]
+fn address(step: &Command) -> Option<(&str, &str)> {
+    match step {
+        Command::Create { machine, id, .. }
+        | Command::Import(ImportCommand::Instance { machine, id, .. }) => Some((machine, id)),
+        Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
+            Some((&proposal.machine, &proposal.id))
+        }
+        _ => None,
+    }
+}
+
+/// Whether a command is only meant for the state that the instance is in now.
+#[expect(clippy::wildcard_enum_match_arm, reason = "only proposals may ever be deferred")]
+fn needs_answer_now(command: &Command) -> bool {
+    match command {
+        Command::Propose(proposal) => proposal.expect != Expect::default(),
+        Command::Signed(signed) => {
+            signed.parse().is_ok_and(|it| it.proposal.expect != Expect::default())
+        }
+        _ => true,
+    }
+}

@@ -1,0 +1,305 @@
+//! The generator as a workload of the simulator.
+//!
+//! The nodes only record what they apply. A further registry, which no fault touches, applies each
+//! entry once with all checks, and is the state that the generator reads. Every node must give the
+//! same replies as that one, however often it has crashed, replayed its log or installed a snapshot.
+
+use std::any::Any;
+use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use quorate_machine::{Command, MAX_FEATURE_LEVEL, Registry, Reply};
+use quorate_replica::state_machine::{Context, OnDisk, Snapshot, StateMachine};
+use quorate_sim::MemoryStore;
+use quorate_sim::check::Violation;
+use quorate_sim::check::linearizable::history::History;
+use quorate_sim::rng::Rng;
+use quorate_sim::runner::profile::{self, Profile};
+use quorate_sim::runner::tuning::draw_table;
+use quorate_sim::workload::extension::{Extension, ExtensionMachine, Formats};
+use quorate_sim::workload::ledger::Append;
+use quorate_sim::workload::request::ClientId;
+use quorate_sim::world::World;
+use quorate_sim::world::trace::TraceMode;
+
+use crate::checked::{self, Checked, decode, encode};
+use crate::commands::{Clients, Subject};
+use crate::setup::{Scale, Setup};
+
+/// What many runs together must have done at least once.
+pub const COUNTERS: [&str; 3] = [COMMANDS, TIMER_ENTRIES, TRANSITIONS];
+
+const COMMANDS: &str = "swarm: commands";
+const TIMER_ENTRIES: &str = "swarm: timer entries";
+const TRANSITIONS: &str = "swarm: transitions";
+
+/// An upper bound on the size of a command that defines a machine.
+const DEFINITION_BYTES: usize = 32 << 10;
+
+/// Timer entries are put off to the next multiple of this. Generated machines can loop for ever, and
+/// would otherwise fill the log as fast as the cluster commits.
+const WAKE_PERIOD_MS: u64 = 200;
+
+const ENTRIES_PER_AUDIT: usize = 100;
+
+/// Builds a simulation whose clients send the commands of the generator.
+pub fn world(seed: u64, profile: Profile, trace: TraceMode) -> World {
+    let setup = Setup::draw(seed, Scale::Small);
+    let swarm = Swarm {
+        reference: Checked::new(&setup.limits),
+        setup,
+        clients: Clients::default(),
+        results: BTreeMap::new(),
+        final_check: OnceCell::new(),
+    };
+    World::with_profile(seed, profile, trace).with_extension(swarm)
+}
+
+/// The index of an entry, and the number of a command within it.
+type Position = (u64, usize);
+
+/// What a registry shows after a command or a timer entry.
+#[derive(PartialEq, Debug)]
+struct Outcome {
+    reply: Option<Reply>,
+    used_bytes: u64,
+    transitions: u64,
+}
+
+impl Outcome {
+    fn of(registry: &Registry, reply: Option<Reply>) -> Outcome {
+        Outcome {
+            reply,
+            used_bytes: registry.storage_usage().used_bytes,
+            transitions: registry.activity().transitions,
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Applied {
+    position: Position,
+    entry: Context,
+    /// `None` for a timer entry.
+    command: Option<Command>,
+    outcome: Outcome,
+}
+
+#[derive(Debug)]
+struct Swarm {
+    setup: Setup,
+    clients: Clients,
+    reference: Checked,
+    results: BTreeMap<Position, Outcome>,
+    /// It runs only once, because the simulator checks that all nodes have the same state.
+    final_check: OnceCell<Result<(), Violation>>,
+}
+
+impl Swarm {
+    /// Applies to the reference what a node has applied as the first.
+    fn follow(&mut self, applied: &Applied) -> Result<(), Violation> {
+        let entry = applied.entry.clone();
+        let mut reply = None;
+        match &applied.command {
+            Some(command) => reply = Some(self.reference.apply(entry, command)?),
+            None => self.reference.wake(entry),
+        }
+        self.results.insert(applied.position, Outcome::of(&self.reference.registry, reply));
+        if self.results.len().is_multiple_of(ENTRIES_PER_AUDIT) {
+            self.reference.audit()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn check_copy_of(&self, node: &Node) -> Result<(), Violation> {
+        let mut copy = Checked::new(&self.setup.limits);
+        let snapshot = checked::snapshot(&node.registry);
+        copy.registry.restore(&mut &snapshot[..]).expect("it was just written");
+        copy.last = self.reference.last.clone();
+        copy.audit()?;
+        copy.delete_everything()
+    }
+}
+
+impl Extension for Swarm {
+    fn new_machine(&self) -> Box<dyn ExtensionMachine> {
+        Box::new(Node::new(Registry::with_limits(self.setup.limits.clone())))
+    }
+
+    fn new_machine_on_disk(
+        &self,
+        store: MemoryStore,
+        cache_bytes: u64,
+    ) -> Option<Box<dyn ExtensionMachine>> {
+        Some(Box::new(Node::new(Registry::with_store(
+            store,
+            cache_bytes,
+            self.setup.limits.clone(),
+        ))))
+    }
+
+    fn formats(&self) -> Formats {
+        Formats {
+            command: |bytes| format!("{:?}", decode::<Command>(bytes)),
+            reply: |bytes| format!("{:?}", decode::<Reply>(bytes)),
+        }
+    }
+
+    fn add_client(&mut self, _: ClientId, _: &mut Rng) {}
+
+    fn command(
+        &mut self,
+        _: ClientId,
+        _: &Append,
+        limits: &profile::Limits,
+        rng: &mut Rng,
+    ) -> Option<Bytes> {
+        if limits.max_pending_bytes <= DEFINITION_BYTES {
+            return None;
+        }
+        let view = &self.reference.registry;
+        let intent = self.clients.next_intent(&self.setup, view, rng);
+        let subject = Subject::read(view, intent.machine, &intent.id);
+        let now_ms = self.reference.last.timestamp_ms;
+        Some(encode(&self.clients.command(&self.setup, view, now_ms, &intent, &subject)))
+    }
+
+    fn on_call(&mut self, _: ClientId, _: &Bytes, _: &mut History) {}
+
+    fn on_reply(
+        &mut self,
+        _: ClientId,
+        append: &Append,
+        reply: &Bytes,
+        _: &mut History,
+    ) -> Result<(), Violation> {
+        let command = append.command.as_ref().expect("a reply has a command");
+        self.clients.on_reply(decode(command), decode(reply));
+        Ok(())
+    }
+
+    fn redacted(&self, reply: &Bytes) -> Option<Bytes> {
+        redact(&self.reference.registry, reply)
+    }
+
+    fn on_applied(&mut self, machine: &dyn ExtensionMachine) -> Result<(), Violation> {
+        for applied in downcast(machine).applied.take() {
+            if !self.results.contains_key(&applied.position) {
+                self.follow(&applied)?;
+            }
+            let expected = &self.results[&applied.position];
+            if applied.outcome != *expected {
+                let rule = "a node behaves like a registry without faults";
+                return Err(Violation::safety(rule, format!("{applied:?}, not {expected:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn counters(&self) -> BTreeMap<&'static str, u64> {
+        let commands = self.results.values().filter(|it| it.reply.is_some()).count();
+        BTreeMap::from([
+            (COMMANDS, commands as u64),
+            (TIMER_ENTRIES, (self.results.len() - commands) as u64),
+            (TRANSITIONS, self.reference.registry.activity().transitions),
+        ])
+    }
+
+    fn check_final(
+        &self,
+        _: ClientId,
+        _: u64,
+        machine: &dyn ExtensionMachine,
+    ) -> Result<(), Violation> {
+        self.final_check.get_or_init(|| self.check_copy_of(downcast(machine))).clone()
+    }
+}
+
+fn downcast(machine: &dyn ExtensionMachine) -> &Node {
+    (machine as &dyn Any).downcast_ref().expect("`new_machine` created it")
+}
+
+fn redact(registry: &Registry, reply: &Bytes) -> Option<Bytes> {
+    let mut reply = decode(reply);
+    registry.redact(&mut reply).then(|| encode(&reply))
+}
+
+#[derive(Debug)]
+struct Node {
+    registry: Registry,
+    position: Position,
+    /// What it has applied since the workload last asked.
+    applied: RefCell<Vec<Applied>>,
+}
+
+impl Node {
+    fn new(registry: Registry) -> Node {
+        Node { registry, position: (0, 0), applied: RefCell::default() }
+    }
+
+    fn record(&mut self, entry: Context, command: Option<Command>, reply: Option<Reply>) {
+        let (last_index, last_number) = self.position;
+        let index = entry.entry.index.0;
+        self.position = (index, if index == last_index { last_number + 1 } else { 0 });
+        let outcome = Outcome::of(&self.registry, reply);
+        self.applied.get_mut().push(Applied { position: self.position, entry, command, outcome });
+    }
+}
+
+/// The simulated upgrades are those of the ledger, and do not affect declared machines.
+fn at_newest_level(entry: &Context) -> Context {
+    entry.clone().with_level(MAX_FEATURE_LEVEL)
+}
+
+impl ExtensionMachine for Node {
+    fn tune(&mut self, rng: &mut Rng) {
+        self.registry.set_tuning(draw_table(rng));
+    }
+
+    fn apply(&mut self, entry: &Context, command: &Bytes) -> Bytes {
+        let entry = at_newest_level(entry);
+        let command: Command = decode(command);
+        let reply = checked::apply(&mut self.registry, &entry, command.clone());
+        let encoded = encode(&reply);
+        self.record(entry, Some(command), Some(reply));
+        encoded
+    }
+
+    fn is_entry_full(&self) -> bool {
+        self.registry.is_entry_full()
+    }
+
+    fn compaction_index(&self) -> u64 {
+        self.registry.compaction_index()
+    }
+
+    fn redact(&self, reply: &Bytes) -> Option<Bytes> {
+        redact(&self.registry, reply)
+    }
+
+    fn wake_at_ms(&self) -> Option<u64> {
+        self.registry.wake_at_ms().map(|at_ms| (at_ms + 1).next_multiple_of(WAKE_PERIOD_MS))
+    }
+
+    fn wake(&mut self, entry: &Context) -> Vec<u64> {
+        let entry = at_newest_level(entry);
+        self.registry.wake(&entry);
+        self.record(entry, None, None);
+        self.registry.wake_at_ms().into_iter().collect()
+    }
+
+    fn snapshot(&self, level: u16) -> Snapshot {
+        self.registry.snapshot(level)
+    }
+
+    fn restore(&mut self, source: &mut dyn io::Read) -> io::Result<()> {
+        self.registry.restore(source)
+    }
+
+    fn on_disk(&mut self) -> Option<&mut dyn OnDisk> {
+        self.registry.on_disk()
+    }
+}

@@ -1,0 +1,208 @@
+//! Draws the commands about principals, webhooks and storage.
+
+use std::sync::LazyLock;
+
+use quorate_api::feed::Start;
+use quorate_api::signed::PURPOSE;
+use quorate_api::webhooks::{Secret, SecretHeaders};
+use quorate_machine::{
+    AccessChange, Command, DeliveryFailure, EventFilter, FailureKind, Hash, LogPosition, Position,
+    Principal, PublicKey, Requester, SignedProposal, StorageChange, TimeZones, Webhook,
+    WebhookChange, WebhookSettings,
+};
+use ring::signature::{Ed25519KeyPair, KeyPair};
+use serde_json::json;
+
+use super::Draft;
+use crate::definitions::{EVENTS, ROLE};
+
+pub(crate) const PRINCIPALS: [&str; 2] = ["ann", "bob"];
+const CLUSTER_ID: &str = "swarm";
+
+static KEY_PAIR: LazyLock<Ed25519KeyPair> =
+    LazyLock::new(|| Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("any seed is valid"));
+
+fn public_key() -> PublicKey {
+    let bytes = KEY_PAIR.public_key().as_ref().try_into().expect("an Ed25519 key has 32 bytes");
+    PublicKey { bytes, cluster: CLUSTER_ID.to_owned() }
+}
+
+/// # Principals
+impl Draft<'_> {
+    fn principal(&mut self) -> String {
+        self.one_of(&PRINCIPALS).to_owned()
+    }
+
+    pub(super) fn add_principal(&mut self) -> AccessChange {
+        let name = self.principal();
+        let roles = [self.one_of(&["operator", "proposer"]), self.one_of(&["reader", ROLE])];
+        let principal = Principal {
+            token: self.maybe(500, |_| Hash::of(&[name.as_bytes()])),
+            grants: roles.map(|role| role.parse().expect("the role is valid")).into(),
+            key: self.maybe(800, |_| public_key()),
+            expires_ms: self.maybe(100, |it| it.now_ms.saturating_add(it.milliseconds())),
+        };
+        AccessChange::Add { name, principal }
+    }
+
+    pub(super) fn revoke_principal(&mut self) -> AccessChange {
+        AccessChange::Revoke { name: self.principal() }
+    }
+
+    pub(super) fn set_key(&mut self) -> AccessChange {
+        AccessChange::Key { name: self.principal(), key: self.maybe(700, |_| public_key()) }
+    }
+
+    pub(super) fn access_by(&mut self) -> Command {
+        let change = self.one_of(&[Self::add_principal, Self::revoke_principal, Self::set_key]);
+        let name = self.maybe(700, Self::principal);
+        let token = name.as_ref().and_then(|name| self.view.principals().get(name)?.token);
+        let requester = Requester { name, token, has_static_operator: self.rng.chance(500) };
+        Command::AccessBy { change: change(self), requester }
+    }
+
+    pub(super) fn signed(&mut self) -> Command {
+        let text = json!({
+            "purpose": PURPOSE,
+            "cluster": CLUSTER_ID,
+            "by": self.principal(),
+            "machine": self.subject.machine,
+            "id": self.subject.id,
+            "proposal": {
+                "event": self.one_of(&EVENTS),
+                "create": self.rng.chance(300),
+                "expect": self.maybe(200, |it| json!({ "state": it.state() })),
+            },
+            "key": "k",
+            // With a coarse time, some texts repeat.
+            "until_ms": self.now_ms.next_multiple_of(20_000),
+        })
+        .to_string();
+        let signature = KEY_PAIR.sign(text.as_bytes());
+        let signature = signature.as_ref().try_into().expect("a signature has 64 bytes");
+        Command::Signed(SignedProposal { text, signature })
+    }
+}
+
+/// # Webhooks
+///
+/// There is one for each machine, with the machine's name.
+impl Draft<'_> {
+    pub(super) fn webhook(&mut self, change: fn(&mut Self) -> WebhookChange) -> Command {
+        Command::Webhook { name: self.subject.machine.to_owned(), change: change(self) }
+    }
+
+    fn stored_webhook(&self) -> Option<Webhook> {
+        self.view.webhooks().get(self.subject.machine).cloned()
+    }
+
+    fn generation(&mut self) -> u64 {
+        let is_current = self.rng.chance(900);
+        self.stored_webhook().filter(|_| is_current).map_or(0, |webhook| webhook.generation)
+    }
+
+    /// The event that the webhook must deliver next, or else the newest one.
+    fn next_event(&self) -> LogPosition {
+        let page = self.stored_webhook().and_then(|webhook| {
+            self.view.feed_after(webhook.position, &webhook.settings.filter, 1).ok()
+        });
+        let next = page.and_then(|page| Some(page.events.first()?.position));
+        next.or(self.view.feed_end()).map(|position| position.log).unwrap_or_default()
+    }
+
+    pub(super) fn parked(&mut self) -> Option<Position> {
+        let oldest = self.stored_webhook()?.parked.positions(None).next()?;
+        self.maybe(700, |it| it.view.position(oldest))
+    }
+
+    pub(super) fn secret(&mut self) -> Secret {
+        Secret::from([self.one_of(&[1, 2, 3]); 32])
+    }
+
+    pub(super) fn set_webhook(&mut self) -> WebhookChange {
+        let settings = WebhookSettings {
+            url: self.one_of(&["https://a.example", "https://b.example"]).to_owned(),
+            filter: EventFilter {
+                machine: self.maybe(600, |it| it.subject.machine.to_owned()),
+                id: self.maybe(100, |it| it.subject.id.clone()),
+                state: self.maybe(100, Self::state),
+            },
+            is_paused: self.rng.chance(100),
+            max_attempts: self.one_of(&[0, 1, 1, 2]),
+            cluster: self.clients.cluster,
+        };
+        let time = Start::TimeMs(self.now_ms.saturating_sub(self.milliseconds()));
+        let end = self.view.feed_end().map(Start::After);
+        WebhookChange::Set {
+            settings,
+            from: self.one_of(&[None, Some(Start::Oldest), Some(time), end]),
+            secret: self.maybe(700, Self::secret),
+            headers: self.maybe(300, |_| SecretHeaders::default()),
+        }
+    }
+
+    pub(super) fn rotate_secret(&mut self) -> WebhookChange {
+        WebhookChange::Rotate {
+            secret: self.maybe(500, Self::secret),
+            overlap_ms: self.milliseconds(),
+        }
+    }
+
+    fn delivery_failure(&mut self) -> DeliveryFailure {
+        let rare = self.one_of(&[FailureKind::Unavailable, FailureKind::Gone]);
+        let kind = if self.rng.chance(200) { rare } else { FailureKind::Failed };
+        DeliveryFailure { kind, error: "on purpose".to_owned() }
+    }
+
+    pub(super) fn delivered(&mut self) -> WebhookChange {
+        WebhookChange::Report {
+            generation: self.generation(),
+            position: self.next_event(),
+            has_delivered: self.rng.chance(800),
+        }
+    }
+
+    pub(super) fn not_delivered(&mut self) -> WebhookChange {
+        WebhookChange::Failed {
+            generation: self.generation(),
+            event: self.next_event(),
+            failure: self.delivery_failure(),
+            delay_ms: self.milliseconds(),
+        }
+    }
+
+    pub(super) fn redelivered(&mut self) -> WebhookChange {
+        WebhookChange::Redelivered {
+            generation: self.generation(),
+            event: self.parked().map(|position| position.log).unwrap_or_default(),
+            failure: self.maybe(500, Self::delivery_failure),
+        }
+    }
+}
+
+/// # Storage and time zones
+impl Draft<'_> {
+    pub(super) fn configure(&mut self) -> Command {
+        let nearly_full = self.view.storage_usage().used_bytes + 1_000;
+        Command::Configure(StorageChange {
+            quota_bytes: self
+                .maybe(800, |it| it.one_of(&[0, nearly_full, 1 << 30, 1 << 30, u64::MAX])),
+            feed_max_age_ms: self.maybe(300, Self::milliseconds),
+            feed_max_bytes: self.maybe(300, |it| it.one_of(&[0, 2_000, 20_000, u64::MAX])),
+        })
+    }
+
+    pub(super) fn time_zones(&mut self) -> Command {
+        // A TZif file of version 1 without any change of the clocks (RFC 9636, section 3). It has
+        // one type of local time, whose abbreviation takes four bytes.
+        let offset_seconds: i32 = self.one_of(&[-30, 3_600]);
+        let mut file = b"TZif".to_vec();
+        file.resize(36, 0);
+        file.extend([1, 4, offset_seconds].into_iter().flat_map(i32::to_be_bytes));
+        file.extend(b"\0\0SIM\0");
+        let release = self.one_of(&["2026a", "2026b", "2027a"]);
+        let name = self.one_of(&["Europe/Berlin", "Europe/Berlin", "Asia/Tokyo"]);
+        let zones = TimeZones::from_tzif(release, [(name, file.as_slice())]);
+        Command::UpdateTimeZones(zones.expect("the file is valid"))
+    }
+}

@@ -1,0 +1,129 @@
+//! The kinds of commands.
+
+use quorate_machine::task::{Action, Operation, Resolution};
+use quorate_machine::{AccessChange, BulkAction, Command, ImportCommand, Trigger, WebhookChange};
+use strum::VariantArray;
+
+/// A variant of [`Command`], or of an enum inside it.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
+#[expect(missing_docs, reason = "`Kind::of` defines each variant")]
+pub enum Kind {
+    Define,
+    Drop,
+    Migrate,
+    Create,
+    ProposeEvent,
+    ProposeState,
+    Force,
+    Signed,
+    ImportInstance,
+    ImportEvent,
+    Transact,
+    Delete,
+    Purge,
+    Abandon,
+    BulkPropose,
+    BulkDelete,
+    BulkPurge,
+    Poll,
+    ReportComplete,
+    ReportFail,
+    ReportRelease,
+    Renew,
+    Complete,
+    ResolveRetry,
+    ResolveComplete,
+    UpdateQueue,
+    Identify,
+    AddPrincipal,
+    RevokePrincipal,
+    SetKey,
+    AccessBy,
+    WebhookSet,
+    WebhookRemove,
+    WebhookSeed,
+    WebhookRotate,
+    WebhookRedeliver,
+    WebhookDiscard,
+    WebhookReport,
+    WebhookFailed,
+    WebhookRedelivered,
+    Configure,
+    UpdateTimeZones,
+    Compact,
+    Watermark,
+}
+
+impl Kind {
+    /// These matches have no wildcard. So a new command does not compile until it has a kind, and a
+    /// new kind does not compile until the generator draws it.
+    pub(crate) fn of(command: &Command) -> Kind {
+        match command {
+            Command::Define { .. } => Kind::Define,
+            Command::Drop { .. } => Kind::Drop,
+            Command::Migrate { .. } => Kind::Migrate,
+            Command::Create { .. } => Kind::Create,
+            Command::Propose(proposal) => match proposal.trigger {
+                Trigger::Event(_) => Kind::ProposeEvent,
+                Trigger::State(_) => Kind::ProposeState,
+                Trigger::Force(_) => Kind::Force,
+            },
+            Command::Signed(_) => Kind::Signed,
+            Command::Import(ImportCommand::Instance { .. }) => Kind::ImportInstance,
+            Command::Import(ImportCommand::Event { .. }) => Kind::ImportEvent,
+            Command::Transact(_) => Kind::Transact,
+            Command::Delete { .. } => Kind::Delete,
+            Command::Purge { .. } => Kind::Purge,
+            Command::Abandon { .. } => Kind::Abandon,
+            Command::Bulk(bulk) => match bulk.action {
+                BulkAction::Propose { .. } => Kind::BulkPropose,
+                BulkAction::Delete { .. } => Kind::BulkDelete,
+                BulkAction::Purge { .. } => Kind::BulkPurge,
+            },
+            Command::Task(task) => Kind::of_operation(&task.operation),
+            Command::Access(AccessChange::Add { .. }) => Kind::AddPrincipal,
+            Command::Access(AccessChange::Revoke { .. }) => Kind::RevokePrincipal,
+            Command::Access(AccessChange::Key { .. }) => Kind::SetKey,
+            Command::AccessBy { .. } => Kind::AccessBy,
+            Command::Webhook { change, .. } => match change {
+                WebhookChange::Set { .. } => Kind::WebhookSet,
+                WebhookChange::Remove => Kind::WebhookRemove,
+                WebhookChange::Seed(_) => Kind::WebhookSeed,
+                WebhookChange::Rotate { .. } => Kind::WebhookRotate,
+                WebhookChange::Redeliver(_) => Kind::WebhookRedeliver,
+                WebhookChange::Discard(_) => Kind::WebhookDiscard,
+                WebhookChange::Report { .. } => Kind::WebhookReport,
+                WebhookChange::Failed { .. } => Kind::WebhookFailed,
+                WebhookChange::Redelivered { .. } => Kind::WebhookRedelivered,
+            },
+            Command::Configure(_) => Kind::Configure,
+            Command::UpdateTimeZones(_) => Kind::UpdateTimeZones,
+            Command::Compact => Kind::Compact,
+            Command::Watermark { .. } => Kind::Watermark,
+        }
+    }
+
+    fn of_operation(operation: &Operation) -> Kind {
+        match operation {
+            Operation::Poll { reports, .. } => match reports.first().map(|it| &it.action) {
+                None => Kind::Poll,
+                Some(Action::Complete(_)) => Kind::ReportComplete,
+                Some(Action::Fail { .. }) => Kind::ReportFail,
+                Some(Action::Release { .. }) => Kind::ReportRelease,
+            },
+            Operation::Renew(_) => Kind::Renew,
+            Operation::Complete { .. } => Kind::Complete,
+            Operation::Resolve { resolution: Resolution::Retry, .. } => Kind::ResolveRetry,
+            Operation::Resolve { resolution: Resolution::Complete(_), .. } => Kind::ResolveComplete,
+            Operation::Update { .. } => Kind::UpdateQueue,
+            Operation::Identify => Kind::Identify,
+        }
+    }
+
+    /// Applications send more commands than operators do.
+    pub(crate) fn weight(self) -> usize {
+        let is_common =
+            matches!(self, Kind::Transact | Kind::ReportComplete | Kind::ReportFail | Kind::Delete);
+        if is_common { 6 } else { 1 }
+    }
+}

@@ -1,0 +1,243 @@
+//! Draws commands.
+//!
+//! Blind commands would nearly all be rejected, so the generator reads the state, and mostly uses
+//! events, leases and cursors that are valid. It works in two stages. An `Intent` says what to do
+//! to which instance, and is turned into a command only when it is sent. So the rest of a run keeps
+//! its meaning when shrinking removes a step, although the numbers of all later tasks change.
+
+mod admin;
+mod instances;
+mod kind;
+mod tasks;
+
+use std::collections::BTreeMap;
+
+use quorate_api::instance::Instance;
+use quorate_api::relations::FanOutStatus;
+use quorate_api::task::{Lease, Task};
+use quorate_machine::task::{Operation, Resolution, TaskCommand, TaskReply};
+use quorate_machine::{BulkAction, Command, Filter, Reply, Trigger, View, WebhookChange};
+use quorate_sim::rng::Rng;
+
+pub(crate) use self::admin::PRINCIPALS;
+pub use self::kind::Kind;
+use crate::definitions::MACHINES;
+use crate::pick;
+use crate::setup::Setup;
+
+/// The ids that clients choose. There are few, so that commands often meet.
+const IDS: [&str; 4] = ["0", "1", "2", "3"];
+
+/// How many leases of each machine the workers remember, including those that have ended.
+const REMEMBERED_LEASES: usize = 8;
+
+/// What a client is going to do.
+#[derive(Clone, Debug)]
+pub(crate) struct Intent {
+    pub(crate) kind: Kind,
+    pub(crate) machine: &'static str,
+    /// The instance that the command is aimed at. A command for a whole machine or the cluster has
+    /// one too, for the coverage.
+    pub(crate) id: String,
+    /// Decides all other fields of the command.
+    pub(crate) seed: u64,
+}
+
+/// The instance of an [`Intent`], as it is before the command.
+#[derive(Debug)]
+pub(crate) struct Subject {
+    pub(crate) machine: &'static str,
+    pub(crate) id: String,
+    pub(crate) instance: Option<Instance>,
+    /// Some open tasks of its fan-outs.
+    pub(crate) items: Vec<Task>,
+}
+
+impl Subject {
+    pub(crate) fn read(view: &View, machine: &'static str, id: &str) -> Subject {
+        let instance = view.instance(machine, id).ok();
+        let mut fan_outs = instance.iter().flat_map(|instance| &instance.fan_outs);
+        let mut items = Vec::new();
+        if let Some(open) =
+            fan_outs.find(|it| it.task.is_some() && it.status != FanOutStatus::Ended)
+        {
+            let page = view.children(machine, id, 4, Some(&format!("{}.0", open.number)));
+            let ids = page.expect("the instance exists").items.into_iter().filter_map(|it| it.id);
+            items.extend(ids.filter_map(|id| view.task(machine, id.parse().ok()?).ok()));
+        }
+        Subject { machine, id: id.to_owned(), instance, items }
+    }
+
+    pub(crate) fn tasks(&self) -> impl Iterator<Item = &Task> {
+        self.instance.iter().flat_map(|instance| &instance.tasks).chain(&self.items)
+    }
+}
+
+/// What all clients of a run remember.
+#[derive(Default, Debug)]
+pub(crate) struct Clients {
+    /// The number of restores so far; see [`TaskCommand::cluster`].
+    pub(crate) cluster: u32,
+    previous: Option<Intent>,
+    leases: BTreeMap<String, Vec<Lease>>,
+    /// The next step of each operation that has returned a cursor, by kind and machine.
+    continuations: BTreeMap<(Kind, String), Command>,
+}
+
+impl Clients {
+    pub(crate) fn next_intent(&mut self, setup: &Setup, view: &View, rng: &mut Rng) -> Intent {
+        let mut intent = Intent {
+            kind: pick(rng, &setup.mix),
+            machine: pick(rng, &MACHINES),
+            id: pick(rng, &IDS).to_owned(),
+            seed: rng.next_u64(),
+        };
+        // Most faults need several commands for one instance, before background work catches up.
+        if let Some(previous) = self.previous.take().filter(|_| rng.chance(600)) {
+            intent.machine = previous.machine;
+            intent.id = previous.id;
+        } else if rng.chance(400) {
+            // This also finds children, whose ids clients do not choose.
+            let page = view.list(intent.machine, &Filter::default(), 6, Some(&intent.id));
+            if let Some(found) = rng.pick(&page.unwrap_or_default().0) {
+                intent.id.clone_from(&found.id);
+            }
+        }
+        if view.definition(intent.machine, None).is_err() && rng.chance(500) {
+            intent.kind = Kind::Define;
+        }
+        self.previous = Some(intent.clone());
+        intent
+    }
+
+    /// Turns an intent into a command for the state `view` at the log time `now_ms`.
+    pub(crate) fn command(
+        &mut self,
+        setup: &Setup,
+        view: &View,
+        now_ms: u64,
+        intent: &Intent,
+        subject: &Subject,
+    ) -> Command {
+        let rng = &mut Rng::new(intent.seed);
+        let next_step = self.continuations.remove(&(intent.kind, intent.machine.to_owned()));
+        let command = next_step.unwrap_or_else(|| {
+            Draft { setup, clients: self, view, now_ms, subject, rng }.command(intent.kind)
+        });
+        assert_eq!(Kind::of(&command), intent.kind, "the generator drew another kind");
+        command
+    }
+
+    pub(crate) fn on_reply(&mut self, mut command: Command, reply: Reply) {
+        let machine = match (&mut command, reply) {
+            (Command::Task(task), Reply::Task(TaskReply::Polled { leases, .. })) => {
+                let known = self.leases.entry(task.machine.clone()).or_default();
+                known.extend(leases);
+                known.drain(..known.len().saturating_sub(REMEMBERED_LEASES));
+                return;
+            }
+            (Command::Bulk(bulk), Reply::Bulk(reply)) if reply.cursor.is_some() => {
+                bulk.cursor = reply.cursor;
+                bulk.machine.clone()
+            }
+            (Command::Migrate { machine, after, .. }, Reply::Migrated(reply))
+                if reply.next.is_some() =>
+            {
+                *after = reply.next;
+                machine.clone()
+            }
+            (
+                Command::Task(TaskCommand {
+                    machine,
+                    operation: Operation::Resolve { cursor, .. },
+                    ..
+                }),
+                Reply::Task(TaskReply::Resolved(reply)),
+            ) if reply.cursor.is_some() => {
+                *cursor = reply.cursor;
+                machine.clone()
+            }
+            _ => return,
+        };
+        self.continuations.insert((Kind::of(&command), machine), command);
+    }
+}
+
+/// Draws the fields of one command.
+struct Draft<'a> {
+    setup: &'a Setup,
+    clients: &'a Clients,
+    view: &'a View,
+    now_ms: u64,
+    subject: &'a Subject,
+    rng: &'a mut Rng,
+}
+
+impl Draft<'_> {
+    fn command(&mut self, kind: Kind) -> Command {
+        let machine = self.subject.machine.to_owned();
+        let id = self.subject.id.clone();
+        let force = self.rng.chance(600);
+        match kind {
+            Kind::Define => self.define(),
+            Kind::Drop => Command::Drop { machine },
+            Kind::Migrate => {
+                Command::Migrate { machine, after: None, version: self.maybe(100, |_| 2) }
+            }
+            Kind::Create => Command::Create { machine, id, context: self.maybe(800, Self::data) },
+            Kind::ProposeEvent => Command::Propose(self.proposal(Self::event)),
+            Kind::ProposeState => Command::Propose(self.proposal(|it| Trigger::State(it.state()))),
+            Kind::Force => Command::Propose(self.proposal(|it| Trigger::Force(it.state()))),
+            Kind::Signed => self.signed(),
+            Kind::ImportInstance => self.import_instance(),
+            Kind::ImportEvent => self.import_event(),
+            Kind::Transact => self.transaction(),
+            Kind::Delete => Command::Delete { machine, id, force, etag: self.etag() },
+            Kind::Purge => Command::Purge { machine, id, force, etag: self.etag() },
+            Kind::Abandon => Command::Abandon { machine, id },
+            Kind::BulkPropose => self.bulk_proposal(),
+            Kind::BulkDelete => self.bulk(BulkAction::Delete { force }),
+            Kind::BulkPurge => self.bulk(BulkAction::Purge { force }),
+            Kind::Poll => self.poll(Vec::new()),
+            Kind::ReportComplete => self.report(Self::success),
+            Kind::ReportFail => self.report(Self::failure),
+            Kind::ReportRelease => self.report(Self::release),
+            Kind::Renew => self.renew(),
+            Kind::Complete => self.complete(),
+            Kind::ResolveRetry => self.resolve(|_| Resolution::Retry),
+            Kind::ResolveComplete => self.resolve(|it| Resolution::Complete(it.output())),
+            Kind::UpdateQueue => self.update_queue(),
+            Kind::Identify => self.task_command(Operation::Identify),
+            Kind::AddPrincipal => Command::Access(self.add_principal()),
+            Kind::RevokePrincipal => Command::Access(self.revoke_principal()),
+            Kind::SetKey => Command::Access(self.set_key()),
+            Kind::AccessBy => self.access_by(),
+            Kind::WebhookSet => self.webhook(Self::set_webhook),
+            Kind::WebhookRemove => self.webhook(|_| WebhookChange::Remove),
+            Kind::WebhookSeed => self.webhook(|it| WebhookChange::Seed(it.secret())),
+            Kind::WebhookRotate => self.webhook(Self::rotate_secret),
+            Kind::WebhookRedeliver => self.webhook(|it| WebhookChange::Redeliver(it.parked())),
+            Kind::WebhookDiscard => self.webhook(|it| WebhookChange::Discard(it.parked())),
+            Kind::WebhookReport => self.webhook(Self::delivered),
+            Kind::WebhookFailed => self.webhook(Self::not_delivered),
+            Kind::WebhookRedelivered => self.webhook(Self::redelivered),
+            Kind::Configure => self.configure(),
+            Kind::UpdateTimeZones => self.time_zones(),
+            Kind::Compact => Command::Compact,
+            Kind::Watermark => Command::Watermark { is_reached: self.rng.chance(200) },
+        }
+    }
+
+    fn maybe<T>(&mut self, per_mille: u64, draw: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.rng.chance(per_mille).then(|| draw(self))
+    }
+
+    fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
+        pick(self.rng, choices)
+    }
+
+    /// A duration or a time in milliseconds, which is sometimes as large as its type allows.
+    fn milliseconds(&mut self) -> u64 {
+        self.one_of(&[0, 0, 1, 300, 300, 2_000, 20_000, u64::MAX])
+    }
+}

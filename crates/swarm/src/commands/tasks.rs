@@ -1,0 +1,125 @@
+//! Draws the commands of workers, and those of operators about tasks.
+
+use quorate_api::task::{Lease, TaskId};
+use quorate_machine::Command;
+use quorate_machine::task::{
+    Action, FlowLimits, HandlerError, LeaseRequest, Operation, Output, RateLimit, Renewal, Report,
+    Resolution, Selection, TaskCommand,
+};
+
+use super::Draft;
+use crate::definitions::TASKS;
+
+impl Draft<'_> {
+    pub(super) fn task_command(&self, operation: Operation) -> Command {
+        let machine = self.subject.machine.to_owned();
+        Command::Task(TaskCommand { machine, cluster: self.clients.cluster, operation })
+    }
+
+    /// Mostly a lease of the subject. Otherwise a recent one, whose instance may be gone by now.
+    fn lease(&mut self) -> Lease {
+        let mut leases: Vec<Lease> = self.subject.tasks().filter_map(|task| task.lease).collect();
+        if self.rng.chance(200) || leases.is_empty() {
+            leases.extend(self.clients.leases.get(self.subject.machine).into_iter().flatten());
+            leases.push(Lease { number: 1, serial: 1, epoch: 0 });
+        }
+        self.one_of(&leases)
+    }
+
+    pub(super) fn output(&mut self) -> Output {
+        match self.rng.below(20) {
+            0 => Output::TooLarge(1 << 20),
+            1..6 => Output::None,
+            _ => Output::Json(self.data()),
+        }
+    }
+
+    pub(super) fn poll(&mut self, reports: Vec<Report>) -> Command {
+        let mut tasks = vec![self.one_of(&TASKS).to_owned()];
+        if self.rng.chance(800) && self.subject.tasks().next().is_some() {
+            tasks = self.subject.tasks().map(|task| task.task.clone()).collect();
+        }
+        let request = LeaseRequest {
+            worker: self.one_of(&["w1", "w2"]).to_owned(),
+            tasks,
+            max: self.one_of(&[1, 2, 8]),
+            key: self.maybe(100, |it| it.one_of(&["", "2", "3"]).to_owned()),
+        };
+        let request = (reports.is_empty() || self.rng.chance(400)).then_some(request);
+        self.task_command(Operation::Poll { reports, request })
+    }
+
+    pub(super) fn report(&mut self, action: fn(&mut Self) -> Action) -> Command {
+        let mut reports = vec![Report { lease: self.lease(), action: action(self) }];
+        while self.rng.chance(300) {
+            let action = self.one_of(&[Self::success, Self::failure, Self::release]);
+            reports.push(Report { lease: self.lease(), action: action(self) });
+        }
+        self.poll(reports)
+    }
+
+    pub(super) fn success(&mut self) -> Action {
+        Action::Complete(self.output())
+    }
+
+    pub(super) fn failure(&mut self) -> Action {
+        let error = HandlerError {
+            code: self.one_of(&["declined", "broken", "timeout", "output_invalid"]).to_owned(),
+            message: "on purpose".to_owned(),
+            stack: self.maybe(100, |_| "main".to_owned()),
+        };
+        Action::Fail {
+            error,
+            permanent: self.rng.chance(200),
+            delay_ms: self.maybe(400, Self::milliseconds),
+        }
+    }
+
+    pub(super) fn release(&mut self) -> Action {
+        Action::Release { delay_ms: self.milliseconds() }
+    }
+
+    pub(super) fn renew(&mut self) -> Command {
+        let renewals = (0..self.rng.between(1, 3))
+            .map(|_| Renewal { lease: self.lease(), progress: self.maybe(500, Self::data) })
+            .collect();
+        self.task_command(Operation::Renew(renewals))
+    }
+
+    pub(super) fn complete(&mut self) -> Command {
+        let operation = Operation::Complete { lease: self.lease(), output: self.output() };
+        self.task_command(operation)
+    }
+
+    pub(super) fn resolve(&mut self, resolution: fn(&mut Self) -> Resolution) -> Command {
+        let ids: Vec<TaskId> = self.subject.tasks().map(|task| task.id).collect();
+        let selection = if self.rng.chance(500) || ids.is_empty() {
+            Selection::Queue {
+                task: self.one_of(&TASKS).to_owned(),
+                code: self.maybe(200, |_| "declined".to_owned()),
+            }
+        } else {
+            Selection::Ids(ids)
+        };
+        let resolution = resolution(self);
+        self.task_command(Operation::Resolve { resolution, selection, cursor: None })
+    }
+
+    pub(super) fn update_queue(&mut self) -> Command {
+        let counts = [None, None, Some(1), Some(3)];
+        let operation = Operation::Update {
+            task: self.one_of(&TASKS).to_owned(),
+            paused: self.maybe(700, |it| it.rng.chance(200)),
+            overrides: self.maybe(500, |it| FlowLimits {
+                max_running: it.one_of(&counts),
+                max_running_per_key: it.one_of(&counts),
+                rate: it.maybe(400, |it| RateLimit {
+                    max: it.one_of(&counts),
+                    per_key: it.one_of(&counts),
+                    per_ms: it.milliseconds(),
+                }),
+            }),
+        };
+        self.task_command(operation)
+    }
+}

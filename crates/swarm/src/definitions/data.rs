@@ -1,0 +1,99 @@
+//! Draws fields and expressions.
+
+use serde_json::{Value, json};
+
+use super::Author;
+use crate::pick;
+use crate::setup::Feature;
+
+/// The fields of all payloads, inputs and outputs. Every context has them too.
+pub(super) fn shared_fields() -> Value {
+    json!({
+        "n": { "type": "int", "default": 2, "min": 0, "max": 9 },
+        "text": { "type": "string", "default": "" },
+    })
+}
+
+impl Author<'_> {
+    pub(super) fn context(&mut self) -> Value {
+        let mut fields = shared_fields();
+        fields["peer"] =
+            json!({ "type": "string", "default": "1", "description": self.description() });
+        fields["due"] = json!({ "type": "timestamp", "optional": true });
+        fields["list"] =
+            json!({ "type": "list", "items": "int", "default": [1, 2], "maxLength": 6 });
+        // One request can fill only a quarter of a context.
+        fields["copy"] = self.maybe(
+            600,
+            |_| json!({ "type": "string", "defaultExpr": "ctx.text + ctx.text + ctx.text" }),
+        );
+        // No expression reads this field, so each version can give it another type.
+        fields["extra"] = self.with(Feature::StructuredFields, 800, |it| {
+            let (mut field, value) = it.declaration(2);
+            field["default"] = value;
+            field
+        });
+        fields
+    }
+
+    /// Draws a declaration of any type, and returns it with a value that fits it.
+    fn declaration(&mut self, max_depth: u32) -> (Value, Value) {
+        if max_depth > 0 && self.rng.chance(600) {
+            let (inner, value) = self.declaration(max_depth - 1);
+            return match self.rng.below(3) {
+                0 => (json!({ "type": "list", "items": inner }), json!([value])),
+                1 => (json!({ "type": "map", "items": inner }), json!({ "a": value })),
+                _ => (json!({ "type": "object", "fields": { "a": inner } }), json!({ "a": value })),
+            };
+        }
+        match self.rng.below(8) {
+            0 => (json!({ "type": "string", "maxLength": 3 }), json!("abc")),
+            1 => (json!({ "type": "int", "min": -1, "max": 7 }), json!(7)),
+            2 => (json!({ "type": "double" }), json!(0.5)),
+            3 => (json!({ "type": "bool" }), json!(true)),
+            4 => (json!({ "type": "timestamp" }), json!("2030-01-31T09:00:00Z")),
+            5 => (json!({ "type": "duration" }), json!("90s")),
+            6 => (json!({ "type": "enum", "values": ["x", "y"] }), json!("y")),
+            _ => (json!({ "type": "json" }), json!({ "a": [1, "b"] })),
+        }
+    }
+
+    /// An expression for a small integer.
+    pub(super) fn number(&mut self) -> &'static str {
+        if self.has(Feature::FailingExpressions) && self.rng.chance(200) {
+            return pick(self.rng, &["4 / ctx.n", "(ctx.n - 2)", "ctx.list[ctx.n]"]);
+        }
+        pick(self.rng, &["ctx.n", "(ctx.n + 1) % 5", "size(ctx.list)", "3"])
+    }
+
+    /// An expression for the id of an instance that clients use too.
+    pub(super) fn id(&mut self) -> Value {
+        let number = self.number();
+        self.one_of(&["id", "ctx.peer", number])
+    }
+
+    pub(super) fn guard(&mut self) -> Value {
+        json!(format!("{} {} ctx.n % 3", self.number(), pick(self.rng, &[">", "==", "!="])))
+    }
+
+    /// Expressions for the [shared fields](shared_fields).
+    pub(super) fn shared_values(&mut self) -> Value {
+        json!({ "n": self.number(), "text": "ctx.text" })
+    }
+
+    pub(super) fn assignments(&mut self, per_mille: u64) -> Value {
+        self.with(Feature::Assignments, per_mille, |it| {
+            if it.rng.chance(100) { it.list(Self::assignment) } else { it.assignment() }
+        })
+    }
+
+    fn assignment(&mut self) -> Value {
+        match self.rng.below(8) {
+            0 => json!({ "peer": "string(ctx.n % 3)" }),
+            1 => json!({ "list": self.one_of(&["ctx.list + [ctx.n]", "[ctx.n]"]) }),
+            2 => json!({ "due": self.one_of(&["null", "time", "time + duration('2s')"]) }),
+            3 => json!({ "text": "ctx.text + 'x'" }),
+            _ => json!({ "n": self.number() }),
+        }
+    }
+}

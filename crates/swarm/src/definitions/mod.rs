@@ -1,0 +1,184 @@
+//! Draws definitions, as the JSON that a user would write.
+//!
+//! All machines share their names for events, tasks and fields, so any of them can invoke any
+//! other, or send it a message. In the JSON here, `null` stands for a key that is left out.
+//!
+//! The test `every_key_of_the_schema_is_generated` fails until a new key is drawn here.
+
+mod data;
+mod states;
+mod work;
+
+use std::collections::BTreeSet;
+
+use quorate_machine::{Command, Diagnostic, Format, parse};
+use quorate_sim::rng::Rng;
+use serde_json::{Value, json};
+
+use crate::pick;
+use crate::setup::{Feature, Scale};
+
+pub(crate) const MACHINES: [&str; 3] = ["top", "middle", "bottom"];
+pub(crate) const EVENTS: [&str; 5] = ["go", "next", "set", "cancel", "log.line"];
+pub(crate) const TASKS: [&str; 2] = ["work", "check"];
+pub(crate) const ROLE: &str = "support";
+
+const VERSIONS: u64 = 3;
+
+/// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
+/// than avoiding them.
+const EXPECTED_ERRORS: [&str; 2] = ["never end", "cannot target a state with a `limit`"];
+
+/// A valid version of a machine.
+#[derive(Clone, Debug)]
+pub struct Version {
+    /// The definition as it was drawn.
+    pub source: Value,
+    pub(crate) define: Command,
+}
+
+impl Version {
+    pub(crate) fn compile(source: Value) -> Result<Version, Vec<Diagnostic>> {
+        let checked = parse(&source.to_string(), Format::Json);
+        let definition = checked.definition.ok_or(checked.errors)?;
+        let canonical_json = definition.canonical_json().to_owned();
+        Ok(Version { source, define: Command::Define { canonical_json, hash: definition.hash() } })
+    }
+}
+
+/// Draws all versions of a machine.
+pub(crate) fn draw(
+    machine: &'static str,
+    features: &BTreeSet<Feature>,
+    scale: Scale,
+    rng: &mut Rng,
+) -> Vec<Version> {
+    let mut author = Author { machine, features, scale, rng, paths: Vec::new() };
+    let mut versions: Vec<Version> = Vec::new();
+    for number in 1..=VERSIONS {
+        // A version that keeps some states has running work to carry through a migration.
+        let previous = versions.last().filter(|_| author.rng.chance(700));
+        if previous.is_none() {
+            author.outline();
+        }
+        let version = loop {
+            let source = author.definition(number, previous);
+            let errors = match Version::compile(source.clone()) {
+                Ok(version) => break version,
+                Err(errors) => errors,
+            };
+            for error in errors {
+                let is_expected = EXPECTED_ERRORS.iter().any(|part| error.message.contains(part));
+                assert!(is_expected, "a generated definition is invalid: {error:?} in {source}");
+            }
+        };
+        versions.push(version);
+    }
+    versions
+}
+
+/// Draws the definitions of one machine.
+struct Author<'a> {
+    machine: &'static str,
+    features: &'a BTreeSet<Feature>,
+    scale: Scale,
+    rng: &'a mut Rng,
+    /// The paths of all states.
+    paths: Vec<String>,
+}
+
+impl Author<'_> {
+    fn definition(&mut self, version: u64, previous: Option<&Version>) -> Value {
+        let mut root = self.active_state("");
+        if let Some(previous) = previous {
+            for (name, state) in previous.source["states"].as_object().into_iter().flatten() {
+                if self.rng.chance(600) {
+                    root["states"][name] = state.clone();
+                }
+            }
+        }
+        root["$schema"] = self.with(Feature::Annotations, 500, |_| json!("quorate.schema.json"));
+        root["format"] = json!(1);
+        root["machine"] = json!(self.machine);
+        root["version"] = json!(version);
+        root["context"] = self.context();
+        root["events"] = json!({ "set": { "payload": data::shared_fields() } });
+        root["history"] = self.with(Feature::HistoryLimit, 700, |it| it.one_of(&[1, 2, 5]));
+        root["indexes"] = self.with(Feature::Indexes, 800, |it| {
+            it.one_of(&[vec!["ctx.n"], vec!["ctx.peer", "ctx.text"], vec!["ctx.due"]])
+        });
+        root["sendRoles"] = self.with(Feature::Roles, 500, |_| json!([ROLE]));
+        // Only tasks that are invoked may be declared.
+        let states = root["states"].to_string();
+        for name in TASKS.into_iter().filter(|name| states.contains(&format!(r#""task":"{name}""#)))
+        {
+            root["tasks"][name] = self.task();
+        }
+        if version > 1 {
+            root["migrate"] = self.maybe(600, |it| it.migration(version));
+        }
+        remove_nulls(&mut root);
+        root
+    }
+
+    fn migration(&mut self, version: u64) -> Value {
+        let mut migration = json!({
+            "from": self.rng.between(1, version - 1),
+            "states": self.maybe(500, |it| {
+                let old = pick(it.rng, &["A", "B", "Done"]);
+                json!({ old: pick(it.rng, &it.paths) })
+            }),
+        });
+        if self.rng.chance(300) {
+            migration["context"] = json!({ "legacy": { "type": "int", "optional": true } });
+            migration["assign"] = json!({ "n": "has(ctx.legacy) ? ctx.legacy : 1" });
+        }
+        migration
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Draws a value with a chance of `per_mille`, and leaves it out otherwise.
+    fn maybe(&mut self, per_mille: u64, draw: impl FnOnce(&mut Self) -> Value) -> Value {
+        if self.rng.chance(per_mille) { draw(self) } else { Value::Null }
+    }
+
+    /// Like [`maybe`](Self::maybe), if the run has the feature.
+    fn with(
+        &mut self,
+        feature: Feature,
+        per_mille: u64,
+        draw: impl FnOnce(&mut Self) -> Value,
+    ) -> Value {
+        if self.has(feature) { self.maybe(per_mille, draw) } else { Value::Null }
+    }
+
+    fn one_of<T: Clone + Into<Value>>(&mut self, choices: &[T]) -> Value {
+        pick(self.rng, choices).into()
+    }
+
+    /// Draws one of the lists for which the language allows 16 items.
+    fn list(&mut self, mut draw: impl FnMut(&mut Self) -> Value) -> Value {
+        let len = if self.scale == Scale::Large { 16 } else { self.rng.between(1, 2) };
+        (0..len).map(|_| draw(self)).collect()
+    }
+
+    fn description(&mut self) -> Value {
+        self.with(Feature::Annotations, 100, |_| json!("Some text."))
+    }
+
+    fn meta(&mut self) -> Value {
+        self.with(Feature::Annotations, 100, |_| json!({ "owner": ["ann", 1.5] }))
+    }
+}
+
+fn remove_nulls(value: &mut Value) {
+    if let Value::Object(members) = value {
+        members.retain(|_, member| !member.is_null());
+        members.values_mut().for_each(remove_nulls);
+    } else if let Value::Array(items) = value {
+        items.iter_mut().for_each(remove_nulls);
+    }
+}

@@ -1,0 +1,35 @@
+//! Looks for the faults that appear where two features of declared machines meet (ADR 91). This
+//! crate is not published.
+//!
+//! One generator draws every key of a definition and every command. Each seed uses only a random
+//! subset of them, because features crowd each other out: a run that deletes instances rarely has
+//! an old one. That is *swarm testing* (Groce et al., ISSTA 2012).
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`setup`] | what a seed chooses before its run: features, limits and the mix of commands |
+//! | [`definitions`] | draws the versions of the machines |
+//! | [`commands`] | draws commands that suit the present state |
+//! | [`coverage`] | counts each kind of command against each situation of its instance |
+//! | `checked` | a registry that checks the invariants as it applies entries |
+//! | [`run`] | runs a seed on one registry, without Raft |
+//! | [`shrink`] | makes a failing run small enough to read |
+//! | [`cluster`] | runs the same generator and checks in the simulator |
+//!
+//! See `docs/internals/testing.md` for the command line.
+
+mod checked;
+pub mod cluster;
+pub mod commands;
+pub mod coverage;
+pub mod definitions;
+pub mod run;
+pub mod setup;
+pub mod shrink;
+
+use quorate_sim::rng::Rng;
+
+/// Picks one of `items`, which must not be empty.
+fn pick<T: Clone>(rng: &mut Rng, items: &[T]) -> T {
+    rng.pick(items).expect("the list is not empty").clone()
+}

@@ -1,0 +1,83 @@
+//! Runs the generator on one registry. See `docs/internals/testing.md`.
+//!
+//! This is a program of its own because it counts allocations, which would slow the simulator down.
+
+use std::collections::BTreeSet;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use clap::Parser;
+use quorate_swarm::coverage::Coverage;
+use quorate_swarm::run::{Cost, Runner};
+use quorate_swarm::setup::Scale;
+use quorate_swarm::shrink;
+
+/// Every seed that is a multiple of this has large definitions and data. Such a run is slow.
+const LARGE_SEED_INTERVAL: u64 = 100;
+
+/// Test declared machines with random definitions and commands
+#[derive(Parser)]
+struct Args {
+    /// The first seed
+    #[arg(long, default_value_t = 1)]
+    from: u64,
+    /// Start new seeds until this many commands have been sent [default: one seed]
+    #[arg(long, default_value_t = 1, hide_default_value = true)]
+    commands: u64,
+    /// Use large definitions and data for all seeds, not only for every hundredth
+    #[arg(long)]
+    large: bool,
+    /// List the first seed of each different failure, instead of shrinking the first one
+    #[arg(long)]
+    keep_going: bool,
+    /// Fail unless each kind of command has met each situation, and has been accepted
+    #[arg(long)]
+    require_coverage: bool,
+}
+
+fn measure(work: &mut dyn FnMut()) -> Cost {
+    let allocations = allocation_counter::measure(work);
+    Cost { peak_bytes: allocations.bytes_max, allocated_bytes: allocations.bytes_total }
+}
+
+fn main() -> ExitCode {
+    let args = Args::parse();
+    #[expect(clippy::disallowed_methods, reason = "the time is only reported")]
+    let started = Instant::now();
+    let mut runner = Runner::new(measure);
+    let mut signatures = BTreeSet::new();
+    let mut seed = args.from;
+    while runner.coverage.commands < args.commands {
+        let is_large = args.large || seed.is_multiple_of(LARGE_SEED_INTERVAL);
+        let result = runner.run(seed, if is_large { Scale::Large } else { Scale::Small });
+        if let Err(failure) = result
+            && signatures.insert(failure.signature())
+        {
+            println!("seed {seed} failed after {:.1?}: {}", started.elapsed(), failure.signature());
+            if !args.keep_going {
+                // Shrinking repeats a panic hundreds of times.
+                std::panic::set_hook(Box::new(|_| {}));
+                println!("{}", shrink::explain(*failure, measure));
+                return ExitCode::FAILURE;
+            }
+        }
+        seed += 1;
+    }
+
+    let Runner { coverage, max_cost, .. } = runner;
+    println!("seeds {} to {} in {:.1?}", args.from, seed.saturating_sub(1), started.elapsed());
+    println!("{} commands, of which {} were accepted", coverage.commands, coverage.accepted);
+    println!("{} of {} pairs of command and situation", coverage.pairs_hit(), Coverage::PAIRS);
+    println!(
+        "one entry took at most {} MiB, and allocated at most {} MiB",
+        max_cost.peak_bytes >> 20,
+        max_cost.allocated_bytes >> 20
+    );
+    let gaps = if args.require_coverage { coverage.gaps() } else { Vec::new() };
+    gaps.iter().for_each(|gap| println!("{gap}"));
+    if !signatures.is_empty() || !gaps.is_empty() {
+        return ExitCode::FAILURE;
+    }
+    println!("all checks passed");
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,290 @@
+//! Runs a seed on one registry. Without Raft, disks and a network, that takes a fraction of a
+//! second.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use quorate_machine::Command;
+use quorate_replica::state_machine::{Context, StateMachine};
+use quorate_sim::check::Violation;
+use quorate_sim::rng::Rng;
+use quorate_sim::world::format;
+
+use crate::checked::Checked;
+use crate::commands::{Clients, Intent, PRINCIPALS, Subject};
+use crate::coverage::Coverage;
+use crate::pick;
+use crate::setup::{Scale, Setup};
+
+/// The log time at which a run starts, in milliseconds since the Unix epoch.
+const START_MS: u64 = 1_800_000_000_000;
+
+/// The most that one command or timer entry may cost.
+const MAX_COST: Cost = Cost { peak_bytes: 64 << 20, allocated_bytes: 512 << 20 };
+
+/// What one command or timer entry has cost. Allocations stand for the work, because unlike time
+/// they do not depend on the host, and unlike the registry's own meter they cannot be forgotten.
+#[derive(Copy, Clone, Default, Debug)]
+pub struct Cost {
+    /// By how much the heap has grown at its peak.
+    pub peak_bytes: u64,
+    /// The size of all allocations, including those that were freed.
+    pub allocated_bytes: u64,
+}
+
+/// Runs some work and measures it. The program provides this, because it chooses the allocator.
+pub type Measure = fn(&mut dyn FnMut()) -> Cost;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    Command(Intent),
+    /// A command that shares the entry of the previous one, if that has room.
+    GroupedCommand(Intent),
+    /// A timer entry, if the registry has asked for one.
+    Wake,
+    Checkpoint,
+    Restart,
+    Restore,
+    Audit,
+    DeleteEverything,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    time_ms: u64,
+    pub(crate) action: Action,
+}
+
+/// A run that has broken a rule, with all that it takes to repeat it.
+#[derive(Clone, Debug)]
+pub struct Failure {
+    /// The rule, and the evidence.
+    pub violation: Violation,
+    pub(crate) setup: Setup,
+    pub(crate) steps: Vec<Step>,
+}
+
+impl Failure {
+    /// Names the fault without the details of this run, which follow the first colon of the
+    /// evidence. The message of a panic has no such details.
+    pub fn signature(&self) -> String {
+        let Violation { rule, what, .. } = &self.violation;
+        let end = if *rule == NO_PANIC { '\n' } else { ':' };
+        format!("{rule}: {}", what.split(end).next().unwrap_or_default())
+    }
+}
+
+const NO_PANIC: &str = "the registry does not panic";
+
+/// Runs seeds, and sums up what they have done.
+#[derive(Debug)]
+pub struct Runner {
+    /// What the runs have covered.
+    pub coverage: Coverage,
+    /// The highest costs of any command or timer entry.
+    pub max_cost: Cost,
+    measure: Measure,
+    /// If set, it gets a description of each step.
+    pub(crate) transcript: Option<Vec<String>>,
+}
+
+/// The state of one run.
+struct Run<'a> {
+    setup: &'a Setup,
+    checked: Checked,
+    clients: Clients,
+    /// Whether the last step was a command, whose entry another one can share.
+    is_entry_open: bool,
+}
+
+impl Run<'_> {
+    fn new(setup: &Setup) -> Run<'_> {
+        Run {
+            setup,
+            checked: Checked::new(&setup.limits),
+            clients: Clients::default(),
+            is_entry_open: false,
+        }
+    }
+
+    /// Machines can breed or loop without end. More of the same would only take time.
+    fn has_run_away(&self) -> bool {
+        let registry = &self.checked.registry;
+        let max_bytes = if self.setup.scale == Scale::Small { 1 << 20 } else { 200 << 20 };
+        registry.instances() > 200
+            || registry.activity().transitions > 10_000
+            || registry.storage_usage().used_bytes > max_bytes
+    }
+}
+
+impl Runner {
+    /// Creates a runner that has run nothing yet.
+    pub fn new(measure: Measure) -> Runner {
+        Runner {
+            coverage: Coverage::default(),
+            max_cost: Cost::default(),
+            measure,
+            transcript: None,
+        }
+    }
+
+    /// Draws and runs the steps of `seed`.
+    ///
+    /// # Errors
+    ///
+    /// Fails at the first step that panics or breaks a rule.
+    pub fn run(&mut self, seed: u64, scale: Scale) -> Result<(), Box<Failure>> {
+        let setup = Setup::draw(seed, scale);
+        let rng = &mut Rng::stream(seed, "steps");
+        let len = pick(rng, if scale == Scale::Small { &[1_000, 4_000] } else { &[200, 400] });
+        // If timer entries are rare, they are late, and commands meet unfinished background work.
+        let wakes_per_mille = pick(rng, &[50, 200, 400]);
+        let mean_pause_ms = pick(rng, &[3, 20, 100]);
+
+        let mut run = Run::new(&setup);
+        let mut steps = Vec::new();
+        let mut time_ms = START_MS;
+        let result = catch_panic(|| {
+            let mut take = |run: &mut Run<'_>, step: Step| {
+                steps.push(step.clone());
+                self.take(run, &step)
+            };
+            for _ in 0..len {
+                let pause_ms = if rng.chance(2) { 60_000 } else { mean_pause_ms };
+                time_ms += rng.exponential(pause_ms);
+                let action = if rng.chance(wakes_per_mille) {
+                    Action::Wake
+                } else {
+                    draw_action(&mut run, rng)
+                };
+                if matches!(action, Action::Restore) {
+                    time_ms -= pick(rng, &[0, 1_000, 3_600_000]);
+                }
+                take(&mut run, Step { time_ms, action })?;
+                if run.has_run_away() {
+                    break;
+                }
+            }
+            take(&mut run, Step { time_ms, action: Action::Audit })?;
+            take(&mut run, Step { time_ms, action: Action::DeleteEverything })
+        });
+        result.map_err(|violation| Box::new(Failure { violation, setup, steps }))
+    }
+
+    /// Takes the given steps, and returns their failure, if they have one.
+    pub(crate) fn replay(&mut self, setup: Setup, mut steps: Vec<Step>) -> Option<Failure> {
+        let mut run = Run::new(&setup);
+        let (last, violation) = steps.iter().enumerate().find_map(|(number, step)| {
+            Some((number, catch_panic(|| self.take(&mut run, step)).err()?))
+        })?;
+        steps.truncate(last + 1);
+        Some(Failure { violation, setup, steps })
+    }
+
+    fn take(&mut self, run: &mut Run<'_>, step: &Step) -> Result<(), Violation> {
+        let is_entry_open = std::mem::take(&mut run.is_entry_open);
+        let checked = &mut run.checked;
+        // Only a restore sets log time back, even if shrinking has removed that.
+        let time_ms = step.time_ms.max(checked.last.timestamp_ms);
+        self.note(|| describe(step));
+        match &step.action {
+            Action::GroupedCommand(intent)
+                if is_entry_open && !checked.registry.is_entry_full() =>
+            {
+                let entry = checked.last.clone();
+                self.send(run, entry, intent)?;
+            }
+            Action::Command(intent) | Action::GroupedCommand(intent) => {
+                let actor =
+                    pick(&mut Rng::stream(intent.seed, "actor"), &[None, Some(PRINCIPALS[0])]);
+                let entry = checked.next_entry(time_ms).with_actor(actor.map(str::to_owned));
+                self.send(run, entry, intent)?;
+            }
+            Action::Wake => {
+                if checked.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= time_ms) {
+                    self.bounded(|| checked.wake(checked.next_entry(time_ms)))?;
+                }
+            }
+            Action::Checkpoint => checked.checkpoint(),
+            Action::Restart => checked.restart()?,
+            Action::Restore => {
+                checked.restore();
+                checked.last.timestamp_ms = step.time_ms;
+                run.clients.cluster += 1;
+            }
+            Action::Audit => checked.audit()?,
+            Action::DeleteEverything => checked.delete_everything()?,
+        }
+        Ok(())
+    }
+
+    fn send(
+        &mut self,
+        run: &mut Run<'_>,
+        entry: Context,
+        intent: &Intent,
+    ) -> Result<(), Violation> {
+        let view = &run.checked.registry;
+        let subject = Subject::read(view, intent.machine, &intent.id);
+        let command = run.clients.command(run.setup, view, entry.timestamp_ms, intent, &subject);
+        self.coverage.count_command(intent.kind, view, &subject, entry.timestamp_ms);
+        if !matches!(command, Command::Define { .. }) {
+            self.note(|| format!("    {:.600}", format!("{command:?}")));
+        }
+        let reply = self.bounded(|| run.checked.apply(entry, &command))??;
+        self.note(|| format!("    -> {:.300}", format!("{reply:?}")));
+        self.coverage.count_reply(intent.kind, &reply);
+        run.clients.on_reply(command, reply);
+        run.is_entry_open = true;
+        Ok(())
+    }
+
+    /// Runs the work of one command or timer entry, and checks what it has cost.
+    fn bounded<T>(&mut self, work: impl FnOnce() -> T) -> Result<T, Violation> {
+        let mut work = Some(work);
+        let mut result = None;
+        // A measurement must end in order, so a panic is caught inside it.
+        let cost =
+            (self.measure)(&mut || result = work.take().map(|work| catch_panic(|| Ok(work()))));
+        self.max_cost.peak_bytes = self.max_cost.peak_bytes.max(cost.peak_bytes);
+        self.max_cost.allocated_bytes = self.max_cost.allocated_bytes.max(cost.allocated_bytes);
+        if cost.peak_bytes > MAX_COST.peak_bytes || cost.allocated_bytes > MAX_COST.allocated_bytes
+        {
+            let rule = "the work and memory of one entry are bounded";
+            return Err(Violation::safety(rule, format!("too expensive: {cost:?}")));
+        }
+        result.expect("`measure` runs the work")
+    }
+
+    fn note(&mut self, line: impl FnOnce() -> String) {
+        if let Some(transcript) = &mut self.transcript {
+            transcript.push(line());
+        }
+    }
+}
+
+fn draw_action(run: &mut Run<'_>, rng: &mut Rng) -> Action {
+    match rng.below(4_000) {
+        0 => Action::Restore,
+        1..3 => Action::Restart,
+        3..20 => Action::Audit,
+        20..60 => Action::Checkpoint,
+        _ => {
+            let intent = run.clients.next_intent(run.setup, &run.checked.registry, rng);
+            if rng.chance(200) { Action::GroupedCommand(intent) } else { Action::Command(intent) }
+        }
+    }
+}
+
+fn describe(Step { time_ms, action }: &Step) -> String {
+    let elapsed_ms = time_ms.cast_signed() - START_MS.cast_signed();
+    let (Action::Command(intent) | Action::GroupedCommand(intent)) = action else {
+        return format!("{elapsed_ms} ms: {action:?}");
+    };
+    let grouped = if matches!(action, Action::GroupedCommand(_)) { ", grouped" } else { "" };
+    format!("{elapsed_ms} ms: {:?} {}/{}{grouped}", intent.kind, intent.machine, intent.id)
+}
+
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, Violation>) -> Result<T, Violation> {
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|panic| Err(Violation::safety(NO_PANIC, format::panic(panic.as_ref()))))
+}

@@ -1,0 +1,118 @@
+//! What a seed chooses before its run starts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_machine::Limits;
+use quorate_sim::rng::Rng;
+use strum::VariantArray;
+
+use crate::commands::Kind;
+use crate::definitions::{self, MACHINES, Version};
+use crate::pick;
+
+/// A part of the definition language that a seed switches on or off.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
+pub(crate) enum Feature {
+    Annotations,
+    Assignments,
+    Children,
+    Deferral,
+    EventlessTransitions,
+    /// Expressions that fail for some values.
+    FailingExpressions,
+    FanOuts,
+    FlowControl,
+    Guards,
+    HistoryLimit,
+    Indexes,
+    Messages,
+    Nesting,
+    /// A machine may invoke, or send messages to, itself and the machines that reach it.
+    Recursion,
+    Retention,
+    Roles,
+    StateLimits,
+    StructuredFields,
+    Tasks,
+    Timers,
+}
+
+/// The size of the definitions and the data of a run.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Scale {
+    /// A few states, and a few bytes of data. Most faults need no more.
+    Small,
+    /// Nesting, lists and contexts approach their limits, to test the bounds on one log entry.
+    Large,
+}
+
+/// The machines, the limits and the mix of commands of one run.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The versions that each machine can get, oldest first.
+    pub machines: BTreeMap<&'static str, Vec<Version>>,
+    pub(crate) scale: Scale,
+    pub(crate) limits: Limits,
+    /// Each kind of command, repeated according to its weight.
+    pub(crate) mix: Vec<Kind>,
+}
+
+impl Setup {
+    /// Draws the setup of `seed`.
+    pub fn draw(seed: u64, scale: Scale) -> Setup {
+        let rng = &mut Rng::stream(seed, "setup");
+        let per_mille = pick(rng, &[400, 600, 850]);
+        let features: BTreeSet<Feature> =
+            Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
+        let machines = MACHINES.map(|name| (name, definitions::draw(name, &features, scale, rng)));
+        let limits = if scale == Scale::Small { draw_limits(rng) } else { Limits::default() };
+        Setup { machines: machines.into(), scale, limits, mix: draw_mix(rng) }
+    }
+}
+
+fn draw_mix(rng: &mut Rng) -> Vec<Kind> {
+    // Without these, nothing would happen.
+    let mut mix =
+        [vec![Kind::Create; 4], vec![Kind::ProposeEvent; 30], vec![Kind::Poll; 10]].concat();
+    let per_mille = pick(rng, &[200, 500, 900]);
+    for kind in Kind::VARIANTS {
+        if rng.chance(per_mille) {
+            mix.extend(vec![*kind; kind.weight() * pick(rng, &[1, 1, 3])]);
+        }
+    }
+    mix
+}
+
+/// Tiny budgets split background work over many entries, so that commands land in the middle of it.
+///
+/// Every field is named, so a new limit does not compile until it is drawn here.
+fn draw_limits(rng: &mut Rng) -> Limits {
+    let usual = Limits::default();
+    let mut draw = |tiny: usize, usual: usize| pick(rng, &[1, tiny, usual]);
+    Limits {
+        max_definitions: usual.max_definitions,
+        max_definitions_bytes: usual.max_definitions_bytes,
+        max_principals: draw(2, usual.max_principals),
+        max_rejections_per_instance: draw(3, 10) as u64,
+        max_rejection_bytes_per_instance: draw(300, 10_000) as u64,
+        event_block_bytes: draw(500, usual.event_block_bytes),
+        max_whole_context_bytes: draw(60, usual.max_whole_context_bytes),
+        max_instances_per_build_step: draw(2, usual.max_instances_per_build_step),
+        max_units_per_group: draw(300, usual.max_units_per_group),
+        max_edges_per_machine: draw(8, usual.max_edges_per_machine),
+        max_edges: draw(16, usual.max_edges),
+        max_instances_per_timer_step: draw(3, usual.max_instances_per_timer_step),
+        max_instances_per_migration_step: draw(3, usual.max_instances_per_migration_step),
+        max_tasks_per_step: draw(3, usual.max_tasks_per_step),
+        task_budget: draw(400, usual.task_budget),
+        max_tasks_in_key_record: draw(2, usual.max_tasks_in_key_record),
+        max_stopped_tasks: draw(3, usual.max_stopped_tasks),
+        message_budget: draw(1_000, 5_000),
+        max_items_per_step: draw(3, usual.max_items_per_step),
+        max_ended_fan_outs: draw(3, usual.max_ended_fan_outs),
+        max_deferred_events: draw(3, usual.max_deferred_events),
+        max_evictions: draw(3, usual.max_evictions),
+        sweep_budget: draw(1_000, usual.sweep_budget),
+        skip_pointer_interval: draw(4, 32) as u64,
+    }
+}

@@ -221,6 +221,9 @@ impl Checked {
 
     /// Deletes everything, lets the background work end, and checks that nothing has stayed behind.
     pub(crate) fn delete_everything(&mut self) -> Result<(), Violation> {
+        for machine in self.registry.suspended_machines() {
+            self.send(&Command::Resume { machine })?;
+        }
         for machine in MACHINES {
             while self.registry.count(machine).is_ok_and(|count| count.total > 0) {
                 self.send(&Command::Bulk(BulkCommand {

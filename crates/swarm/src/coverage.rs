@@ -38,6 +38,7 @@ enum Situation {
     AboveQuota,
     AboveWatermark,
     Compacting,
+    Suspended,
 }
 
 impl Situation {
@@ -86,6 +87,7 @@ impl Situation {
             }
             Situation::AboveWatermark => view.storage_usage().watermark_reached,
             Situation::Compacting => view.storage_usage().compacting,
+            Situation::Suspended => view.suspended_machines().iter().any(|it| it == machine),
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use quorate_api::definition::HOUSEKEEPING;
 use quorate_machine::Command;
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
@@ -12,6 +13,7 @@ use quorate_sim::world::format;
 use crate::checked::Checked;
 use crate::commands::{Clients, Intent, PRINCIPALS, Subject};
 use crate::coverage::Coverage;
+use crate::definitions::MACHINES;
 use crate::pick;
 use crate::setup::{Scale, Setup};
 
@@ -44,6 +46,8 @@ pub(crate) enum Action {
     Checkpoint,
     Restart,
     Restore,
+    /// What a node does when an operator names an entry whose background work panics.
+    Suspend(&'static str),
     Audit,
     DeleteEverything,
 }
@@ -211,6 +215,7 @@ impl Runner {
                 checked.last.timestamp_ms = step.time_ms;
                 run.clients.cluster += 1;
             }
+            Action::Suspend(work) => checked.registry.suspend(work),
             Action::Audit => checked.audit()?,
             Action::DeleteEverything => checked.delete_everything()?,
         }
@@ -268,6 +273,8 @@ fn draw_action(run: &mut Run<'_>, rng: &mut Rng) -> Action {
         1..3 => Action::Restart,
         3..20 => Action::Audit,
         20..60 => Action::Checkpoint,
+        60..70 => Action::Suspend(pick(rng, &MACHINES)),
+        70..72 => Action::Suspend(HOUSEKEEPING),
         _ => {
             let intent = run.clients.next_intent(run.setup, &run.checked.registry, rng);
             if rng.chance(200) { Action::GroupedCommand(intent) } else { Action::Command(intent) }

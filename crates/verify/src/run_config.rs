@@ -31,6 +31,9 @@ pub struct RunConfig {
     /// Use the workload of parents, children and messages instead of the modelled machines
     #[arg(long)]
     pub relations: bool,
+    /// Use the generator of all commands and all keys instead of the modelled machines
+    #[arg(long, conflicts_with = "relations")]
+    pub swarm: bool,
     /// Number of initial nodes
     #[arg(long, value_parser = value_parser!(u64).range(1..=5))]
     pub nodes: Option<u64>,
@@ -85,7 +88,13 @@ impl RunConfig {
 
     /// Builds the simulation, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let build = if self.relations { crate::relations::world } else { crate::declared::world };
+        let build = if self.swarm {
+            quorate_swarm::cluster::world
+        } else if self.relations {
+            crate::relations::world
+        } else {
+            crate::declared::world
+        };
         let world = build(self.seed, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
             Some(only) => world.with_faults(self.seed, only.clone()),
@@ -118,6 +127,9 @@ impl fmt::Display for RunConfig {
         }
         if self.relations {
             f.write_str(" --relations")?;
+        }
+        if self.swarm {
+            f.write_str(" --swarm")?;
         }
         let options = [
             ("nodes", self.nodes.map(|nodes| nodes.to_string())),

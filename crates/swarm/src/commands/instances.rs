@@ -14,9 +14,13 @@ impl Draft<'_> {
     pub(super) fn define(&mut self) -> Command {
         let versions = &self.setup.machines[self.subject.machine];
         let latest = self.view.definition(self.subject.machine, None).map_or(0, |it| it.version());
-        // Old versions need some time to get instances, so most commands repeat the first one.
+        // A new version matters only if the old one has instances. Otherwise this repeats the first.
         let next = versions.iter().find(|it| it.source["version"] == latest + 1);
-        next.filter(|_| self.rng.chance(300)).unwrap_or(&versions[0]).define.clone()
+        let is_in_use = self.view.count(self.subject.machine).is_ok_and(|count| count.total > 1);
+        next.filter(|_| self.rng.chance(if is_in_use { 700 } else { 50 }))
+            .unwrap_or(&versions[0])
+            .define
+            .clone()
     }
 
     /// A JSON object for a context, a payload or an output. Now and then it is invalid.
@@ -101,7 +105,7 @@ impl Draft<'_> {
     pub(super) fn import_event(&mut self) -> Command {
         Command::Import(ImportCommand::Event {
             proposal: self.proposal(Self::any_trigger),
-            original_time_ms: self.original_time_ms(),
+            original_time_ms: self.maybe(500, Self::original_time_ms),
         })
     }
 

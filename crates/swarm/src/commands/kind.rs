@@ -52,6 +52,7 @@ pub enum Kind {
     UpdateTimeZones,
     Compact,
     Watermark,
+    Resume,
 }
 
 impl Kind {
@@ -100,6 +101,7 @@ impl Kind {
             Command::UpdateTimeZones(_) => Kind::UpdateTimeZones,
             Command::Compact => Kind::Compact,
             Command::Watermark { .. } => Kind::Watermark,
+            Command::Resume { .. } => Kind::Resume,
         }
     }
 
@@ -125,5 +127,18 @@ impl Kind {
         let is_common =
             matches!(self, Kind::Transact | Kind::ReportComplete | Kind::ReportFail | Kind::Delete);
         if is_common { 6 } else { 1 }
+    }
+
+    /// What tends to follow in real use. Long chains of rare commands would not come up by chance.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most commands stand alone")]
+    pub(crate) fn usual_successors(self) -> &'static [Kind] {
+        match self {
+            Kind::ReportFail | Kind::ReportRelease | Kind::ResolveRetry => &[Kind::Poll],
+            Kind::AddPrincipal | Kind::SetKey => &[Kind::Signed],
+            Kind::WebhookSet => &[Kind::WebhookFailed],
+            Kind::WebhookFailed => &[Kind::WebhookFailed, Kind::WebhookRedeliver],
+            Kind::WebhookRedeliver => &[Kind::WebhookRedelivered, Kind::WebhookDiscard],
+            _ => &[],
+        }
     }
 }

@@ -96,6 +96,11 @@ impl Clients {
         if let Some(previous) = self.previous.take().filter(|_| rng.chance(600)) {
             intent.machine = previous.machine;
             intent.id = previous.id;
+            if let Some(kind) = rng.pick(previous.kind.usual_successors())
+                && rng.chance(600)
+            {
+                intent.kind = *kind;
+            }
         } else if rng.chance(400) {
             // This also finds children, whose ids clients do not choose.
             let page = view.list(intent.machine, &Filter::default(), 6, Some(&intent.id));
@@ -105,6 +110,8 @@ impl Clients {
         }
         if view.definition(intent.machine, None).is_err() && rng.chance(500) {
             intent.kind = Kind::Define;
+        } else if rng.chance(20) && !view.suspended_machines().is_empty() {
+            intent.kind = Kind::Resume;
         }
         self.previous = Some(intent.clone());
         intent
@@ -224,6 +231,9 @@ impl Draft<'_> {
             Kind::Configure => self.configure(),
             Kind::UpdateTimeZones => self.time_zones(),
             Kind::Compact => Command::Compact,
+            Kind::Resume => Command::Resume {
+                machine: self.rng.pick(&self.view.suspended_machines()).cloned().unwrap_or(machine),
+            },
             Kind::Watermark => Command::Watermark { is_reached: self.rng.chance(200) },
         }
     }

@@ -13,6 +13,8 @@ pub(super) fn expected(config: &RunConfig) -> Vec<&'static str> {
     if config.relations {
         // The runs of the other workload show that the faults are covered.
         relations::COUNTERS.to_vec()
+    } else if config.swarm {
+        quorate_swarm::cluster::COUNTERS.to_vec()
     } else {
         coverage::expected().into_iter().chain(declared::COUNTERS).collect()
     }

@@ -127,18 +127,16 @@ impl TaskWriter<'_> {
         self.end_item(&task, link, outcome, meter);
     }
 
-    /// Ends an item with an output, if that is valid.
+    /// Ends an item with an output that [`TaskReader::item_output`] has accepted.
     pub(super) fn complete_item(
         &mut self,
         task: &Task,
         link: ItemLink,
-        output: &Output,
+        output: String,
         meter: &Meter,
-    ) -> Result<(), Reason> {
-        let output = self.read().item_output(task, link, output, meter)?;
+    ) {
         self.tasks.queue_mut(task.queue).statistics.completed += 1;
         self.end_item(task, link, Ok(output), meter);
-        Ok(())
     }
 
     /// Removes a task, and sends its outcome to its fan-out.

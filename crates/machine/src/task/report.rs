@@ -213,7 +213,9 @@ impl TaskWriter<'_> {
         meter: &Meter,
     ) -> Result<(), Refusal> {
         if let Some(link) = task.item {
-            return self.complete_item(task, link, output, meter).map_err(Refusal::Output);
+            let accepted = self.read().item_output(task, link, output, meter);
+            self.complete_item(task, link, accepted.map_err(Refusal::Output)?, meter);
+            return Ok(());
         }
         let mut instance = self.read().instance_of(task, meter);
         let decided = self.read().decide_done(entry, &instance, task, output, meter)?;
@@ -329,9 +331,11 @@ impl TaskWriter<'_> {
         let event = format!("(done {})", self.tasks.queue(task.queue).name);
         let from = instance.state_name().to_owned();
         if let Some(link) = task.item {
-            self.complete_item(&task, link, output, meter)
-                .map_err(|it| instance.reject(entry, it))?;
+            let accepted = self.read().item_output(&task, link, output, meter);
+            let accepted = accepted.map_err(|reason| instance.reject(entry, reason))?;
+            // This reads the earlier attempts, which go with the task.
             self.close_attempt(&task, Ending::Completed(output), meter);
+            self.complete_item(&task, link, accepted, meter);
             return Ok(self.db.committed(entry, &instance, event, from));
         }
         let decided = match self.read().decide_done(entry, &instance, &task, output, meter) {

@@ -1,7 +1,9 @@
 //! What migration, forcing, deletion, import, a restore and the quota do to relations. See
 //! "Operations" in `docs/reference/children.md`.
 
-use quorate_machine::Command;
+use quorate_api::task::LeasedTask;
+use quorate_machine::task::{Operation, TaskCommand};
+use quorate_machine::{Command, Limits};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
 
@@ -150,4 +152,27 @@ fn beyond_the_quota_new_children_wait_and_are_a_finding() {
     machines.wait(60_000);
     machines.propose("child/p.1.1 finish");
     assert_eq!(machines.state("parent/p"), "Done");
+}
+
+const MAILING: &str = r#"
+states.A.invoke = { task = "send", forEach = 3, input.n = "item", onDone = "Sent" }
+states.Sent.type = "final"
+"#;
+
+#[test]
+fn a_transaction_completes_the_second_attempt_of_an_item() {
+    let mut machines = Machines::new(&[("mailing", MAILING)]);
+    machines.create("mailing/m", json!({}));
+    assert_eq!(machines.poll("mailing/send").len(), 3);
+    // The leases expire, and then the delays before the retries.
+    machines.wait(3_600_000);
+    machines.wait(3_600_000);
+    let complete = |task: &LeasedTask| {
+        assert_eq!(task.attempt, 2);
+        let operation = Operation::Complete { lease: task.lease, output: None.into() };
+        Command::Task(TaskCommand { machine: "mailing".into(), cluster: 0, operation })
+    };
+    let steps = machines.poll("mailing/send").iter().map(complete).collect();
+    machines.apply(&Command::Transact(steps));
+    assert_eq!(machines.state("mailing/m"), "Sent");
 }

@@ -145,10 +145,10 @@ impl TaskWriter<'_> {
     fn plan_next_step(&mut self, id: QueueId, meter: &Meter) {
         let now_ms = self.tasks.now_ms();
         let queue = self.tasks.queue(id);
-        if queue.is_dropped && queue.is_at_rest() {
+        if queue.is_obsolete() {
             return self.tasks.remove_queue(id);
         }
-        if queue.is_dropped || queue.recheck_from.is_some() {
+        if (queue.is_dropped && !queue.is_at_rest()) || queue.recheck_from.is_some() {
             return self.tasks.set_due(id, Some(now_ms));
         }
         let first_expiry = |index: Expiring| {

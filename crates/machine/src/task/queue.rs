@@ -211,6 +211,12 @@ impl Queue {
     pub(super) fn is_scheduled(&self) -> bool {
         self.due_ms.is_some()
     }
+
+    /// Whether the queue of a deleted machine can go. Tasks of fan-outs can outlive their machine,
+    /// because later entries cancel them.
+    pub(super) fn is_obsolete(&self) -> bool {
+        self.is_dropped && self.counts == TaskCounts::default() && self.is_at_rest()
+    }
 }
 
 /// How much of a limit is unused.

@@ -80,8 +80,11 @@ impl TaskWriter<'_> {
         let position = key.finish();
 
         self.db.quota.resize(old.map_or(0, Task::size), new.map_or(0, Task::size));
-        if self.tasks.queue(task.queue).is_at_rest() {
-            self.tasks.set_due(task.queue, None);
+        let queue = self.tasks.queue(task.queue);
+        if queue.is_at_rest() {
+            // It needs no further timer entry, except one that removes it.
+            let due_ms = queue.is_obsolete().then_some(self.tasks.now_ms());
+            self.tasks.set_due(task.queue, due_ms);
         }
         position
     }

@@ -176,3 +176,23 @@ fn a_transaction_completes_the_second_attempt_of_an_item() {
     machines.apply(&Command::Transact(steps));
     assert_eq!(machines.state("mailing/m"), "Sent");
 }
+
+/// With a small budget, the queue used to go before its tasks. With a large one, it never went.
+#[test]
+fn the_queue_of_a_deleted_machine_goes_with_its_last_item() {
+    for message_budget in [1, 100_000] {
+        let limits = Limits { message_budget, ..Limits::default() };
+        let mut machines = Machines::with_limits(&[("mailing", MAILING)], limits);
+        machines.create("mailing/m", json!({}));
+        let machine = "mailing".to_owned();
+        machines.driver.apply(&Command::Delete {
+            machine: machine.clone(),
+            id: "m".into(),
+            force: true,
+            etag: None,
+        });
+        assert_eq!(machines.apply(&Command::Drop { machine }), "dropped");
+        assert_eq!(machines.driver.registry.audit(), Vec::<String>::new());
+        assert_eq!(machines.driver.registry.wake_at_ms(), None);
+    }
+}

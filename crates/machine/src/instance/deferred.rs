@@ -54,7 +54,6 @@ struct DeferredEvent {
     actor: Option<String>,
     request_id: Option<String>,
     time_ms: u64,
-    original_time_ms: Option<u64>,
     signed: Option<Signed>,
     origin: Option<Box<Origin>>,
 }
@@ -76,7 +75,6 @@ impl DeferredEvent {
             details.request_id = self.request_id.as_deref().map(Cow::Borrowed);
             details.data = self.data.as_deref();
         }
-        details.original_time_ms = self.original_time_ms;
         details.origin.clone_from(&self.origin);
         details.deferred_ms = Some(self.time_ms);
         details
@@ -165,7 +163,6 @@ impl Writer<'_> {
             actor: self.entry.actor.clone(),
             request_id: details.request_id.as_deref().map(str::to_owned),
             time_ms: self.entry.timestamp_ms,
-            original_time_ms: details.original_time_ms,
             signed: details.signed.map(|signed| Signed {
                 text: signed.text.to_owned(),
                 signature: signed.signature.to_vec(),

@@ -1,7 +1,6 @@
 //! Creates an instance, and moves it through a transition.
 
-use std::borrow::Cow;
-
+use quorate_api::proposal::Expect;
 use quorate_api::relations::EventCauseKind;
 use quorate_definition::Definition;
 use quorate_replica::state_machine::Context;
@@ -43,6 +42,8 @@ pub(crate) struct NewInstance<'a> {
 #[derive(Copy, Clone, Debug)]
 pub(crate) enum Source<'a> {
     Caller,
+    /// A step of a transaction.
+    Transaction,
     Signed(Signature<'a>),
     /// Another system, in which it happened at this time, if that is known.
     Import(Option<u64>),
@@ -57,6 +58,12 @@ impl<'a> Source<'a> {
 
     fn is_parent(self) -> bool {
         self.origin().is_some_and(|origin| origin.kind == EventCauseKind::Parent)
+    }
+
+    /// Whether the event may wait for a later state. The other steps of a transaction, a precondition
+    /// and the next line of an import all rely on its taking effect now.
+    fn may_defer(self, expect: &Expect) -> bool {
+        !matches!(self, Source::Transaction | Source::Import(_)) && *expect == Expect::default()
     }
 
     fn is_import(self) -> bool {
@@ -148,11 +155,9 @@ impl Writer<'_> {
             parent: None,
         })?;
         // Revision 0 stands for a missing instance, as version 0 does in etcd.
-        let mut proposal = Cow::Borrowed(proposal);
-        if proposal.expect.revision == Some(0) {
-            proposal.to_mut().expect.revision = None;
-        }
-        let mut result = self.propose(&proposal, source);
+        let mut expect = proposal.expect.clone();
+        expect.revision.take_if(|revision| *revision == 0);
+        let mut result = self.propose_expecting(proposal, &expect, source);
         match &mut result {
             Ok(Accepted::Committed(committed)) => committed.created = true,
             Ok(Accepted::Ignored(ignored)) => ignored.created = true,
@@ -168,8 +173,18 @@ impl Writer<'_> {
         proposal: &ProposeCommand,
         source: Source<'_>,
     ) -> Applied<Accepted> {
+        self.propose_expecting(proposal, &proposal.expect, source)
+    }
+
+    /// `expect` is the part of the proposal's precondition that is yet to be checked.
+    fn propose_expecting(
+        &mut self,
+        proposal: &ProposeCommand,
+        expect: &Expect,
+        source: Source<'_>,
+    ) -> Applied<Accepted> {
         let Writer { entry, meter, .. } = *self;
-        let ProposeCommand { trigger, expect, .. } = proposal;
+        let trigger = &proposal.trigger;
         let data = proposal.data.as_deref();
         let Some(instance) = &mut self.load_current(&proposal.machine, &proposal.id) else {
             return Err(self.not_found(&proposal.machine, &proposal.id));
@@ -206,6 +221,7 @@ impl Writer<'_> {
             }
             // A parent repeats its cancellation until the child takes it, so none needs to be kept.
             Decision::Defer { .. } if source.is_parent() => Reason::CancelIgnored,
+            Decision::Defer { .. } if !source.may_defer(&proposal.expect) => Reason::WouldDefer,
             Decision::Defer { event } => {
                 let event = trigger.event_name(&instance.definition, event).to_owned();
                 match self.defer(instance, &event, data, proposal.roles.as_deref(), &details) {

@@ -167,7 +167,7 @@ impl Registry {
     fn apply_step(&mut self, entry: &Context, step: Command, meter: &Meter) -> Reply {
         let mut writer = self.writer(entry, meter);
         let (proposal, source) = match step {
-            Command::Propose(proposal) => (proposal, Source::Caller),
+            Command::Propose(proposal) => (proposal, Source::Transaction),
             Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
                 (proposal, Source::Import(original_time_ms))
             }

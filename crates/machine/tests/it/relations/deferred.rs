@@ -104,3 +104,23 @@ fn a_role_is_revoked_for_deferred_messages_too() {
     machines.propose("order/o confirm");
     assert_eq!(machines.events("bank/o"), "go send.rejected:forbidden");
 }
+
+#[test]
+fn whoever_needs_the_outcome_now_is_rejected_instead() {
+    let mut machines = order(Limits::default());
+    let pay =
+        |target: &str, options: &str| propose(&format!(r#"{target} pay data={{"n":1}}{options}"#));
+    let Command::Propose(proposal) = pay("order/o", "") else { panic!() };
+    for command in [
+        Command::Transact(vec![propose("order/new confirm create={}"), pay("order/o", "")]),
+        pay("order/o", " rev=1"),
+        pay("order/o", " state=A"),
+        pay("order/new", " rev=0 create={}"),
+        Command::Import(quorate_machine::ImportCommand::Event { proposal, original_time_ms: None }),
+    ] {
+        let reply = machines.apply(&command);
+        assert!(reply.contains("would_defer"), "{command:?}: {reply}");
+        assert!(machines.get("order/o").deferred.is_empty());
+        assert!(machines.find("order/new").is_none());
+    }
+}

@@ -17,8 +17,6 @@ use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
-use quorate_definition::StateId;
-use quorate_definition::expr::Data;
 use quorate_definition::fan_out::FanOutId;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use serde::{Deserialize, Serialize};
@@ -92,19 +90,6 @@ pub(crate) struct Start {
     pub(crate) fan_out: FanOutId,
     /// The number of the parent's ancestors.
     pub(crate) depth: u8,
-    pub(crate) snapshot: Snapshot,
-}
-
-/// What the expressions of a fan-out read: the parent as it was when it entered the state. Items
-/// can start much later, and must not depend on what has happened to it since.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Snapshot {
-    pub(crate) leaf: StateId,
-    pub(crate) actor: Option<String>,
-    pub(crate) now_ms: u64,
-    pub(crate) created_ms: u64,
-    #[serde(with = "crate::storage::values")]
-    pub(crate) context: Box<[Data]>,
 }
 
 /// The metadata of the outbox. A clone is cheap.

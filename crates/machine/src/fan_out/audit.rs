@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_definition::meter::Meter;
 
-use super::record::{
-    FAN_OUT, FAN_OUT_BYTES, FanOut, Item, ItemStatus, Phase, SNAPSHOT, item_key, key_of, retry_key,
-};
+use super::record::{FAN_OUT, FAN_OUT_BYTES, FanOut, Item, ItemStatus, Phase, item_key, retry_key};
 use crate::events::EventId;
 use crate::instance::{Database, Instance};
 use crate::outbox::{ItemKey, Message};
@@ -25,22 +23,21 @@ impl Database {
     ) {
         // Each running item must end exactly once: through its task, its child or a message.
         let mut pending_outcomes = task_items.to_vec();
-        let mut unfinished: BTreeMap<EventId, usize> = BTreeMap::new();
+        let mut parents_of_unfinished = Vec::new();
         for message in messages {
             if let Message::Ended { item, .. } = message {
                 pending_outcomes.push(*item);
             } else if let Message::Start(start) = message {
-                *unfinished.entry(start.parent.instance.created).or_default() += 1;
+                parents_of_unfinished.push(start.parent.clone());
             }
         }
 
         let mut running_items = Vec::new();
         for (_, record) in audit.records(&self.storage, &Key::new(FAN_OUT)) {
             let fan_out: FanOut = decode(&record);
-            audit.quota_bytes += FAN_OUT_BYTES + fan_out.snapshot_bytes;
+            audit.quota_bytes += FAN_OUT_BYTES;
             if fan_out.phase != Phase::Ended {
-                audit.expect_key(key_of(SNAPSHOT, fan_out.key));
-                *unfinished.entry(fan_out.key.owner).or_default() += 1;
+                parents_of_unfinished.push(fan_out.parent.clone());
             }
             if let Some(retry_ms) = fan_out.indexed_retry_ms {
                 audit.expect_key(retry_key(retry_ms, fan_out.key));
@@ -51,6 +48,11 @@ impl Database {
             running_items.extend(audit_items(self, &fan_out, audit));
         }
 
+        let mut unfinished: BTreeMap<EventId, usize> = BTreeMap::new();
+        for parent in &parents_of_unfinished {
+            *unfinished.entry(parent.instance.created).or_default() += 1;
+        }
+        self.audit_snapshots(parents_of_unfinished, audit);
         for Instance { record, .. } in instances {
             let relations = record.relations();
             let open_link = relations.parent.as_ref().filter(|link| link.is_open);

@@ -35,6 +35,7 @@ impl FanOutWriter<'_> {
             }
             self.release_old(fan_out);
         }
+        self.work.db.release_snapshot(&fan_out.parent, self.meter);
         fan_out.phase = Phase::Ended;
         fan_out.blocked = None;
     }

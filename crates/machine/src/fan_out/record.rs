@@ -3,7 +3,6 @@
 //! | key | value |
 //! |---|---|
 //! | `FAN_OUT` parent, number | a [`FanOut`] |
-//! | `SNAPSHOT` parent, number | what its expressions read, until it ends |
 //! | `ITEM` parent, number, index | an [`Item`] that has started |
 //! | `RETRY` time, parent, number | nothing; the fan-out is blocked, and tries again then |
 //!
@@ -24,15 +23,14 @@ use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
 use crate::error::{ItemError, Reason};
 use crate::events::{EventId, Origin};
 use crate::instance::Database;
-use crate::outbox::{FanOutKey, ItemKey, Outcome, Snapshot};
+use crate::outbox::{FanOutKey, ItemKey, Outcome};
 use crate::storage::broken_invariant;
 use crate::storage::key::{Key, kind, last_number, second_last_number};
 use crate::storage::record::{decode, to_slice};
 
 pub(super) const FAN_OUT: u8 = kind::FAN_OUTS;
-pub(super) const SNAPSHOT: u8 = kind::FAN_OUTS + 1;
-const ITEM: u8 = kind::FAN_OUTS + 2;
-const RETRY: u8 = kind::FAN_OUTS + 3;
+const ITEM: u8 = kind::FAN_OUTS + 1;
+const RETRY: u8 = kind::FAN_OUTS + 2;
 
 /// The logical size of a fan-out, without its snapshot and its items.
 pub(super) const FAN_OUT_BYTES: u64 = 256;
@@ -96,8 +94,6 @@ pub(super) struct FanOut {
     pub(super) is_scheduled: bool,
     /// Whether it is to be removed once it has ended.
     pub(super) is_released: bool,
-    /// The size of the snapshot, or 0 if that has been removed.
-    pub(super) snapshot_bytes: u64,
     /// The time of its `RETRY` key.
     pub(super) indexed_retry_ms: Option<u64>,
 }
@@ -253,7 +249,7 @@ impl FanOut {
     }
 }
 
-pub(super) fn key_of(kind: u8, key: FanOutKey) -> Key {
+fn key_of(kind: u8, key: FanOutKey) -> Key {
     Key::new(kind).number(key.owner.0).number(key.number)
 }
 
@@ -329,41 +325,25 @@ impl Database {
         let entries = self.storage.scan_from(&key_of(ITEM, first.fan_out), &item_key(first));
         entries.map(move |(key, record)| (index(&key), record))
     }
-
-    pub(super) fn read_snapshot(&self, fan_out: &FanOut, meter: &Meter) -> Snapshot {
-        let record = self.storage.get(&key_of(SNAPSHOT, fan_out.key));
-        let record = record.unwrap_or_else(|| broken_invariant("a snapshot is missing"));
-        let snapshot: Snapshot = decode(&record);
-        let size_cost = quorate_definition::field::size_cost(&snapshot.context);
-        meter.charge(LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT + size_cost);
-        snapshot
-    }
 }
 
 impl FanOutWriter<'_> {
-    pub(super) fn insert(&mut self, fan_out: &mut FanOut, snapshot: &Snapshot) {
+    pub(super) fn insert(&mut self, fan_out: &FanOut) {
         let db = &mut *self.work.db;
-        let record = to_slice(snapshot);
-        self.meter.charge(2 * INDEX_ENTRY_COST + record.len() / COPY_BYTES_PER_UNIT);
-        fan_out.snapshot_bytes = record.len() as u64;
-        db.quota.resize(0, FAN_OUT_BYTES + fan_out.snapshot_bytes);
-        db.storage.insert(key_of(SNAPSHOT, fan_out.key), record);
+        self.meter.charge(INDEX_ENTRY_COST);
+        db.quota.resize(0, FAN_OUT_BYTES);
         db.storage.insert(key_of(FAN_OUT, fan_out.key), to_slice(fan_out));
     }
 
-    /// Saves a fan-out that has been inserted, and keeps its other keys consistent with it.
+    /// Saves a fan-out that has been inserted, and keeps its `RETRY` key consistent with it.
     pub(super) fn write(&mut self, fan_out: &mut FanOut) {
-        self.update_side_keys(fan_out);
+        self.update_retry_key(fan_out);
         self.meter.charge(INDEX_ENTRY_COST);
         self.work.db.storage.put(key_of(FAN_OUT, fan_out.key), to_slice(fan_out));
     }
 
-    fn update_side_keys(&mut self, fan_out: &mut FanOut) {
+    fn update_retry_key(&mut self, fan_out: &mut FanOut) {
         let db = &mut *self.work.db;
-        if fan_out.phase == Phase::Ended && fan_out.snapshot_bytes > 0 {
-            db.quota.resize(std::mem::take(&mut fan_out.snapshot_bytes), 0);
-            db.storage.delete(key_of(SNAPSHOT, fan_out.key));
-        }
         let retry_ms = fan_out.blocked.as_ref().map(|blocked| blocked.retry_ms);
         let indexed_ms = std::mem::replace(&mut fan_out.indexed_retry_ms, retry_ms);
         if indexed_ms == retry_ms {
@@ -412,7 +392,7 @@ impl FanOutWriter<'_> {
                 }
             }
         }
-        self.update_side_keys(fan_out);
+        self.update_retry_key(fan_out);
         self.work.db.quota.resize(FAN_OUT_BYTES, 0);
         self.work.db.storage.delete(key_of(FAN_OUT, fan_out.key));
         true

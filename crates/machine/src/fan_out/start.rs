@@ -11,8 +11,8 @@ use super::FanOutWriter;
 use super::record::{FanOut, Item, ItemStatus, Phase, Problem, Target, Work};
 use crate::cost::WRITE_COST;
 use crate::error::{ItemError, truncated};
-use crate::instance::{NewInstance, ParentLink};
-use crate::outbox::{FanOutKey, Snapshot, Start};
+use crate::instance::{NewInstance, ParentLink, Snapshot};
+use crate::outbox::{FanOutKey, Start};
 use crate::task::NewItem;
 
 /// Leaves room in a default id for the number of the fan-out and the index.
@@ -53,8 +53,13 @@ fn default_id(fan_out: &FanOut, index: Option<u32>) -> String {
 impl FanOutWriter<'_> {
     /// Handles [`Message::Start`](crate::outbox::Message::Start).
     pub(crate) fn on_start(&mut self, start: Start) -> Option<FanOutKey> {
-        let Start { number, parent, version, fan_out: id, depth, snapshot } = start;
-        let machine_id = self.instances().load_at(&parent.instance)?.machine_id;
+        let Start { number, parent, version, fan_out: id, depth } = start;
+        let Some(machine_id) = self.instances().load_at(&parent.instance).map(|it| it.machine_id)
+        else {
+            self.work.db.release_snapshot(&parent, self.meter);
+            return None;
+        };
+        let snapshot = self.work.db.read_snapshot(&parent, self.meter);
         let machine = self.work.db.catalog.known(&parent.instance.machine);
         let definition = Arc::clone(&machine.known_version(version).definition);
         let declared = definition.fan_out(id);
@@ -89,7 +94,6 @@ impl FanOutWriter<'_> {
             retry_delay_ms: 0,
             is_scheduled: false,
             is_released: false,
-            snapshot_bytes: 0,
             indexed_retry_ms: None,
         };
         match declared.eval_items(&scope(&definition, &fan_out, &snapshot, &[], self.meter)) {
@@ -99,7 +103,7 @@ impl FanOutWriter<'_> {
                 fan_out.stop();
             }
         }
-        self.insert(&mut fan_out, &snapshot);
+        self.insert(&fan_out);
         Some(fan_out.key)
     }
 
@@ -116,7 +120,7 @@ impl FanOutWriter<'_> {
         let definition = self.work.db.definition_of(fan_out).expect("the parent exists");
         let definition = &Arc::clone(definition);
         let declared = definition.fan_out(fan_out.id);
-        let snapshot = &self.work.db.read_snapshot(fan_out, self.meter);
+        let snapshot = &self.work.db.read_snapshot(&fan_out.parent, self.meter);
         let items = declared.eval_items(&scope(definition, fan_out, snapshot, &[], self.meter));
         let items = items.expect("the same expression has succeeded on the same values");
         for _ in 0..self.work.db.limits().max_items_per_step {

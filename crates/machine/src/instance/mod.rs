@@ -12,6 +12,7 @@
 //! | `quota` | the storage quota, and the watermark of the disks | |
 //! | `write` | the write path: keeps record, history, indexes and counts consistent | |
 //! | `relations` | the messages that an instance sends as it moves; its parent and its fan-outs | |
+//! | `snapshot` | the copy of an instance that its fan-outs read | see there |
 //! | `deferred` | events that wait for a later state | `DEFERRED` instance |
 //! | `timers` | fires the timers that are due | |
 //! | `propose`, `delete`, `define` | carry out commands | |
@@ -30,6 +31,7 @@ mod quota;
 mod record;
 mod relations;
 mod reply;
+mod snapshot;
 mod timers;
 mod write;
 
@@ -55,6 +57,7 @@ pub(crate) use self::record::{Instance, InstanceRecord, InstanceTasks, Invoked};
 pub(crate) use self::relations::{FanOutChanges, ParentLink, continued_fan_outs};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};
+pub(crate) use self::snapshot::Snapshot;
 pub(crate) use self::write::{Invoker, MigratingInstance, Movement, Writer};
 use crate::catalog::{Catalog, Machine, MachineId};
 use crate::events::{EventLog, FeedReader};

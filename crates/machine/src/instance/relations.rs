@@ -14,11 +14,12 @@ use serde::{Deserialize, Serialize};
 use super::Database;
 use super::deferred::Deferred;
 use super::record::{Instance, InstanceRecord};
+use super::snapshot::Snapshot;
 use super::write::{Movement, Writer};
 use crate::chart::{Outgoing, is_above, scope};
 use crate::error::{Applied, ItemError, Reason, truncated};
 use crate::events::{Address, Origin};
-use crate::outbox::{FanOutKey, ItemKey, Message, Outcome, Snapshot, Start};
+use crate::outbox::{FanOutKey, ItemKey, Message, Outcome, Start};
 
 /// The most bytes of the `message` of a final state that its parent gets.
 const MAX_ERROR_MESSAGE_BYTES: usize = 2_048;
@@ -304,22 +305,26 @@ impl Writer<'_> {
         for number in &cancelled {
             self.db.send(&machine, &Message::Cancel(instance.fan_out_key(*number)), self.meter);
         }
+        let record = &instance.record;
+        let parent = instance.next_origin(EventCauseKind::Parent);
+        if !started.is_empty() {
+            let snapshot = Snapshot {
+                leaf: record.state,
+                actor: movement.actor(self.entry).map(str::to_owned),
+                now_ms: self.entry.timestamp_ms,
+                created_ms: record.created_ms,
+                context: record.context.clone(),
+            };
+            self.db.insert_snapshot(&parent, &snapshot, started.len(), self.meter);
+        }
         for id in started {
             let number = self.db.outbox.next_fan_out_number();
-            let record = &instance.record;
             let start = Start {
                 number,
-                parent: instance.next_origin(EventCauseKind::Parent),
+                parent: parent.clone(),
                 version: record.version,
                 fan_out: id,
                 depth: record.relations().parent.as_ref().map_or(0, |link| link.depth),
-                snapshot: Snapshot {
-                    leaf: record.state,
-                    actor: movement.actor(self.entry).map(str::to_owned),
-                    now_ms: self.entry.timestamp_ms,
-                    created_ms: record.created_ms,
-                    context: record.context.clone(),
-                },
             };
             self.db.send(&machine, &Message::Start(start.into()), self.meter);
             kept.push(OpenFanOut { id, number });

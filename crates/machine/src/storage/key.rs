@@ -20,6 +20,8 @@ pub(crate) mod kind {
     pub(crate) const PARTITION: u8 = 6;
     pub(crate) const INDEX: u8 = 7;
     pub(crate) const DEFERRED: u8 = 8;
+    pub(crate) const SNAPSHOT: u8 = 9;
+    pub(crate) const SNAPSHOT_USAGE: u8 = 10;
 
     // outbox
     pub(crate) const OUTBOX: u8 = 12;

@@ -154,3 +154,21 @@ fn cleaning_keeps_pace_with_callers() {
     }
     assert_log_is_bounded(&driver);
 }
+
+#[test]
+fn the_fan_outs_of_one_transition_share_one_copy_of_the_context() {
+    let invocations = ["{ task = 'work', input.n = '1' }"; 16].join(", ");
+    let body = format!(
+        "context.text.type = 'string'\nstates.A.on.go = 'B'\nstates.B.invoke = [{invocations}]"
+    );
+    let mut driver = Driver::new(Limits::default());
+    driver.define(&machine("wide", &body));
+    let context = Some(json!({ "text": "x".repeat(60_000) }).to_string());
+    driver.apply(&Command::Create { machine: "wide".into(), id: "1".into(), context });
+
+    let before = driver.registry.storage_usage().used_bytes;
+    driver.line("propose wide/1 go");
+    driver.fire_timeouts();
+    let added = driver.registry.storage_usage().used_bytes - before;
+    assert!((60_000..120_000).contains(&added), "{added} bytes");
+}

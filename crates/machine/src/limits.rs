@@ -42,6 +42,9 @@ pub struct Limits {
     /// The maximum number of instances whose timers one log entry fires. It bounds how long timers
     /// can delay other commands. At least 1.
     pub max_instances_per_timer_step: usize,
+    /// The work after which the remaining overdue timers and deferred events of one instance are left
+    /// to a later entry, in the units of a [`Meter`](crate::Meter). Nothing overtakes them meanwhile.
+    pub catch_up_budget: usize,
     /// The maximum number of instances that one command migrates. At least 1.
     pub max_instances_per_migration_step: usize,
     /// The maximum number of failed tasks that one command resolves. It is also the most of each
@@ -92,6 +95,7 @@ impl Default for Limits {
             max_edges_per_machine: 1_000,
             max_edges: 20_000,
             max_instances_per_timer_step: 1_000,
+            catch_up_budget: 300_000,
             max_instances_per_migration_step: 1_000,
             max_tasks_per_step: 1_000,
             task_budget: 200_000,

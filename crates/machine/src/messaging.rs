@@ -15,6 +15,7 @@ use quorate_replica::state_machine::Context;
 
 use crate::catalog::Machine;
 use crate::chart::{Cause, Outgoing, Trigger};
+use crate::error::Reason;
 use crate::events::{Details, Origin};
 use crate::fan_out::{FanOutWriter, FanOuts};
 use crate::instance::{Database, ProposeCommand, Source};
@@ -54,14 +55,19 @@ fn take_turn(writer: &mut FanOutWriter<'_>, turn: &Turn) {
     let before_turn = writer.work.db.suspensions.begin_work(&machine);
     for _ in 0..turn.len {
         let db = &mut *writer.work.db;
-        let message = db.receive(&turn.queue, writer.meter);
-        let message = message.unwrap_or_else(|| broken_invariant("a queue has lost a message"));
+        let (message, bytes) = db.outbox.peek(&db.storage, &turn.queue, writer.meter);
         let receiver = receiver_of(db, &message).unwrap_or_else(|| Arc::clone(&machine));
+        let must_wait = (receiver != machine && must_hold(db, &receiver))
+            || catch_up_receiver(writer, &message).is_err();
+        if must_wait && receiver == machine {
+            // It is in a queue of the receiving machine already, and keeps its place there.
+            break;
+        }
+        let db = &mut *writer.work.db;
+        db.remove_message(&turn.queue, bytes);
         let outer = db.suspensions.begin_work(&receiver);
         match message {
-            _ if receiver != machine && must_hold(db, &receiver) => {
-                db.send(&holding_queue(&receiver), &message, writer.meter);
-            }
+            _ if must_wait => db.send(&holding_queue(&receiver), &message, writer.meter),
             Message::Event { origin, roles, event } => deliver_event(writer, origin, &roles, event),
             Message::Rejected(rejected) => deliver_rejection(writer, &rejected),
             Message::Start(start) => changed.extend(writer.on_start(*start)),
@@ -112,7 +118,22 @@ fn receiver_of(db: &Database, message: &Message) -> Option<Arc<str>> {
     }
 }
 
-/// After a machine is resumed, new messages must not overtake those that are still held.
+/// Fires what is overdue in the instance that a message would move. Fails if some of it is left.
+fn catch_up_receiver(writer: &mut FanOutWriter<'_>, message: &Message) -> Result<(), Reason> {
+    let (machine, id) = if let Message::Event { event, .. } = message {
+        (&event.machine, event.id.as_str())
+    } else if let Message::Rejected(RejectedEvent { sender, .. }) = message {
+        (&sender.machine, &*sender.id)
+    } else {
+        return Ok(());
+    };
+    if !writer.work.db.has_due_timer(machine, writer.entry.timestamp_ms) {
+        return Ok(());
+    }
+    writer.work.instances(writer.entry, writer.meter).catch_up(machine, id)
+}
+
+/// New messages must not overtake those that are still held.
 fn must_hold(db: &Database, receiver: &str) -> bool {
     db.suspensions.contains(receiver) || db.outbox.len_of(&holding_queue(receiver)) > 0
 }

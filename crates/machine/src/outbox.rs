@@ -8,8 +8,8 @@
 //! |---|---|
 //! | `OUTBOX` machine of the sender, sequence number | a [`Message`] |
 //!
-//! Messages to a suspended machine move to its [holding queue](holding_queue), so that they hold up
-//! nothing else.
+//! Messages to a suspended machine, or to an instance that is catching up, move to the [holding
+//! queue](holding_queue) of the receiving machine, so that they hold up no other machine.
 //!
 //! This module only stores messages. `messaging` delivers them.
 
@@ -114,7 +114,7 @@ pub(crate) struct Turn {
 /// No name of a machine has a slash.
 const HOLDING_SUFFIX: &str = "/held";
 
-/// Names the queue in which messages to `machine` wait until it is resumed.
+/// Names the queue in which messages to `machine` wait until it can take them.
 pub(crate) fn holding_queue(machine: &str) -> Arc<str> {
     [machine, HOLDING_SUFFIX].concat().into()
 }
@@ -168,23 +168,29 @@ impl Outbox {
         bytes as u64
     }
 
-    /// Removes the oldest message of `machine`, and returns it with its size in bytes.
-    pub(crate) fn pop(
+    /// Reads the oldest message of a queue whose turn it is, and returns it with its size in bytes.
+    pub(crate) fn peek(
         &mut self,
-        storage: &mut Storage,
+        storage: &Storage,
         machine: &Arc<str>,
         meter: &Meter,
-    ) -> Option<(Message, u64)> {
-        let queue = self.queues.get_mut(machine)?;
-        let key = message_key(machine, queue.next()?);
+    ) -> (Message, u64) {
+        self.last_turn = Some(Arc::clone(machine));
+        let queue = self.queues.get(machine);
+        let record = queue.and_then(|queue| storage.get(&message_key(machine, queue.start)));
+        let record = record.unwrap_or_else(|| broken_invariant("a message is missing"));
+        meter.charge(LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT);
+        (decode(&record), record.len() as u64)
+    }
+
+    /// Removes the message that [`peek`](Self::peek) has returned.
+    pub(crate) fn pop(&mut self, storage: &mut Storage, machine: &str) {
+        let queue = self.queues.get_mut(machine).expect("it has a message");
+        storage.delete(message_key(machine, queue.start));
+        queue.start += 1;
         if queue.is_empty() {
             self.queues.remove_mut(machine);
         }
-        self.last_turn = Some(Arc::clone(machine));
-        let record = storage.get(&key).unwrap_or_else(|| broken_invariant("a message is missing"));
-        meter.charge(LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT);
-        storage.delete(key);
-        Some((decode(&record), record.len() as u64))
     }
 
     /// Returns up to `limit` machines that have messages, starting after the one that was served

@@ -102,6 +102,7 @@ fn draw_limits(rng: &mut Rng) -> Limits {
         max_edges_per_machine: draw(8, usual.max_edges_per_machine),
         max_edges: draw(16, usual.max_edges),
         max_instances_per_timer_step: draw(3, usual.max_instances_per_timer_step),
+        catch_up_budget: draw(300, usual.catch_up_budget),
         max_instances_per_migration_step: draw(3, usual.max_instances_per_migration_step),
         max_tasks_per_step: draw(3, usual.max_tasks_per_step),
         task_budget: draw(400, usual.task_budget),

@@ -143,6 +143,7 @@ impl Writer<'_> {
                 }
             }
             BulkAction::Propose { trigger, roles, .. } => {
+                instance.check_ready_for(trigger, entry.timestamp_ms)?;
                 meter.start_instance();
                 let eval = self.db.eval_context(&instance, entry, roles.as_deref(), meter);
                 match fire(&instance.definition, &eval, trigger, payload, &Expect::default()) {

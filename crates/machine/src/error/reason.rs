@@ -233,6 +233,8 @@ pub enum Reason {
     MachineSuspended,
     /// The state defers the event, but the caller needs its outcome now.
     WouldDefer,
+    /// The instance has more overdue timers and deferred events than one entry can handle.
+    CatchingUp,
 }
 
 /// Where an invalid field value came from.
@@ -352,6 +354,7 @@ impl Reason {
             }
             Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. }
             | Reason::Unsettled { .. }
+            | Reason::CatchingUp
             | Reason::OverBudget => RejectionCode::CostExceeded,
             Reason::GuardFalse { .. }
             | Reason::Expression { .. }
@@ -425,6 +428,9 @@ impl std::fmt::Display for Reason {
             Reason::WouldDefer => f.write_str(
                 "the state defers this event, but a transaction, a proposal with `expect` and an import cannot wait; \
                  try again in a state that handles it, or send it as a plain proposal",
+            ),
+            Reason::CatchingUp => f.write_str(
+                "the instance must first work off its overdue timers and deferred events; send a new request in a moment",
             ),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::OutputChanged { work, field } => write!(

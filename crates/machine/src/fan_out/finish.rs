@@ -17,9 +17,13 @@ use crate::task::{Decided, StoppedItem};
 
 impl FanOutWriter<'_> {
     /// Ends a fan-out whose items have all ended, or blocks it if the parent cannot take the outcome.
+    /// If the parent must catch up first, a later entry calls this again.
     pub(super) fn finish(&mut self, fan_out: &mut FanOut) {
         let address = fan_out.parent.instance.clone();
         if let Some(mut parent) = self.instances().load_at(&address) {
+            if parent.check_caught_up(self.entry.timestamp_ms).is_err() {
+                return;
+            }
             let open = &parent.record.relations().fan_outs;
             match open.iter().find(|open| open.number == fan_out.key.number).map(|open| open.id) {
                 Some(id) => match self.decide(fan_out, &parent, id) {

@@ -111,6 +111,9 @@ impl FanOutWriter<'_> {
     pub(super) fn start_items(&mut self, fan_out: &mut FanOut) {
         // The message that cancels the fan-out may still be on its way.
         let parent = self.instances().load_at(&fan_out.parent.instance);
+        if parent.as_ref().is_some_and(|it| it.check_caught_up(self.entry.timestamp_ms).is_err()) {
+            return;
+        }
         let number = fan_out.key.number;
         if !parent
             .is_some_and(|it| it.record.relations().fan_outs.iter().any(|it| it.number == number))

@@ -189,6 +189,9 @@ impl Writer<'_> {
         let Some(instance) = &mut self.load_current(&proposal.machine, &proposal.id) else {
             return Err(self.not_found(&proposal.machine, &proposal.id));
         };
+        instance
+            .check_ready_for(trigger, entry.timestamp_ms)
+            .map_err(|reason| instance.reject(entry, reason))?;
         let mut details = Details::default();
         if let Source::Signed(signed) = source {
             details.signed = Some(signed);

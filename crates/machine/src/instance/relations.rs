@@ -219,11 +219,10 @@ impl Database {
         self.quota.resize(0, bytes);
     }
 
-    /// Takes the oldest message from the queue of `machine`.
-    pub(crate) fn receive(&mut self, machine: &Arc<str>, meter: &Meter) -> Option<Message> {
-        let (message, bytes) = self.outbox.pop(&mut self.storage, machine, meter)?;
+    /// Removes the oldest message, which has this size, from the queue of `machine`.
+    pub(crate) fn remove_message(&mut self, machine: &str, bytes: u64) {
+        self.outbox.pop(&mut self.storage, machine);
         self.quota.resize(bytes, 0);
-        Some(message)
     }
 
     /// Returns those of a message's `roles` that the newest version of the sending machine still

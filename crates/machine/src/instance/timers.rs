@@ -9,6 +9,7 @@ use super::record::Instance;
 use super::write::Writer;
 use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
 use crate::cost::{MACROSTEP_BUDGET, SEEK_COST};
+use crate::error::Reason;
 use crate::events::Details;
 use crate::storage::key::text_of;
 
@@ -19,10 +20,31 @@ const LOOP_PAUSE_MS: u64 = 1_000;
 /// By how much `retain` is put off, each time that it finds an instance whose children still run.
 const RETAIN_PAUSE_MS: u64 = 60_000;
 
+impl Instance<'_> {
+    /// Fails if [`Writer::load_current`] has left overdue timers or deferred events to a later entry.
+    /// They come first, so no other event may move the instance yet.
+    pub(crate) fn check_caught_up(&self, now_ms: u64) -> Result<(), Reason> {
+        let due_ms = self.record.index_position(self.definition_id).due_ms;
+        if due_ms.is_some_and(|due_ms| due_ms <= now_ms) { Err(Reason::CatchingUp) } else { Ok(()) }
+    }
+
+    /// Like [`check_caught_up`](Self::check_caught_up), but an operator can always force the instance
+    /// out of a state whose timers are too expensive ever to catch up.
+    pub(crate) fn check_ready_for(&self, trigger: &Trigger, now_ms: u64) -> Result<(), Reason> {
+        if matches!(trigger, Trigger::Force(_)) { Ok(()) } else { self.check_caught_up(now_ms) }
+    }
+}
+
 impl Writer<'_> {
-    /// Reads an instance for a command. Its expired timers fire first, in order, so that none is
-    /// due afterwards. Returns `None` if the machine or the instance does not exist, or if its
-    /// retention has ended.
+    /// Fires what is overdue in an instance, if that exists. Fails if some of it is left.
+    pub(crate) fn catch_up(&mut self, machine: &str, id: &str) -> Result<(), Reason> {
+        let now_ms = self.entry.timestamp_ms;
+        self.load_current(machine, id).map_or(Ok(()), |instance| instance.check_caught_up(now_ms))
+    }
+
+    /// Reads an instance for a command. Its expired timers fire first, in order, as far as their
+    /// budget goes; see [`Instance::check_caught_up`]. Returns `None` if the machine or the instance
+    /// does not exist, or if its retention has ended.
     ///
     /// Nothing fires in a suspended machine, whose instances are read only to be deleted.
     pub(crate) fn load_current<'a>(&mut self, machine: &str, id: &'a str) -> Option<Instance<'a>> {
@@ -39,9 +61,16 @@ impl Writer<'_> {
     fn fire_expired<'a>(&mut self, mut instance: Instance<'a>) -> Option<Instance<'a>> {
         let Writer { entry, meter, .. } = *self;
         let now_ms = entry.timestamp_ms;
-        let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
+        let budget = self.db.limits().catch_up_budget;
+        let spent_before = meter.spent();
+        let mut is_loop = false;
         for fired in 1.. {
-            let is_loop = fired >= MAX_TIMERS_IN_A_ROW || meter.spent() > max_spent;
+            let spent = meter.spent() - spent_before;
+            // A loop of timers must first have been paused, or the instance would never catch up.
+            if is_loop && spent > budget && instance.check_caught_up(now_ms).is_err() {
+                break;
+            }
+            is_loop = fired >= MAX_TIMERS_IN_A_ROW || spent > budget.min(MACROSTEP_BUDGET);
             let record = &mut instance.record;
             let timer = record.timers.first().copied().filter(|timer| timer.at_ms <= now_ms);
             let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
@@ -55,8 +84,7 @@ impl Writer<'_> {
                 }
                 continue;
             }
-            // So do the deferred events. They never pause, or later ones would overtake them. There
-            // are only a few, and nothing adds to them here.
+            // So do the deferred events. They cannot loop, because nothing adds to them here.
             let deferred_ms = record.relations().deferred.due_ms;
             if deferred_ms.is_some_and(|due_ms| timer.is_none() || due_ms <= next_ms) {
                 self.offer_deferred(&mut instance);

@@ -103,7 +103,11 @@ impl Writer<'_> {
         meter.charge(LOOKUP_COST);
         // The instance is deleted instead if its retention time in a final state has expired.
         let Some(mut instance) = self.load_current(chain.machine.name(), id) else { return };
-        match chain.migrate(&instance, &self.db.zones, entry.timestamp_ms, meter) {
+        let now_ms = entry.timestamp_ms;
+        let migrated = instance
+            .check_caught_up(now_ms)
+            .and_then(|()| chain.migrate(&instance, &self.db.zones, now_ms, meter));
+        match migrated {
             Ok(migrated) => {
                 self.write_migration(&mut instance, migrated);
                 reply.moved += 1;

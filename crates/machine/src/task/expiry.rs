@@ -78,8 +78,9 @@ impl TaskWriter<'_> {
     fn expire_task(&mut self, entry: &Context, number: u64, meter: &Meter) {
         (self.on_step)(TaskStep::Expire(number));
         // The expiry of another task of the instance may have cancelled this one.
-        let task = self.read().read_task(number, meter);
-        let Some(task) = task.and_then(|it| self.after_timers(entry, it, meter)) else { return };
+        let Some(task) = self.read().read_task(number, meter) else { return };
+        // If its instance must catch up first, the task stays due.
+        let Ok(Some(task)) = self.after_timers(entry, task, meter) else { return };
         if let Some(grant) = task.grant() {
             let is_timeout = grant.expires_ms == grant.timeout_at_ms;
             let failure = if is_timeout { Failure::Timeout } else { Failure::LeaseExpired };

@@ -160,7 +160,7 @@ impl TaskWriter<'_> {
         let ready = self.read().indexed_task(candidate.number, meter);
         let machine = &self.tasks.queue(id).machine;
         (self.on_step)(TaskStep::FireTimers { machine, id: &ready.instance });
-        let ready = self.after_timers(entry, ready, meter);
+        let Ok(ready) = self.after_timers(entry, ready, meter) else { return Step::Empty };
         let Some(ready) = ready.filter(|_| self.tasks.queue(id).changed == source.changed) else {
             return Step::Skipped;
         };

@@ -127,8 +127,10 @@ impl TaskWriter<'_> {
         meter: &Meter,
     ) -> ReportResult {
         let held = self.read().held_task(target, report.lease, meter);
-        let Some(task) = held.and_then(|task| self.after_timers(entry, task, meter)) else {
-            return ReportStatus::LeaseLost.into();
+        let task = match held.map_or(Ok(None), |task| self.after_timers(entry, task, meter)) {
+            Ok(Some(task)) => task,
+            Ok(None) => return ReportStatus::LeaseLost.into(),
+            Err(_) => return ReportStatus::Unprocessed.into(),
         };
         let mut end = |ending: Ending<'_>| self.end_attempt(entry, &task, ending, meter);
         match report.action {
@@ -320,7 +322,8 @@ impl TaskWriter<'_> {
         meter: &Meter,
     ) -> Applied<Committed> {
         let held = self.read().held_task(target, lease, meter);
-        let current = held.and_then(|task| self.after_timers(entry, task, meter));
+        let current = held.map_or(Ok(None), |task| self.after_timers(entry, task, meter));
+        let current = current.map_err(|reason| Rejected::new(entry, target.machine, reason))?;
         let Some(task) = current.filter(|task| !task.is_cancelling()) else {
             return Err(Rejected::new(entry, target.machine, Reason::LeaseLost));
         };

@@ -102,7 +102,13 @@ impl TaskWriter<'_> {
             (self.on_step)(TaskStep::Resolve(id));
             let task =
                 self.read().task_of(machine, id.number, meter).filter(|task| task.id() == id);
-            let task = task.and_then(|task| self.after_timers(entry, task, meter));
+            let task = match task.map_or(Ok(None), |task| self.after_timers(entry, task, meter)) {
+                Ok(task) => task,
+                Err(reason) => {
+                    step.skipped.push(Skipped { id, error: Failure::Transition(reason.into()) });
+                    continue;
+                }
+            };
             if !self.read().is_selected(selection, task.as_ref(), meter) {
                 continue;
             }

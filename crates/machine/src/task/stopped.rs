@@ -184,7 +184,8 @@ impl TaskWriter<'_> {
             (self.on_step)(TaskStep::FireTimers { machine: &machine, id: &id });
             self.instances(entry, meter).load_current(&machine, &id);
         }
-        // Whatever these deliveries have made due in turn, `load_current` has dealt with.
+        // Whatever these deliveries have made due in turn, `load_current` has dealt with, or has
+        // left to a timer entry.
         self.tasks.newly_stopped.clear();
     }
 

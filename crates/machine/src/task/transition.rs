@@ -189,19 +189,20 @@ impl TaskReader<'_> {
 impl TaskWriter<'_> {
     /// Fires the overdue timers of a task's instance, and returns the task as it is then. A state
     /// that has timed out must not start or finish its task just because timer entries are late.
+    /// Fails if the instance needs a further entry to catch up.
     pub(super) fn after_timers(
         &mut self,
         entry: &Context,
         task: Task,
         meter: &Meter,
-    ) -> Option<Task> {
+    ) -> Result<Option<Task>, Reason> {
         let machine = &self.tasks.queue(task.queue).machine;
         if !self.db.has_due_timer(machine, entry.timestamp_ms) {
-            return Some(task);
+            return Ok(Some(task));
         }
         let machine = Arc::clone(machine);
-        self.instances(entry, meter).load_current(&machine, &task.instance);
-        self.read().read_task(task.number, meter)
+        self.instances(entry, meter).catch_up(&machine, &task.instance)?;
+        Ok(self.read().read_task(task.number, meter))
     }
 
     /// Removes a task, and takes its `onDone` or `onError`.

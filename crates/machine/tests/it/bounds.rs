@@ -172,3 +172,27 @@ fn the_fan_outs_of_one_transition_share_one_copy_of_the_context() {
     let added = driver.registry.storage_usage().used_bytes - before;
     assert!((60_000..120_000).contains(&added), "{added} bytes");
 }
+
+#[test]
+fn expensive_deferred_events_are_spread_over_several_entries() {
+    let send = ["{ machine = 'other', id = 'id', event = 'e', data.text = 'ctx.text' }"; 16];
+    let body = format!(
+        "context.text.type = 'string'\nstates.A.on = {{ go = 'B', tell = 'defer' }}\n\
+         states.B.on.tell.send = [{}]",
+        send.join(", ")
+    );
+    let mut driver = Driver::new(Limits::default());
+    driver.define(&machine("loud", &body));
+    let context = Some(json!({ "text": "x".repeat(60_000) }).to_string());
+    driver.apply(&Command::Create { machine: "loud".into(), id: "1".into(), context });
+    for _ in 0..32 {
+        driver.line("propose loud/1 tell");
+    }
+    driver.line("propose loud/1 go");
+
+    // All messages together have 30 MB.
+    let peak_bytes = allocation_counter::measure(|| driver.wake()).bytes_max;
+    assert!(peak_bytes < 12 << 20, "{peak_bytes} bytes");
+    driver.fire_timeouts();
+    assert_eq!(driver.registry.instance("loud", "1").unwrap().revision, 34);
+}

@@ -432,6 +432,7 @@ fn replies() -> Vec<Reply> {
         Reason::DiskSpaceLow,
         Reason::MachineSuspended,
         Reason::WouldDefer,
+        Reason::CatchingUp,
         Reason::StateLimit { state: text("Init"), max: 1, group: Some(text("7")) },
         Reason::MissingRole { event: text("start"), roles: vec![text("a"), text("b")] },
         Reason::GuardFalse { event: text("start"), guard: text("false") },

@@ -124,3 +124,26 @@ fn whoever_needs_the_outcome_now_is_rejected_instead() {
         assert!(machines.find("order/new").is_none());
     }
 }
+
+#[test]
+fn nothing_overtakes_deferred_events_that_need_several_entries() {
+    let chart = format!("{ORDER}states.Open.invoke = {{ task = 'work', onDone = 'Dropped' }}");
+    let bank = "sendRoles = ['bank']\n\
+        states.A.on.go.send = { machine = 'order', id = 'id', event = 'pay', data.n = '31' }";
+    let limits = Limits { catch_up_budget: 1, ..Limits::default() };
+    let mut machines = Machines::with_limits(&[("order", &chart), ("bank", bank)], limits);
+    machines.create("order/o", json!({}));
+    for n in 1..=30 {
+        machines.propose(&format!(r#"order/o pay data={{"n":{n}}}"#));
+    }
+    machines.driver.apply(&propose("order/o confirm"));
+
+    // A caller is told, while a message and a task wait.
+    let reply = machines.driver.line(r#"propose order/o pay data={"n":99}"#);
+    assert!(reply.starts_with("cost_exceeded: the instance must first work off"), "{reply}");
+    machines.driver.apply(&propose("bank/o go create={}"));
+    assert!(machines.poll("order/work").is_empty());
+
+    assert_eq!(machines.field("order/o", "paid"), json!(Vec::from_iter(1..=31)));
+    assert_eq!(machines.poll("order/work").len(), 1);
+}

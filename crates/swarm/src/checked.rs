@@ -1,5 +1,6 @@
 //! A registry that checks what must always be true, whatever the definitions and commands are.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -97,6 +98,7 @@ impl Checked {
 
     pub(crate) fn wake(&mut self, entry: Context) {
         self.registry.wake(&entry);
+        assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;
     }
 
@@ -139,12 +141,10 @@ impl Checked {
     fn check_rolled_back(&self, steps: &[Command], mut before: Registry) -> Result<(), Violation> {
         // Some cleaning follows every command, so compare with one that is invalid.
         before.apply(&self.last, Command::Transact(Vec::new()));
+        let addresses: BTreeSet<_> = steps.iter().filter_map(address).collect();
         let observe = |view: &View| {
-            let instances: Vec<_> = steps
-                .iter()
-                .filter_map(address)
-                .map(|(machine, id)| view.instance(machine, id).ok())
-                .collect();
+            let instances: Vec<_> =
+                addresses.iter().map(|(machine, id)| view.instance(machine, id).ok()).collect();
             let tasks = MACHINES.map(|machine| view.task_changes(machine));
             (instances, tasks, view.outbox_lengths(), view.feed_end(), view.storage_usage())
         };

@@ -54,6 +54,7 @@ fn main() -> ExitCode {
             && signatures.insert(failure.signature())
         {
             println!("seed {seed} failed after {:.1?}: {}", started.elapsed(), failure.signature());
+            println!("    at {}", failure.last_step());
             if !args.keep_going {
                 // Shrinking repeats a panic hundreds of times.
                 std::panic::set_hook(Box::new(|_| {}));

@@ -75,6 +75,11 @@ impl Failure {
         let end = if *rule == NO_PANIC { '\n' } else { ':' };
         format!("{rule}: {}", what.split(end).next().unwrap_or_default())
     }
+
+    /// Describes the step that has failed.
+    pub fn last_step(&self) -> String {
+        self.steps.last().map(describe).unwrap_or_default()
+    }
 }
 
 const NO_PANIC: &str = "the registry does not panic";

@@ -61,7 +61,8 @@ impl Setup {
     /// Draws the setup of `seed`.
     pub fn draw(seed: u64, scale: Scale) -> Setup {
         let rng = &mut Rng::stream(seed, "setup");
-        let per_mille = pick(rng, &[400, 600, 850]);
+        // Costs multiply where features meet, so a large run has most of them.
+        let per_mille = if scale == Scale::Large { 850 } else { pick(rng, &[400, 600, 850]) };
         let features: BTreeSet<Feature> =
             Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
         let machines = MACHINES.map(|name| (name, definitions::draw(name, &features, scale, rng)));

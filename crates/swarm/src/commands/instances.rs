@@ -7,8 +7,12 @@ use quorate_machine::{
 use serde_json::json;
 
 use super::{Draft, IDS, Kind, Subject};
+use crate::checked::encode;
 use crate::definitions::{EVENTS, MACHINES, ROLE};
 use crate::setup::Scale;
+
+/// A larger one never reaches the log.
+const MAX_TRANSACTION_BYTES: usize = 1 << 20;
 
 impl Draft<'_> {
     pub(super) fn define(&mut self) -> Command {
@@ -112,7 +116,8 @@ impl Draft<'_> {
     pub(super) fn transaction(&mut self) -> Command {
         let mut steps = vec![self.step()];
         if self.setup.scale == Scale::Large && self.rng.chance(300) {
-            return Command::Transact(vec![self.step(); MAX_TRANSACTION_STEPS]);
+            let len = MAX_TRANSACTION_STEPS.min(MAX_TRANSACTION_BYTES / encode(&steps[0]).len());
+            return Command::Transact(vec![steps.remove(0); len]);
         }
         for _ in 0..self.rng.below(3) {
             let other =

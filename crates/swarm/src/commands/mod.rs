@@ -23,7 +23,7 @@ pub(crate) use self::admin::PRINCIPALS;
 pub use self::kind::Kind;
 use crate::definitions::MACHINES;
 use crate::pick;
-use crate::setup::Setup;
+use crate::setup::{Scale, Setup};
 
 /// The ids that clients choose. There are few, so that commands often meet.
 const IDS: [&str; 4] = ["0", "1", "2", "3"];
@@ -79,6 +79,8 @@ pub(crate) struct Clients {
     /// The number of restores so far; see [`TaskCommand::cluster`].
     pub(crate) cluster: u32,
     previous: Option<Intent>,
+    /// How many more times `previous` is sent. Such bursts fill buffers and queues to their limits.
+    repetitions: u64,
     leases: BTreeMap<String, Vec<Lease>>,
     /// The next step of each operation that has returned a cursor, by kind and machine.
     continuations: BTreeMap<(Kind, String), Command>,
@@ -86,6 +88,13 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn next_intent(&mut self, setup: &Setup, view: &View, rng: &mut Rng) -> Intent {
+        if let Some(previous) = self.previous.as_ref().filter(|_| self.repetitions > 0) {
+            self.repetitions -= 1;
+            return previous.clone();
+        }
+        if rng.chance(if setup.scale == Scale::Large { 30 } else { 3 }) {
+            self.repetitions = rng.below(40);
+        }
         let mut intent = Intent {
             kind: pick(rng, &setup.mix),
             machine: pick(rng, &MACHINES),

@@ -5838,7 +5838,7 @@ export interface components {
          *     `Other`.
          * @enum {string}
          */
-        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "task_not_found" | "machine_suspended" | "would_defer" | "other";
+        RejectionCode: "machine_not_found" | "instance_not_found" | "already_exists" | "unknown_event" | "no_transition" | "guard_failed" | "payload_invalid" | "limit_reached" | "invariant_violated" | "conflict" | "forbidden" | "final" | "cost_exceeded" | "too_large" | "idempotency_conflict" | "quota_exceeded" | "lease_lost" | "task_not_found" | "machine_suspended" | "would_defer" | "instance_busy" | "other";
         /** @description The body of `POST /v1/machines/{machine}/tasks/renew`. */
         Renew: {
             /** @description Up to 10,000 leases. */

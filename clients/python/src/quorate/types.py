@@ -1740,6 +1740,7 @@ RejectionCode: TypeAlias = Literal[
     "task_not_found",
     "machine_suspended",
     "would_defer",
+    "instance_busy",
     "other",
 ]
 """

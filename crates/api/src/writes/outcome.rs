@@ -330,6 +330,8 @@ pub enum RejectionCode {
     /// The state defers the event, but a step of a transaction, a proposal with `expect` and an
     /// import cannot wait.
     WouldDefer,
+    /// The instance must first work off its overdue timers and deferred events.
+    InstanceBusy,
     /// A code that this client does not know. No server sends it.
     #[serde(other)]
     Other = 255,
@@ -338,7 +340,7 @@ pub enum RejectionCode {
 impl RejectionCode {
     /// Every code with its name in JSON, its HTTP status and its exit code, in the order of the
     /// variants.
-    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 20] = [
+    pub const TABLE: [(RejectionCode, &'static str, StatusCodes); 21] = [
         (RejectionCode::MachineNotFound, "machine_not_found", of(404, Exit::NotFound)),
         (RejectionCode::InstanceNotFound, "instance_not_found", of(404, Exit::NotFound)),
         (RejectionCode::AlreadyExists, "already_exists", of(409, Exit::Conflict)),
@@ -359,7 +361,19 @@ impl RejectionCode {
         (RejectionCode::TaskNotFound, "task_not_found", of(404, Exit::NotFound)),
         (RejectionCode::MachineSuspended, "machine_suspended", of(409, Exit::Rejected)),
         (RejectionCode::WouldDefer, "would_defer", of(409, Exit::Rejected)),
+        (RejectionCode::InstanceBusy, "instance_busy", of(409, Exit::Rejected)),
     ];
+
+    /// Whether the cause passes, and says nothing about the request itself. Send such a request
+    /// again later, with a new idempotency key: the old one keeps its rejection.
+    pub const fn is_temporary(self) -> bool {
+        matches!(
+            self,
+            RejectionCode::QuotaExceeded
+                | RejectionCode::MachineSuspended
+                | RejectionCode::InstanceBusy
+        )
+    }
 
     /// Returns the name of this rejection code, as it appears in JSON.
     pub const fn as_str(self) -> &'static str {

@@ -339,6 +339,7 @@ impl Reason {
             | Reason::OutputChanged { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::MachineSuspended => RejectionCode::MachineSuspended,
+            Reason::CatchingUp => RejectionCode::InstanceBusy,
             Reason::TaskNotFound { .. } => RejectionCode::TaskNotFound,
             Reason::TooLarge
             | Reason::OutputTooLarge { .. }
@@ -354,7 +355,6 @@ impl Reason {
             }
             Reason::Expression { error: EvalError { kind: EvalErrorKind::Cost, .. }, .. }
             | Reason::Unsettled { .. }
-            | Reason::CatchingUp
             | Reason::OverBudget => RejectionCode::CostExceeded,
             Reason::GuardFalse { .. }
             | Reason::Expression { .. }

@@ -140,7 +140,7 @@ fn nothing_overtakes_deferred_events_that_need_several_entries() {
 
     // A caller is told, while a message and a task wait.
     let reply = machines.driver.line(r#"propose order/o pay data={"n":99}"#);
-    assert!(reply.starts_with("cost_exceeded: the instance must first work off"), "{reply}");
+    assert!(reply.starts_with("instance_busy: the instance must first work off"), "{reply}");
     machines.driver.apply(&propose("bank/o go create={}"));
     assert!(machines.poll("order/work").is_empty());
 

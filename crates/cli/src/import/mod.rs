@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_api::header::format_session;
+use quorate_api::outcome::{Rejection, RejectionCode};
 use quorate_api::status_codes::Exit;
 use quorate_client::RetryPolicy;
 use quorate_machine::{Definition, did_you_mean};
@@ -152,15 +153,21 @@ pub(crate) async fn run(
         elapsed_ms: 0,
         rows_per_s: 0,
     };
-    let over_quota = propose_all(&args, &source, session, progress, &mut report).await?;
+    let stopped_by = propose_all(&args, &source, session, progress, &mut report).await?;
     report.write(&mut context.output)?;
-    let Some(detail) = over_quota else { return Ok(Exit::Ok) };
+    let Some(Rejection { code, detail, .. }) = stopped_by else { return Ok(Exit::Ok) };
     let remaining = pluralize(report.remaining, "row", "rows");
     let what = format!("stopped with {remaining} remaining: {detail}");
-    Err(CliError::new(Exit::Rejected, what).hint(
-        "raise the quota with `quorate storage set --quota SIZE`, or delete other instances; then \
-         run the same command again to resume; no row is applied twice",
-    ))
+    let remedy = if code == RejectionCode::QuotaExceeded {
+        "raise the quota with `quorate storage set --quota SIZE`, or delete other instances"
+    } else if code == RejectionCode::MachineSuspended {
+        "wait until the machine is resumed"
+    } else {
+        "wait a moment"
+    };
+    let hint =
+        format!("{remedy}; then run the same command again to resume; no row is applied twice");
+    Err(CliError::new(Exit::Rejected, what).hint(hint))
 }
 
 /// Converts every cell once, so that none fails after the first row has been proposed.
@@ -198,14 +205,14 @@ fn suggest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// The last pass over the file: proposes all rows. It fills in `report` even if it fails. Returns
-/// the detail of the rejection if the storage quota has stopped the import.
+/// the temporary rejection that has stopped the import, if any.
 async fn propose_all(
     args: &ImportArgs,
     source: &Source,
     session: Arc<Session>,
     mut progress: Progress,
     report: &mut Report,
-) -> Result<Option<String>, CliError> {
+) -> Result<Option<Rejection>, CliError> {
     let columns = source.rows()?.columns;
     session.open().await?;
     let start_index = session.committed().await;
@@ -222,7 +229,7 @@ async fn propose_all(
     let ran = runner.run(source, &mut progress).await;
     let completed = runner.completed();
     let earlier = std::mem::take(&mut runner.earlier);
-    let over_quota = runner.over_quota.take();
+    let stopped_by = runner.stopped_by.take();
     drop(runner);
     report.remaining = report.rows - report.counts.rows();
     report.set_time(progress.finish());
@@ -245,7 +252,7 @@ async fn propose_all(
         );
     }
     earlier.check(&session, args.attempt).await?;
-    Ok(over_quota)
+    Ok(stopped_by)
 }
 
 /// Warns about events and states that the machine lacks, and returns the number of rows that use

@@ -40,7 +40,7 @@ pub(crate) struct Report {
     pub(crate) rows: u64,
     #[serde(flatten)]
     pub(crate) counts: Counts,
-    /// The rows without an outcome, because the import has stopped at the storage quota.
+    /// The rows without an outcome, because the import has stopped at a temporary rejection.
     pub(crate) remaining: u64,
     /// The file of the rejected rows, if there are any.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -11,7 +11,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_api::outcome::{Outcome, RejectionCode};
+use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
 use quorate_api::status_codes::Exit;
 use quorate_client::MAX_BATCH_LEN;
 use tokio::task::JoinSet;
@@ -23,7 +23,7 @@ use crate::import::progress::Progress;
 use crate::import::rejected::{RejectedFile, RejectedRow};
 use crate::import::report::Counts;
 use crate::import::row::Row;
-use crate::import::session::{Session, quota_rejection};
+use crate::import::session::{Session, temporary_rejection};
 use crate::import::source::Source;
 use crate::import::window::Window;
 
@@ -53,8 +53,8 @@ pub(crate) struct Runner<'a> {
     /// The rows for the next batch: at most one of each id.
     ready: VecDeque<Row>,
     running: JoinSet<Result<CompletedBatch, CliError>>,
-    /// The detail of the first rejection by the storage quota. No batch is started after it.
-    pub(crate) over_quota: Option<String>,
+    /// The first temporary rejection. No batch is started after it.
+    pub(crate) stopped_by: Option<Rejection>,
 }
 
 /// The rows of a batch and their outcomes, in the same order.
@@ -85,12 +85,12 @@ impl<'a> Runner<'a> {
             queues: HashMap::new(),
             ready: VecDeque::new(),
             running: JoinSet::new(),
-            over_quota: None,
+            stopped_by: None,
         }
     }
 
     /// Sends all rows of the imported file to the cluster. Succeeds when every row has a reply, or
-    /// when the import is [over the quota](Self::over_quota) and no batch is in flight any more.
+    /// when the import is [stopped](Self::stopped_by) and no batch is in flight any more.
     ///
     /// # Errors
     /// Returns the first failure immediately, even if other rows are still in flight. A repeated
@@ -110,7 +110,7 @@ impl<'a> Runner<'a> {
             {
                 self.admit(row);
             }
-            if self.over_quota.is_none() {
+            if self.stopped_by.is_none() {
                 self.start();
             }
             tokio::select! {
@@ -177,10 +177,10 @@ impl<'a> Runner<'a> {
     /// Records the outcome of a request for one row of the imported file. Then queues the next
     /// request for the same instance, if there is one.
     fn settle(&mut self, mut row: Row, outcome: Option<Outcome>) -> Result<(), CliError> {
-        if let Some(rejection) = quota_rejection(outcome.as_ref()) {
+        if let Some(rejection) = temporary_rejection(outcome.as_ref()) {
             // The row stays incomplete, so that no later row of its instance overtakes it, and the
             // cluster keeps the reply for the next run.
-            self.over_quota.get_or_insert_with(|| rejection.detail.clone());
+            self.stopped_by.get_or_insert_with(|| rejection.clone());
             return Ok(());
         }
         let queue = self.queues.get_mut(&row.fields.id).expect("each row in flight has a lane");

@@ -2,7 +2,7 @@
 //! for each row. Request ids are derived from the file's content, the machine and the row number,
 //! so a retried request is applied only once.
 //!
-//! The cluster replays a rejection by the storage quota even after the quota has been raised, so
+//! The cluster replays a temporary rejection, as by the quota, even after its cause has passed, so
 //! each request has a range of sequence numbers. The import moves on to the next number only if the
 //! current one has that rejection as its stored reply. At most one of them is therefore applied,
 //! however often the import is interrupted and repeated.
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_api::batch::Mutation;
 use quorate_api::definition::MachineDefinition;
 use quorate_api::header::SessionRequest;
-use quorate_api::outcome::{Outcome, Rejection, RejectionCode};
+use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::status_codes::Exit;
 use quorate_client::{Accepted, Client, ClientError};
@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 const MIN_CALL_TIME: Duration = Duration::from_secs(1);
 
 /// The number of sequence numbers that are reserved for each request. Each run of an import uses at
-/// most one of them for a request that the quota still rejects.
+/// most one of them for a request that is still rejected.
 const SEQUENCES_PER_REQUEST: u64 = 1 << 16;
 
 /// One line of a batch, with its request id.
@@ -40,10 +40,10 @@ pub(crate) struct Request {
     mutation: Mutation,
 }
 
-/// Returns the rejection if the storage quota has caused `outcome`.
-pub(crate) fn quota_rejection(outcome: Option<&Outcome>) -> Option<&Rejection> {
+/// Returns the rejection in `outcome`, if its cause will pass.
+pub(crate) fn temporary_rejection(outcome: Option<&Outcome>) -> Option<&Rejection> {
     let Outcome::Rejected(rejection) = outcome? else { return None };
-    (rejection.code == RejectionCode::QuotaExceeded).then_some(rejection)
+    rejection.code.is_temporary().then_some(rejection)
 }
 
 /// State shared by all requests of an import.
@@ -86,10 +86,10 @@ impl Session {
     }
 
     /// Sends one request for each of `rows`, and returns the outcomes like
-    /// [`send_batch`](Self::send_batch). Requests that the quota has rejected in an earlier run, up
+    /// [`send_batch`](Self::send_batch). Requests with a temporary rejection from an earlier run, up
     /// to the log index `start_index`, are sent again under new ids.
     ///
-    /// These go one by one, and only until the quota rejects one anew. Otherwise, a script that
+    /// These go one by one, and only until one is rejected anew. Otherwise, a script that
     /// keeps repeating the import would fill the session with rejections, and evict the replies
     /// that say which rows are missing.
     pub(crate) async fn propose(
@@ -102,12 +102,12 @@ impl Session {
             requests.into_iter().map(|request| (request.id, request.mutation)).unzip();
         let mut outcomes = self.send_batch(rows, &lines).await?;
         for (place, mut id) in ids.into_iter().enumerate() {
-            while let Some(rejection) = quota_rejection(outcomes[place].as_ref()) {
+            while let Some(rejection) = temporary_rejection(outcomes[place].as_ref()) {
                 if rejection.index.is_none_or(|index| index > start_index) {
                     return Ok(outcomes);
                 }
                 if id.sequence.is_multiple_of(SEQUENCES_PER_REQUEST) {
-                    let what = "the storage quota has rejected this row too often";
+                    let what = "this row has been rejected too often";
                     let error = CliError::new(Exit::Error, what);
                     return Err(error.context(format_args!("line {}", rows[place].line)));
                 }
@@ -362,6 +362,17 @@ mod tests {
             {"line":2,"code":"overloaded","applied":"no"}"#;
         let outcomes = import(first, rejected, Duration::from_secs(180)).await.unwrap();
         assert_eq!(outcomes, [None, Some(serde_json::from_str(rejected).unwrap())]);
+    }
+
+    #[test]
+    fn only_a_temporary_rejection_leaves_its_row_for_the_next_run() {
+        for (code, is_left) in
+            [("machine_suspended", true), ("instance_busy", true), ("cost_exceeded", false)]
+        {
+            let rejected = serde_json::json!({ "outcome": "rejected", "code": code, "detail": "" });
+            let outcome = serde_json::from_value(rejected).unwrap();
+            assert_eq!(temporary_rejection(Some(&outcome)).is_some(), is_left, "{code}");
+        }
     }
 
     /// Regression test: the exit code depended on the last attempt only, and said that nothing had

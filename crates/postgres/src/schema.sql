@@ -16,6 +16,8 @@ CREATE TABLE outbox (
     -- Committed before the row is sent. Keys are evicted in the end, and belong to one principal.
     first_attempt_at timestamptz,
     principal text,
+    -- Set after a temporary rejection. No row of the instance is sent until it is cleared.
+    retry_at timestamptz,
     status text NOT NULL DEFAULT 'pending'
         CHECK (status IN ('pending', 'applied', 'deferred', 'rejected', 'failed', 'unknown')),
     outcome jsonb,
@@ -23,7 +25,10 @@ CREATE TABLE outbox (
     -- Instances take turns in this order. If two have the same hash, they only share their turn.
     instance_hash bigint GENERATED ALWAYS AS (hashtextextended(machine || '/' || instance_id, 0)) STORED
 );
-CREATE INDEX ON outbox (instance_hash, id) WHERE status = 'pending' AND first_attempt_at IS NULL;
+CREATE INDEX ON outbox (instance_hash, id)
+    WHERE status = 'pending' AND first_attempt_at IS NULL AND retry_at IS NULL;
+CREATE INDEX ON outbox (instance_hash) WHERE status = 'pending' AND retry_at IS NOT NULL;
+CREATE INDEX ON outbox (retry_at) WHERE status = 'pending' AND retry_at IS NOT NULL;
 CREATE INDEX ON outbox (first_attempt_at, id) WHERE status = 'pending';
 CREATE INDEX ON outbox (finished_at) WHERE status IN ('applied', 'deferred');
 

@@ -10,16 +10,19 @@
 //! original outcomes, or says that it may have evicted the keys. There is no cursor, because
 //! transactions commit out of the order of their ids; a row is found by its status.
 //!
+//! A temporary rejection is no outcome. The row is *postponed*: it goes back to before step 1, and
+//! its instance gets no turn for a while.
+//!
 //! Instances take turns, so that a long backlog of one does not hold up the others.
 
 mod row;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quorate_api::batch::Mutation;
-use quorate_client::Client;
+use quorate_client::{Client, ClientError};
 
 use self::row::{Finished, MAX_ROW_BYTES};
 use crate::database::Session;
@@ -35,6 +38,8 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// More than arrive between two cleanups.
 const MAX_CLEANUP_LEN: i64 = 50_000;
+/// How many postponed rows are released at each cleanup. Their retries must not crowd out other rows.
+const MAX_RELEASE_LEN: i64 = 1_000;
 
 /// The size of this table changes faster than its statistics, so the planner could choose to read and
 /// sort all rows for each instance. These settings leave it only the indexes that have the right order.
@@ -45,7 +50,7 @@ const USE_INDEXES: &str =
 /// had its turn. The first row always fits.
 const BEGIN_ATTEMPT: &str = "
     WITH RECURSIVE waiting AS NOT MATERIALIZED (
-        SELECT * FROM outbox WHERE status = 'pending' AND first_attempt_at IS NULL
+        SELECT * FROM outbox WHERE status = 'pending' AND first_attempt_at IS NULL AND retry_at IS NULL
     ), turns (hash) AS (
         (SELECT instance_hash FROM waiting WHERE instance_hash >= $2 ORDER BY 1 LIMIT 1)
         UNION ALL
@@ -55,7 +60,9 @@ const BEGIN_ATTEMPT: &str = "
         SELECT turn.* FROM turns, LATERAL (
             SELECT instance_hash, id,
                 coalesce(octet_length(data::text), 0)::bigint + coalesce(octet_length(context::text), 0) AS bytes
-            FROM waiting WHERE instance_hash BETWEEN hash AND hash ORDER BY instance_hash, id LIMIT $3) AS turn
+            FROM waiting WHERE instance_hash BETWEEN hash AND hash AND NOT EXISTS (
+                SELECT FROM outbox WHERE instance_hash = hash AND status = 'pending' AND retry_at IS NOT NULL)
+            ORDER BY instance_hash, id LIMIT $3) AS turn
         LIMIT $4
     ), sized AS (
         SELECT id, sum(bytes) OVER (ORDER BY instance_hash, id) - bytes AS bytes_before FROM candidates
@@ -94,6 +101,20 @@ const FINISH: &str = "
     FROM jsonb_to_recordset($2::text::jsonb) AS new (id bigint, status text, outcome jsonb)
     WHERE outbox.id = ANY ($1) AND outbox.id = new.id";
 
+/// Postpones the rejected rows `$1`, and the unsent rows `$2` behind them. It is one statement, or a
+/// crash could let those overtake. A rejected row needs a new key, and the old one can never apply it.
+const POSTPONE: &str = "
+    UPDATE outbox SET first_attempt_at = NULL, principal = NULL,
+        idempotency_key = CASE WHEN id = ANY ($1::bigint[]) THEN gen_random_uuid() ELSE idempotency_key END,
+        retry_at = now() + least((now() - created_at) / 10, interval '1 minute')
+    WHERE id = ANY ($1::bigint[] || $2::bigint[])";
+
+const ANY_POSTPONED: &str = "SELECT FROM outbox WHERE status = 'pending' AND retry_at IS NOT NULL ORDER BY retry_at LIMIT 1";
+
+const RELEASE: &str = "
+    UPDATE outbox SET retry_at = NULL WHERE id = ANY (ARRAY(
+        SELECT id FROM outbox WHERE status = 'pending' AND retry_at <= now() ORDER BY retry_at LIMIT $1))";
+
 const CLEAN_UP: &str = "
     DELETE FROM outbox WHERE id = ANY (ARRAY(
         SELECT id FROM outbox WHERE status IN ('applied', 'deferred') AND finished_at < now() - make_interval(secs => $1)
@@ -128,6 +149,7 @@ pub(crate) async fn run(
 
     let begin_attempt = session.prepare(BEGIN_ATTEMPT).await?;
     let (mut next_turn, mut cleaned_at) = (i64::MIN, Instant::now());
+    let mut behind_since_ms = None;
     loop {
         let limits = (ROWS_PER_TURN, MAX_BATCH_LEN, MAX_BATCH_BYTES);
         let begun = session
@@ -141,6 +163,9 @@ pub(crate) async fn run(
             relay.finish_attempt(false).await?;
         }
         metrics.outbox.on_progress();
+        if let Some(since_ms) = behind_since_ms {
+            metrics.outbox.on_behind(since_ms);
+        }
         // Polling needs no trigger. `NOTIFY` would make all transactions that insert a row commit in turn.
         if last_turn.is_none() && next_turn == i64::MIN {
             tokio::time::sleep(settings.poll_interval).await;
@@ -150,6 +175,13 @@ pub(crate) async fn run(
             session
                 .execute(CLEAN_UP, &[&settings.retention.as_secs_f64(), &MAX_CLEANUP_LEN])
                 .await?;
+            let was_behind = behind_since_ms.is_some();
+            behind_since_ms = relay.release_postponed().await?;
+            if behind_since_ms.is_some() && !was_behind {
+                tracing::warn!(
+                    "rows of the outbox wait for the quota, a suspended machine or a busy instance; see `quorate doctor`"
+                );
+            }
             cleaned_at = Instant::now();
         }
     }
@@ -161,7 +193,6 @@ impl Relay<'_> {
         let read_at = Instant::now();
         let rows = self.session.query(READ_ATTEMPT, &[&MAX_ROW_BYTES]).await?;
         let Some(first) = rows.first() else { return Ok(false) };
-        let duration = |seconds| Duration::try_from_secs_f64(seconds).unwrap_or_default();
         let age = duration(first.get("age_s"));
         let waiting = self.session.query_opt(OLDEST_WAITING, &[]).await?.map(|row| row.get(0));
         let oldest = duration(waiting.unwrap_or(f64::INFINITY).min(first.get("created_s")));
@@ -176,12 +207,27 @@ impl Relay<'_> {
             }
         }
         let mut committed_at = Instant::now();
-        for round in rounds(lines) {
+        let mut postponed_instances = HashSet::new();
+        let mut rejected = Vec::new();
+        let mut unsent = Vec::new();
+        for mut round in rounds(lines) {
+            let held =
+                round.extract_if(.., |(_, line)| postponed_instances.contains(&instance(line)));
+            unsent.extend(held.map(|(id, _)| id));
+            if round.is_empty() {
+                continue;
+            }
             let (ids, lines): (Vec<i64>, Vec<Mutation>) = round.into_iter().unzip();
             let results = self.client.resend_all(&lines, age + read_at.elapsed()).await?;
             // An error leaves all rows pending whose outcomes are not committed. Sending them again is harmless.
-            for (id, result) in ids.into_iter().zip(results) {
-                finished.push(row::finish(id, result, is_retry)?);
+            for ((id, line), result) in ids.into_iter().zip(&lines).zip(results) {
+                let rejection = result.as_ref().err().and_then(ClientError::rejection);
+                if rejection.is_some_and(|it| it.code.is_temporary()) {
+                    postponed_instances.insert(instance(line));
+                    rejected.push(id);
+                } else {
+                    finished.push(row::finish(id, result, is_retry)?);
+                }
             }
             if committed_at.elapsed() >= COMMIT_INTERVAL {
                 self.commit(&std::mem::take(&mut finished)).await?;
@@ -189,7 +235,21 @@ impl Relay<'_> {
             }
         }
         self.commit(&finished).await?;
+        if !rejected.is_empty() {
+            self.session.execute(POSTPONE, &[&rejected, &unsent]).await?;
+        }
         Ok(true)
+    }
+
+    /// Lets the postponed rows that are due take turns again. If any row was postponed, returns the
+    /// Unix time in milliseconds since which the oldest row has been waiting.
+    async fn release_postponed(&self) -> Result<Option<u64>> {
+        if self.session.query_opt(ANY_POSTPONED, &[]).await?.is_none() {
+            return Ok(None);
+        }
+        self.session.execute(RELEASE, &[&MAX_RELEASE_LEN]).await?;
+        let oldest = self.session.query_opt(OLDEST_WAITING, &[]).await?;
+        Ok(oldest.and_then(|row| u64::try_from(duration(row.get(0)).as_millis()).ok()))
     }
 
     async fn commit(&self, finished: &[Finished]) -> Result<()> {
@@ -202,13 +262,21 @@ impl Relay<'_> {
     }
 }
 
+fn duration(seconds: f64) -> Duration {
+    Duration::try_from_secs_f64(seconds).unwrap_or_default()
+}
+
+fn instance(line: &Mutation) -> (String, String) {
+    (line.machine.clone(), line.id.clone())
+}
+
 /// Splits lines into rounds that have at most one line for each instance. A line is then sent only
 /// once the one before it has an outcome, so no failure can let it overtake.
 fn rounds(lines: Vec<(i64, Mutation)>) -> Vec<Vec<(i64, Mutation)>> {
     let mut counts = HashMap::new();
     let mut rounds: Vec<Vec<_>> = Vec::new();
     for (id, line) in lines {
-        let count = counts.entry((line.machine.clone(), line.id.clone())).or_insert(0);
+        let count = counts.entry(instance(&line)).or_insert(0);
         if *count == rounds.len() {
             rounds.push(Vec::new());
         }

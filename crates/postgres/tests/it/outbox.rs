@@ -174,3 +174,32 @@ fn the_backlog_of_one_instance_does_not_hold_up_another() {
         "0"
     );
 }
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn rows_wait_in_order_until_the_cause_of_a_temporary_rejection_has_passed() {
+    let setup = Setup::start(1);
+    let connector = setup.connector(&["--no-mirror"]).ready();
+    let large = "json_build_object('note', repeat('x', 5000))";
+    setup.sql(&format!("{INSERT} ('counter', 'old', NULL, NULL, {large})"));
+    setup.wait_for(STATUSES, "applied|created");
+    setup.cli(&["storage", "set", "--quota", "1KiB"]);
+
+    // The events take several turns. One that overtook the creation would be rejected for good.
+    setup.sql(&format!(
+        "{INSERT} ('counter', 'new', NULL, NULL, NULL);
+         INSERT INTO quorate.outbox (machine, instance_id, event, data)
+         SELECT 'counter', 'new', 'add', json_build_object('number', number) FROM generate_series(1, 20) AS number"
+    ));
+    wait_until("the lag grows", || connector.metric("outbox_lag_seconds") > 3.0).unwrap();
+    drop(connector);
+    let connector = setup.connector(&["--no-mirror"]).ready();
+    setup.sql(&format!("{INSERT} ('counter', 'old', 'stop', NULL, NULL)"));
+    let counts =
+        "SELECT instance_id, status, count(*) FROM quorate.outbox GROUP BY 1, 2 ORDER BY 1";
+    setup.wait_for(counts, "new|pending|21\nold|applied|2");
+
+    setup.cli(&["storage", "set", "--quota", "1GiB"]);
+    setup.wait_for(counts, "new|applied|21\nold|applied|2");
+    wait_until("the lag ends", || connector.metric("outbox_lag_seconds") == 0.0).unwrap();
+}

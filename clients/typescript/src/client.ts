@@ -1,4 +1,4 @@
-import { BatchError, isFailure } from "./errors.js";
+import { BatchError, isFailure, QuorateError } from "./errors.js";
 import { type AnyStep, isRepeatable, proposeAll, toMutation } from "./operations/batch.js";
 import { Cluster } from "./operations/cluster.js";
 import { Machines } from "./operations/machines.js";
@@ -41,11 +41,14 @@ import {
   type WaitOutcome,
   type WriteOptions,
 } from "./types.js";
-import { checkDuration, type Reviver, randomId, refuseUnknown } from "./util.js";
+import { checkDuration, type Reviver, randomId, refuseUnknown, sleep } from "./util.js";
 import { Worker, type WorkerOptions } from "./worker/worker.js";
 
 /** The longest request of `wait`. Short ones notice a dead node quickly. */
 const WAIT_POLL_MS = 800;
+/** A transaction that completes a task is sent again after these rejections, and this pause. */
+const COMPLETION_RETRY_CODES = ["instance_busy", "machine_suspended"];
+const COMPLETION_PAUSE_MS = 500;
 
 /** The settings of a client. In Node, they default to the environment variables of the CLI. */
 export interface ClientOptions {
@@ -319,7 +322,8 @@ export class Client {
 
   /**
    * Applies all steps or none, and returns their outcomes. If one is rejected, `rejection.step` of
-   * the error is its index.
+   * the error is its index. If it completes a task and has no `key`, it waits for as long as a
+   * machine is suspended or an instance is busy. The timeout then applies to each try.
    */
   async transact<const M extends readonly MachineRef[]>(
     steps: { readonly [K in keyof M]: Step<M[K]> } & KeepLiterals,
@@ -328,7 +332,17 @@ export class Client {
     const given = Array.from(steps) as AnyStep[];
     const body = { steps: given.map((step) => toMutation(step, isRepeatable(options))) };
     type Response = { steps: Accepted<Schemas["Outcome"]>[] };
-    return (await this.#api.write<Response>("POST", "/v1/transactions", options, body)).steps;
+    // An error would fail an attempt whose work is done. A caller's key keeps its rejection.
+    const mayWait = !isRepeatable(options) && given.some((step) => step.complete != null);
+    for (;;) {
+      try {
+        return (await this.#api.write<Response>("POST", "/v1/transactions", options, body)).steps;
+      } catch (error) {
+        const passes = error instanceof QuorateError && COMPLETION_RETRY_CODES.includes(error.code);
+        if (!mayWait || !passes) throw error;
+      }
+      await sleep(COMPLETION_PAUSE_MS, options.signal);
+    }
   }
 
   /**

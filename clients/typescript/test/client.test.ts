@@ -273,3 +273,14 @@ test("a connection that closes after an early response does not end the process"
     await assert.rejects(refused.create("lifecycle", { context }), QuorateError);
   }
 });
+
+test("a transaction that completes a task waits for its instance", async () => {
+  const codes = ["machine_suspended", "instance_busy", "lease_lost"];
+  const { client, requests } = spy(async () => {
+    const rejection = { outcome: "rejected", step: 0, code: codes.shift(), detail: "" };
+    return Response.json(rejection, { status: 409 });
+  });
+  const completion = client.transact([{ machine: "m", complete: { lease: "l" } }]);
+  await assert.rejects(completion, LeaseLostError);
+  assert.equal(new Set(requests.map(({ headers }) => headers.get("idempotency-key"))).size, 3);
+});

@@ -1,7 +1,10 @@
 //! Transactions, and the [`Write`]s of which they and batches consist.
 
+use std::time::Duration;
+
 use quorate_api::batch::Mutation;
 use quorate_api::instance::CreateInstance;
+use quorate_api::outcome::RejectionCode;
 use quorate_api::proposal;
 use quorate_api::task::{CompleteTask, Lease};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
@@ -12,6 +15,9 @@ use super::draft::{Draft, RequestId, ResponseFuture, random_key};
 use super::write::{Create, Propose};
 use crate::http::Operation;
 use crate::{Accepted, Client, ClientError, Machine};
+
+/// The pause before a transaction that completes a task is sent again.
+const COMPLETION_PAUSE: Duration = Duration::from_millis(500);
 
 const LINE: &str = "a line of a batch or a transaction";
 
@@ -122,6 +128,9 @@ impl<M> From<Propose<M>> for Write {
 impl Client {
     /// Applies several creations and proposals atomically, and returns the outcome of each.
     ///
+    /// If it completes a task and you give it no key, it waits for as long as a machine is suspended
+    /// or an instance is busy. The timeout then applies to each try.
+    ///
     /// # Errors
     ///
     /// If a step is rejected, as in [`create`](Self::create) or [`propose`](Self::propose), none is
@@ -175,13 +184,23 @@ impl IntoFuture for Transact {
                 })
             });
             let transaction = Transaction { steps: steps.collect::<Result<_, _>>()? };
-            match draft.send(Operation::post(&["v1", "transactions"]).json(&transaction)?).await? {
-                TransactionOutcome::Committed { steps } => {
-                    steps.into_iter().map(Accepted::try_from).collect()
+            // An error would fail an attempt whose work is done. A caller's key keeps its rejection.
+            let may_wait = draft.request_id.is_none()
+                && transaction.steps.iter().any(|step| step.complete.is_some());
+            loop {
+                let operation = Operation::post(&["v1", "transactions"]).json(&transaction)?;
+                let (step, rejection) = match draft.send(operation).await? {
+                    TransactionOutcome::Committed { steps } => {
+                        return steps.into_iter().map(Accepted::try_from).collect();
+                    }
+                    TransactionOutcome::Rejected { step, rejection } => (step, rejection),
+                };
+                // Waiting for the quota would hold up the tasks that let instances finish and free it.
+                let code = rejection.code;
+                if !may_wait || !code.is_temporary() || code == RejectionCode::QuotaExceeded {
+                    return Err(ClientError::Rejected { rejection: Box::new(rejection), step });
                 }
-                TransactionOutcome::Rejected { step, rejection } => {
-                    Err(ClientError::Rejected { rejection: Box::new(rejection), step })
-                }
+                tokio::time::sleep(COMPLETION_PAUSE).await;
             }
         })
     }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use quorate_api::cluster::NodeId;
 use quorate_api::problem::{Problem, ProblemCode, WasApplied};
-use quorate_client::{AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint};
+use quorate_client::{
+    AttemptError, AttemptErrorKind, Client, ClientConfig, ClientError, Endpoint, Write,
+};
 
 use crate::fake::{FakeServer, Step, closed_port};
 use crate::support::{
@@ -471,4 +473,17 @@ async fn a_migration_plan_is_fetched_page_by_page() {
     let plan = client(&[&fake]).migration("m").await.expect("a plan");
     assert_eq!(plan.rows.iter().map(|row| &row.state).collect::<Vec<_>>(), ["A", "B"]);
     assert!(fake.seen()[1].contains("cursor=c1"), "{:?}", fake.seen());
+}
+
+#[tokio::test]
+async fn a_transaction_that_completes_a_task_waits_for_its_instance() {
+    let rejected = |code| {
+        reply(409, &format!(r#"{{"outcome":"rejected","step":0,"code":"{code}","detail":""}}"#))
+    };
+    let script = ["machine_suspended", "instance_busy", "lease_lost"].map(rejected);
+    let fake = FakeServer::start(script.into()).await;
+    let client = Client::new(config_of(&[fake.address])).unwrap();
+    let lease = "l-5be0cd19137e2179-815.1".parse().unwrap();
+    let error = client.transact([Write::complete_task("m", lease, ())]).await.unwrap_err();
+    assert_eq!(error.rejection().unwrap().code.as_str(), "lease_lost");
 }

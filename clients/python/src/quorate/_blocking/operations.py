@@ -37,10 +37,12 @@ from .._transport.request import (
 from .._transport.retry import Call
 from .batch import send_lines
 from .pager import Pager
-from .runtime import run_blocking
+from .runtime import run_blocking, sleep
 from .transport import Transport
 
 _PAGE = 1000
+#: The seconds before a transaction that completes a task is sent again.
+_COMPLETION_PAUSE = 0.5
 #: The seconds of the first and of the longest poll. Polls grow, so that waiting costs little.
 _FIRST_POLL, _MAX_POLL = 0.8, 20.0
 #: A node writes its state to disk before it sends the first byte of a backup.
@@ -212,15 +214,24 @@ class Operations:
     ) -> types.TransactionOutcomeCommitted:
         """Applies all steps or none. A step looks like a line of `propose_all`.
 
-        The step `{"machine", "complete": {"lease", "output"?}}` completes a task.
+        The step `{"machine", "complete": {"lease", "output"?}}` completes a task. Without `key`,
+        such a transaction waits for as long as a machine is suspended or an instance is busy.
 
         Raises:
             LeaseLostError: The lease of a task has ended.
             RejectedError: A step was rejected. `step` says which.
         """
         body = {"steps": [_named(step) for step in steps]}
-        result = self._write("POST", path("transactions"), body, key)
-        return cast(types.TransactionOutcomeCommitted, result)
+        # An error would fail an attempt whose work is done. A caller's key keeps its rejection.
+        may_wait = key is None and any(step.get("complete") for step in body["steps"])
+        while True:
+            try:
+                result = self._write("POST", path("transactions"), body, key)
+                return cast(types.TransactionOutcomeCommitted, result)
+            except QuorateError as error:
+                if not may_wait or error.code not in ("instance_busy", "machine_suspended"):
+                    raise
+            sleep(_COMPLETION_PAUSE)
 
     def delete(
         self,

@@ -33,8 +33,8 @@ use crate::service::{RequestContext, Service};
 const MAX_HANDOFF_AGE_MS: u64 = 100;
 /// The parser reads 127 levels, and in a request body an output starts at the fourth.
 const MAX_JSON_DEPTH: usize = 124;
-/// Workers send unprocessed reports again at once, so a suspended machine delays that answer.
-const SUSPENDED_PAUSE: Duration = Duration::from_millis(250);
+/// Workers send unprocessed reports again at once, so an answer without any progress is delayed.
+const UNPROCESSED_PAUSE: Duration = Duration::from_millis(250);
 
 /// How the wait of a poll has ended.
 enum Waited<'a> {
@@ -191,7 +191,7 @@ impl Service {
             Err(Failure::Rejected(rejection))
                 if rejection.code == RejectionCode::MachineSuspended =>
             {
-                sleep(SUSPENDED_PAUSE).await;
+                sleep(UNPROCESSED_PAUSE).await;
                 return Ok(Granted { results: vec![unprocessed; reports], leases: Vec::new() });
             }
             reply => reply?,
@@ -200,6 +200,12 @@ impl Service {
             return Err(ApiError::unexpected_reply().into());
         };
         let mut results: Vec<ReportResult> = results.into_iter().map(Into::into).collect();
+        // A full entry still takes its first report, so the instances of these are busy.
+        let is_stalled =
+            !results.is_empty() && results.iter().all(|it| it.result == ReportStatus::Unprocessed);
+        if is_stalled && leases.is_empty() {
+            sleep(UNPROCESSED_PAUSE).await;
+        }
         results.iter_mut().for_each(hide_instance);
         results.extend(std::iter::repeat_n(unprocessed, left_out));
         Ok(Granted { results, leases })

@@ -306,7 +306,9 @@ fn spawn_background_tasks(service: &Service, config: &ServerConfig, tls: Option<
     );
     service.spawn(webhooks.run());
     if let Some(url) = &config.backup.url {
-        service.spawn(backup::run(service.clone(), url.clone(), config.backup.clone()));
+        // The settings have been validated, so every name parses.
+        let skipped = config.node.skip.iter().filter_map(|name| name.parse().ok()).collect();
+        service.spawn(backup::run(service.clone(), url.clone(), config.backup.clone(), skipped));
     }
     if let Some(seed) = &config.cluster.join {
         service.spawn(discovery::run(service.node.clone(), seed.clone(), tls.cloned()));

@@ -53,7 +53,8 @@ pub(super) struct Head {
     pub(super) gaps: Vec<Gap>,
 }
 
-/// Entries that the nodes had to remove before they could be uploaded.
+/// Entries that the nodes had to remove before they could be uploaded, or that begin with one that
+/// `node.skip` names.
 #[derive(Copy, Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Gap {
     /// The `index` and the `complete_ms` of the head before the gap.

@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorate::{Node, NodeStatus};
+use quorate::{Entry, Node, NodeStatus, SkippedEntry};
 use quorate_api::storage::BackupStatus;
 use quorate_machine::{Registry, View};
 use tokio::sync::watch;
@@ -29,6 +29,7 @@ pub(super) struct Session<'a> {
     pub(super) settings: &'a BackupSettings,
     pub(super) objects: Objects,
     pub(super) progress: watch::Sender<Progress>,
+    skipped: &'a [SkippedEntry],
     status: &'a watch::Sender<Option<BackupStatus>>,
 }
 
@@ -62,12 +63,17 @@ impl Progress {
 }
 
 /// Runs on every node that has a `backup.url`.
-pub(crate) async fn run(service: Service, url: String, settings: BackupSettings) {
+pub(crate) async fn run(
+    service: Service,
+    url: String,
+    settings: BackupSettings,
+    skipped: Vec<SkippedEntry>,
+) {
     let (node, status) = (&service.node, &service.backup);
     loop {
         let change = if let Some(term) = node.inspect(|it| it.is_leader().then_some(it.term)) {
             tokio::select! {
-                Err(error) = lead(&service, &url, &settings) => {
+                Err(error) = lead(&service, &url, &settings, &skipped) => {
                     let last = status.borrow().clone().unwrap_or_default();
                     publish(status, BackupStatus { error: Some(error.to_string()), ..last });
                     sleep(settings.interval).await;
@@ -111,7 +117,12 @@ fn publish(status: &watch::Sender<Option<BackupStatus>>, new: BackupStatus) {
 }
 
 /// Uploads until it is dropped. It fails only if it cannot begin.
-async fn lead(service: &Service, url: &str, settings: &BackupSettings) -> Result<Infallible> {
+async fn lead(
+    service: &Service,
+    url: &str,
+    settings: &BackupSettings,
+    skipped: &[SkippedEntry],
+) -> Result<Infallible> {
     let node = &service.node;
     let archive = Archive::create(url)?;
     let found = archive.read_head().await?;
@@ -133,7 +144,7 @@ async fn lead(service: &Service, url: &str, settings: &BackupSettings) -> Result
         now
     };
     let progress = watch::Sender::new(Progress { head, bases, log_error: None, base_error: None });
-    let session = Session { node, settings, objects, progress, status: &service.backup };
+    let session = Session { node, settings, objects, progress, skipped, status: &service.backup };
     let (never, _) = tokio::join!(session.upload_log(), base::upload_bases(&session));
     Ok(never)
 }
@@ -195,7 +206,7 @@ impl Session<'_> {
         let applied = self.node.wait(|status| status.applied_index >= last_index);
         applied.await.map_err(ArchiveError::node)?;
         while head.index < last_index {
-            self.upload_segment(&mut head).await?;
+            self.upload_segment(&mut head, last_index).await?;
             if head.index < last_index {
                 self.write_head(&head).await?;
             }
@@ -216,21 +227,35 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Uploads the next entries, or records that the log no longer has them.
-    async fn upload_segment(&self, head: &mut Head) -> Result<()> {
+    /// Leaves out all entries so far. What follows can be restored once there is a new base.
+    async fn leave_gap(&self, head: &mut Head, cause: &str) -> Result<()> {
+        let now = current_head(self.node).await?;
+        let gap = Gap { after: head.index, complete_ms: head.complete_ms, through: now.index };
+        tracing::warn!(
+            after = gap.after,
+            through = gap.through,
+            "the backup has a gap, because {cause}; taking a new base"
+        );
+        head.gaps.push(gap);
+        *head = Head { gaps: std::mem::take(&mut head.gaps), purges: head.purges, ..now };
+        Ok(())
+    }
+
+    /// Uploads the next entries up to the index `applied`, or records a gap.
+    async fn upload_segment(&self, head: &mut Head, applied: u64) -> Result<()> {
         let read = self.node.read_log(head.index + 1, SEGMENT_BYTES).await;
-        let Some(entries) = read.map_err(ArchiveError::node)? else {
-            let now = current_head(self.node).await?;
-            let gap = Gap { after: head.index, complete_ms: head.complete_ms, through: now.index };
-            tracing::warn!(
-                after = gap.after,
-                through = gap.through,
-                "the backup has a gap, because the log had to be removed before it was uploaded; taking a new base"
-            );
-            head.gaps.push(gap);
-            *head = Head { gaps: std::mem::take(&mut head.gaps), purges: head.purges, ..now };
-            return Ok(());
+        let Some(mut entries) = read.map_err(ArchiveError::node)? else {
+            return self.leave_gap(head, "the log had to be removed before it was uploaded").await;
         };
+        // A restore would apply a skipped entry like any other, and get another history (ADR 92).
+        // An entry that is not applied yet may still panic, and then be skipped.
+        entries.retain(|entry| entry.id.index.0 <= applied);
+        let is_skipped = |entry: &Entry| self.skipped.iter().any(|it| it.entry() == entry.id);
+        match entries.iter().position(is_skipped) {
+            Some(0) => return self.leave_gap(head, "node.skip names an entry").await,
+            Some(place) => entries.truncate(place),
+            None => {}
+        }
         let last = entries.last().ok_or_else(|| ArchiveError::node("the log has ended early"))?;
         let (id, timestamp_ms) = (last.id, last.timestamp_ms);
         self.objects.write_segment(entries).await?;

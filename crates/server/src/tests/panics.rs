@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
+use quorate::recovery::RestoreOptions;
 use quorate::{CommandError, Context, GroupCommand, Node, Proposal, ProposeError, RequestId};
 use quorate_api::diagnosis::{FindingCode, findings};
 use quorate_api::task::ReportStatus;
@@ -18,8 +19,8 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::config::{MemberSettings, ServerConfig};
-use crate::panic_advice;
 use crate::server::{self, Listeners, RunningServer};
+use crate::{Archive, ArchiveError, RestorePoint, Server, panic_advice};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -108,6 +109,8 @@ impl Cluster {
             config.listen.peer = peer.local_addr().unwrap().to_string();
             config.limits.segment_bytes = 4 << 20;
             config.timeouts.proposal = Duration::from_secs(60);
+            config.backup.url = Some(self.backup_url());
+            config.backup.interval = Duration::from_secs(1);
             let mut registry =
                 Registry::with_store(LsmStore::new(1 << 20), 1 << 20, Limits::default());
             if self.has_bug {
@@ -116,6 +119,21 @@ impl Cluster {
             let listeners = Listeners { api: None, peer: Some(peer.try_clone().unwrap()) };
             self.servers.push(server::start(config, listeners, registry).await.unwrap());
         }
+    }
+
+    fn backup_url(&self) -> String {
+        self.directory.path().join("backup").display().to_string()
+    }
+
+    /// Waits until the continuous backup can restore all that has happened so far.
+    async fn archive(&self) -> Archive {
+        let index = self.node().status().last_index;
+        until(async || {
+            let archive = Archive::open(&self.backup_url()).ok()?;
+            let last_index = archive.list().await.ok()?.ranges.last()?.last_index;
+            (last_index >= index).then_some(archive)
+        })
+        .await
     }
 
     fn node(&self) -> &Node<Registry> {
@@ -233,4 +251,34 @@ async fn the_advice_gets_a_cluster_past_a_panic_in_background_work() {
     assert_eq!(task.instance, "1");
     cluster.check().await;
     assert_eq!(cluster.doctor().await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_never_applies_a_skipped_command() {
+    let mut cluster = Cluster::new().await;
+    cluster.archive().await;
+    cluster.send(Proposal::new(create("lifecycle", "poison")));
+    cluster.follow_advice().await;
+    let archive = cluster.archive().await;
+    archive.verify().await.unwrap();
+    let restore = async |point, name: &str| {
+        archive.restore(point, cluster.directory.path().join(name), RestoreOptions::default()).await
+    };
+    let skipped = cluster.skip[0].parse::<quorate::SkippedEntry>().unwrap().entry().index.0;
+    restore(RestorePoint::Index(skipped - 1), "before").await.unwrap();
+    let refused = restore(RestorePoint::Index(skipped), "at").await;
+    assert!(matches!(refused, Err(ArchiveError::NotCovered { .. })), "{refused:?}");
+
+    // This server has neither the bug nor the setting.
+    let restored = restore(RestorePoint::Latest, "latest").await.unwrap().cluster;
+    let mut config = ServerConfig::default();
+    config.node.id = 1;
+    config.node.data_dir = restored.directory;
+    config.cluster.token = restored.token;
+    config.listen.api = "127.0.0.1:0".to_owned();
+    config.listen.peer = "127.0.0.1:0".to_owned();
+    let server = Server::start(config).await.unwrap();
+    let view = until(async || server.node().read(Registry::view).await.ok()).await;
+    assert!(view.instance("lifecycle", "poison").is_err());
+    assert!(cluster.acknowledged.iter().all(|id| view.instance("lifecycle", id).is_ok()));
 }

@@ -94,7 +94,7 @@ fn backup(status: &BackupStatus) -> Option<Finding> {
             "check backup.url, the credentials and the network of the leader. The nodes keep their log while they have room, and the upload resumes by itself",
         ),
         None if status.has_gap => (
-            "the backup has a gap, because the nodes could not keep their log until it was uploaded"
+            "the backup has a gap, because the nodes have skipped an entry, or could not keep their log until it was uploaded"
                 .to_owned(),
             "wait for the new base that is being uploaded; `quorate backup list` shows what can be restored",
         ),

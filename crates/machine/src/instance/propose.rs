@@ -154,10 +154,7 @@ impl Writer<'_> {
             origin: source.origin(),
             parent: None,
         })?;
-        // Revision 0 stands for a missing instance, as version 0 does in etcd.
-        let mut expect = proposal.expect.clone();
-        expect.revision.take_if(|revision| *revision == 0);
-        let mut result = self.propose_expecting(proposal, &expect, source);
+        let mut result = self.apply_proposal(proposal, source, true);
         match &mut result {
             Ok(Accepted::Committed(committed)) => committed.created = true,
             Ok(Accepted::Ignored(ignored)) => ignored.created = true,
@@ -173,15 +170,15 @@ impl Writer<'_> {
         proposal: &ProposeCommand,
         source: Source<'_>,
     ) -> Applied<Accepted> {
-        self.propose_expecting(proposal, &proposal.expect, source)
+        self.apply_proposal(proposal, source, false)
     }
 
-    /// `expect` is the part of the proposal's precondition that is yet to be checked.
-    fn propose_expecting(
+    /// `has_created` says whether the proposal has just created its instance.
+    fn apply_proposal(
         &mut self,
         proposal: &ProposeCommand,
-        expect: &Expect,
         source: Source<'_>,
+        has_created: bool,
     ) -> Applied<Accepted> {
         let Writer { entry, meter, .. } = *self;
         let trigger = &proposal.trigger;
@@ -189,9 +186,13 @@ impl Writer<'_> {
         let Some(instance) = &mut self.load_current(&proposal.machine, &proposal.id) else {
             return Err(self.not_found(&proposal.machine, &proposal.id));
         };
-        instance
-            .check_ready_for(trigger, entry.timestamp_ms)
-            .map_err(|reason| instance.reject(entry, reason))?;
+        // A new instance cannot catch up in later entries, because a rejection would remove it.
+        if !has_created && let Err(reason) = instance.check_ready_for(trigger, entry.timestamp_ms) {
+            return Err(instance.reject(entry, reason));
+        }
+        // Revision 0 stands for a missing instance, as version 0 does in etcd.
+        let expect = &mut proposal.expect.clone();
+        expect.revision.take_if(|revision| has_created && *revision == 0);
         let mut details = Details::default();
         if let Source::Signed(signed) = source {
             details.signed = Some(signed);

@@ -13,8 +13,8 @@ use crate::error::Reason;
 use crate::events::Details;
 use crate::storage::key::text_of;
 
-/// A timer can start another one that is overdue already. After this many in a row, or after
-/// [`MACROSTEP_BUDGET`], new ones wait for [`LOOP_PAUSE_MS`].
+/// A timer can start another one that is due at once, or by the next entry. After this many in a
+/// row, or after [`MACROSTEP_BUDGET`], new ones wait for at least [`LOOP_PAUSE_MS`].
 const MAX_TIMERS_IN_A_ROW: usize = 100;
 const LOOP_PAUSE_MS: u64 = 1_000;
 /// By how much `retain` is put off, each time that it finds an instance whose children still run.
@@ -128,7 +128,11 @@ impl Writer<'_> {
                 );
             }
         }
+        let after_pause_ms = entry.timestamp_ms.saturating_add(LOOP_PAUSE_MS);
         let Some(mut change) = change else {
+            let earliest_ms = if is_loop { after_pause_ms } else { 0 };
+            let next =
+                next.map(|timer| RunningTimer { at_ms: timer.at_ms.max(earliest_ms), ..timer });
             instance.record.timers.stop(id);
             instance.record.timers.extend(next);
             return self.db.amend(instance, meter);
@@ -142,7 +146,7 @@ impl Writer<'_> {
                 let earliest_ms = now_ms.saturating_add(LOOP_PAUSE_MS_OVER_QUOTA);
                 change.started.postpone(earliest_ms, earliest_ms);
             } else if is_loop {
-                change.started.postpone(now_ms, now_ms.saturating_add(LOOP_PAUSE_MS));
+                change.started.postpone(after_pause_ms, after_pause_ms);
             }
         }
         self.write_transition(instance, Cause::Timer(id), change, Details::default());

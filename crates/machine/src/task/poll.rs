@@ -47,6 +47,8 @@ enum Step {
     },
     /// The first key could not start its task after all, and the rotation now reflects that.
     Skipped,
+    /// The instance of the first task must catch up first.
+    Busy,
     Empty,
 }
 
@@ -117,6 +119,7 @@ impl TaskWriter<'_> {
                     leases.push(lease);
                 }
                 Step::Skipped => {}
+                Step::Busy => drop(sources.remove(next)),
                 Step::Empty => {
                     sources.remove(next);
                     continue;
@@ -160,7 +163,7 @@ impl TaskWriter<'_> {
         let ready = self.read().indexed_task(candidate.number, meter);
         let machine = &self.tasks.queue(id).machine;
         (self.on_step)(TaskStep::FireTimers { machine, id: &ready.instance });
-        let Ok(ready) = self.after_timers(entry, ready, meter) else { return Step::Empty };
+        let Ok(ready) = self.after_timers(entry, ready, meter) else { return Step::Busy };
         let Some(ready) = ready.filter(|_| self.tasks.queue(id).changed == source.changed) else {
             return Step::Skipped;
         };

@@ -196,3 +196,31 @@ fn expensive_deferred_events_are_spread_over_several_entries() {
     driver.fire_timeouts();
     assert_eq!(driver.registry.instance("loud", "1").unwrap().revision, 34);
 }
+
+/// Defines `m`, whose instances have more timers with this schedule than one entry can fire.
+fn overwhelmed_machine(schedule: &str) -> Driver {
+    let mut driver = Driver::new(Limits { catch_up_budget: 1, ..Limits::default() });
+    driver.tick_ms = 10;
+    let timer = |n| format!("after.t{n} = {{ {schedule}, guard = 'ctx.n > 0', target = 'A' }}\n");
+    let timers: String = (0..8).map(timer).collect();
+    let body =
+        format!("context.n = {{ type = 'int', default = 0 }}\n[states.A]\non.go = 'A'\n{timers}");
+    driver.define(&machine("m", &body));
+    driver
+}
+
+/// Until it does, it holds up the tasks and the messages of its machine.
+#[test]
+fn an_instance_with_expensive_repeating_timers_catches_up() {
+    let mut driver = overwhelmed_machine("every = '1ms'");
+    driver.line("create m/1");
+    assert!(driver.line("propose m/1 go").starts_with("instance_busy"));
+    (0..8).for_each(|_| driver.wake());
+    assert_eq!(driver.line("propose m/1 go"), "A -go-> A r2");
+}
+
+#[test]
+fn a_proposal_does_not_wait_for_the_instance_that_it_creates() {
+    let mut driver = overwhelmed_machine("at = 'time'");
+    assert_eq!(driver.line("propose m/1 go create={}"), "A -go-> A r2");
+}

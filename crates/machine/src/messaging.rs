@@ -56,6 +56,11 @@ fn take_turn(writer: &mut FanOutWriter<'_>, turn: &Turn) {
     for _ in 0..turn.len {
         let db = &mut *writer.work.db;
         let (message, bytes) = db.outbox.peek(&db.storage, &turn.queue, writer.meter);
+        if matches!(message, Message::Event { .. }) {
+            // Its receiver may be a child that one of the earlier messages has asked for.
+            std::mem::take(&mut changed).into_iter().for_each(|key| writer.advance(key));
+        }
+        let db = &*writer.work.db;
         let receiver = receiver_of(db, &message).unwrap_or_else(|| Arc::clone(&machine));
         let must_wait = (receiver != machine && must_hold(db, &receiver))
             || catch_up_receiver(writer, &message).is_err();

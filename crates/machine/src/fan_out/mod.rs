@@ -36,7 +36,7 @@ use quorate_replica::state_machine::Context;
 pub(crate) use self::record::FanOuts;
 use self::record::{FanOut, ItemStatus, Phase, Work};
 use crate::error::{ItemError, Reason};
-use crate::events::{COMPACTION_DELAY_MS, EventId};
+use crate::events::{Address, COMPACTION_DELAY_MS, EventId};
 use crate::instance::Writer;
 use crate::outbox::{FanOutKey, ItemKey, Message, Outcome, holding_queue};
 use crate::task::TaskWriter;
@@ -135,8 +135,10 @@ impl FanOutWriter<'_> {
     /// The machine of the parent or of the children, if the fan-out must wait for it to be resumed.
     fn suspended_machine<'a>(&self, fan_out: &'a FanOut) -> Option<&'a str> {
         let children = match &fan_out.work {
-            Work::Children { machine, .. } => Some(&**machine),
-            Work::Tasks { .. } => None,
+            Work::Children { machine, .. } if fan_out.can_start() || fan_out.can_cancel() => {
+                Some(&**machine)
+            }
+            Work::Children { .. } | Work::Tasks { .. } => None,
         };
         let mut machines = std::iter::once(&*fan_out.parent.instance.machine).chain(children);
         machines.find(|machine| self.work.db.suspensions.contains(machine))
@@ -155,12 +157,7 @@ impl FanOutWriter<'_> {
         }
         let is_obsolete = fan_out.phase == Phase::Ended && fan_out.is_released;
         if is_obsolete && self.remove(&mut fan_out) {
-            // It has had to wait for its children, so the compaction after the purge may be over.
-            let db = &mut *self.work.db;
-            if db.events.was_purged(&db.storage, &fan_out.parent.instance) {
-                db.events.compact_after(COMPACTION_DELAY_MS);
-            }
-            return;
+            return self.compact_if_purged(&fan_out.parent.instance);
         }
         let has_work = fan_out.can_start() || fan_out.can_cancel() || fan_out.can_finish();
         if (has_work || is_obsolete) && !fan_out.is_scheduled {
@@ -172,6 +169,15 @@ impl FanOutWriter<'_> {
             );
         }
         self.write(&mut fan_out);
+    }
+
+    /// Call this after removing data of `parent`. That may have had to wait for its children or for the
+    /// end of a suspension, so the compaction after a purge may be over.
+    fn compact_if_purged(&mut self, parent: &Address) {
+        let db = &mut *self.work.db;
+        if db.events.was_purged(&db.storage, parent) {
+            db.events.compact_after(COMPACTION_DELAY_MS);
+        }
     }
 
     /// Lets the blocked fan-outs whose time has come try again.

@@ -57,6 +57,7 @@ impl FanOutWriter<'_> {
         let Some(machine_id) = self.instances().load_at(&parent.instance).map(|it| it.machine_id)
         else {
             self.work.db.release_snapshot(&parent, self.meter);
+            self.compact_if_purged(&parent.instance);
             return None;
         };
         let snapshot = self.work.db.read_snapshot(&parent, self.meter);

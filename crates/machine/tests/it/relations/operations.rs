@@ -196,3 +196,31 @@ fn the_queue_of_a_deleted_machine_goes_with_its_last_item() {
         assert_eq!(machines.driver.registry.wake_at_ms(), None);
     }
 }
+
+const TALKING_PARENT: &str = r#"
+states.A.invoke = { machine = "child", id = "id" }
+states.A.on.tell.send = { machine = "child", id = "id", event = "stick" }
+"#;
+
+#[test]
+fn a_message_finds_the_child_that_a_suspension_has_put_off() {
+    for suspended in ["child", "parent"] {
+        let mut machines = Machines::new(&[("child", CHILD), ("parent", TALKING_PARENT)]);
+        machines.driver.apply(&propose("parent/p tell create={}"));
+        machines.driver.registry.suspend(suspended);
+        machines.wait(1_000);
+        machines.apply(&Command::Resume { machine: suspended.into() });
+        assert_eq!(machines.state("child/p"), "Stuck");
+    }
+}
+
+#[test]
+fn a_deleted_parent_does_not_wait_for_a_suspended_machine_in_which_it_has_no_child() {
+    let mut machines = Machines::new(&[("child", CHILD), ("parent", TALKING_PARENT)]);
+    machines.driver.registry.suspend("child");
+    let before = machines.driver.registry.storage_usage().used_bytes;
+    machines.create("parent/p", json!({}));
+    machines.delete("parent/p");
+    // Only the message that would have continued the fan-out is left.
+    assert!(machines.driver.registry.storage_usage().used_bytes < before + 16);
+}

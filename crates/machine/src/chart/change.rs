@@ -29,6 +29,8 @@ pub struct StateChange {
     pub(crate) event_name: Option<Box<str>>,
     /// The messages that its transitions send, in order.
     pub(crate) messages: Vec<Outgoing>,
+    /// Whether it repeats what has happened in another system, where its messages were sent too.
+    pub(crate) is_imported: bool,
 }
 
 /// A message of a `send`, with its expressions evaluated.

@@ -86,6 +86,7 @@ impl<'a> Macrostep<'a> {
             started: Timers::default(),
             event_name: None,
             messages: Vec::new(),
+            is_imported: false,
         };
         let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
         Macrostep { definition, eval, mode, change, done: VecDeque::new(), tables: 0, max_spent }

@@ -211,11 +211,7 @@ impl Writer<'_> {
         };
         let reason = match decision {
             Decision::Transition { event, mut change } => {
-                // An import repeats what has happened elsewhere, where its consequences have
-                // happened too.
-                if source.is_import() {
-                    change.messages.clear();
-                }
+                change.is_imported = source.is_import();
                 let committed = self.take_transition(instance, event, change, details);
                 return committed.map(Accepted::Committed).map_err(|it| instance.reject(entry, it));
             }

@@ -71,6 +71,9 @@ pub(crate) struct InstanceRecord {
     pub(crate) context: Box<[Data]>,
     /// `None` stands for the default, which keeps the records of most instances small.
     pub(super) relations: Option<Box<Relations>>,
+    /// Whether its last step was imported. The `invoke.stopped` that follows then belongs to the import
+    /// too, unless some of the cancelled work has really run in this cluster.
+    pub(crate) is_imported: bool,
 }
 
 /// What the record of an instance holds for the [`Invoker`](super::Invoker). Attempts never change

@@ -135,6 +135,7 @@ impl Writer<'_> {
             tasks: InstanceTasks::default(),
             context: change.context.unwrap_or_default().into(),
             relations: None,
+            is_imported: new.is_imported,
         };
         let definition = Arc::clone(&version.definition);
         let mut instance = Instance {
@@ -178,7 +179,12 @@ impl Writer<'_> {
         details: Details<'_>,
     ) {
         self.meter.charge(instance.index_cost());
-        self.send_events(instance, std::mem::take(&mut change.messages));
+        if cause != Cause::Stopped {
+            instance.record.is_imported = change.is_imported;
+        }
+        if !instance.record.is_imported {
+            self.send_events(instance, std::mem::take(&mut change.messages));
+        }
         if let Some(values) = change.context.take() {
             instance.set_context(values.into());
         }
@@ -242,6 +248,7 @@ impl Writer<'_> {
 
         let record = &mut instance.record;
         record.state = to.state;
+        record.is_imported = false;
         record.ended_ms = to.ended_ms;
         record.timers = to.timers;
         // A migration is no transition, so the statistics go on counting from the previous one.

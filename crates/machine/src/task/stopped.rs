@@ -199,6 +199,7 @@ impl TaskWriter<'_> {
         let entry = &anonymous(entry);
         let definition = Arc::clone(&instance.definition);
         let outcomes = self.read().kept_outcomes(instance, meter);
+        instance.record.is_imported &= outcomes.iter().all(|it| it.effect == Effect::NotStarted);
         let [tasks, children] = [false, true].map(|is_child| {
             let of_kind = outcomes.iter().filter(|outcome| outcome.is_child == is_child);
             of_kind.map(Outcome::for_event).collect::<Vec<_>>()

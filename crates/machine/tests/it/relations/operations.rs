@@ -224,3 +224,25 @@ fn a_deleted_parent_does_not_wait_for_a_suspended_machine_in_which_it_has_no_chi
     // Only the message that would have continued the fan-out is left.
     assert!(machines.driver.registry.storage_usage().used_bytes < before + 16);
 }
+
+#[test]
+fn an_imported_cancellation_sends_a_message_only_about_work_that_has_run_here() {
+    let order = r#"
+        states.A = { invoke.task = "charge", on.cancel = "Stopping" }
+        states.Cancelled.type = "final"
+        [states.Stopping.on."invoke.stopped"]
+        target = "Cancelled"
+        send = { machine = "child", id = "id", event = "finish", create = true }
+    "#;
+    for has_run in [false, true] {
+        let mut machines = Machines::new(&[("child", CHILD), ("order", order)]);
+        machines.create("order/o", json!({}));
+        if has_run {
+            machines.poll("order/charge");
+        }
+        machines.apply(&propose("order/o cancel").imported_if(true));
+        machines.wait(600_000);
+        assert_eq!(machines.state("order/o"), "Cancelled");
+        assert_eq!(machines.count("child"), u64::from(has_run));
+    }
+}

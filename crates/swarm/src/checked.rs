@@ -215,7 +215,10 @@ impl Checked {
     /// Continues from a snapshot in a new epoch, as a cluster does that is restored from a backup.
     pub(crate) fn restore(&mut self) {
         let bytes = snapshot(&self.registry);
+        self.store = MemoryStore::new();
+        self.registry = open(&self.store, &self.limits);
         self.registry.restore(&mut &bytes[..]).expect("a registry restores its own snapshot");
+        assert!(snapshot(&self.registry) == bytes, "a restore changes nothing");
         self.last.epoch += 1;
     }
 

@@ -26,6 +26,8 @@ use quorate_sim::world::trace::TraceMode;
 
 use crate::checked::{self, Checked, decode, encode};
 use crate::commands::{Clients, Subject};
+use crate::definitions::MACHINES;
+use crate::pick;
 use crate::setup::{Scale, Setup};
 
 /// What many runs together must have done at least once.
@@ -101,6 +103,7 @@ impl Swarm {
     /// Applies to the reference what a node has applied as the first.
     fn follow(&mut self, applied: &Applied) -> Result<(), Violation> {
         let entry = applied.entry.clone();
+        suspend_if_named(&mut self.reference.registry, &entry);
         let mut reply = None;
         match &applied.command {
             Some(command) => reply = Some(self.reference.apply(entry, command)?),
@@ -254,6 +257,14 @@ fn at_newest_level(entry: &Context) -> Context {
     entry.clone().with_level(MAX_FEATURE_LEVEL)
 }
 
+/// Acts as if an operator had told all nodes to suspend a machine at one entry in a few hundred.
+fn suspend_if_named(registry: &mut Registry, entry: &Context) {
+    let rng = &mut Rng::new(entry.entry.index.0 ^ entry.timestamp_ms);
+    if rng.chance(3) {
+        registry.suspend(pick(rng, &MACHINES));
+    }
+}
+
 impl ExtensionMachine for Node {
     fn tune(&mut self, rng: &mut Rng) {
         self.registry.set_tuning(draw_table(rng));
@@ -261,6 +272,7 @@ impl ExtensionMachine for Node {
 
     fn apply(&mut self, entry: &Context, command: &Bytes) -> Bytes {
         let entry = at_newest_level(entry);
+        suspend_if_named(&mut self.registry, &entry);
         let command: Command = decode(command);
         let reply = checked::apply(&mut self.registry, &entry, command.clone());
         let encoded = encode(&reply);
@@ -286,6 +298,7 @@ impl ExtensionMachine for Node {
 
     fn wake(&mut self, entry: &Context) -> Vec<u64> {
         let entry = at_newest_level(entry);
+        suspend_if_named(&mut self.registry, &entry);
         self.registry.wake(&entry);
         self.record(entry, None, None);
         self.registry.wake_at_ms().into_iter().collect()

@@ -292,6 +292,7 @@ fn node_builder(
         builder = builder.tls(tls);
     }
     for name in &config.node.skip {
+        tracing::warn!(name, "`node.skip` names an entry; all nodes need the same setting");
         builder = builder.skip_entry(name);
     }
     builder

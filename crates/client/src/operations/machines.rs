@@ -105,7 +105,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The [common errors](Client#errors); it needs the role `operator`.
+    /// Refused with `machine_not_found` if the name is neither suspended nor that of a machine. See
+    /// also the [common errors](Client#errors); it needs the role `operator`.
     pub async fn resume_machine(
         &self,
         machine: impl Machine,

@@ -427,7 +427,7 @@ impl std::fmt::Display for Reason {
             Reason::CancelIgnored => f.write_str("its state ignores or defers the event"),
             Reason::WouldDefer => f.write_str(
                 "the state defers this event, but a transaction, a proposal with `expect` and an import cannot wait; \
-                 try again in a state that handles it, or send it as a plain proposal",
+                 try again in a state that handles it",
             ),
             Reason::CatchingUp => f.write_str(
                 "the instance must first work off its overdue timers and deferred events; send a new request in a moment",

@@ -244,6 +244,8 @@ async fn the_advice_gets_a_cluster_past_a_panic_in_background_work() {
     cluster.has_bug = false;
     cluster.restart().await;
     cluster.check().await;
+    let typo = cluster.client().resume_machine("mial").await.unwrap_err();
+    assert!(typo.to_string().contains("not found"), "{typo}");
     assert!(cluster.client().resume_machine("mail").await.unwrap().was_suspended);
     let client = cluster.client();
     let task =

@@ -1,7 +1,7 @@
 //! The machines that are suspended because their background work panics (ADR 92).
 
 use quorate_api::access::Role;
-use quorate_api::definition::MachineResumed;
+use quorate_api::definition::{HOUSEKEEPING, MachineResumed};
 use quorate_machine::{Command, Reply, TableOutcome};
 
 use crate::error::{ApiError, Result};
@@ -19,7 +19,13 @@ impl Service {
         let Reply::Table(changed) = self.execute_admin(context, command).await? else {
             return Err(ApiError::unexpected_reply());
         };
-        Ok(MachineResumed { machine, was_suspended: changed.outcome == TableOutcome::Done })
+        let was_suspended = changed.outcome == TableOutcome::Done;
+        if !was_suspended && machine != HOUSEKEEPING {
+            // For a misspelled name, "not suspended" would read as an all-clear.
+            let name = machine.clone();
+            self.scan(context, move |view, _| view.definition(&name, None)).await?;
+        }
+        Ok(MachineResumed { machine, was_suspended })
     }
 
     /// The suspended machines that the caller may monitor, as far as this node has applied the log.

@@ -306,7 +306,7 @@ impl FanOut {
         }
         let mut fields = vec![Field::new("completed", Type::Int), Field::new("failed", Type::Int)];
         if self.collects_results() && self.fail_fast {
-            let output = Field::object("", self.output().to_vec());
+            let output = Field { name: String::new(), ..self.output.clone() };
             fields.push(Field::container("outputs", Type::List, output));
         } else if self.collects_results() {
             let members = [ERROR_FIELDS[0].clone(), self.output.clone()].map(Field::into_optional);

@@ -183,8 +183,13 @@ impl Sum {
             self.kind(&field.kind);
             field.default.iter().for_each(|value| self.value(value));
             field.computed_default.iter().for_each(|expression| self.expression(expression));
-            field.description.iter().chain(&field.values).for_each(|text| self.text(text));
-            self.fields(&field.parts);
+            field.description.iter().for_each(|text| self.text(text));
+            if self.is_new(&field.values) {
+                field.values.iter().for_each(|text| self.text(text));
+            }
+            if self.is_new(&field.parts) {
+                self.fields(&field.parts);
+            }
         }
     }
 

@@ -113,7 +113,10 @@ impl StateReader<'_, '_> {
             })
         };
         let candidates = with_type(self.event_fields(first));
-        candidates.iter().filter(|field| mentions(entry, &field.name)).filter_map(in_all).collect()
+        let common =
+            candidates.iter().filter(|field| mentions(entry, &field.name)).filter_map(in_all);
+        // Each state would keep its own copy of a description.
+        common.map(|field| Field { description: None, ..field }).collect()
     }
 }
 

@@ -15,21 +15,21 @@ impl Field {
         });
         let mut field = Field::new(name, Type::Object(types.collect()));
         field.always_set = members.iter().filter(|member| !member.is_optional()).count();
-        field.parts = members;
+        field.parts = members.into();
         field
     }
 
     /// Declares a required list or map; `kind` is [`Type::List`] or [`Type::Map`].
     pub(crate) fn container(name: &str, kind: fn(Arc<Type>) -> Type, item: Field) -> Field {
         let mut field = Field::new(name, kind(item.kind.clone().into()));
-        field.parts = vec![item];
+        field.parts = [item].into();
         field
     }
 
     /// Declares a required enum. `values` must be sorted.
     pub(crate) fn enumeration(name: &str, values: Vec<String>) -> Field {
         let mut field = Field::new(name, Type::String);
-        field.values = values;
+        field.values = values.into();
         field
     }
 

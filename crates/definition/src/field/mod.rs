@@ -31,6 +31,8 @@ pub(crate) const MAX_ITEMS: usize = 4_096;
 pub(crate) const MAX_CONTEXT_BYTES: usize = 256 * 1024;
 
 /// The declaration of a context field, a payload field, or a part of one.
+///
+/// Clones share their parts, because each fan-out and each state can have one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Field {
     /// The name by which expressions refer to the field. Empty for the items of a list or a map.
@@ -49,9 +51,9 @@ pub struct Field {
     /// In characters for a string, in items for a list or a map.
     pub(crate) max_length: Option<i64>,
     /// The values of an enum, sorted. Empty for other types.
-    pub(crate) values: Vec<String>,
+    pub(crate) values: Arc<[String]>,
     /// The members of an object, sorted by name, or the one declaration of items.
-    pub(crate) parts: Vec<Field>,
+    pub(crate) parts: Arc<[Field]>,
     /// The number of members that are not optional.
     pub(crate) always_set: usize,
 }
@@ -126,8 +128,8 @@ impl Field {
             min: None,
             max: None,
             max_length: None,
-            values: Vec::new(),
-            parts: Vec::new(),
+            values: Arc::default(),
+            parts: Arc::default(),
             always_set: 0,
             description: None,
         }

@@ -3,6 +3,7 @@
 use annotate_snippets::{AnnotationKind, Level, Renderer, Snippet};
 use quorate_api::definition::DefinitionError;
 
+use crate::meter::{DEFINITION_TYPES_BUDGET, Meter};
 use crate::suggest::did_you_mean;
 use crate::syntax::format::Format;
 
@@ -127,6 +128,10 @@ pub(crate) struct Report {
     pub(crate) format: Format,
     /// Whether to search for similar names. Off in `apply`, where nobody reads the hints.
     pub(crate) suggests: bool,
+    /// Counts the work on types. Once it is exhausted, that work is skipped and the definition is
+    /// invalid. The total must not depend on the notation or on the order of keys, so that a source
+    /// and its canonical form agree.
+    pub(crate) meter: Meter,
     errors: DiagnosticList,
     /// The errors that go with a `TODO` mark which the user only has to fill in. A converted chart
     /// can have hundreds, so they have their own list, and cannot crowd out other errors.
@@ -158,6 +163,7 @@ impl Report {
         Report {
             format,
             suggests: true,
+            meter: Meter::new(DEFINITION_TYPES_BUDGET),
             errors: DiagnosticList::default(),
             todos: DiagnosticList::default(),
             warnings: DiagnosticList::default(),

@@ -12,6 +12,10 @@ use std::cell::Cell;
 const ENTRY_BUDGET: usize = 100_000;
 /// The budget of the expressions that are evaluated for one instance.
 const EXPRESSION_BUDGET: usize = 10_000;
+/// The budget for checking the types in a definition.
+pub(crate) const DEFINITION_TYPES_BUDGET: usize = 2_000_000;
+/// The budget for checking the types in an expression outside a definition, such as a filter.
+pub(crate) const FILTER_TYPES_BUDGET: usize = 50_000;
 
 /// The cost of looking up or copying one field.
 pub const FIELD_COST: usize = 2;

@@ -13,7 +13,7 @@ use crate::check::outline::{Source, outline};
 use crate::check::transitions::check_event_key;
 use crate::check::wording::{assignment, join, quoted};
 use crate::diagnostic::{Report, Span};
-use crate::expr::parser::Declarations;
+use crate::expr::parser::{Declarations, TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
 use crate::field::Field;
 use crate::names::{MAX_NAME_BYTES, check_name, is_built_in_event, is_wildcard, matches_wildcard};
 use crate::syntax::format::Format;
@@ -85,6 +85,9 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let migration = find(members, "migrate").and_then(|found| reader.migration(found));
     let indexes = reader.indexes(members);
     let tasks = reader.tasks;
+    if report.meter.is_exhausted() && !report.is_blocked() {
+        report.error(root_span(root), "", TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
+    }
     if let (Some(migration), Some(version), Some(found)) =
         (&migration, version, find(members, "migrate"))
         && migration.from >= version
@@ -236,6 +239,15 @@ pub(crate) struct StateReader<'a, 'r> {
 }
 
 impl StateReader<'_, '_> {
+    /// Charges for one pass over the types of `fields`. Returns false if the budget is spent.
+    pub(crate) fn charge_types(&self, fields: &[Field]) -> bool {
+        let meter = &self.report.meter;
+        if !meter.is_exhausted() {
+            meter.charge(fields.iter().map(|field| 1 + field.kind.cost()).sum());
+        }
+        !meter.is_exhausted()
+    }
+
     /// Starts the draft of a state with its annotations and its `invoke`.
     fn invoking_state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
         let (members, path, node) = (source.members, source.key_path.as_str(), self.tree.get(id));

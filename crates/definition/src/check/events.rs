@@ -101,6 +101,9 @@ impl StateReader<'_, '_> {
     /// The fields that `entry` mentions and that each of the `causes` supplies.
     fn common_fields(&self, causes: &BTreeSet<Option<&str>>, entry: &Item) -> Vec<Field> {
         let (Some(Some(first)), name) = (causes.first(), with_type(&[])) else { return Vec::new() };
+        if !causes.iter().flatten().all(|event| self.charge_types(self.event_fields(event))) {
+            return Vec::new();
+        }
         let in_all = |field: &Field| {
             causes.iter().flatten().try_fold(field.clone(), |common, event| {
                 let declared = self.event_fields(event);

@@ -337,7 +337,8 @@ fn computed_defaults(members: &[Member], fields: &mut [Field], report: &mut Repo
         let field = &fields[*index];
         let path = join(&join("context", &field.name), "defaultExpr");
         let Some(text) = string(item, &path, report) else { continue };
-        let parsed = Expression::parse(text, Declarations { context: fields, event: None });
+        let names = Declarations { context: fields, event: None };
+        let parsed = Expression::parse_with(text, names, &[], &report.meter);
         match parsed.and_then(|it| it.check_enums(field).map(|()| it)) {
             Err(error) => report_compile_error(report, item, text, &path, error),
             Ok(found) if !field.kind.accepts(&found.kind) => {

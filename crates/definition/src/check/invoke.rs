@@ -15,6 +15,7 @@ use crate::check::wording::{assignment, join, quoted};
 use crate::diagnostic::Span;
 use crate::expr::{Declarations, Expression, Type};
 use crate::field::{self, Field, MAX_FIELDS, MAX_TYPE_PARTS};
+use crate::meter::Meter;
 use crate::names::check_name;
 use crate::syntax::tree::{Member, Value};
 use crate::task::event::ERROR_FIELDS;
@@ -101,7 +102,7 @@ impl StateReader<'_, '_> {
             single.chain(fan_outs).map(move |invocation| (state, invocation))
         });
         for (state, (task, input, key_span)) in invocations {
-            if task.declared_input.is_some() {
+            if task.declared_input.is_some() || self.report.meter.is_exhausted() {
                 continue;
             }
             let name = &*task.name;
@@ -110,7 +111,7 @@ impl StateReader<'_, '_> {
                 agreed.insert(name, types);
                 continue;
             };
-            if let Err(problem) = merge(others, &types) {
+            if let Err(problem) = merge(others, &types, &self.report.meter) {
                 let message = format!("the states that invoke {name:?} disagree: {problem}");
                 let hint = format!("pass the same fields, or declare `tasks.{name}.input`");
                 let path = join(&state.key_path, "invoke");
@@ -216,7 +217,11 @@ impl StateReader<'_, '_> {
 
     /// Without `input`, each declared field gets the context field of the same name.
     pub(crate) fn check_context_as_input(&mut self, task: &Task, span: Span, path: &str) {
-        for Field { name, kind, default, .. } in task.declared_input.iter().flatten() {
+        let Some(declared) = &task.declared_input else { return };
+        if !self.charge_types(declared) || !self.charge_types(self.context) {
+            return;
+        }
+        for Field { name, kind, default, .. } in declared {
             let given = field::position(self.context, name).map(|index| &self.context[index].kind);
             let message = match given {
                 None if default.is_none() => format!("the context lacks the input field {name:?}"),
@@ -244,17 +249,18 @@ fn input_types<'a>(input: Option<&'a Input>, context: &'a [Field]) -> InputTypes
 }
 
 /// Widens the types in `all` to cover `next`, or describes why they cannot.
-fn merge(all: &mut InputTypes<'_>, next: &InputTypes<'_>) -> Result<(), String> {
+fn merge(all: &mut InputTypes<'_>, next: &InputTypes<'_>, meter: &Meter) -> Result<(), String> {
     if let Some(name) = next.keys().find(|name| !all.contains_key(**name)) {
         return Err(format!("another one does not pass {name:?}"));
     }
     for (name, kind) in all {
         let here = next.get(*name).ok_or_else(|| format!("this one does not pass {name:?}"))?;
+        meter.charge(here.cost());
         if here == kind {
             continue;
         }
         // Objects with different members can be unified too, but then neither type is the result.
-        let wider = kind.unify(here).filter(|wider| wider == kind || wider == here);
+        let wider = kind.unify(here, meter).filter(|wider| wider == kind || wider == here);
         *kind = wider.ok_or_else(|| {
             format!("{name:?} is {} here, and {} elsewhere", here.name(), kind.name())
         })?;

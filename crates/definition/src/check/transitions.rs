@@ -13,7 +13,7 @@ use crate::check::wording::{join, quoted};
 use crate::diagnostic::{Report, Span};
 use crate::expr::Type;
 use crate::expr::eval::Expression;
-use crate::expr::parser::{CompileError, Declarations};
+use crate::expr::parser::{CompileError, Declarations, TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
 use crate::field::Field;
 use crate::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
 use crate::names::{check_event, is_built_in_event, is_wildcard};
@@ -381,8 +381,12 @@ impl StateReader<'_, '_> {
             unfinished(item.span, path, self.report);
             return None;
         }
+        if self.report.meter.is_exhausted() {
+            self.report.error(item.span, path, TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
+            return None;
+        }
         let variables = self.item_variables.as_ref().map_or(&[][..], |fields| fields);
-        match Expression::parse_with(text, names, variables) {
+        match Expression::parse_with(text, names, variables, &self.report.meter) {
             Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
                 // A migration also sees the states of an older version.
                 if !path.starts_with("migrate.") {

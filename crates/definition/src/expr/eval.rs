@@ -9,7 +9,7 @@ use crate::expr::parser::{CompileError, Declarations};
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::{Data, Timestamp, Type};
 use crate::field::Field;
-use crate::meter::{COPY_BYTES_PER_UNIT, Meter};
+use crate::meter::{COPY_BYTES_PER_UNIT, FILTER_TYPES_BUDGET, Meter};
 
 /// The maximum length of an expression, in bytes.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;
@@ -112,19 +112,20 @@ impl Expression {
     ///
     /// # Errors
     /// Returns the first syntax or type error, or an error if `text` exceeds 4 KiB or 32 levels of
-    /// nesting.
+    /// nesting, or if its types take too much work to check.
     pub fn parse(text: &str, declarations: Declarations<'_>) -> Result<Expression, CompileError> {
-        Expression::parse_with(text, declarations, &[])
+        Expression::parse_with(text, declarations, &[], &Meter::new(FILTER_TYPES_BUDGET))
     }
 
     /// Like [`parse`](Self::parse), with further `variables`. Their values are in [`Scope::event`],
-    /// so `declarations` must have no `event`.
+    /// so `declarations` must have no `event`. `meter` limits the work on types.
     pub(crate) fn parse_with<'a>(
         text: &str,
         declarations: Declarations<'a>,
         variables: &'a [Field],
+        meter: &Meter,
     ) -> Result<Expression, CompileError> {
-        let (root, kind) = super::parser::parse(text, declarations, variables)?;
+        let (root, kind) = super::parser::parse(text, declarations, variables, meter)?;
         Ok(Expression { text: text.into(), root, kind })
     }
 
@@ -133,7 +134,25 @@ impl Expression {
     /// # Errors
     /// As [`Expression::parse`], and if the type is not boolean.
     pub fn parse_filter(text: &str, context: &[Field]) -> Result<Expression, CompileError> {
-        let filter = Expression::parse(text, Declarations { context, event: None })?;
+        Expression::parse_filter_metered(text, context, &Meter::default())
+    }
+
+    /// Like [`parse_filter`](Self::parse_filter), and charges `meter` for unusual work on types.
+    /// The caller pays for the rest by the length of `text`.
+    ///
+    /// # Errors
+    /// As [`Expression::parse_filter`], whatever `meter` has left.
+    pub fn parse_filter_metered(
+        text: &str,
+        context: &[Field],
+        meter: &Meter,
+    ) -> Result<Expression, CompileError> {
+        const USUAL_COST_PER_BYTE: usize = 4;
+        let types = Meter::new(FILTER_TYPES_BUDGET);
+        let filter =
+            Expression::parse_with(text, Declarations { context, event: None }, &[], &types);
+        meter.charge(types.spent().saturating_sub(USUAL_COST_PER_BYTE * text.len()));
+        let filter = filter?;
         if filter.kind != Type::Bool {
             let message = format!("expected a boolean, found {}", filter.kind.name());
             return Err(CompileError::new(0..text.len(), message));

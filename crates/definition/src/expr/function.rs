@@ -11,6 +11,7 @@ use crate::expr::time::SECOND;
 use crate::expr::tree::BinaryOp;
 use crate::expr::{Data, Double, Duration, Timestamp, Type};
 use crate::field::{MAX_CONTEXT_BYTES, MAX_ITEMS};
+use crate::meter::Meter;
 
 /// The cost of a conversion or of a calendar function.
 const CONVERSION_COST: usize = 4;
@@ -209,7 +210,7 @@ impl Function {
 
 impl BinaryOp {
     /// The type of the result, or `None` if the operator does not take such operands.
-    pub(super) fn result(self, left: &Type, right: &Type) -> Option<Type> {
+    pub(super) fn result(self, left: &Type, right: &Type, meter: &Meter) -> Option<Type> {
         use {BinaryOp as B, Type as T};
         let are_numbers = matches!((left, right), (T::Int, T::Double) | (T::Double, T::Int));
         let test = |is_valid: bool| is_valid.then_some(T::Bool);
@@ -217,13 +218,13 @@ impl BinaryOp {
             (B::Or | B::And, T::Bool, T::Bool)
             | (B::StartsWith | B::EndsWith | B::Contains, T::String, T::String)
             | (B::In, T::String, T::Map(_) | T::Object(_)) => Some(T::Bool),
-            (B::Equal | B::NotEqual, ..) => test(are_numbers || left.unify(right).is_some()),
+            (B::Equal | B::NotEqual, ..) => test(are_numbers || left.unify(right, meter).is_some()),
             (B::Less | B::LessOrEqual | B::Greater | B::GreaterOrEqual, ..) => {
                 test(are_numbers || (left == right && left.is_scalar()))
             }
-            (B::In, _, T::List(item)) => test(left.unify(item).is_some()),
+            (B::In, _, T::List(item)) => test(left.unify(item, meter).is_some()),
             (B::At, T::List(item), T::Int) => Some(T::clone(item)).filter(|it| *it != T::Never),
-            (B::At, _, T::String) => left.value().filter(|it| *it != T::Never),
+            (B::At, _, T::String) => left.value(meter).filter(|it| *it != T::Never),
             (B::Add | B::Subtract | B::Multiply | B::Divide | B::Remainder, T::Int, T::Int)
             | (B::Add | B::Subtract | B::Multiply | B::Divide, T::Double, T::Double)
             | (B::Add, T::String, T::String)
@@ -234,7 +235,9 @@ impl BinaryOp {
             }
             (B::Subtract, T::Timestamp, T::Timestamp) => Some(T::Duration),
             (B::Add, T::List(_), T::List(_))
-            | (B::Add, T::Map(_) | T::Object(_), T::Map(_) | T::Object(_)) => left.unify(right),
+            | (B::Add, T::Map(_) | T::Object(_), T::Map(_) | T::Object(_)) => {
+                left.unify(right, meter)
+            }
             _ => None,
         }
     }

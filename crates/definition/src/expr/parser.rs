@@ -21,7 +21,12 @@ use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::types::{self, Member, Type};
 use crate::expr::{Data, Duration, Timestamp};
 use crate::field::{Field, MAX_TYPE_DEPTH, MAX_TYPE_PARTS};
+use crate::meter::Meter;
 use crate::suggest::did_you_mean;
+
+pub(crate) const TOO_MUCH_WORK: &str = "checking the types takes too much work";
+pub(crate) const TOO_MUCH_WORK_HINT: &str =
+    "use large objects in fewer places, or declare them as \"json\"";
 
 /// The fields that an expression can refer to.
 #[derive(Copy, Clone, Debug)]
@@ -78,6 +83,7 @@ pub(super) fn parse<'n>(
     text: &str,
     names: Declarations<'n>,
     variables: &'n [Field],
+    meter: &Meter,
 ) -> Result<(Node, Type), CompileError> {
     if text.len() > MAX_EXPRESSION_BYTES {
         let what =
@@ -86,11 +92,13 @@ pub(super) fn parse<'n>(
     }
     let (token, start, end) = lexer::next(text, 0)?;
     let mut parser =
-        Parser { text, names, variables, locals: Vec::new(), start, end, token, nesting: 0 };
+        Parser { text, names, variables, locals: Vec::new(), start, end, token, nesting: 0, meter };
     let whole = parser.conditional()?;
     if parser.token != Token::End {
         return Err(parser.unexpected("an operator"));
     }
+    // For the caller, who compares the type with the one that it expects.
+    parser.charge(0, &whole.kind)?;
     Ok((whole.node, whole.kind))
 }
 
@@ -136,6 +144,8 @@ struct Parser<'a, 'n> {
     end: usize,
     token: Token<'a>,
     nesting: u32,
+    /// Pays for the work on types, which the length of the text does not bound.
+    meter: &'a Meter,
 }
 
 /// A node of the syntax tree, with its type and the depth of its subtree.
@@ -186,7 +196,7 @@ impl<'a, 'n> Parser<'a, 'n> {
         let yes = self.conditional()?;
         self.expect(":")?;
         let no = self.conditional()?;
-        let Some(kind) = yes.kind.unify(&no.kind) else {
+        let Some(kind) = yes.kind.unify(&no.kind, self.meter) else {
             let (yes, no) = (yes.kind.name(), no.kind.name());
             let what = format!("the branches of `? :` have different types: {yes} and {no}");
             return Err(self.error_at(at, what));
@@ -228,7 +238,7 @@ impl<'a, 'n> Parser<'a, 'n> {
         mut left: Typed<'n>,
         mut right: Typed<'n>,
     ) -> Parsed<'n> {
-        let Some(kind) = operator.result(&left.kind, &right.kind) else {
+        let Some(kind) = operator.result(&left.kind, &right.kind, self.meter) else {
             let (one, other) = (left.kind.name(), right.kind.name());
             let error =
                 self.error_at(at, format!("cannot apply this operator to {one} and {other}"));
@@ -567,7 +577,7 @@ impl<'a, 'n> Parser<'a, 'n> {
         if item.kind == Type::Null {
             return Err(self.error_at(item.node.at, "a list cannot contain null"));
         }
-        let Some(kind) = others.unify(&item.kind) else {
+        let Some(kind) = others.unify(&item.kind, self.meter) else {
             let (others, found) = (others.name(), item.kind.name());
             let what = format!("list items must have one type, found {others} and {found}");
             return Err(self.error_at(item.node.at, what));
@@ -601,7 +611,9 @@ impl<'a, 'n> Parser<'a, 'n> {
         let mut values = parts.iter().skip(1).step_by(2);
         let kind = values.try_fold(Type::Never, |all, value| {
             let what = "the values of a map with computed keys must have one type";
-            let kind = all.unify(&value.kind).ok_or_else(|| self.error_at(value.node.at, what))?;
+            let kind = all
+                .unify(&value.kind, self.meter)
+                .ok_or_else(|| self.error_at(value.node.at, what))?;
             self.bounded(value.node.at, kind)
         })?;
         self.combine(at, Type::Map(kind.into()), parts, Operation::Map)
@@ -723,10 +735,20 @@ impl<'a, 'n> Parser<'a, 'n> {
     /// Each macro can double the size of a type, and checking takes time in proportion to it.
     fn bounded(&self, at: usize, kind: Type) -> Result<Type, CompileError> {
         if kind.is_within(2 * MAX_TYPE_DEPTH, &mut (2 * MAX_TYPE_PARTS)) {
+            self.charge(at, &kind)?;
             Ok(kind)
         } else {
             Err(self.error_at(at, "the type of this value is too complex"))
         }
+    }
+
+    /// Charges for one pass over `kind`, and fails if the budget is spent.
+    fn charge(&self, at: usize, kind: &Type) -> Result<(), CompileError> {
+        self.meter.charge(kind.cost());
+        if self.meter.is_exhausted() {
+            return Err(self.error_at(at, TOO_MUCH_WORK).with_hint(TOO_MUCH_WORK_HINT));
+        }
+        Ok(())
     }
 
     /// Increments the nesting depth and fails above the limit, so that the recursive parser cannot

@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
+use crate::meter::{COPY_BYTES_PER_UNIT, Meter};
+
 /// The static type of a field or an expression. A value of any type may also be null, if it comes
 /// from an optional field.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -138,37 +140,48 @@ impl Type {
         matches!(self, Type::Map(_) | Type::Object(_))
     }
 
+    /// The cost of comparing or copying the type, in meter units: about one for each nested type.
+    pub(crate) fn cost(&self) -> usize {
+        let of_member = |it: &Member| 1 + it.name.len() / COPY_BYTES_PER_UNIT + it.kind.cost();
+        match self {
+            Type::List(inner) | Type::Map(inner) => 1 + inner.cost(),
+            Type::Object(members) => members.iter().map(of_member).sum(),
+            _ => 0,
+        }
+    }
+
     /// The type of the value under a key that is not known in advance. `None` for an object whose
     /// members differ in type, and for what has no keys.
-    pub(crate) fn value(&self) -> Option<Type> {
+    pub(crate) fn value(&self, meter: &Meter) -> Option<Type> {
         match self {
             Type::Map(value) => Some(Type::clone(value)),
             Type::Object(members) => {
-                members.iter().try_fold(Type::Never, |all, member| all.unify(&member.kind))
+                members.iter().try_fold(Type::Never, |all, member| all.unify(&member.kind, meter))
             }
             _ => None,
         }
     }
 
     /// The type that covers the values of both `self` and `other`, if there is one.
-    pub(crate) fn unify(&self, other: &Type) -> Option<Type> {
+    pub(crate) fn unify(&self, other: &Type, meter: &Meter) -> Option<Type> {
+        meter.charge(self.cost() + other.cost());
         Some(match (self, other) {
             _ if self == other => self.clone(),
             (Type::Never, kind) | (kind, Type::Never) => kind.clone(),
             (Type::Null, kind) | (kind, Type::Null) => kind.clone(),
-            (Type::List(one), Type::List(other)) => Type::List(one.unify(other)?.into()),
+            (Type::List(one), Type::List(other)) => Type::List(one.unify(other, meter)?.into()),
             (Type::Object(one), Type::Object(other)) => {
                 let mut members = one.to_vec();
                 for member in other.iter() {
                     match position(one, &member.name) {
-                        Some(at) => members[at].kind = one[at].kind.unify(&member.kind)?,
+                        Some(at) => members[at].kind = one[at].kind.unify(&member.kind, meter)?,
                         None => members.push(member.clone()),
                     }
                 }
                 members.sort_by(|a, b| a.name.cmp(&b.name));
                 Type::Object(members.into())
             }
-            _ => Type::Map(self.value()?.unify(&other.value()?)?.into()),
+            _ => Type::Map(self.value(meter)?.unify(&other.value(meter)?, meter)?.into()),
         })
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::expr::{Data, Member, Type};
 use crate::field::Field;
+use crate::meter::Meter;
 
 impl Field {
     /// Declares a required object. `members` must be sorted by name.
@@ -63,7 +64,8 @@ impl Field {
         let field = if is_alike {
             self.clone()
         } else {
-            Field::of_type(&self.name, &self.kind.unify(&other.kind).unwrap_or(Type::Json))
+            let kind = self.kind.unify(&other.kind, &Meter::default());
+            Field::of_type(&self.name, &kind.unwrap_or(Type::Json))
         };
         if self.is_optional() || other.is_optional() { field.into_optional() } else { field }
     }

@@ -1,6 +1,8 @@
 //! A short definition or value cannot ask for much more memory or work than its size suggests.
 
-use quorate_definition::{Checked, Format, parse};
+use quorate_definition::expr::Expression;
+use quorate_definition::meter::Meter;
+use quorate_definition::{Checked, Definition, Format, parse};
 use serde_json::{Value, json};
 
 /// A table with the keys `{prefix}0`, `{prefix}1` and so on.
@@ -43,4 +45,53 @@ fn fan_outs_and_states_share_the_declarations_that_they_read() {
         "states": states,
     });
     assert_takes_under(16, || assert_eq!(check(source.clone()).errors, []));
+}
+
+/// An object of 253 declarations.
+fn wide(prefix: &str) -> Value {
+    object("g", 4, &object(prefix, 62, &json!({ "type": "int" })))
+}
+
+#[track_caller]
+fn assert_too_much_work(checked: &Checked) {
+    assert_eq!(checked.errors[0].message, "checking the types takes too much work");
+}
+
+#[test]
+fn the_expressions_of_a_definition_share_a_budget_for_their_types() {
+    let guard = format!("size([{}]) > 0", ["ctx.a, ctx.b"; 300].join(","));
+    let with = |second: &str| {
+        let on = json!({ "e": { "guard": guard }, "f": { "guard": second } });
+        let context = json!({ "a": wide("a"), "b": wide("b") });
+        check(json!({ "context": context, "states": { "s0": { "on": on } } }))
+    };
+    assert_too_much_work(&with(&guard));
+    let definition = with("now > 7").definition.unwrap();
+    let canonical = definition.canonical_json();
+    assert!(Definition::from_canonical_json(canonical).is_ok());
+    assert!(Definition::from_canonical_json(&canonical.replace("now > 7", &guard)).is_err());
+
+    let meter = Meter::default();
+    let filter = |text| Expression::parse_filter_metered(text, definition.context(), &meter);
+    assert!(filter("ctx.a.g0.a0 in [1, 2]").is_ok());
+    assert_eq!(meter.spent(), 0);
+    assert!(filter(&guard).is_err());
+    assert!(meter.spent() > 30_000);
+}
+
+#[test]
+fn invocations_and_entries_pay_for_the_types_that_they_compare() {
+    let fields = table("f", 16, |_| wide("a"));
+    let invoke = vec![json!({ "task": "w", "onDone": "End" }); 16];
+    let mut states = table("s", 40, |_| json!({ "invoke": invoke }));
+    states["End"] = json!({});
+    assert_too_much_work(&check(json!({ "context": fields, "states": states })));
+    let tasks = json!({ "w": { "input": fields } });
+    assert_too_much_work(&check(json!({ "context": fields, "tasks": tasks, "states": states })));
+
+    let mut states = table("s", 520, |_| json!({ "invoke": invoke }));
+    states["End"] = json!({ "entry": { "b": "has(event.output)" } });
+    let context = json!({ "b": { "type": "bool" } });
+    let tasks = json!({ "w": { "output": { "p": wide("a") } } });
+    assert_too_much_work(&check(json!({ "context": context, "tasks": tasks, "states": states })));
 }

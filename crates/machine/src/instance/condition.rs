@@ -126,6 +126,6 @@ fn check_states(
 fn read(text: &str, definition: &Definition, meter: &Meter) -> Result<Expression, CompileError> {
     meter.charge(LOOKUP_COST + text.len());
     // An error carries a copy of the field names.
-    Expression::parse_filter(text, definition.context())
+    Expression::parse_filter_metered(text, definition.context(), meter)
         .inspect_err(|_| meter.charge(FIELD_COST * definition.context().len()))
 }

@@ -58,7 +58,7 @@ pub(super) struct Conformer {
     /// Whether to drop the undeclared members of objects, as a migration drops undeclared fields.
     pub(super) drops_unknown: bool,
     work: usize,
-    /// The size of the defaults filled in so far. A short value can ask for very many.
+    /// The size of the defaults and the JSON text made so far. A short value can ask for much.
     added_bytes: usize,
 }
 
@@ -142,8 +142,17 @@ impl Conformer {
     fn opaque(&mut self, value: &Data) -> Result<Data, FieldErrorKind> {
         let text = value.to_string();
         self.work += UNIT * value.parts() / 2 + UNIT * 2 * text.len() / JSON_BYTES_PER_UNIT;
+        self.grow(text.len())?;
         check_opaque(&text)?;
         Ok(Data::Json(text.into()))
+    }
+
+    fn grow(&mut self, bytes: usize) -> Result<(), FieldErrorKind> {
+        self.added_bytes += bytes;
+        if self.added_bytes > MAX_CONTEXT_BYTES {
+            return Err(FieldErrorKind::ContextTooLarge);
+        }
+        Ok(())
     }
 
     /// Returns the declaration of the items of a list or a map that has `count` of them.
@@ -224,10 +233,7 @@ impl Conformer {
                 return Err(Box::<Violation>::from(missing).at_key(&member.name));
             };
             self.work += UNIT * (1 + default.size_cost());
-            self.added_bytes += member.name.len() + default.item_bytes();
-            if self.added_bytes > MAX_CONTEXT_BYTES {
-                return Err(FieldErrorKind::ContextTooLarge.into());
-            }
+            self.grow(member.name.len() + default.item_bytes())?;
             members.insert(at, (member.name.as_str().into(), default.clone()));
         }
         Ok(())

@@ -288,9 +288,37 @@ pub fn read_values(
         (None, None) if field.computed_default.is_some() => Ok(Data::Null),
         (None, None) => Err(field.error(FieldErrorKind::Missing(field.kind.kind()))),
     };
-    let values = fields.iter().map(value).collect::<Result<Vec<_>, _>>()?;
-    check_size(fields, &values)?;
-    Ok(values)
+    let mut size = RunningSize::default();
+    fields.iter().map(|field| size.add(&field.name, value(field)?)).collect()
+}
+
+/// The total size of values that are made one after another. Each can be as large as the limit for
+/// all, so [`check_size`] at the end would come too late.
+#[derive(Default, Debug)]
+pub struct RunningSize<'a> {
+    bytes: usize,
+    /// The size and the field of the largest value.
+    largest: (usize, &'a str),
+}
+
+impl<'a> RunningSize<'a> {
+    /// Counts a value of the field `name`, and returns it.
+    ///
+    /// # Errors
+    /// Names the largest field so far if the total exceeds 256 KiB.
+    #[inline]
+    pub fn add(&mut self, name: &'a str, value: Data) -> Result<Data, FieldError> {
+        let bytes = value.bytes();
+        self.bytes += bytes;
+        if bytes >= self.largest.0 {
+            self.largest = (bytes, name);
+        }
+        if self.bytes > MAX_CONTEXT_BYTES {
+            let field = self.largest.1.to_owned();
+            return Err(FieldError { field, kind: FieldErrorKind::ContextTooLarge });
+        }
+        Ok(value)
+    }
 }
 
 /// Checks the total size of `values`.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::check::wording::quoted;
 use crate::definition::Definition;
-use crate::expr::{Data, EvalError, Expression, Scope};
-use crate::field::{self, Field, FieldError};
+use crate::expr::{Data, EvalError, Expression, Scope, Type};
+use crate::field::{self, Field, FieldError, RunningSize};
 use crate::meter::{FIELD_COST, JSON_BYTES_PER_UNIT};
 use crate::names::check_id;
 use crate::object::Object;
@@ -171,15 +171,16 @@ pub(crate) fn eval_fields(
 ) -> Result<String, InputError> {
     let mut fields = Vec::with_capacity(input.len());
     let mut values = Vec::with_capacity(input.len());
+    let mut size = RunningSize::default();
     for (name, expression) in input {
         // The field checks what no static type rules out, such as a reserved key in a map.
         let field = Field::of_type(name, expression.kind()).into_optional();
         scope.meter.charge(FIELD_COST * field.declarations());
-        values.push(field.accept(eval(expression, scope)?, scope.meter)?);
-        fields.push(field);
+        values.push(size.add(name, field.accept(eval(expression, scope)?, scope.meter)?)?);
+        // Only the name is needed from here on, and the declaration can be large.
+        fields.push(Field { kind: Type::Json, parts: Arc::default(), ..field });
     }
     scope.meter.charge(field::size_cost(&values));
-    field::check_size(&fields, &values)?;
     let text = field::to_text(&fields, &values);
     scope.meter.charge(text.len() / JSON_BYTES_PER_UNIT);
     Ok(text)

@@ -1,6 +1,6 @@
 //! A short definition or value cannot ask for much more memory or work than its size suggests.
 
-use quorate_definition::expr::Expression;
+use quorate_definition::expr::{Data, Expression};
 use quorate_definition::meter::Meter;
 use quorate_definition::{Checked, Definition, Format, parse};
 use serde_json::{Value, json};
@@ -94,4 +94,12 @@ fn invocations_and_entries_pay_for_the_types_that_they_compare() {
     let context = json!({ "b": { "type": "bool" } });
     let tasks = json!({ "w": { "output": { "p": wide("a") } } });
     assert_too_much_work(&check(json!({ "context": context, "tasks": tasks, "states": states })));
+}
+
+#[test]
+fn the_json_text_in_one_field_has_a_limited_size() {
+    let context = json!({ "l": { "type": "list", "items": "json" } });
+    let machine = check(json!({ "context": context, "states": { "s0": {} } })).definition.unwrap();
+    let list = Data::List(vec![Data::String("\u{1}".repeat(10_000).into()); 20].into());
+    assert_eq!(machine.context()[0].accept(list, &Meter::default()).unwrap_err().field, "l[4]");
 }

@@ -1,12 +1,15 @@
 //! The context that an instance gets when it is created or migrated.
 
 use quorate_definition::expr::{Data, Expression, Scope};
-use quorate_definition::field::{self, Field, FieldErrorKind, check_size, read_values};
+use quorate_definition::field::{
+    self, Field, FieldErrorKind, RunningSize, check_size, read_values,
+};
 use quorate_definition::meter::FIELD_COST;
 use quorate_definition::{Definition, Migration};
 
 use super::eval::EvalContext;
 use super::payload::read_object;
+use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{FieldSource, Reason};
 
 /// Reads the context of a new instance from the JSON object `given`, and fills in the defaults.
@@ -31,17 +34,19 @@ fn compute_defaults(
     scope: &Scope<'_>,
     source: &FieldSource,
 ) -> Result<(), Reason> {
+    let invalid = |error| Reason::InvalidField { source: source.clone(), error };
+    let mut size = RunningSize::default();
     let mut has_changed = false;
     for (index, field) in fields.iter().enumerate() {
         if let (Some(default), Data::Null) = (&field.computed_default, &values[index]) {
-            values[index] = compute(field, default, &Scope { context: values, ..*scope }, source)?;
+            let value = compute(field, default, &Scope { context: values, ..*scope }, source)?;
+            values[index] = size.add(&field.name, value).map_err(invalid)?;
             has_changed = true;
         }
     }
     if has_changed {
         scope.meter.charge(field::size_cost(values));
-        check_size(fields, values)
-            .map_err(|error| Reason::InvalidField { source: source.clone(), error })?;
+        check_size(fields, values).map_err(invalid)?;
     }
     Ok(())
 }
@@ -80,9 +85,17 @@ pub(crate) fn migrated_context(
         Some(field.inherit(value.filter(|value| **value != Data::Null)?.clone(), meter))
     };
     let (readable, assign) = rules.map_or((&[][..], &[][..]), |it| (&it.readable, &it.assign));
-    let read = |field: &Field| inherited(field).and_then(Result::ok).or(field.default.clone());
-    let readable: Vec<Data> = readable.iter().map(|it| read(it).unwrap_or(Data::Null)).collect();
-    let value = |(index, field): (usize, &Field)| {
+    // These values are not stored, and `assign` may shrink them, so their work is limited instead
+    // of their size.
+    let max_spent = meter.spent().saturating_add(MACROSTEP_BUDGET);
+    let read = |field: &Field| {
+        if meter.spent() > max_spent {
+            return Err(Reason::OverBudget);
+        }
+        Ok(inherited(field).and_then(Result::ok).or(field.default.clone()).unwrap_or(Data::Null))
+    };
+    let readable = readable.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    let value = |index: usize, field: &Field| {
         if let Some((_, value)) = assign.iter().find(|(assigned, _)| *assigned == index) {
             return compute(field, value, &Scope { context: &readable, ..*scope }, &source);
         }
@@ -95,9 +108,11 @@ pub(crate) fn migrated_context(
             (None, None) => Err(invalid(field.error(FieldErrorKind::Missing(field.kind.kind())))),
         }
     };
-    let mut context = new.context().iter().enumerate().map(value).collect::<Result<Box<_>, _>>()?;
+    let mut size = RunningSize::default();
+    let mut context = (new.context().iter().enumerate())
+        .map(|(index, field)| size.add(&field.name, value(index, field)?).map_err(invalid))
+        .collect::<Result<Box<_>, _>>()?;
     meter.charge(field::size_cost(&context));
-    check_size(new.context(), &context).map_err(invalid)?;
     compute_defaults(new.context(), &mut context, scope, &source)?;
     Ok(context)
 }

@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::Data;
-use quorate_definition::field::{self, Field, check_size};
+use quorate_definition::field::{self, Field, RunningSize, check_size};
 use quorate_definition::message::SendValues;
 use quorate_definition::meter::ITEMS_PER_UNIT;
 use quorate_definition::{Assignments, Definition, Schedule, State, StateId, Transition};
@@ -326,15 +326,17 @@ impl<'a> Macrostep<'a> {
             let eval = self.current();
             let scope = scope(self.definition, &eval, event);
             let mut context = eval.context.to_vec();
-            // The size of the context is checked once, at the end.
+            // The size of the whole context is checked once, at the end.
             let size_cost = if self.tables == 0 { field::size_cost(&context) } else { 0 };
             self.charge(context.len() / ITEMS_PER_UNIT + size_cost)?;
+            let mut assigned = RunningSize::default();
             for (index, value) in table {
                 let value = value
                     .eval_optional(&scope)
                     .map_err(|error| Reason::eval_failed(value, error))?;
                 let field = &self.definition.context()[*index];
-                context[*index] = field.accept(value, eval.meter).map_err(invalid_assignment)?;
+                let value = field.accept(value, eval.meter).map_err(invalid_assignment)?;
+                context[*index] = assigned.add(&field.name, value).map_err(invalid_assignment)?;
             }
             self.change.context = Some(context);
             self.tables += 1;

@@ -125,3 +125,38 @@ fn definitions_have_a_total_size() {
     driver.apply(&Command::Drop { machine: "order".to_owned() });
     assert_eq!(driver.define(&second), "order 2: new");
 }
+
+/// Each of 60 fields gets its own copy of 60 KB.
+#[test]
+fn fields_are_not_converted_beyond_the_size_limit() {
+    let each = |line: &str| -> String {
+        (0..60).map(|n| line.replace('#', &n.to_string()) + "\n").collect()
+    };
+    let source = |version: u64, body: &str| {
+        let rest = "machine = 'm'\ninitial = 'A'\ncontext.t.type = 'string'\nstates.A.tags = []";
+        format!("format = 1\nversion = {version}\n{rest}\n{body}")
+    };
+    let fields = each("context.j# = { type = 'json', optional = true }");
+    let input = each("tasks.w.input.j#.type = 'json'\nstates.A.invoke.input.j# = 'ctx.t'");
+    for body in [
+        each("context.j# = { type = 'json', defaultExpr = 'ctx.t' }"),
+        fields.clone() + &each("states.A.entry.j# = 'ctx.t'"),
+        fields + "migrate.from = 1\n" + &each("migrate.assign.j# = 'ctx.t'"),
+        input + "states.A.invoke.task = 'w'",
+    ] {
+        let mut driver = Driver::new(Limits::default());
+        let create = |id: &str| Command::Create {
+            machine: "m".to_owned(),
+            id: id.to_owned(),
+            context: Some(serde_json::json!({ "t": "x".repeat(60_000) }).to_string()),
+        };
+        driver.define(&source(1, ""));
+        driver.apply(&create("old"));
+        driver.define(&source(2, &body));
+        let memory = allocation_counter::measure(|| {
+            driver.apply(&create("new"));
+            driver.apply(&Command::Migrate { machine: "m".to_owned(), after: None, version: None });
+        });
+        assert!(memory.bytes_max < 2 << 20, "{} bytes for {body}", memory.bytes_max);
+    }
+}

@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chart::{StateId, Transition};
 use crate::expr::{Data, Expression, Scope, Type};
-use crate::field::{self, Field};
+use crate::field::{self, Field, RunningSize};
 use crate::meter::Meter;
 use crate::task::event::{ERROR_FIELDS, error_value, read_output};
 use crate::task::input::{eval, eval_fields, eval_id};
@@ -282,10 +282,8 @@ impl FanOut {
         let value = |field: &Field| match field.name.as_str() {
             "completed" => Ok(Data::Int(completed.into())),
             "failed" => Ok(Data::Int(failed.into())),
-            "outputs" => {
-                results.iter().map(|it| output(Some(it))).collect::<Result<_, _>>().map(Data::List)
-            }
-            "outcomes" => results.iter().map(outcome).collect::<Result<_, _>>().map(Data::List),
+            "outputs" => collect_list(field, results.iter().map(|it| output(Some(it)))),
+            "outcomes" => collect_list(field, results.iter().map(outcome)),
             _ => output(results.first()),
         };
         let values = self.done_fields.iter().map(value).collect::<Result<Vec<_>, _>>()?;
@@ -318,6 +316,16 @@ impl FanOut {
         }
         fields
     }
+}
+
+/// Collects the items of `field` until they are too large. Defaults can make an output far larger
+/// than its text.
+fn collect_list(
+    field: &Field,
+    items: impl Iterator<Item = Result<Data, OutputError>>,
+) -> Result<Data, OutputError> {
+    let mut size = RunningSize::default();
+    items.map(|item| Ok(size.add(&field.name, item?)?)).collect::<Result<_, _>>().map(Data::List)
 }
 
 impl Child {

@@ -15,6 +15,10 @@ use crate::task::Task;
 /// Callers cannot propose it, and it matches no wildcard.
 pub const STOPPED_EVENT: &str = "invoke.stopped";
 
+/// The size of the outputs in a list of `invoke.stopped` after which further ones are left out. The
+/// 512 KiB of JSON that an instance keeps for the event can exceed it only through defaults.
+const MAX_STOPPED_BYTES: usize = 2 * 1024 * 1024;
+
 /// The fields of `event` in `onError`, which are the same for all tasks.
 pub(crate) static ERROR_FIELDS: LazyLock<[Field; 1]> = LazyLock::new(|| {
     let members = vec![Field::new("code", Type::String), Field::new("message", Type::String)];
@@ -185,14 +189,16 @@ fn stopped_list(
     output: impl Fn(&StoppedTask<'_>) -> Option<Data>,
     meter: &Meter,
 ) -> Data {
+    let mut bytes = 0;
     let item = |stopped: &StoppedTask<'_>| {
         let mut members = vec![
             text_member("id", stopped.id),
             text_member("outcome", stopped.outcome.as_str()),
             text_member(name_key, stopped.task),
         ];
-        if stopped.outcome == StoppedOutcome::Completed {
-            members.extend(output(stopped).map(|value| ("output".into(), value)));
+        if stopped.outcome == StoppedOutcome::Completed && bytes <= MAX_STOPPED_BYTES {
+            let output = output(stopped).inspect(|value| bytes += value.bytes());
+            members.extend(output.map(|value| ("output".into(), value)));
         }
         // The members of an object are kept in the order of their names.
         members.sort_by(|a, b| a.0.cmp(&b.0));

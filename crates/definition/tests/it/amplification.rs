@@ -1,7 +1,9 @@
 //! A short definition or value cannot ask for much more memory or work than its size suggests.
 
 use quorate_definition::expr::{Data, Expression};
+use quorate_definition::fan_out::ItemResult;
 use quorate_definition::meter::Meter;
+use quorate_definition::task::{StoppedOutcome, StoppedTask};
 use quorate_definition::{Checked, Definition, Format, parse};
 use serde_json::{Value, json};
 
@@ -102,4 +104,23 @@ fn the_json_text_in_one_field_has_a_limited_size() {
     let machine = check(json!({ "context": context, "states": { "s0": {} } })).definition.unwrap();
     let list = Data::List(vec![Data::String("\u{1}".repeat(10_000).into()); 20].into());
     assert_eq!(machine.context()[0].accept(list, &Meter::default()).unwrap_err().field, "l[4]");
+}
+
+#[test]
+fn the_defaults_of_many_outputs_are_not_filled_in_beyond_the_size_limit() {
+    let item = object("a", 64, &json!({ "type": "int", "default": 0 }));
+    let invoke = [true, false].map(|fail_fast| json!({ "task": "w", "forEach": 64, "failFast": fail_fast, "input": { "n": "1" } }));
+    let checked = check(json!({
+        "tasks": { "w": { "output": { "l": { "type": "list", "items": item } } } },
+        "states": { "s0": { "invoke": invoke, "on": { "invoke.stopped": "s1" } }, "s1": {} },
+    }));
+    let (definition, meter) = (checked.definition.unwrap(), Meter::default());
+    let output = json!({ "l": vec![json!({}); 200] }).to_string();
+    for fan_out in definition.fan_outs() {
+        let results = [ItemResult::Output(&output); 64];
+        assert_takes_under(4, || assert!(fan_out.done_event(64, 0, &results, &meter).is_err()));
+    }
+    let outcome = StoppedOutcome::Completed;
+    let tasks = [StoppedTask { id: "1", task: "w", outcome, output: Some(&output) }; 64];
+    assert_takes_under(16, || assert!(definition.stopped_event(&tasks, &[], &meter).is_some()));
 }

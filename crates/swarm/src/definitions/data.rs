@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Author;
 use crate::pick;
-use crate::setup::Feature;
+use crate::setup::{Feature, Scale};
 
 /// The fields of all payloads, inputs and outputs. Every context has them too.
 pub(super) fn shared_fields() -> Value {
@@ -13,6 +13,9 @@ pub(super) fn shared_fields() -> Value {
         "text": { "type": "string", "default": "" },
     })
 }
+
+/// The `json` fields of a large context.
+const JSON_FIELDS: [&str; 4] = ["j0", "j1", "j2", "j3"];
 
 impl Author<'_> {
     pub(super) fn context(&mut self) -> Value {
@@ -33,7 +36,24 @@ impl Author<'_> {
             field["default"] = value;
             field
         });
+        fields["wide"] = self.wide_declaration();
+        if self.scale == Scale::Large {
+            for name in JSON_FIELDS {
+                fields[name] = json!({ "type": "json", "optional": true });
+            }
+        }
         fields
+    }
+
+    /// An optional object that would be expensive to copy, if the scale is large.
+    pub(super) fn wide_declaration(&self) -> Value {
+        if self.scale != Scale::Large {
+            return Value::Null;
+        }
+        let values: Value = (0..32).map(|n| format!("v{n}")).collect();
+        let member = json!({ "type": "enum", "values": values, "default": "v0" });
+        let members: Value = (0..64).map(|n| (format!("m{n}"), member.clone())).collect();
+        json!({ "type": "object", "fields": members, "optional": true })
     }
 
     /// Draws a declaration of any type, and returns it with a value that fits it.
@@ -90,9 +110,16 @@ impl Author<'_> {
     fn assignment(&mut self) -> Value {
         match self.rng.below(8) {
             0 => json!({ "peer": "string(ctx.n % 3)" }),
-            1 => json!({ "list": self.one_of(&["ctx.list + [ctx.n]", "[ctx.n]"]) }),
+            1 => {
+                let lists = ["ctx.list + [ctx.n]", "[ctx.n]", "ctx.list.map(x, x % 3)"];
+                json!({ "list": self.one_of(&lists) })
+            }
             2 => json!({ "due": self.one_of(&["null", "time", "time + duration('2s')"]) }),
             3 => json!({ "text": "ctx.text + 'x'" }),
+            4 if self.scale == Scale::Large => {
+                let value = pick(self.rng, &["ctx.text", "ctx.list", "ctx.wide"]);
+                JSON_FIELDS.into_iter().map(|name| (name, value)).collect()
+            }
             _ => json!({ "n": self.number() }),
         }
     }

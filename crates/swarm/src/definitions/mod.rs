@@ -97,6 +97,16 @@ impl Author<'_> {
                 }
             }
         }
+        // An `entry` can read `event` only if all ways into its state have one, so this state is not
+        // among the `paths`.
+        root["states"]["Set"] = self.with(
+            Feature::Assignments,
+            200,
+            |_| json!({ "entry": { "n": "event.n" }, "on": { "go": "A", "next": "B" } }),
+        );
+        if !root["states"]["Set"].is_null() {
+            root["on"]["set"]["target"] = json!("#Set");
+        }
         root["$schema"] = self.with(Feature::Annotations, 500, |_| json!("quorate.schema.json"));
         root["format"] = json!(1);
         root["machine"] = json!(self.machine);

@@ -17,6 +17,7 @@ impl Author<'_> {
             "retry": { "attempts": self.rng.between(1, 3), "delay": self.one_of(&["1ms", "1s"]), "maxDelay": "2s" },
         });
         task["output"]["note"] = self.maybe(200, |_| json!({ "type": "bool", "optional": true }));
+        task["output"]["wide"] = self.wide_declaration();
         if self.has(Feature::FlowControl) {
             task["key"] = json!(format!("string({})", self.number()));
             task["priority"] = self.maybe(400, |it| json!(it.number()));

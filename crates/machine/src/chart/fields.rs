@@ -92,7 +92,14 @@ pub(crate) fn migrated_context(
         if meter.spent() > max_spent {
             return Err(Reason::OverBudget);
         }
-        Ok(inherited(field).and_then(Result::ok).or(field.default.clone()).unwrap_or(Data::Null))
+        match inherited(field) {
+            Some(Ok(value)) => Ok(value),
+            // The value fits its declaration, so the default must not replace it.
+            Some(Err(error)) if error.kind == FieldErrorKind::ContextTooLarge => {
+                Err(invalid(error))
+            }
+            Some(Err(_)) | None => Ok(field.default.clone().unwrap_or(Data::Null)),
+        }
     };
     let readable = readable.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let value = |index: usize, field: &Field| {

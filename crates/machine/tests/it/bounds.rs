@@ -224,3 +224,24 @@ fn a_proposal_does_not_wait_for_the_instance_that_it_creates() {
     let mut driver = overwhelmed_machine("at = 'time'");
     assert_eq!(driver.line("propose m/1 go create={}"), "A -go-> A r2");
 }
+
+#[test]
+fn a_migration_fails_rather_than_lose_a_value_that_is_too_large_as_json() {
+    let mut driver = Driver::new(Limits::default());
+    let grow = "context.text.type = 'string'\nstates.A.on.grow.assign.text = 'ctx.text + ctx.text'";
+    driver.define(&machine("m", grow));
+    // JSON needs six bytes for each of these characters.
+    let context = Some(json!({ "text": "\u{1}".repeat(10_000) }).to_string());
+    driver.apply(&Command::Create { machine: "m".into(), id: "1".into(), context });
+    for _ in 0..3 {
+        driver.line("propose m/1 grow");
+    }
+    let body = r#"
+        context.copy = { type = "json", optional = true }
+        states.A = {}
+        migrate = { from = 1, context.text.type = "json", assign.copy = "ctx.text" }
+    "#;
+    driver.define(&machine("m", body).replace("version = 1", "version = 2"));
+    let reply = driver.apply(&Command::Migrate { machine: "m".into(), after: None, version: None });
+    assert!(matches!(&reply, Reply::Migrated(it) if it.failed == 1), "{reply:?}");
+}

@@ -262,6 +262,8 @@ async fn a_restore_never_applies_a_skipped_command() {
     cluster.send(Proposal::new(create("lifecycle", "poison")));
     cluster.follow_advice().await;
     let archive = cluster.archive().await;
+    // Otherwise the leader could remove obsolete objects while they are being read.
+    join_all(cluster.servers.drain(..).map(RunningServer::shutdown_with_all)).await;
     archive.verify().await.unwrap();
     let restore = async |point, name: &str| {
         archive.restore(point, cluster.directory.path().join(name), RestoreOptions::default()).await

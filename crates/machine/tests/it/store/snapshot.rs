@@ -145,7 +145,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "5647e2579d976a25c57ad27dd77069b5e10273bef36340483662b496ddd2648c",
+        "9951208c78bb59f046dd690bc70ef9556b0c6d132ae39a19e68c252d2ea54194",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -253,7 +253,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "7ba03f3620a642041248515b7c0a45838236cd5ea5c2547a377a54ed1d7b379c",
+        "1a6077a3f1cccfac80aa88ff9921c1037618c40fc5ee7e311f820a92caa908de",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

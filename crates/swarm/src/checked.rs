@@ -23,6 +23,9 @@ const NOTHING_LEFT: &str = "no key is left once everything is deleted";
 /// Far more than the largest run needs to wind down, one item per entry.
 const MAX_ENTRIES_UNTIL_REST: usize = 200_000;
 
+/// Far more than it takes to delete the instances of a machine one at a time.
+const MAX_BULK_DELETIONS: usize = 5_000;
+
 const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
 
 #[derive(Debug)]
@@ -228,7 +231,15 @@ impl Checked {
             self.send(&Command::Resume { machine })?;
         }
         for machine in MACHINES {
+            // An operation leaves out the instances that their overdue timers change meanwhile.
+            let mut attempts = 0..MAX_BULK_DELETIONS;
             while self.registry.count(machine).is_ok_and(|count| count.total > 0) {
+                if attempts.next().is_none() {
+                    return Err(Violation::liveness(
+                        "every instance catches up",
+                        format!("instances are left: {machine}"),
+                    ));
+                }
                 self.send(&Command::Bulk(BulkCommand {
                     machine: machine.to_owned(),
                     state: None,

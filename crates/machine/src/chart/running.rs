@@ -28,6 +28,11 @@ impl RunningTimer {
         RunningTimer { at_ms: RunningTimer::NEVER, id, started_ms }
     }
 
+    /// Returns the same timer, put off until `earliest_ms` if it expires before that.
+    pub(crate) fn not_before(self, earliest_ms: u64) -> RunningTimer {
+        RunningTimer { at_ms: self.at_ms.max(earliest_ms), ..self }
+    }
+
     pub(crate) fn describe(&self, definition: &Definition) -> quorate_api::instance::Timer {
         let timer = definition.timer(self.id);
         let state = timer.state.map(|state| definition.state_name(state).to_owned());

@@ -186,8 +186,7 @@ impl Writer<'_> {
         let Some(instance) = &mut self.load_current(&proposal.machine, &proposal.id) else {
             return Err(self.not_found(&proposal.machine, &proposal.id));
         };
-        // A new instance cannot catch up in later entries, because a rejection would remove it.
-        if !has_created && let Err(reason) = instance.check_ready_for(trigger, entry.timestamp_ms) {
+        if let Err(reason) = instance.check_ready_for(trigger, entry.timestamp_ms) {
             return Err(instance.reject(entry, reason));
         }
         // Revision 0 stands for a missing instance, as version 0 does in etcd.

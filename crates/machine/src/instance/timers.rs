@@ -66,8 +66,9 @@ impl Writer<'_> {
         let mut is_loop = false;
         for fired in 1.. {
             let spent = meter.spent() - spent_before;
-            // A loop of timers must first have been paused, or the instance would never catch up.
+            // At least one step has paused its timer, so repeating timers cannot keep it behind either.
             if is_loop && spent > budget && instance.check_caught_up(now_ms).is_err() {
+                self.pause_new_timers(&mut instance);
                 break;
             }
             is_loop = fired >= MAX_TIMERS_IN_A_ROW || spent > budget.min(MACROSTEP_BUDGET);
@@ -105,6 +106,21 @@ impl Writer<'_> {
         Some(instance)
     }
 
+    /// Puts off what this entry has started. Only older timers and deferred events are then left to
+    /// catch up on, and each further entry makes them fewer.
+    fn pause_new_timers(&mut self, instance: &mut Instance<'_>) {
+        let now_ms = self.entry.timestamp_ms;
+        let after_pause_ms = now_ms.saturating_add(LOOP_PAUSE_MS);
+        let record = &mut instance.record;
+        let new = record.timers.iter().filter(|timer| timer.started_ms >= now_ms);
+        let paused: Vec<_> = new.map(|timer| timer.not_before(after_pause_ms)).collect();
+        record.timers.extend(paused);
+        if let Some(due_ms) = &mut record.tasks.stopping.due_ms {
+            *due_ms = after_pause_ms.max(*due_ms);
+        }
+        self.db.amend(instance, self.meter);
+    }
+
     fn fire_timer(&mut self, instance: &mut Instance<'_>, due: RunningTimer, is_loop: bool) {
         let Writer { entry, meter, .. } = *self;
         let definition = Arc::clone(&instance.definition);
@@ -131,8 +147,7 @@ impl Writer<'_> {
         let after_pause_ms = entry.timestamp_ms.saturating_add(LOOP_PAUSE_MS);
         let Some(mut change) = change else {
             let earliest_ms = if is_loop { after_pause_ms } else { 0 };
-            let next =
-                next.map(|timer| RunningTimer { at_ms: timer.at_ms.max(earliest_ms), ..timer });
+            let next = next.map(|timer| timer.not_before(earliest_ms));
             instance.record.timers.stop(id);
             instance.record.timers.extend(next);
             return self.db.amend(instance, meter);

@@ -245,3 +245,24 @@ fn a_migration_fails_rather_than_lose_a_value_that_is_too_large_as_json() {
     let reply = driver.apply(&Command::Migrate { machine: "m".into(), after: None, version: None });
     assert!(matches!(&reply, Reply::Migrated(it) if it.failed == 1), "{reply:?}");
 }
+
+/// Each entry used to fire both timers once, and to run out of budget before it paused the loop.
+#[test]
+fn a_loop_of_timers_is_paused_even_if_each_round_takes_an_entry() {
+    let mut driver = Driver::new(Limits { catch_up_budget: 1, ..Limits::default() });
+    driver.tick_ms = 1;
+    let body = r#"
+        states.A.on.go = "B"
+        context.rounds = { type = "int", default = 0 }
+        states.B.after.again = { at = "time", target = "B", reenter = true, assign.rounds = "1" }
+        states.B.after.other = { at = "ctx.rounds == 0 ? now + 1000 : 1", guard = "ctx.rounds > 1", target = "C" }
+        states.B.on.stop = "C"
+        states.C.type = "final"
+    "#;
+    driver.define(&machine("m", body));
+    driver.line("create m/1");
+    driver.line("propose m/1 go");
+    (0..8).for_each(|_| driver.wake());
+    let reply = driver.line("propose m/1 stop");
+    assert!(reply.starts_with("B -stop-> C"), "{reply}");
+}

@@ -28,9 +28,13 @@ fuzz_target!(|source: &str| {
 
 /// Forces an instance into each of the first states, and tries events and timers there.
 fn run(definition: &Definition) {
-    let (mut registry, machine) = (Registry::new(), definition.name());
-    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
-    let (mut index, mut now_ms, mut revision) = (1, 0, 0);
+    let mut registry = Registry::new();
+    let machine = definition.name();
+    let canonical_json = definition.canonical_json().to_owned();
+    let hash = definition.hash();
+    let mut index = 1;
+    let mut now_ms = 0;
+    let mut revision = 0;
     let context = |index, now_ms| Context::new(EntryId::new(1, index), now_ms);
     registry.apply(&context(index, now_ms), Command::Define { canonical_json, hash });
     for state in definition.states().take(8) {

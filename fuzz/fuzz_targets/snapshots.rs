@@ -37,7 +37,8 @@ type = "final"
 static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let checked = parse(DEFINITION, Format::Toml);
     let definition = checked.definition.unwrap_or_else(|| panic!("{:?}", checked.errors));
-    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+    let canonical_json = definition.canonical_json().to_owned();
+    let hash = definition.hash();
     let mut registry = Registry::new();
     registry.apply(&context(1), Command::Define { canonical_json, hash });
     run_jobs(&mut registry, 2);
@@ -64,7 +65,8 @@ fuzz_target!(|edits: Vec<Edit>| {
 /// Leaves a job in each state, with transitions and rejections in the histories.
 fn run_jobs(registry: &mut Registry, mut index: u64) {
     for (id, events) in [("a", &["finish"][..]), ("b", &["start"]), ("c", &["start", "finish"])] {
-        let (machine, id) = ("job".to_owned(), id.to_owned());
+        let machine = "job".to_owned();
+        let id = id.to_owned();
         let create = Command::Create { machine: machine.clone(), id: id.clone(), context: None };
         let proposals = events.iter().map(|event| {
             Command::Propose(ProposeCommand {
@@ -73,7 +75,8 @@ fn run_jobs(registry: &mut Registry, mut index: u64) {
                 trigger: Trigger::Event((*event).to_owned()),
                 data: Some(r#"{"by":"ann"}"#.to_owned()),
                 expect: Expect::default(),
-                roles: None, create: None,
+                roles: None,
+                create: None,
             })
         });
         for command in std::iter::once(create).chain(proposals) {

@@ -250,7 +250,8 @@ fn measure(
     }
     let load = &Load { seconds: load.seconds / f64::from(ROUNDS), ..load.clone() };
     for window in load.windows() {
-        let (mut floors, mut rounds) = (Vec::new(), Vec::new());
+        let mut floors = Vec::new();
+        let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
             in_temp_dir(&load.dir, |dir| {
                 if !load.no_floor && name != "floor" {

@@ -57,7 +57,8 @@ impl Measurement {
     /// Records resource usage, summed over all measured processes.
     pub(crate) fn set_totals(&mut self, cpu_us: u64, fsyncs: u64, bytes_written: u64) {
         self.cpu_us_per_proposal = cpu_us as f64 / self.proposals.max(1) as f64;
-        (self.fsyncs, self.bytes_written) = (fsyncs, bytes_written);
+        self.fsyncs = fsyncs;
+        self.bytes_written = bytes_written;
     }
 
     pub(crate) fn with_floor(mut self, floor: &Measurement) -> Measurement {

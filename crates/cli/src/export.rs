@@ -188,13 +188,16 @@ impl Exporter<'_> {
     }
 
     async fn histories(&mut self, histories: List<HistoryList>) -> Result<(), CliError> {
-        let (client, machine, mut incomplete) = (self.client, &self.args.machine, 0);
+        let client = self.client;
+        let machine = &self.args.machine;
+        let mut incomplete = 0;
         let mut cursor = None;
         loop {
             let list = histories.page(cursor).await;
             let list = list.map_err(|error| self.failure(error))?;
             for mut page in list.histories {
-                let (mut latest_ms, mut is_complete) = (0, page.oldest_revision == 1);
+                let mut latest_ms = 0;
+                let mut is_complete = page.oldest_revision == 1;
                 loop {
                     for record in page.records {
                         self.record(&page.id, record, &mut latest_ms)?;
@@ -352,7 +355,8 @@ impl Exporter<'_> {
 
     /// Writes the rows so far. Returns false if the reader has closed the pipe.
     fn flush(&mut self) -> Result<bool, CliError> {
-        let (text, mut stdout) = (std::mem::take(&mut self.text), io::stdout().lock());
+        let text = std::mem::take(&mut self.text);
+        let mut stdout = io::stdout().lock();
         // A file gets the exact data, but a terminal must not get its escape sequences.
         let text = if stdout.is_terminal() { escape_lines(&text) } else { text.as_str().into() };
         match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {

@@ -221,8 +221,8 @@ pub(crate) async fn send(request: HttpRequest) -> Result<HttpResponse, reqwest::
     let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
     let response = http.timeout(PROVIDER_TIMEOUT).build()?.execute(request.try_into()?).await?;
     let mut converted = HttpResponse::default();
-    (*converted.status_mut(), *converted.headers_mut()) =
-        (response.status(), response.headers().clone());
+    *converted.status_mut() = response.status();
+    *converted.headers_mut() = response.headers().clone();
     *converted.body_mut() = response.bytes().await?.into();
     Ok(converted)
 }

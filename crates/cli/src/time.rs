@@ -186,7 +186,8 @@ mod tests {
 
     #[test]
     fn a_date_is_the_start_of_its_day_even_without_a_midnight() {
-        let (brazil, samoa) = (|| zone("America/Sao_Paulo").ok(), zone("Pacific/Apia").ok());
+        let brazil = || zone("America/Sao_Paulo").ok();
+        let samoa = zone("Pacific/Apia").ok();
         assert_eq!(read("2018-11-04", brazil(), None), "2018-11-04T03:00:00Z");
         assert!(read("2018-11-04 00:00:00", brazil(), None).contains("does not exist"));
         // Samoa skipped this whole day when it crossed the date line.

@@ -255,7 +255,8 @@ impl Client {
         if !responses[0].1.reach().0 {
             let mut in_flight = InFlight::default();
             let time = CallTime { elapsed: Duration::ZERO, left: Some(STATUS_TIMEOUT) };
-            let (transport, call) = (&self.shared.transport, &call);
+            let transport = &self.shared.transport;
+            let call = &call;
             let others = self.state().balancer.others(&responses[0].0);
             for (position, endpoint) in others {
                 in_flight.push(position, async move {
@@ -283,7 +284,8 @@ impl Client {
 
     /// Starts the clock of a call.
     pub(crate) fn begin_call(&self) -> Attempts {
-        let (started, len) = (Instant::now(), self.endpoints().len());
+        let started = Instant::now();
+        let len = self.endpoints().len();
         Attempts {
             started,
             deadline: self.call_timeout.and_then(|timeout| started.checked_add(timeout)),
@@ -380,10 +382,8 @@ impl Client {
             return self.end_round(attempts, in_flight);
         };
         attempts.count += 1;
-        let (transport, time) = (
-            &self.shared.transport,
-            CallTime { elapsed: attempts.started.elapsed(), left: time_left },
-        );
+        let transport = &self.shared.transport;
+        let time = CallTime { elapsed: attempts.started.elapsed(), left: time_left };
         in_flight.push(position, async move {
             let result = transport.send(&endpoint, call, time, signals).await;
             (position, endpoint, result)
@@ -505,8 +505,8 @@ fn final_response(
     let problem = match serde_json::from_slice::<Problem>(&body) {
         Ok(problem) => Box::new(problem),
         Err(error) => {
-            let (detail, applied) =
-                (format!("status {status}: {error}"), call.applied_if_in_doubt());
+            let detail = format!("status {status}: {error}");
+            let applied = call.applied_if_in_doubt();
             return Err(ClientError::InvalidResponse { endpoint, detail, applied });
         }
     };

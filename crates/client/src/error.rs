@@ -408,7 +408,8 @@ fn errors(
 
 fn summarize(results: &[Result<Accepted, ClientError>]) -> String {
     let first = errors(results).next().map(|(line, error)| format!("; line {}: {error}", line + 1));
-    let (failed, all) = (errors(results).count(), results.len());
+    let failed = errors(results).count();
+    let all = results.len();
     format!("{failed} of {all} lines failed{}", first.unwrap_or_default())
 }
 
@@ -421,13 +422,15 @@ impl From<Rejection> for ClientError {
 /// Converts the error of one batch line.
 impl From<Problem> for ClientError {
     fn from(problem: Problem) -> ClientError {
-        let (status, problem) = (problem.status_codes().status, Box::new(problem));
+        let status = problem.status_codes().status;
+        let problem = Box::new(problem);
         let endpoint = "the cluster".to_owned();
         if !is_transient(&problem) {
             return ClientError::Refused { endpoint, status, problem };
         }
         let failure = AttemptError { endpoint, kind: AttemptErrorKind::Problem(status, problem) };
-        let (attempts, is_unknown) = (1, failure.applied() != WasApplied::No);
+        let attempts = 1;
+        let is_unknown = failure.applied() != WasApplied::No;
         let failures = vec![failure];
         match is_unknown {
             true => ClientError::Unknown { attempts, failures },

@@ -118,7 +118,8 @@ impl TestClusterBuilder {
             // Ctrl-C must not end the shell before it has cleaned up.
             .process_group(0)
             .spawn()?;
-        let (mut supervisor, mut line) = (Supervisor { shell, directory }, String::new());
+        let mut supervisor = Supervisor { shell, directory };
+        let mut line = String::new();
         if let Some(stdout) = &mut supervisor.shell.stdout {
             BufReader::new(stdout).read_line(&mut line)?;
         }

@@ -451,14 +451,17 @@ impl Definition {
         state: StateId,
         event: &str,
     ) -> impl Iterator<Item = (u16, &'a Handler)> + Clone + use<'a> {
-        let (named, wildcards) = (self.event(event), self.wildcards_of(event));
-        let (mut active, mut current) = (self.active(state), None::<&State>);
+        let named = self.event(event);
+        let wildcards = self.wildcards_of(event);
+        let mut active = self.active(state);
+        let mut current = None::<&State>;
         // The wildcards that the current state has yet to be asked for.
         let mut left = 0_u64;
         std::iter::from_fn(move || {
             loop {
                 let key = if left == 0 {
-                    (current, left) = (Some(active.next()?), wildcards);
+                    current = Some(active.next()?);
+                    left = wildcards;
                     named
                 } else {
                     let index = left.trailing_zeros() as usize;

@@ -267,7 +267,8 @@ impl Link<'_> {
             let kind = expression.kind();
             let is_unset = *kind == Type::Null && field.default.is_some();
             if !is_unset && !field.kind.accepts(kind) {
-                let (expected, found) = (field.kind.name(), kind.name());
+                let expected = field.kind.name();
+                let found = kind.name();
                 let message = format!("{name:?} is {expected} in {what}, but gets {found}");
                 self.error(message, "use the same type in both machines, or convert the value");
             } else if let Err(error) = expression.check_enums(field) {

@@ -16,7 +16,8 @@ pub fn did_you_mean<'a>(
     if length == 0 || length > MAX_WORD_CHARS {
         return None;
     }
-    let (word, max_edits) = (word.to_lowercase(), length.div_ceil(3).min(MAX_EDITS));
+    let word = word.to_lowercase();
+    let max_edits = length.div_ceil(3).min(MAX_EDITS);
     candidates
         .into_iter()
         .filter(|candidate| candidate.chars().count().abs_diff(length) <= max_edits)

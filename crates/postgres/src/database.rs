@@ -121,7 +121,8 @@ impl Session {
         let row = self.query_one(query, &[]).await?;
         ensure!(row.get::<_, i32>(0) >= 150_000, "PostgreSQL 15 or later is required");
         ensure!(row.get::<_, &str>(1) == "UTF8", "the database must have the encoding UTF8");
-        let (schema, idle_ms) = (quote(&self.schema), IDLE_TIMEOUT.as_millis());
+        let schema = quote(&self.schema);
+        let idle_ms = IDLE_TIMEOUT.as_millis();
         // The time of a first attempt must be durable before its row is sent. And statistics lag
         // behind a table that grows as fast as these, so a plan must not be kept.
         let settings = format!(

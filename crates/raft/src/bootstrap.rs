@@ -302,7 +302,8 @@ impl Bootstrap {
             BTreeSet::from([*node])
         });
         if confirmed == members {
-            let (id, founders) = (ClusterId::new(*token, *random), search.empty.clone());
+            let id = ClusterId::new(*token, *random);
+            let founders = search.empty.clone();
             self.0 = State::Decided(ClusterRecord { id, founders });
         }
     }

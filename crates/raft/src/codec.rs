@@ -106,8 +106,10 @@ impl Entry {
     /// If the bytes do not begin with an entry. How much of `bytes` was consumed is then undefined.
     pub fn decode(bytes: &mut Bytes) -> Result<Entry, DecodeError> {
         let mut from = Reader(bytes);
-        let (kind, id, timestamp_ms, uptime_ms) =
-            (from.u8()?, from.id()?, from.u64()?, from.u64()?);
+        let kind = from.u8()?;
+        let id = from.id()?;
+        let timestamp_ms = from.u64()?;
+        let uptime_ms = from.u64()?;
         let len = from.len_u32(1)?;
         let mut payload = from.bytes(len)?;
         let payload = match kind {
@@ -188,7 +190,9 @@ impl Membership {
     pub fn decode(bytes: &mut Bytes) -> Result<Membership, DecodeError> {
         let mut from = Reader(bytes);
         let mut nodes = || Ok(from.by_node(|_| Ok(()))?.into_keys().collect::<BTreeSet<NodeId>>());
-        let (voters, voters_outgoing, learners) = (nodes()?, nodes()?, nodes()?);
+        let voters = nodes()?;
+        let voters_outgoing = nodes()?;
+        let learners = nodes()?;
         if voters.is_empty() {
             return Err(DecodeError::Invalid("voter set"));
         }
@@ -332,7 +336,10 @@ impl Envelope {
         if reader.u8()? != ENVELOPE_FORMAT {
             return Err(DecodeError::Invalid("envelope format"));
         }
-        let (kind, from, to, term) = (reader.u8()?, reader.node()?, reader.node()?, reader.term()?);
+        let kind = reader.u8()?;
+        let from = reader.node()?;
+        let to = reader.node()?;
+        let term = reader.term()?;
         let message = reader.message(kind)?;
         reader.end()?;
         Ok(Envelope { from, to, term, message })
@@ -508,7 +515,8 @@ impl Reader<'_> {
             0 => Message::PreVoteRequest { last: self.id()?, two_voters: self.bool()? },
             1 => Message::PreVoteResponse { granted: self.bool()? },
             2 => {
-                let (last, two_voters) = (self.id()?, self.bool()?);
+                let last = self.id()?;
+                let two_voters = self.bool()?;
                 let reason = match (self.bool()?, self.bool()?, self.number("round")?) {
                     (false, false, 0) => CampaignReason::ElectionTimeout,
                     (true, false, 0) => CampaignReason::Operator,
@@ -523,7 +531,8 @@ impl Reader<'_> {
                 steady_ms: self.u64()?,
             },
             4 => {
-                let (prev, commit) = (self.id()?, self.index()?);
+                let prev = self.id()?;
+                let commit = self.index()?;
                 Message::AppendRequest { prev, entries: self.entries()?, commit }
             }
             5 => Message::AppendResponse { matched: self.index()? },
@@ -567,7 +576,9 @@ impl Reader<'_> {
     }
 
     fn health_report(&mut self) -> Result<PeerHealth, DecodeError> {
-        let (priority, disk_ticks, flags) = (self.u8()?, self.u32()?, self.u8()?);
+        let priority = self.u8()?;
+        let disk_ticks = self.u32()?;
+        let flags = self.u8()?;
         if priority > MAX_PRIORITY || flags > 7 {
             return Err(DecodeError::Invalid("peer health"));
         }

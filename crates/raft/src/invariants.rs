@@ -18,7 +18,8 @@ use crate::types::{EntryId, Index, NodeId};
 impl Raft {
     /// The constant-time checks that also run in production.
     pub(crate) fn check_cheap_invariants(&self) {
-        let (log, last) = (&self.log, self.log.last);
+        let log = &self.log;
+        let last = self.log.last;
         let is_covered = log.damage.snapshot_lost || log.base.index <= self.snapshot.index;
         assert!(is_covered, "a snapshot covers the compacted entries");
         assert!(self.snapshot.index <= self.applied, "a snapshot covers only applied entries");
@@ -82,7 +83,8 @@ fn check_log(log: &RaftLog, commit: Index) {
         "term starts strictly increase"
     );
     let mut expected = log.window_first();
-    let (mut timestamp_ms, mut uptime_ms) = (0, 0);
+    let mut timestamp_ms = 0;
+    let mut uptime_ms = 0;
     let mut bytes = 0;
     let mut uncommitted_bytes = 0;
     for entry in &log.window {
@@ -103,7 +105,8 @@ fn check_log(log: &RaftLog, commit: Index) {
             );
         }
         assert!(entry.uptime_ms >= uptime_ms, "the uptime never decreases along the log");
-        (timestamp_ms, uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
+        timestamp_ms = entry.timestamp_ms;
+        uptime_ms = entry.uptime_ms;
         bytes += entry.window_bytes();
         if entry.id.index > commit {
             uncommitted_bytes += entry.window_bytes();
@@ -228,7 +231,8 @@ fn check_progress(raft: &Raft, progress: &Progress) {
 /// # Panics
 /// If an invariant is broken.
 pub fn check_step(before: &Raft, after: &Raft) {
-    let (old, new) = (before.hard_state, after.hard_state);
+    let old = before.hard_state;
+    let new = after.hard_state;
     assert!(new.term >= old.term, "the term never decreases");
     let (term, vote) = before.submitted_vote;
     if new.term == term && vote.is_some() {
@@ -265,7 +269,8 @@ pub fn check_step(before: &Raft, after: &Raft) {
         let is_same = after.log.term_at(before.commit) == before.log.term_at(before.commit);
         assert!(is_same, "committed entries never change");
     }
-    let (last, last_before) = (after.log.last, before.log.last);
+    let last = after.log.last;
+    let last_before = before.log.last;
     let is_other = before.log.term_at(last.index) != Some(last.term);
     assert!(last.index >= last_before.index || is_other, "a log is only truncated at a conflict");
     if let (RoleState::Leader(leader), RoleState::Leader(later)) = (&before.role, &after.role) {
@@ -291,7 +296,8 @@ pub fn check_step(before: &Raft, after: &Raft) {
 /// Checks that a change of role in one step is allowed, and that a leader has followed the commit
 /// rule.
 fn check_transition(before: &Raft, after: &Raft) {
-    let (was, is) = (before.role(), after.role());
+    let was = before.role();
+    let is = after.role();
     let is_candidate = matches!(is, Role::PreCandidate | Role::Candidate);
     assert!(was != Role::Leader || !is_candidate, "a leader steps down before it campaigns");
     if is == Role::Leader && was != Role::Leader {

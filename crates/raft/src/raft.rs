@@ -322,7 +322,9 @@ impl Raft {
             self.hard_state_write = number;
             self.submitted_vote = (self.hard_state.term, self.hard_state.vote);
         }
-        let (mut install, mut repaired, mut entries) = (None, Vec::new(), Vec::new());
+        let mut install = None;
+        let mut repaired = Vec::new();
+        let mut entries = Vec::new();
         if writes_log {
             install = self.install.take();
             repaired = self.log.damage.begin_write(number);
@@ -503,7 +505,9 @@ impl Raft {
                 mac,
             } => {
                 if let Some(peer) = self.role.peer_mut(from) {
-                    (peer.health, peer.features, peer.mac) = (Some(health), features, mac);
+                    peer.health = Some(health);
+                    peer.features = features;
+                    peer.mac = mac;
                 }
                 self.on_rollback_report(from, round, rollback_id);
                 // A peer that has lost data may have forgotten its vote for a newer leader, so its

@@ -187,7 +187,8 @@ impl Raft {
 /// term.
 fn validate_entries(term: Term, prev: EntryId, entries: &[Entry]) -> Validation {
     let mut before = prev;
-    let (mut timestamp_ms, mut uptime_ms) = (0, 0);
+    let mut timestamp_ms = 0;
+    let mut uptime_ms = 0;
     for entry in entries {
         ensure(
             before.index.0.checked_add(1) == Some(entry.id.index.0),
@@ -197,7 +198,8 @@ fn validate_entries(term: Term, prev: EntryId, entries: &[Entry]) -> Validation 
         ensure(entry.timestamp_ms >= timestamp_ms, "entry timestamps decrease")?;
         ensure(entry.uptime_ms >= uptime_ms, "entry uptimes decrease")?;
         before = entry.id;
-        (timestamp_ms, uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
+        timestamp_ms = entry.timestamp_ms;
+        uptime_ms = entry.uptime_ms;
     }
     ensure(before.term <= term, "an entry is newer than the sender's term")
 }

@@ -660,7 +660,8 @@ impl Replica {
     }
 
     fn on_checksums(&mut self, from: NodeId, checksums: Vec<StateChecksum>) {
-        let (membership, node) = (self.raft.membership(), self.raft.node());
+        let membership = self.raft.membership();
+        let node = self.raft.node();
         // A peer that was down or lagging missed this node's checksums, and would never learn that
         // it has diverged.
         let mismatches = if from == node {

@@ -247,7 +247,8 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_map_and_clones_are_unaffected() {
-        let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+        let mut map = SharedMap::default();
+        let mut model = BTreeMap::new();
         let mut copies = Vec::new();
         let mut rng = SplitMix64::seed_from_u64(1);
         for step in 0..20_000_u64 {
@@ -279,7 +280,8 @@ mod tests {
 
     #[test]
     fn behaves_like_a_deque_and_clones_are_unaffected() {
-        let (mut queue, mut model) = (SharedQueue::default(), VecDeque::new());
+        let mut queue = SharedQueue::default();
+        let mut model = VecDeque::new();
         let mut copies = Vec::new();
         for step in 0..10_000_u64 {
             queue.push_back(step);
@@ -305,12 +307,14 @@ mod tests {
 
     #[test]
     fn a_clone_shares_all_chunks_and_a_write_copies_one() {
-        let (mut map, mut queue) = (SharedMap::default(), SharedQueue::default());
+        let mut map = SharedMap::default();
+        let mut queue = SharedQueue::default();
         for number in 0..20 * MAX_CHUNK_LEN as u64 {
             map.insert(number, number);
             queue.push_back(number);
         }
-        let (copy, queue_copy) = (map.clone(), queue.clone());
+        let copy = map.clone();
+        let queue_copy = queue.clone();
         assert!(map.chunks.len() < 30, "{} chunks: keys in order fill them", map.chunks.len());
         let shared = |map: &SharedMap<u64, u64>| {
             map.chunks.values().filter(|chunk| Arc::strong_count(chunk) > 1).count()
@@ -356,13 +360,15 @@ mod tests {
 
     #[test]
     fn string_keys_support_borrowed_lookups_and_ranges() {
-        let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+        let mut map = SharedMap::default();
+        let mut model = BTreeMap::new();
         check(&map, &model);
         for (id, value) in ids(3 * MAX_CHUNK_LEN as u64).zip(0..) {
             assert_eq!(map.insert(Arc::clone(&id), value), model.insert(id, value));
         }
         check(&map, &model);
-        let (copy, then) = (map.clone(), model.clone());
+        let copy = map.clone();
+        let then = model.clone();
         for id in ids(40) {
             *map.get_mut(&*id).expect("the key exists").1 += 1_000;
             *model.get_mut(&id).expect("the key exists") += 1_000;

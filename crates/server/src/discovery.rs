@@ -49,7 +49,8 @@ async fn ask(
     tls: Option<&Tls>,
 ) -> Result<ClusterStatus, String> {
     let endpoint = Endpoint::parse(seed).map_err(|error| error.to_string())?;
-    let (tls, retry) = (tls.map(Tls::api_client), RetryPolicy::never());
+    let tls = tls.map(Tls::api_client);
+    let retry = RetryPolicy::never();
     let mut config = ClientConfig::new(vec![endpoint]).with_retry(retry);
     config.tls = tls;
     let client = Client::new(config);

@@ -349,7 +349,8 @@ mod tests {
             let name = debug.split([' ', '(']).next().unwrap();
             let sent = if debug.contains("sent: true") { ", sent" } else { "" };
             let error: ApiError = error.into();
-            let (json, status_codes) = (serde_json::json!(error.0), error.0.status_codes());
+            let json = serde_json::json!(error.0);
+            let status_codes = error.0.status_codes();
             assert!(!error.0.detail.is_empty() && !error.0.hint.is_empty(), "{debug}");
             let has_retry_after = error.into_response().headers().contains_key("retry-after");
             assert_eq!(has_retry_after, matches!(status_codes.status, 429 | 503), "{debug}");

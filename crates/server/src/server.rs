@@ -262,7 +262,8 @@ fn node_builder(
     api_address: SocketAddr,
 ) -> quorate::NodeBuilder<Registry> {
     // The settings have been validated, so every id is in range.
-    let (id, advertised) = (NodeId::new(config.node.id), config.advertised_peer(peer_address));
+    let id = NodeId::new(config.node.id);
+    let advertised = config.advertised_peer(peer_address);
     let mut members = Vec::new();
     for member in &config.cluster.members {
         members.push((NodeId::new(member.id), member.peer.clone()));

@@ -207,7 +207,8 @@ impl PinnedView {
             (parts.enumerate())
                 .map(|(number, part)| {
                     let bytes = postcard::to_stdvec(part).expect("byte strings can be encoded");
-                    let (name, checksum) = (number.to_string(), xxh3_128(&bytes));
+                    let name = number.to_string();
+                    let checksum = xxh3_128(&bytes);
                     (FileInfo { name, bytes: bytes.len() as u64, checksum }, bytes)
                 })
                 .unzip()

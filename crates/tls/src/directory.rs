@@ -61,7 +61,8 @@ impl Files {
     /// Reads `ca.crt`, `tls.crt` and `tls.key` from `directory`. A client needs only `ca.crt`.
     pub(crate) fn read(directory: &Path) -> Result<Files, TlsError> {
         let ca = read(&directory.join(CA_FILE))?;
-        let (certificate, key) = (directory.join(CERTIFICATE_FILE), directory.join(KEY_FILE));
+        let certificate = directory.join(CERTIFICATE_FILE);
+        let key = directory.join(KEY_FILE);
         let has_own = certificate.exists() || key.exists();
         let own = if has_own { Some((read(&certificate)?, read(&key)?)) } else { None };
         Ok(Files { ca, own })
@@ -308,7 +309,8 @@ impl TrustStore {
         for certificate in certificates(file, CA_FILE)? {
             roots.add(certificate).map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;
         }
-        let (roots, provider) = (Arc::new(roots), provider());
+        let roots = Arc::new(roots);
+        let provider = provider();
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
         let clients = clients.build().map_err(|error| TlsError(format!("{CA_FILE}: {error}")))?;

@@ -84,7 +84,8 @@ impl CertificateAuthority {
                 ))
             })
         };
-        let (certificate, key) = (read(CA_FILE)?, read(CA_KEY_FILE)?);
+        let certificate = read(CA_FILE)?;
+        let key = read(CA_KEY_FILE)?;
         let domain = CertificateDer::from_pem_slice(certificate.as_bytes()).ok().and_then(|der| {
             let certificate = webpki::EndEntityCert::try_from(&der).ok()?;
             certificate
@@ -140,7 +141,8 @@ impl CertificateAuthority {
                 });
             }
         }
-        (params.not_before, params.not_after) = ((*valid.start()).into(), (*valid.end()).into());
+        params.not_before = (*valid.start()).into();
+        params.not_after = (*valid.end()).into();
         let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(failed)?;
         make_directory(directory)?;
@@ -163,7 +165,8 @@ fn ca_params(domain: &str) -> Result<CertificateParams, TlsError> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let valid = valid_for(CA_LIFETIME);
-    (params.not_before, params.not_after) = ((*valid.start()).into(), (*valid.end()).into());
+    params.not_before = (*valid.start()).into();
+    params.not_after = (*valid.end()).into();
     Ok(params)
 }
 

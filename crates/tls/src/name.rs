@@ -25,7 +25,9 @@ impl Name {
     /// `quorate://DOMAIN/client/NAME`.
     pub fn parse(uri: &str) -> Option<Name> {
         let mut parts = uri.strip_prefix(SCHEME)?.split('/');
-        let (domain, kind, holder) = (parts.next()?, parts.next()?, parts.next()?);
+        let domain = parts.next()?;
+        let kind = parts.next()?;
+        let holder = parts.next()?;
         let holder = match kind {
             "node" => Holder::Node(holder.parse().ok().filter(|id| *id > 0)?),
             "client" if is_valid_label(holder) => Holder::Client(holder.to_owned()),

@@ -98,7 +98,8 @@ impl Tls {
             return Ok(false);
         }
         let loaded = NodeConfigs::new(files)?;
-        let (before, after) = (self.name(), &loaded.own);
+        let before = self.name();
+        let after = &loaded.own;
         if before != *after {
             return Err(TlsError(format!(
                 "the new certificate is for {after}, the old one for {before}"

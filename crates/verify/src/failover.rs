@@ -20,7 +20,8 @@ pub fn measure(seed: u64, nodes: u64) -> Result<u64, Violation> {
     let leader = world.leader().and_then(|leader| world.members.get_mut(&leader));
     let leader =
         leader.ok_or_else(|| Violation::liveness("a cluster elects a leader", String::new()))?;
-    let (known, killed_us) = (leader.last_index().unwrap_or_default(), world.env.now_us);
+    let known = leader.last_index().unwrap_or_default();
+    let killed_us = world.env.now_us;
     leader.crash(&mut world.env, false);
     let timeout_us = world.env.profile.limits.election_timeout_ticks * TICK_US;
     while world.env.checks.committed() <= known {

@@ -155,7 +155,8 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
     /// Uses bisection to find the smallest number of operations for each client with which the run
     /// still fails.
     fn operations(&mut self) {
-        let (mut low, mut high) = (0, self.best.size.operations);
+        let mut low = 0;
+        let mut high = self.best.size.operations;
         self.try_with(|config| config.operations = Some(high));
         while low + 1 < high {
             let middle = low + (high - low) / 2;
@@ -171,7 +172,8 @@ impl<F: FnMut(&RunConfig) -> Option<RunSize>> Shrinking<F> {
     /// hundredth of a second.
     fn until(&mut self) {
         self.cut();
-        let (mut low, mut high) = (0, self.best.size.until_us.min(self.best.size.at_us + 1));
+        let mut low = 0;
+        let mut high = self.best.size.until_us.min(self.best.size.at_us + 1);
         while low + UNTIL_US_STEP < high {
             let middle = low + (high - low) / 2;
             if self.try_with(|config| config.until_us = Some(middle)) {

@@ -30,7 +30,8 @@ impl TestDisk {
 
     /// Mounts ext4 on a loop device of this size. Requires root.
     pub fn on_device(bytes: u64) -> Result<TestDisk> {
-        let (dir, image) = (tempfile::tempdir()?, tempfile::NamedTempFile::new()?);
+        let dir = tempfile::tempdir()?;
+        let image = tempfile::NamedTempFile::new()?;
         image.as_file().set_len(bytes)?;
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image.path()))?;
         let disk = TestDisk { dir, image: Some(image) };

@@ -142,7 +142,8 @@ impl Net {
         ip(None, &commands)?;
         let mut ports = vec!["link set lo up".to_owned()];
         for host in nodes.iter().copied().chain([Host::Test]) {
-            let (number, address) = (host.number(), host.address());
+            let number = host.number();
+            let address = host.address();
             ports.push(format!("addr add 10.0.{number}.1/24 dev p{number}"));
             ports.push(format!("link set p{number} up"));
             let own = [
@@ -205,7 +206,8 @@ impl Net {
     /// Packets that do not fit are lost. TCP acknowledgements are small, so they are lost less
     /// often than data.
     pub fn limit_with_loss(&self, node: usize, kilobits: u32) -> Result<()> {
-        let (port, rate) = (format!("p{}", Host::Node(node).number()), format!("{kilobits}kbit"));
+        let port = format!("p{}", Host::Node(node).number());
+        let rate = format!("{kilobits}kbit");
         let queue = ["root", "tbf", "rate", &rate, "burst", "3000", "limit", "3000"];
         run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue))
             .map(drop)
@@ -214,7 +216,8 @@ impl Net {
     /// Limits all traffic to `node` to this many kilobits per second, with a queue of 200 ms, like
     /// a typical router.
     pub fn limit(&self, node: usize, kilobits: u32) -> Result<()> {
-        let (port, rate) = (format!("p{}", Host::Node(node).number()), format!("{kilobits}kbit"));
+        let port = format!("p{}", Host::Node(node).number());
+        let rate = format!("{kilobits}kbit");
         let queue = ["root", "tbf", "rate", &rate, "burst", "16000", "latency", "200ms"];
         run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue))
             .map(drop)
@@ -260,7 +263,8 @@ impl Net {
 
 /// Adds or deletes a `blackhole` rule: the router silently drops the packets from `from` to `to`.
 fn rule(action: &str, from: Host, to: Host) -> Result<()> {
-    let (from, to) = (from.address(), to.address());
+    let from = from.address();
+    let to = to.address();
     run(Command::new("ip").args([
         "-n",
         "router",

@@ -165,7 +165,8 @@ impl Proxy {
     /// `outbound` carries the traffic to `target`, and `inbound` the traffic from it.
     fn start(target: SocketAddr, outbound: Arc<Link>, inbound: Arc<Link>) -> io::Result<Proxy> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
-        let (address, stopped) = (listener.local_addr()?, Arc::new(AtomicBool::new(false)));
+        let address = listener.local_addr()?;
+        let stopped = Arc::new(AtomicBool::new(false));
         let seen = Arc::clone(&stopped);
         std::thread::spawn(move || {
             for client in listener.incoming() {
@@ -201,7 +202,8 @@ fn connect(
     let connection = Arc::new(Connection { client, listener, has_gap: AtomicBool::new(false) });
     outbound.register(&connection);
     inbound.register(&connection);
-    let (client, listener) = (&connection.client, &connection.listener);
+    let client = &connection.client;
+    let listener = &connection.listener;
     pump(client.try_clone()?, listener.try_clone()?, Arc::clone(outbound), Arc::clone(&connection));
     pump(listener.try_clone()?, client.try_clone()?, Arc::clone(inbound), Arc::clone(&connection));
     Ok(())
@@ -263,7 +265,8 @@ impl Mesh {
             let mut row = Vec::new();
             for (to, address) in addresses.iter().enumerate() {
                 let address: SocketAddr = address.parse()?;
-                let (outbound, inbound) = (Arc::clone(&sent[to]), Arc::clone(&links[to][from]));
+                let outbound = Arc::clone(&sent[to]);
+                let inbound = Arc::clone(&links[to][from]);
                 let proxy = (from != to).then(|| Proxy::start(address, outbound, inbound));
                 row.push(proxy.transpose()?);
             }

@@ -75,7 +75,8 @@ impl StateMachine for Kv {
 
 /// A linearizable read. It takes a view on the apply thread, and waits for the disk on another.
 async fn get(node: &Node<Kv>, key: &str) -> Result<Option<String>, Box<dyn Error>> {
-    let (view, key) = (node.read(|kv| Kv(kv.0.view())).await?, key.to_owned());
+    let view = node.read(|kv| Kv(kv.0.view())).await?;
+    let key = key.to_owned();
     // If the value is damaged, only this read fails, and another node can serve it.
     Ok(tokio::task::spawn_blocking(move || view.get(&key)).await??)
 }

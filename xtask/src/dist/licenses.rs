@@ -13,7 +13,8 @@ use super::files;
 /// Cargo resolves the features of the whole workspace here, so the list can be longer than needed.
 pub(super) fn notices(metadata: &Metadata, binaries: &[&PackageId]) -> Result<String> {
     let graph = metadata.resolve.as_ref().context("cargo did not resolve the dependencies")?;
-    let (mut linked, mut pending) = (BTreeSet::new(), binaries.to_vec());
+    let mut linked = BTreeSet::new();
+    let mut pending = binaries.to_vec();
     while let Some(id) = pending.pop() {
         if metadata[id].targets.iter().any(|target| target.is_proc_macro()) || !linked.insert(id) {
             continue;

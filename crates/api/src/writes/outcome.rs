@@ -117,7 +117,8 @@ impl ResponseFields {
                 etag: etag?,
             }),
             OutcomeKind::Rejected => {
-                let (code, detail) = (RejectionCode::from_word(&self.code?), self.detail?);
+                let code = RejectionCode::from_word(&self.code?);
+                let detail = self.detail?;
                 Outcome::Rejected(Rejection {
                     code,
                     detail,
@@ -275,7 +276,12 @@ pub struct Rejection {
 impl Rejection {
     /// A rejection without details about an instance or a log entry.
     pub fn new(code: RejectionCode, detail: String) -> Rejection {
-        let (state, allowed, revision, version, index, term) = (None, None, None, None, None, None);
+        let state = None;
+        let allowed = None;
+        let revision = None;
+        let version = None;
+        let index = None;
+        let term = None;
         Rejection { code, detail, state, allowed, revision, version, index, term }
     }
 }

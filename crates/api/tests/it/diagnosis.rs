@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 /// Builds the status of three voters. Each item of `nodes` is an object that overrides healthy
 /// values, or the error text of an unreachable node.
 fn status(leader: Option<u64>, nodes: [Value; 3]) -> ClusterStatus {
-    let (mut members, mut failed) = (Vec::new(), Vec::new());
+    let mut members = Vec::new();
+    let mut failed = Vec::new();
     for (id, change) in (1_u64..).zip(nodes) {
         let role = if leader == Some(id) { "leader" } else { "follower" };
         let mut member = json!({"id": id, "role": role, "voter": true, "term": 1, "last": 9, "commit": 9, "applied": 9, "lag": 0,
@@ -129,7 +130,8 @@ fn view(node: u64, nodes: [Value; 3]) -> ClusterStatus {
 /// Regression test: only the most complete status was examined, and node 2 reaches everybody.
 #[test]
 fn a_partial_partition_is_detected() {
-    let (well, silent) = (|| json!({}), || json!("timed out"));
+    let well = || json!({});
+    let silent = || json!("timed out");
     let views = [
         view(1, [well(), well(), silent()]),
         view(2, [well(), well(), well()]),
@@ -157,7 +159,8 @@ fn a_partial_partition_is_detected() {
 
 #[test]
 fn the_problems_of_a_node_that_is_cut_off_are_found_too() {
-    let (well, silent) = (|| json!({}), || json!("timed out"));
+    let well = || json!({});
+    let silent = || json!("timed out");
     let mut views = [
         view(1, [well(), well(), silent()]),
         view(3, [silent(), silent(), json!({"disk_full": true})]),

@@ -241,7 +241,8 @@ fn table(columns: &[&str], rows: &[String]) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let (header, rule) = (columns.join(" | "), "---|".repeat(columns.len()));
+    let header = columns.join(" | ");
+    let rule = "---|".repeat(columns.len());
     format!("\n| {header} |\n|{rule}\n| {} |\n", rows.join(" |\n| "))
 }
 

@@ -14,9 +14,11 @@ use crate::harness::cluster::Cluster;
 /// Takes `instances` instances through `steps`. Prints a row for each tenth, and then the totals.
 async fn fill(cluster: &Cluster, loader: &Loader, instances: u64, steps: Steps) -> Result<Totals> {
     println!("   instances  transitions/s  slowest batch   disk MiB   peak memory");
-    let (mut totals, cpu_before) = (Totals::default(), cluster.cpu_us()?);
+    let mut totals = Totals::default();
+    let cpu_before = cluster.cpu_us()?;
     for tenth in 0..10 {
-        let (start, end) = (instances * tenth / 10, instances * (tenth + 1) / 10);
+        let start = instances * tenth / 10;
+        let end = instances * (tenth + 1) / 10;
         let part = loader.run(start..end, steps).await?;
         println!(
             "{end:>12} {:>14.0} {:>12.2} s {:>10}   {}",

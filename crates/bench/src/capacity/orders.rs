@@ -168,7 +168,8 @@ async fn wipe(cluster: &mut Cluster, situation: &str) -> Result<()> {
 
 /// Adds a server, and waits until it has been promoted to voter.
 async fn join(cluster: &mut Cluster, binary: &Path, dir: &Path) -> Result<()> {
-    let (started, id) = (Instant::now(), cluster.servers.len() + 1);
+    let started = Instant::now();
+    let id = cluster.servers.len() + 1;
     let setting = format!("node.id={id}");
     let arguments = ["--join", &cluster.servers[0].address, "--set", &setting];
     let mut server = Server::start_with(binary, &dir.join("joined"), &arguments)?;
@@ -189,7 +190,8 @@ async fn back_up(cluster: &mut Cluster, binary: &Path, dir: &Path, orders: u64) 
     println!("backup file: {} MiB", file.metadata()?.len() >> 20);
     run(binary, &["backup", "restore", "--data-dir"], &[data_dir.as_ref(), file.as_ref()]).await?;
 
-    let (started, config) = (Instant::now(), data_dir.join("recovered.toml"));
+    let started = Instant::now();
+    let config = data_dir.join("recovered.toml");
     let config = config.to_str().context("the directory's name is not UTF-8")?;
     let mut server = Server::start_with(binary, &data_dir, &["--config", config])?;
     let delivered = server.count("order", "Delivered").await?;
@@ -201,10 +203,12 @@ async fn back_up(cluster: &mut Cluster, binary: &Path, dir: &Path, orders: u64) 
 
 /// Runs a command of the CLI, and prints its duration and peak memory.
 async fn run(binary: &Path, arguments: &[&str], paths: &[&OsStr]) -> Result<()> {
-    let (started, name) = (Instant::now(), arguments[..2].join(" "));
+    let started = Instant::now();
+    let name = arguments[..2].join(" ");
     let mut command = Command::new(binary);
     command.args(arguments).args(paths).stdout(Stdio::null()).stderr(Stdio::piped());
-    let (mut child, mut peak_kib) = (command.spawn()?, 0);
+    let mut child = command.spawn()?;
+    let mut peak_kib = 0;
     while child.try_wait()?.is_none() {
         // The status of a process has no memory figures once it has exited.
         peak_kib = status_kib(child.id(), "VmHWM:").unwrap_or(peak_kib);

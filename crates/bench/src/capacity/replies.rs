@@ -45,7 +45,8 @@ async fn fill(node: &Node<CommandCounter>, load: &Load, session: u64) -> Result<
     let window = load.window as u64;
     let tasks: Vec<_> = (0..window)
         .map(|first| {
-            let (node, bytes) = (node.clone(), load.bytes);
+            let node = node.clone();
+            let bytes = load.bytes;
             tokio::spawn(async move {
                 let mut sequence = first + 1;
                 while sequence <= REQUESTS_PER_SESSION {

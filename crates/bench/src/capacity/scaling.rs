@@ -109,7 +109,8 @@ pub(crate) fn measure(args: &ScalingArgs, dir: &Path) -> Result<()> {
         let sample = || -> Result<Vec<_>> {
             cluster.servers.iter().map(|server| threads(server.pid())).collect()
         };
-        let (before, generator_before) = (sample()?, cpu_us(std::process::id())?);
+        let before = sample()?;
+        let generator_before = cpu_us(std::process::id())?;
         let started = Instant::now();
         let transitions = run(args, &leader, &loader).await?;
         let seconds = started.elapsed().as_secs_f64();
@@ -150,7 +151,8 @@ async fn run(args: &ScalingArgs, address: &str, loader: &Loader) -> Result<u64> 
             Ok(server::bare_loop(address, &ids, &load).await?.len() as u64)
         }
         Workload::Batches => {
-            let (started, mut transitions) = (Instant::now(), 0);
+            let started = Instant::now();
+            let mut transitions = 0;
             for step in CYCLE.iter().cycle() {
                 transitions += loader.run(0..INSTANCES, step).await?.lines;
                 if started.elapsed().as_secs_f64() >= args.seconds {

@@ -38,8 +38,10 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
         "{:>12}  {:>6} {:>6} {:>6}  {:>6} {:>6} {:>6}",
         "proposals", "n1", "n2", "n3", "n1", "n2", "n3"
     );
-    let (mut proposals, mut samples) = (0, Vec::new());
-    let (started, interval) = (Instant::now(), load.seconds / f64::from(INTERVALS));
+    let mut proposals = 0;
+    let mut samples = Vec::new();
+    let started = Instant::now();
+    let interval = load.seconds / f64::from(INTERVALS);
     for _ in 0..INTERVALS {
         let response =
             cluster.leader_request(&format!("run {} {} {interval}", load.window, load.bytes))?;

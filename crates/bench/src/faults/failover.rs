@@ -37,7 +37,8 @@ pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
     let version = version.context("running etcd (Debian: apt install etcd-server)")?.stdout;
     println!("{}", String::from_utf8_lossy(&version).lines().next().unwrap_or_default());
     let runtime = runtime()?;
-    let (mut quorate, mut etcd) = (Vec::new(), Vec::new());
+    let mut quorate = Vec::new();
+    let mut etcd = Vec::new();
     println!("| round | Quorate | etcd |\n|---|---|---|");
     for round in 1..=args.rounds {
         let gap_ms = |system: System| -> Result<f64> {
@@ -47,12 +48,14 @@ pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
             std::fs::remove_dir_all(&dir)?;
             Ok(gap.with_context(|| format!("{system:?}, round {round}"))?.as_secs_f64() * 1_000.0)
         };
-        let (ours, theirs) = (gap_ms(System::Quorate)?, gap_ms(System::Etcd)?);
+        let ours = gap_ms(System::Quorate)?;
+        let theirs = gap_ms(System::Etcd)?;
         println!("| {round} | {ours:.0} ms | {theirs:.0} ms |");
         quorate.push(ours);
         etcd.push(theirs);
     }
-    let (ours, theirs) = (median(quorate), median(etcd));
+    let ours = median(quorate);
+    let theirs = median(etcd);
     println!("| median | {ours:.0} ms | {theirs:.0} ms |");
     println!("Quorate's median write gap is {:.3} of etcd's.", ours / theirs);
     Ok(())
@@ -97,8 +100,10 @@ async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Du
 /// Starts a write every `WRITE_EVERY`, at each stub in turn. Returns at the first acknowledgement
 /// that comes at least `duration` after the very first one.
 async fn write_for(system: System, stubs: &[GrpcClient], duration: Duration) -> Result<()> {
-    let (started, mut first_acknowledged) = (Instant::now(), None);
-    let (mut writes, mut last_error) = (JoinSet::new(), "none".to_owned());
+    let started = Instant::now();
+    let mut first_acknowledged = None;
+    let mut writes = JoinSet::new();
+    let mut last_error = "none".to_owned();
     let mut interval = tokio::time::interval(WRITE_EVERY);
     let mut stubs = stubs.iter().cycle();
     while started.elapsed() < duration + TIMEOUT {

@@ -127,7 +127,9 @@ impl Writer {
         runtime: &Runtime,
         stop: &AtomicBool,
     ) -> Result<Duration> {
-        let (mut longest, mut last, mut count) = (Duration::ZERO, Instant::now(), 0);
+        let mut longest = Duration::ZERO;
+        let mut last = Instant::now();
+        let mut count = 0;
         while !stop.load(Ordering::Relaxed) {
             count += 1;
             let id = format!("{number}-{count}");
@@ -142,7 +144,8 @@ impl Writer {
                 }
             };
             ensure!(outcome["result"]["outcome"] == "created", "{outcome}");
-            (longest, last) = (longest.max(last.elapsed()), Instant::now());
+            longest = longest.max(last.elapsed());
+            last = Instant::now();
             std::thread::sleep(THINK_TIME);
         }
         Ok(longest)

@@ -28,11 +28,13 @@ pub(crate) struct ResetsArgs {
 pub(crate) fn measure(args: &ResetsArgs, dir: &Path) -> Result<()> {
     let runtime = runtime()?;
     runtime.block_on(async {
-        let (load, proxies) = (&args.load, Proxies::default());
+        let load = &args.load;
+        let proxies = Proxies::default();
         let cluster =
             ServerCluster::start_routed(load, load.window, dir, &|peer| proxies.start(peer))
                 .await?;
-        let (term, mut resets) = (cluster.term().await?, 0u64);
+        let term = cluster.term().await?;
+        let mut resets = 0u64;
         let resetting = async {
             loop {
                 tokio::time::sleep(Duration::from_millis(fastrand::u64(..=2 * args.every_ms)))
@@ -68,8 +70,9 @@ impl Proxies {
         let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?.to_string();
-        let (listener, proxies, target) =
-            (TcpListener::from_std(listener)?, self.clone(), target.to_owned());
+        let listener = TcpListener::from_std(listener)?;
+        let proxies = self.clone();
+        let target = target.to_owned();
         tokio::spawn(async move {
             while let Ok((inbound, _)) = listener.accept().await {
                 tokio::spawn(proxies.clone().forward(inbound, target.clone()));

@@ -59,7 +59,8 @@ async fn pairs(
     others: &str,
     start: impl Fn(&Arc<AtomicUsize>) -> JoinSet<()>,
 ) -> Result<()> {
-    let (term, mut ratios) = (cluster.term().await?, Vec::new());
+    let term = cluster.term().await?;
+    let mut ratios = Vec::new();
     for _ in 0..PAIRS {
         let alone = cluster.measure(load).await?.proposals_per_s;
         let open = Arc::new(AtomicUsize::new(0));
@@ -82,7 +83,8 @@ fn watchers(addresses: &[String], open: &Arc<AtomicUsize>) -> JoinSet<()> {
     let readers = (0..EXTRA_CLIENTS).zip(addresses.iter().cycle());
     readers
         .map(|(number, address)| {
-            let (address, open) = (address.clone(), Arc::clone(open));
+            let address = address.clone();
+            let open = Arc::clone(open);
             async move {
                 let path = format!("/v1/watch?machine=lifecycle&id=bench-{number}");
                 let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n");
@@ -103,7 +105,9 @@ fn slow_clients(addresses: &[String], tls: &ClientTls, open: &Arc<AtomicUsize>) 
     let clients = (0..EXTRA_CLIENTS + HALF_OPEN).zip(addresses.iter().cycle());
     clients
         .map(|(number, address)| {
-            let (connector, address, open) = (connector.clone(), address.clone(), Arc::clone(open));
+            let connector = connector.clone();
+            let address = address.clone();
+            let open = Arc::clone(open);
             async move {
                 loop {
                     // Errors are ignored: a server may refuse or close the connection of a slow

@@ -121,11 +121,14 @@ impl Loader {
         steps: Steps,
         stop: Arc<AtomicBool>,
     ) -> Result<Totals> {
-        let (started, cpu_before) = (Instant::now(), cpu_us(std::process::id())?);
+        let started = Instant::now();
+        let cpu_before = cpu_us(std::process::id())?;
         let next = Arc::new(AtomicU64::new(numbers.start));
         let mut callers = JoinSet::new();
         for _ in 0..self.args.callers {
-            let (loader, next, stop) = (self.clone(), Arc::clone(&next), Arc::clone(&stop));
+            let loader = self.clone();
+            let next = Arc::clone(&next);
+            let stop = Arc::clone(&stop);
             callers.spawn(async move { loader.call(&next, numbers.end, steps, &stop).await });
         }
         let mut totals = Totals::default();
@@ -146,7 +149,8 @@ impl Loader {
         let steps_per_request = if self.args.adjacent { steps.len() } else { 1 };
         let group_len = self.args.batch.div_ceil(steps_per_request as u64);
         let mut connection = Connection::open(&self.address).await?;
-        let (mut totals, mut random) = (Totals::default(), fastrand::Rng::new());
+        let mut totals = Totals::default();
+        let mut random = fastrand::Rng::new();
         while !stop.load(Relaxed) {
             let first = next.fetch_add(group_len, Relaxed);
             if first >= end {
@@ -160,7 +164,8 @@ impl Loader {
                         self.write_line(&mut body, id, *step, &mut random)?;
                     }
                 }
-                let (started, lines) = (Instant::now(), ids.len() * steps.len());
+                let started = Instant::now();
+                let lines = ids.len() * steps.len();
                 totals.retries += send(&mut connection, body.into(), lines).await?;
                 totals.slowest_batch = totals.slowest_batch.max(started.elapsed());
                 totals.lines += lines as u64;
@@ -218,14 +223,16 @@ pub(crate) async fn send(
     let applied = [r#""outcome":"created""#, r#""outcome":"committed""#].map(Finder::new);
     let mut retries = 0;
     for attempt in 1..=MAX_ATTEMPTS {
-        let (path, content_type) = ("/v1/proposals", "application/x-ndjson");
+        let path = "/v1/proposals";
+        let content_type = "application/x-ndjson";
         let response = connection.send(Method::POST, path, content_type, body.clone()).await?;
         // Parsing every line would cost more than all the rest of the load generator.
         if applied.iter().map(|text| text.find_iter(&response).count()).sum::<usize>() == len {
             return Ok(retries);
         }
         let mut responses = serde_json::Deserializer::from_slice(&response).into_iter::<Value>();
-        let (mut failed, mut first_error) = (Vec::new(), None);
+        let mut failed = Vec::new();
+        let mut first_error = None;
         for line in body.split_inclusive(|byte| *byte == b'\n') {
             let response = responses.next().transpose()?.unwrap_or_default();
             if response["outcome"].is_null() {
@@ -240,7 +247,8 @@ pub(crate) async fn send(
         if attempt == 1 {
             eprintln!("retrying {} lines after {error}", failed.len());
         }
-        (len, retries) = (failed.len(), retries + failed.len() as u64);
+        retries = retries + failed.len() as u64;
+        len = failed.len();
         body = failed.concat().into();
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -186,7 +186,8 @@ impl Cluster {
 
     /// Adds a machine, given in TOML.
     pub(crate) async fn define(&self, machine: &str, definition: &str) -> Result<()> {
-        let (path, body) = (format!("/v1/machines/{machine}"), definition.to_owned().into());
+        let path = format!("/v1/machines/{machine}");
+        let body = definition.to_owned().into();
         let mut connection = Connection::open(&self.servers[0].address).await?;
         connection.send(Method::PUT, &path, "application/toml", body).await.map(drop)
     }

@@ -32,7 +32,8 @@ pub(crate) fn commands(dir: &Path) -> Result<Vec<(Command, String)>> {
     let cluster: Vec<String> =
         peers.iter().enumerate().map(|(id, peer)| format!("n{id}=http://{peer}")).collect();
     let start = |id: usize| {
-        let (client, peer) = (format!("http://{}", clients[id]), format!("http://{}", peers[id]));
+        let client = format!("http://{}", clients[id]);
+        let peer = format!("http://{}", peers[id]);
         let mut command = Command::new("etcd");
         command.args(["--name", &format!("n{id}"), "--data-dir"]).arg(dir.join(format!("n{id}")));
         for (flag, value) in [
@@ -72,7 +73,8 @@ pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurem
             let nodes = nodes.iter().map(|node| cpu_us(node.0.id())).sum::<Result<u64>>();
             Ok(nodes? + cpu_us(std::process::id())?)
         };
-        let (before, started) = (cpu()?, Instant::now());
+        let before = cpu()?;
+        let started = Instant::now();
         let end = started + Duration::from_secs_f64(load.seconds);
         // Like etcd's own client, share a few connections between all callers.
         let stubs = (0..window.min(8)).map(|_| grpc_client(&leader)).collect::<Result<Vec<_>>>()?;
@@ -126,8 +128,9 @@ async fn closed_loop(
     bytes: usize,
     end: Instant,
 ) -> Result<Vec<u32>> {
-    let (key, mut latencies, mut since) =
-        (format!("bench/{key}").into_bytes(), Vec::new(), Instant::now());
+    let key = format!("bench/{key}").into_bytes();
+    let mut latencies = Vec::new();
+    let mut since = Instant::now();
     let value = vec![b'x'; bytes];
     for version in 0.. {
         let compare = Compare { result: 0, target: 0, key: key.clone(), version: Some(version) };

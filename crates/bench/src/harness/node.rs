@@ -66,7 +66,8 @@ impl StateMachine for CommandCounter {
     fn restore(&mut self, source: &mut dyn Read) -> std::io::Result<()> {
         let mut state = [[0; 8]; 2];
         source.read_exact(state.as_flattened_mut())?;
-        (self.commands, self.bytes) = (u64::from_le_bytes(state[0]), u64::from_le_bytes(state[1]));
+        self.commands = u64::from_le_bytes(state[0]);
+        self.bytes = u64::from_le_bytes(state[1]);
         Ok(())
     }
 }
@@ -165,7 +166,8 @@ async fn overload(
         .map(|_| {
             let node = node.clone();
             tokio::spawn(async move {
-                let (mut applied, mut rejections) = (0, Vec::new());
+                let mut applied = 0;
+                let mut rejections = Vec::new();
                 while Instant::now() < end {
                     let since = Instant::now();
                     match node.propose(vec![7_u8; bytes]).await {
@@ -181,7 +183,8 @@ async fn overload(
             })
         })
         .collect();
-    let (mut applied, mut rejections) = (0_u64, Vec::new());
+    let mut applied = 0_u64;
+    let mut rejections = Vec::new();
     for task in tasks {
         let (count, rejected) = task.await.context("a caller panicked")??;
         applied += count;
@@ -206,7 +209,8 @@ async fn closed_loop(
     let end = started + Duration::from_secs_f64(seconds);
     let tasks: Vec<_> = (0..window)
         .map(|_| {
-            let (node, command) = (node.clone(), Arc::clone(&command));
+            let node = node.clone();
+            let command = Arc::clone(&command);
             tokio::spawn(async move {
                 let mut latencies = Vec::new();
                 let mut since = Instant::now();

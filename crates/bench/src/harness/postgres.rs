@@ -97,7 +97,8 @@ impl Installation {
         }
         let addresses = free_addresses(1 + standbys)?;
         let ports: Vec<&str> = addresses.iter().filter_map(|a| a.rsplit(':').next()).collect();
-        let (bin, port) = (self.bin.clone(), ports[0].to_owned());
+        let bin = self.bin.clone();
+        let port = ports[0].to_owned();
         let mut cluster = Cluster { bin, dir, port, servers: Vec::new() };
         cluster.servers = cluster.start_servers(&ports)?;
         Ok(cluster)

@@ -85,7 +85,8 @@ pub(crate) fn tree_cpu_us(root: u32) -> Result<u64> {
     let pids =
         std::fs::read_dir("/proc")?.filter_map(|e| e.ok()?.file_name().to_str()?.parse().ok());
     let processes: Vec<(u32, Stat)> = pids.filter_map(|pid| Some((pid, stat(pid).ok()?))).collect();
-    let (mut total_us, mut open) = (0, vec![root]);
+    let mut total_us = 0;
+    let mut open = vec![root];
     while let Some(next) = open.pop() {
         for (pid, stat) in &processes {
             if *pid == next {

@@ -64,9 +64,11 @@ pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<M
         let cluster = ServerCluster::start(load, window, dir).await?;
         let leader = cluster.client.cluster().await?.leader.context("no leader")?.get();
         let address = &cluster.addresses[usize::try_from(leader)? - 1];
-        let (before, started) = (cluster.totals().await?[0], Instant::now());
+        let before = cluster.totals().await?[0];
+        let started = Instant::now();
         let latencies = stream(address, &cluster.ids, load).await?;
-        let (count, elapsed) = (latencies.len() as u64, started.elapsed());
+        let count = latencies.len() as u64;
+        let elapsed = started.elapsed();
         let mut measurement = Measurement::new(window, load.bytes, count, elapsed, latencies);
         measurement.set_totals(cluster.totals().await?[0] - before, 0, 0);
         Ok(measurement)
@@ -96,8 +98,9 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
     let codec = ProstCodec::<Line, LineResponse>::default();
     let responses =
         stub.streaming(tonic::Request::new(ReceiverStream::new(lines)), path, codec).await?;
-    let (mut responses, mut latencies, mut sender) =
-        (responses.into_inner(), Vec::new(), Some(sender));
+    let mut responses = responses.into_inner();
+    let mut latencies = Vec::new();
+    let mut sender = Some(sender);
     let mut next = ids.len();
     while let Some(response) = responses.message().await? {
         ensure!(
@@ -109,7 +112,8 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
         if let Some(open) = sender.take_if(|_| Instant::now() < end) {
             open.send(line(next)).await?;
             sent.push_back(Instant::now());
-            (next, sender) = (next + 1, Some(open));
+            next = next + 1;
+            sender = Some(open);
         } else {
             sender = None;
         }
@@ -209,7 +213,8 @@ impl ServerCluster {
         };
         let elapsed = started.elapsed();
         let after = self.totals().await?;
-        let (window, proposals) = (self.ids.len(), latencies.len() as u64);
+        let window = self.ids.len();
+        let proposals = latencies.len() as u64;
         let mut measurement = Measurement::new(window, load.bytes, proposals, elapsed, latencies);
         let [cpu_us, fsyncs, bytes_written] = std::array::from_fn(|n| after[n] - before[n]);
         measurement.set_totals(cpu_us, fsyncs, bytes_written);
@@ -359,7 +364,9 @@ async fn closed_loop(client: &Client, ids: &[String], load: &Load) -> Result<Vec
     let tasks: Vec<_> = ids
         .iter()
         .map(|id| {
-            let (client, id, filler) = (client.clone(), id.clone(), filler.clone());
+            let client = client.clone();
+            let id = id.clone();
+            let filler = filler.clone();
             tokio::spawn(async move {
                 let mut latencies = Vec::new();
                 let mut since = Instant::now();
@@ -394,11 +401,13 @@ pub(crate) async fn bare_loop(address: &str, ids: &[String], load: &Load) -> Res
         Bytes::from(format!(r#"{{"event":"{event}","data":{{"filler":"{filler}"}}}}"#))
     });
     let call = |id: &String| {
-        let (address, bodies) = (address.to_owned(), bodies.clone());
+        let address = address.to_owned();
+        let bodies = bodies.clone();
         let path = format!("/v1/machines/lifecycle/instances/{id}/proposals");
         tokio::spawn(async move {
             let mut connection = Connection::open(&address).await?;
-            let (mut latencies, mut since) = (Vec::new(), Instant::now());
+            let mut latencies = Vec::new();
+            let mut since = Instant::now();
             while since < end {
                 for body in &bodies {
                     // The machine ignores no event, so every outcome but a commit has an error status.
@@ -446,7 +455,9 @@ async fn batch_loop(
     let end = Instant::now() + Duration::from_secs_f64(load.seconds);
     let filler = "x".repeat(load.bytes.saturating_sub(64));
     let send = |ids: &[String]| {
-        let (client, ids, filler) = (client.clone(), ids.to_vec(), filler.clone());
+        let client = client.clone();
+        let ids = ids.to_vec();
+        let filler = filler.clone();
         tokio::spawn(async move {
             let mut latencies = Vec::new();
             let mut since = Instant::now();

@@ -112,7 +112,8 @@ fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
         cluster.define(MACHINE, DEFINITION).await?;
         let leader = cluster.leader().await?;
         fill(&leader.address, args.backlog).await?;
-        let (mut workers, started) = (JoinSet::new(), Instant::now());
+        let mut workers = JoinSet::new();
+        let started = Instant::now();
         let end = started + Duration::from_secs(args.seconds);
         for worker in 1..=args.workers {
             let mut queue = Queue::open(&leader.address).await?;
@@ -141,7 +142,8 @@ fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
 /// Returns the finished jobs per second.
 fn run_postgres(postgres: &Installation, args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
     let cluster = postgres.start(dir, 2)?;
-    let (input, backlog) = ("x".repeat(INPUT_BYTES), args.backlog);
+    let input = "x".repeat(INPUT_BYTES);
+    let backlog = args.backlog;
     cluster.query(&format!(
         "{SCHEMA} INSERT INTO jobs (input) SELECT '{input}' FROM generate_series(1, {backlog});
         ANALYZE jobs;"

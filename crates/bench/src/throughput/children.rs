@@ -105,7 +105,8 @@ async fn propose_until(address: String, is_done: Arc<AtomicBool>) -> Result<Vec<
     let mut connection = Connection::open(&address).await?;
     let mut latencies_us = Vec::new();
     for event in ["start", "stop", "reset"].iter().cycle() {
-        let (proposal, sent) = (json!({ "event": event, "create": true }), Instant::now());
+        let proposal = json!({ "event": event, "create": true });
+        let sent = Instant::now();
         post(&mut connection, "/v1/machines/lifecycle/instances/other/proposals", &proposal)
             .await?;
         latencies_us.push(sent.elapsed().as_micros().try_into()?);

@@ -114,7 +114,8 @@ pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
     }
     let unit = if args.read { "read" } else { "transition" };
     println!("| in flight | | {unit}s/s | p50 | p99 | CPU per {unit} |\n|---|---|---|---|---|---|");
-    let (mut rates, dir) = (Vec::new(), dir.join("run"));
+    let mut rates = Vec::new();
+    let dir = dir.join("run");
     for &window in &args.windows {
         let systems = args.systems.iter().filter(|system| {
             system.supports(window)
@@ -151,14 +152,17 @@ pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
 /// Renders the throughput as an SVG bar chart.
 fn bar_chart(rates: &[(usize, &str, u64)]) -> String {
     let highest = rates.iter().map(|(.., rate)| *rate).max().unwrap_or(1).max(1);
-    let (mut y, mut bars, mut last) = (10, String::new(), 0);
+    let mut y = 10;
+    let mut bars = String::new();
+    let mut last = 0;
     for (window, name, rate) in rates {
         if *window != last {
             bars += &format!(
                 "<text x=\"10\" y=\"{}\" font-weight=\"bold\">{window} in flight</text>\n",
                 y + 18
             );
-            (last, y) = (*window, y + 26);
+            last = *window;
+            y = y + 26;
         }
         let color = if name.starts_with("Quorate") { "#2563eb" } else { "#8a8f98" };
         let width = (rate * 400 / highest).max(1);

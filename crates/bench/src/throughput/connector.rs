@@ -75,7 +75,8 @@ pub(crate) fn measure(args: &ConnectorArgs, dir: &Path) -> Result<()> {
             let steps = &[None, Some("start"), Some("stop"), Some("reset")];
             let events = loader.run(numbers, steps).await?.lines;
             let baseline = consume_one_by_one(&client, &database, start, events).await?;
-            let (started, _connector) = (Instant::now(), start_connector()?);
+            let started = Instant::now();
+            let _connector = start_connector()?;
             wait_for_mirror(&database, feed_end(&client).await?).await?;
             let mirror = events as f64 / started.elapsed().as_secs_f64();
             println!("mirror: {mirror:.0} events/s; one by one: {baseline:.0} events/s");
@@ -125,11 +126,12 @@ async fn consume_one_by_one(
         VALUES ($1, $2, $3, 1, 'committed', now(), $4)";
     let insert = database.prepare(insert).await?;
     let mut watch = client.watch_all().from(start).await?;
-    let (started, mut count) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut count = 0;
     while count < events && started.elapsed() < BASELINE_TIME {
         let event = watch.next().await?;
-        let (revision, index) =
-            (event.record.revision.cast_signed(), event.record.index.cast_signed());
+        let revision = event.record.revision.cast_signed();
+        let index = event.record.index.cast_signed();
         database.execute(&insert, &[&event.machine, &event.id, &revision, &index]).await?;
         count += 1;
     }
@@ -143,7 +145,8 @@ async fn measure_outbox(client: &Client, database: &tokio_postgres::Client) -> R
     for number in 0..OUTBOX_ROWS {
         // A random pause, so that the rows do not fall in step with the polls.
         tokio::time::sleep(Duration::from_millis(fastrand::u64(20..60))).await;
-        let (id, started) = (format!("outbox-{number}"), Instant::now());
+        let id = format!("outbox-{number}");
+        let started = Instant::now();
         database.execute(insert, &[&id]).await?;
         while watch.next().await?.id.as_ref() != Some(&id) {}
         latencies.push(started.elapsed());

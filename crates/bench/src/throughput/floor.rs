@@ -35,7 +35,8 @@ pub(crate) fn run(window: usize, bytes: usize, seconds: f64, dir: &Path) -> Resu
     let mut links = Vec::new();
     for number in 0..2 {
         let (child, link) = follower_process(number, dir)?;
-        let (mut responses, ack_sender) = (link.try_clone()?, ack_sender.clone());
+        let mut responses = link.try_clone()?;
+        let ack_sender = ack_sender.clone();
         std::thread::spawn(move || {
             let mut number_bytes = [0; 8];
             while responses.read_exact(&mut number_bytes).is_ok() {
@@ -70,7 +71,9 @@ fn closed_loop(
     writer: &Sender<(u64, Arc<Vec<u8>>)>,
     acks: &Receiver<Ack>,
 ) -> Result<Measurement> {
-    let (mut sent, mut committed, mut acked) = (0_u64, 0_u64, [0_u64; 3]);
+    let mut sent = 0_u64;
+    let mut committed = 0_u64;
+    let mut acked = [0_u64; 3];
     let mut in_flight: Vec<(u64, u64, Instant)> = Vec::new();
     let mut latencies = Vec::new();
     let started = Instant::now();

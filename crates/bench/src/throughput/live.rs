@@ -35,7 +35,8 @@ pub(crate) fn measure(args: &LiveArgs, dir: &Path) -> Result<()> {
         let mut cluster = Cluster::start(&args.cluster, dir).await?;
         let loader = Loader::new(&cluster.leader().await?.address, "lifecycle", args.batches);
         loader.run(0..args.instances, &[None]).await?;
-        let (mut totals, cpu_before) = (Totals::default(), cluster.cpu_us()?);
+        let mut totals = Totals::default();
+        let cpu_before = cluster.cpu_us()?;
         for number in 1..=args.cycles {
             let mut cycle = Totals::default();
             for step in CYCLE {

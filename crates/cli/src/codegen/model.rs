@@ -108,7 +108,8 @@ enum Direction {
 
 impl Model {
     pub(super) fn of(definition: &Definition) -> Model {
-        let (name, version) = (definition.name(), definition.version());
+        let name = definition.name();
+        let version = definition.version();
         let mut types = Types { names: Scope::reserving(&[CONTEXT, INPUT]), all: Vec::new() };
         let fields = definition.context();
         let outputs = types.members(fields, None, CONTEXT, "context", Direction::Output);
@@ -228,8 +229,8 @@ impl Types {
         let is_input = direction == Direction::Input;
         let member = |(index, field): (usize, &Field)| {
             let name = format!("{owner}{}", camel(&field.name));
-            let (output, path) =
-                (outputs.map(|it| &it[index].kind), format!("{path}.{}", field.name));
+            let output = outputs.map(|it| &it[index].kind);
+            let path = format!("{path}.{}", field.name);
             Member {
                 name: field.name.clone(),
                 doc: doc(field, direction),

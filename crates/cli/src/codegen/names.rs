@@ -35,7 +35,8 @@ impl Scope {
 
     /// Takes `name`, or if that is in use the first that is free of `name2`, `name3` and so on.
     pub(super) fn claim(&mut self, name: &str) -> String {
-        let (mut candidate, mut number) = (name.to_owned(), 1);
+        let mut candidate = name.to_owned();
+        let mut number = 1;
         while !self.0.insert(candidate.clone()) {
             number += 1;
             candidate = format!("{name}{number}");

@@ -13,7 +13,8 @@ const RESERVED: &str = "and as assert async await break class continue def del e
     with yield bool dict float int list str";
 
 pub(super) fn print(model: &Model) -> String {
-    let (prefix, mut out) = (&model.identifier, String::new());
+    let prefix = &model.identifier;
+    let mut out = String::new();
     let (wildcards, events): (Vec<_>, Vec<_>) =
         model.events.iter().partition(|it| it.is_wildcard());
     let payloads = model.events.iter().filter_map(|event| event.payload.as_ref());
@@ -196,9 +197,11 @@ fn must_be_closed(model: &Model, declaration: &Declaration) -> bool {
 }
 
 fn typed_dict(out: &mut String, model: &Model, declaration: &Declaration) {
-    let (prefix, doc, members) = (&model.identifier, &declaration.doc, declaration.body.members());
-    let (name, is_closed) =
-        (format!("{prefix}{}", declaration.name), must_be_closed(model, declaration));
+    let prefix = &model.identifier;
+    let doc = &declaration.doc;
+    let members = declaration.body.members();
+    let name = format!("{prefix}{}", declaration.name);
+    let is_closed = must_be_closed(model, declaration);
     if members.iter().all(suits_a_class) {
         emit!(out, "\n\nclass {name}(TypedDict{}):", if is_closed { ", closed=True" } else { "" });
         docstring(out, "    ", doc);

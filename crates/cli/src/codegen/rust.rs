@@ -145,7 +145,8 @@ fn object(out: &mut String, name: &str, members: &[Member]) {
 }
 
 fn constructor(out: &mut String, name: &str, fields: &[(String, &Member)]) {
-    let (mut parameters, mut values) = (Vec::new(), String::new());
+    let mut parameters = Vec::new();
+    let mut values = String::new();
     for (field, member) in fields {
         if member.may_be_absent {
             emit!(values, "            {field}: None,");

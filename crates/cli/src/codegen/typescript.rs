@@ -13,7 +13,8 @@ const RESERVED: &str = "arguments await break case catch class const continue de
     while with yield";
 
 pub(super) fn print(model: &Model) -> String {
-    let (prefix, mut out) = (&model.identifier, String::new());
+    let prefix = &model.identifier;
+    let mut out = String::new();
     emit!(out, "// {}\n\nimport type {{ Machine }} from \"quorate\";", model.header);
     for (name, is_leaf, doc) in [
         ("State", true, "The states that an instance can be in."),
@@ -84,9 +85,11 @@ fn events(out: &mut String, prefix: &str, all: &[Event]) {
         Some(name) => format!("{prefix}{name}"),
         None => "Record<string, unknown>".to_owned(),
     };
-    let (mut named, mut patterns) = (String::new(), String::new());
+    let mut named = String::new();
+    let mut patterns = String::new();
     for event in all {
-        let (name, data) = (&event.name, data(event));
+        let name = &event.name;
+        let data = data(event);
         match name.strip_suffix(".*") {
             Some(start) => {
                 // `invoice.*` also matches `invoice`.

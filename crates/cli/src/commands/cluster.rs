@@ -61,7 +61,8 @@ pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Resul
         ClusterCommand::Init => init(context).await,
         ClusterCommand::Status => status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
-            let (max_feature_level, max_engine_level) = (None, None);
+            let max_feature_level = None;
+            let max_engine_level = None;
             let member = AddMember {
                 id,
                 peer,
@@ -139,7 +140,8 @@ async fn add(context: &mut Context, add: &AddMember) -> Result<Exit, CliError> {
             context.output.table(&["NODE", "PEER", "CLUSTER"], vec![row])?;
         }
     }
-    let (id, peer) = (added.id, &add.peer);
+    let id = added.id;
+    let peer = &add.peer;
     let member = context.client.endpoints().first().map(Endpoint::authority).unwrap_or_default();
     note(&format!(
         "start the node with: quorate server --join {member} --id {id} --listen-peer {peer} --listen-api HOST:PORT --data-dir EMPTY-DIR\nif node {id} has run before, it needs its old data directory; if that is lost, add a new node with --replaces {id}"

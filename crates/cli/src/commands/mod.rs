@@ -58,8 +58,8 @@ pub(crate) fn command_line() -> clap::Command {
         let hidden = all.get_arguments().filter(|flag| flags.contains(&flag.get_id().as_str()));
         hidden.map(|flag| flag.clone().hide(true)).collect::<Vec<_>>()
     };
-    let (client_flags, all_flags) =
-        (hidden(&["endpoint", "timeout"]), hidden(&["endpoint", "timeout", "certs"]));
+    let client_flags = hidden(&["endpoint", "timeout"]);
+    let all_flags = hidden(&["endpoint", "timeout", "certs"]);
     let offline = [
         "dev",
         "cert",

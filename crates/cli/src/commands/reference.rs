@@ -56,7 +56,8 @@ fn full_name(command: &Command) -> &str {
 
 fn subcommands(parent: &Command) -> String {
     let rows = parent.get_subcommands().map(|command| {
-        let (name, about) = (full_name(command), command.get_about().expect("it has a summary"));
+        let name = full_name(command);
+        let about = command.get_about().expect("it has a summary");
         format!("| [`{name}`](#{}) | {} |\n", name.replace(' ', "-"), cell(&about.to_string()))
     });
     format!("\n| Command | Description |\n|---|---|\n{}", rows.collect::<String>())

@@ -46,7 +46,8 @@ pub(crate) async fn run(
     let config = global.client()?;
     let timeout = global.timeout(TIMEOUT + lookup_time(&config))?;
     let client = Client::new(config.clone().with_call_timeout(timeout))?;
-    let (mut before, mut updates) = (None, 0);
+    let mut before = None;
+    let mut updates = 0;
     // A rate needs two samples of the commit index, so take one before the first update.
     if output.is_table()
         && let Some(status) = best(&statuses(&fetch_statuses(&config, timeout).await))

@@ -114,7 +114,8 @@ fn line(event: &Event) -> String {
         (false, false) => format!("{from} ─{name}─▶ {to}"),
     };
     let original = record.original_time_ms.map(|ms| format!("  (originally {})", timestamp(ms)));
-    let (time, original) = (timestamp(record.time_ms), original.unwrap_or_default());
+    let time = timestamp(record.time_ms);
+    let original = original.unwrap_or_default();
     format!("{time:24}  {instance:30}  {:<9}  {way}{original}", record.revision)
 }
 

@@ -521,7 +521,8 @@ fn print_summary(
     if args.quiet {
         return output.line(&format!("QUORATE_ENDPOINTS={endpoints}"));
     }
-    let (count, ms) = (nodes.len(), elapsed.as_millis());
+    let count = nodes.len();
+    let ms = elapsed.as_millis();
     let nodes_label = pluralize(count as u64, "node", "nodes");
     output.line(&format!("quorate dev: started {nodes_label} in {ms} ms\n"))?;
     let rows = nodes.iter().map(|node| {
@@ -546,7 +547,9 @@ fn print_summary(
 
 /// The text that `dev` prints after its start: the address of the console and some commands to try.
 fn next_steps(args: &DevArgs, console: &str, endpoints: &str, count: usize) -> String {
-    let (dir, quorum, binary_name) = (args.data_dir.display(), count / 2 + 1, binary_name());
+    let dir = args.data_dir.display();
+    let quorum = count / 2 + 1;
+    let binary_name = binary_name();
     let buttons = if args.tls {
         "   (expect a certificate warning; sign in with a token)"
     } else {

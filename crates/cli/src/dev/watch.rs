@@ -32,7 +32,8 @@ type Sections = HashMap<String, Option<Value>>;
 pub(super) async fn run(config: ClientConfig, paths: &[PathBuf]) -> Result<(), CliError> {
     let client = Client::new(config.with_retry_timeout(TIMEOUT))?;
     let read = || paths.iter().map(|path| std::fs::read(path).ok()).collect::<Vec<_>>();
-    let (mut loaded, mut sections) = (Vec::new(), Sections::new());
+    let mut loaded = Vec::new();
+    let mut sections = Sections::new();
     loop {
         let contents = read();
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -62,7 +63,8 @@ async fn reload(
     };
     let order = apply_order(&definitions);
     for (done, position) in order.iter().enumerate() {
-        let (name, path) = (definitions[*position].name(), paths[*position].display());
+        let name = definitions[*position].name();
+        let path = paths[*position].display();
         let mut edited: Value = serde_json::from_str(definitions[*position].canonical_json())
             .expect("a canonical definition is JSON");
         let section = remove_section(&mut edited);
@@ -118,10 +120,14 @@ async fn renumber(
 async fn migrate(client: &Client, machine: &str) -> Result<u64, CliError> {
     let plan = client.migration(machine).await?;
     migration_warnings::warn_about(client, &plan).await?;
-    let (mut moved, mut failed, mut cursor) = (0, 0, None::<String>);
+    let mut moved = 0;
+    let mut failed = 0;
+    let mut cursor = None::<String>;
     loop {
         let batch = client.migrate(machine, Some(plan.version), cursor.as_deref()).await?;
-        (moved, failed, cursor) = (moved + batch.moved, failed + batch.failed, batch.cursor);
+        moved = moved + batch.moved;
+        failed = failed + batch.failed;
+        cursor = batch.cursor;
         if cursor.is_none() {
             break;
         }

@@ -35,8 +35,12 @@ impl Parser {
         }
         self.line = self.line_feeds + 1;
         let invalid = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
-        let (mut cells, mut cell, mut output) = (Vec::new(), Cell::default(), [0; 256]);
-        let (mut row_bytes, mut cell_start, mut quotes) = (0, 0, 0);
+        let mut cells = Vec::new();
+        let mut cell = Cell::default();
+        let mut output = [0; 256];
+        let mut row_bytes = 0;
+        let mut cell_start = 0;
+        let mut quotes = 0;
         loop {
             let buffer = input.fill_buf()?;
             let (result, read, written) = self.core.read_field(buffer, &mut output);
@@ -45,7 +49,8 @@ impl Parser {
             cell.is_quoted |= row_bytes == cell_start && buffer[..read].starts_with(b"\"");
             cell.bytes.extend_from_slice(&output[..written]);
             self.line_feeds += count(b'\n');
-            (quotes, row_bytes) = (quotes + count(b'"'), row_bytes + read as u64);
+            quotes = quotes + count(b'"');
+            row_bytes = row_bytes + read as u64;
             input.consume(read);
             if row_bytes > MAX_ROW_BYTES {
                 return invalid(format!(
@@ -62,7 +67,8 @@ impl Parser {
                     if record_end {
                         return Ok(Some(cells));
                     }
-                    (cell_start, quotes) = (row_bytes, 0);
+                    cell_start = row_bytes;
+                    quotes = 0;
                 }
                 ReadFieldResult::End => return Ok(None),
             }
@@ -81,7 +87,8 @@ mod tests {
         let text = "a,\"\",\r\n\r\n\"x\r\n\"\"y\",5\",\n\nlast,,\"\"";
         for capacity in 1..20 {
             let mut input = BufReader::with_capacity(capacity, text.as_bytes());
-            let (mut parser, mut seen) = (Parser::new(), String::new());
+            let mut parser = Parser::new();
+            let mut seen = String::new();
             while let Some(cells) = parser.next(&mut input).unwrap() {
                 seen += &format!("{}:", parser.line);
                 for cell in cells {

@@ -32,7 +32,9 @@ pub(crate) fn run(
     let mut simulation = Simulation::new(definition, now_ms());
     let quota = StorageChange { quota_bytes: Some(MAX_SIMULATED_BYTES), ..Default::default() };
     simulation.apply(Command::Configure(quota), None);
-    let (mut rows, mut counts, mut known) = (source.rows()?, Counts::default(), KnownIds::new());
+    let mut rows = source.rows()?;
+    let mut counts = Counts::default();
+    let mut known = KnownIds::new();
     let file = rejected.map(|path| RejectedFile::new(&source.path, Some(path), &rows.columns));
     let mut file = file.transpose()?;
     while let Some(mut row) = rows.next_row()? {

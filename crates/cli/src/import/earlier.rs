@@ -28,7 +28,8 @@ impl EarlierInstances {
     /// Fails if all instances of the sample are gone. If only some are, which `retain` can cause in
     /// any resumed import, it warns.
     pub(crate) async fn check(&self, session: &Session, attempt: u32) -> Result<(), CliError> {
-        let (machine, mut missing) = (&session.machine, Vec::new());
+        let machine = &session.machine;
+        let mut missing = Vec::new();
         for (_, id) in &self.0 {
             match session.client.get(machine, id).await {
                 Ok(_) => {}

@@ -200,7 +200,8 @@ impl Mapping {
             };
             columns.push((shown.clone(), role));
         }
-        let (options, definition) = (options.clone(), definition.cloned());
+        let options = options.clone();
+        let definition = definition.cloned();
         Ok(Mapping { options, columns, times, is_table, definition, payloads })
     }
 

@@ -267,7 +267,8 @@ fn warn_unknown_names(definition: &Definition, found: &Scan) -> u64 {
         .map(|(name, rows)| ("state", name, *rows, suggest(name, states())));
     let mut unknown_rows = 0;
     for (kind, name, rows, hint) in events.chain(targets) {
-        let (machine, count) = (definition.name(), pluralize(rows, "row", "rows"));
+        let machine = definition.name();
+        let count = pluralize(rows, "row", "rows");
         warn(&format!("{machine} has no {kind} `{name}`: {count} will be rejected{hint}"));
         unknown_rows += rows;
     }

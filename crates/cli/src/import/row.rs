@@ -61,7 +61,8 @@ impl Row {
 
     /// Takes the request that creates the row's instance, without a machine or a request id.
     pub(crate) fn take_creation(&mut self) -> Mutation {
-        let (context, state) = (self.fields.context.take(), self.fields.state.clone());
+        let context = self.fields.context.take();
+        let state = self.fields.state.clone();
         Mutation { context, state, ..self.common() }
     }
 
@@ -72,7 +73,8 @@ impl Row {
     }
 
     fn common(&self) -> Mutation {
-        let (id, original_time_ms) = (self.fields.id.clone(), self.fields.original_time_ms);
+        let id = self.fields.id.clone();
+        let original_time_ms = self.fields.original_time_ms;
         Mutation { id, imported: true, original_time_ms, ..Mutation::default() }
     }
 
@@ -100,7 +102,8 @@ mod tests {
     fn data_is_measured_as_json() {
         let fits = |text: &str| {
             let data = [("k".to_owned(), text.repeat(MAX_DATA_BYTES / 6).into())];
-            let (id, event) = ("a".to_owned(), Some("go".to_owned()));
+            let id = "a".to_owned();
+            let event = Some("go".to_owned());
             let data = Some(data.into_iter().collect());
             check(&Mutation { id, event, data, ..Mutation::default() }).is_ok()
         };

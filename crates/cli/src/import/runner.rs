@@ -157,7 +157,9 @@ impl<'a> Runner<'a> {
         let max_len = self.max_inflight.div_ceil(2).min(MAX_BATCH_LEN);
         let acknowledged = self.window.acknowledged();
         while !self.ready.is_empty() && self.running.len() < self.max_inflight.div_ceil(max_len) {
-            let (mut rows, mut lines, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let mut rows = Vec::new();
+            let mut lines = Vec::new();
+            let mut bytes = 0;
             while rows.len() < max_len
                 && bytes < MAX_BATCH_WEIGHT
                 && let Some(mut row) = self.ready.pop_front()
@@ -209,7 +211,8 @@ impl<'a> Runner<'a> {
             Some(next) => self.ready.push_back(next),
             None => drop(self.queues.remove(&row.fields.id)),
         }
-        let (Row { number, line, cells, .. }, is_forgotten) = (row, outcome.is_none());
+        let Row { number, line, cells, .. } = row;
+        let is_forgotten = outcome.is_none();
         let reason = self.counts.add(outcome, self.start_index);
         let text = (reason.is_some() || is_forgotten).then_some(RejectedRow {
             number,

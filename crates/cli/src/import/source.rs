@@ -113,7 +113,9 @@ impl Source {
         {
             return Err(CliError::usage("--rename, --ignore and --null apply only to CSV files"));
         }
-        let (path, bytes, modified) = (path.to_owned(), metadata.len(), metadata.modified().ok());
+        let path = path.to_owned();
+        let bytes = metadata.len();
+        let modified = metadata.modified().ok();
         Ok(Source { path, bytes, options, definition: None, modified, is_jsonl })
     }
 
@@ -126,7 +128,8 @@ impl Source {
         if start.starts_with("\u{feff}".as_bytes()) {
             input.consume(3);
         }
-        let (mut csv, mut columns) = (None, JSON_COLUMNS.map(str::to_owned).to_vec());
+        let mut csv = None;
+        let mut columns = JSON_COLUMNS.map(str::to_owned).to_vec();
         if !self.is_jsonl {
             let mut parser = Parser::new();
             let header = parser.next(&mut input).map_err(|error| self.failure(parser.line, &error));
@@ -199,13 +202,15 @@ impl Rows<'_> {
         let record = parser.next(&mut self.input);
         self.line = parser.line;
         let Some(record) = record? else { return Ok(None) };
-        let (len, expected) = (record.len(), self.columns.len());
+        let len = record.len();
+        let expected = self.columns.len();
         if len != expected {
             return Err(invalid(format!(
                 "the row has {len} columns, but the header has {expected}"
             )));
         }
-        let (mut cells, mut quoted) = (Vec::with_capacity(len), Vec::with_capacity(len));
+        let mut cells = Vec::with_capacity(len);
+        let mut quoted = Vec::with_capacity(len);
         for (cell, column) in record.into_iter().zip(&self.columns) {
             let text = String::from_utf8(cell.bytes);
             cells.push(text.map_err(|_| invalid(format!("column `{column}` is not valid UTF-8")))?);

@@ -50,7 +50,8 @@ pub(crate) fn run(output: &mut Output, args: &TestArgs) -> Result<Exit, CliError
             paths.push(path.clone());
         }
     }
-    let (mut reports, mut is_invalid) = (Vec::new(), false);
+    let mut reports = Vec::new();
+    let mut is_invalid = false;
     for path in &paths {
         if let Err(failure) = run_file(path, args.filter.as_deref().unwrap_or(""), &mut reports) {
             failure.report();
@@ -115,7 +116,8 @@ fn run_file(path: &Path, filter: &str, reports: &mut Vec<Report>) -> Result<(), 
         let title = scenario.name.get_ref();
         let fault = run::run(&definitions, scenario, start_ms).err();
         let failure = fault.map(|fault| diagnostic(fault, title, &text).to_api(&name, &text));
-        let (file, scenario) = (name.to_string(), title.clone());
+        let file = name.to_string();
+        let scenario = title.clone();
         reports.push(Report { file, scenario, ok: failure.is_none(), failure });
     }
     Ok(())

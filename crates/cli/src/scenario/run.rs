@@ -152,7 +152,8 @@ fn failed_timer(
         let page = simulation.registry.history(&simulation.machine, id, from, usize::MAX).ok()?;
         for record in page.records.into_iter().filter(|record| record.index >= first_index) {
             if let HistoryKind::Rejected { event, state, code, .. } = record.kind {
-                let (timer, time) = (event.unwrap_or_default(), timestamp(record.time_ms));
+                let timer = event.unwrap_or_default();
+                let time = timestamp(record.time_ms);
                 // The late outcome of a cancelled task is recorded like this too, but is no fault.
                 if timer.starts_with("(done ") || timer.starts_with("(error ") {
                     continue;

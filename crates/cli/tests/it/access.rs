@@ -31,8 +31,8 @@ fn revocation_takes_effect_on_all_nodes_immediately() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start_with(3, dir.path(), &["--tls"]);
     let certs = dir.path().join("certs");
-    let (ca, operator) =
-        (ca_alone(&certs), certs.join("client-dev").to_string_lossy().into_owned());
+    let ca = ca_alone(&certs);
+    let operator = certs.join("client-dev").to_string_lossy().into_owned();
     let nodes = dev.endpoints.split(',').collect::<Vec<_>>();
     let token = |arguments: &[&str]| {
         let at = ["--endpoint", nodes[0], "--certs", &operator, "token"];
@@ -185,7 +185,9 @@ fn tokens_never_leak_into_files_or_output() {
     for arguments in [&["init"][..], &["node", "1"], &["client", "ops"], &["client", "ann"]] {
         quorate(&[&["cert"], arguments, &["--dir", &certs]].concat()).check(0, &[]);
     }
-    let (ca, own, data) = (ca_alone(Path::new(&certs)), at("certs/node-1"), at("data"));
+    let ca = ca_alone(Path::new(&certs));
+    let own = at("certs/node-1");
+    let data = at("data");
     let operators = "access.operators=ops";
     quorate(&["server", "--data-dir", &data, "--set", operators])
         .check(2, &["err:requires tls.certs"]);

@@ -40,8 +40,8 @@ async fn a_backup_under_load_contains_all_acknowledged_writes() {
     let dev = Dev::start(3, &dir.path().join("data"));
     let endpoints = Endpoint::parse_list(&dev.endpoints).expect("addresses");
     let client = Client::new(ClientConfig::new(endpoints)).expect("a client");
-    let (stop, acknowledged) =
-        (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
+    let stop = Arc::new(AtomicBool::new(false));
+    let acknowledged = Arc::new(Mutex::new(BTreeSet::new()));
     let writers = (0..WRITERS).map(|writer| {
         tokio::spawn(load(client.clone(), writer, Arc::clone(&stop), Arc::clone(&acknowledged)))
     });
@@ -49,12 +49,14 @@ async fn a_backup_under_load_contains_all_acknowledged_writes() {
     let known = || acknowledged.lock().expect("no writer panics").clone();
     let mut backups = Vec::new();
     for (node, endpoint) in dev.endpoints.split(',').enumerate() {
-        let (begin, target) = (Instant::now(), known().len() + WRITES);
+        let begin = Instant::now();
+        let target = known().len() + WRITES;
         while known().len() < target {
             assert!(begin.elapsed() < DEADLINE, "the writers do not go on");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let (before, file) = (known(), at(&format!("{node}.backup")));
+        let before = known();
+        let file = at(&format!("{node}.backup"));
         quorate(&["backup", "create", "--file", &file, "--endpoint", endpoint])
             .check(0, &["out:instances"]);
         backups.push((before, file));

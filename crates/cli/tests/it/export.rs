@@ -190,10 +190,13 @@ fn apply(dev: &Dev, dir: &Path, machine: &str, version: u64, lines: &str) -> Run
 #[test]
 fn times_survive_an_import_or_cause_a_warning() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
-    let (old, new) = ("2020-01-01T00:00:00.000Z", "2024-01-01T00:00:00.000Z");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let dir = dir.path();
+    let old = "2020-01-01T00:00:00.000Z";
+    let new = "2024-01-01T00:00:00.000Z";
     // jiff 1.1 has no `Timestamp` for this day: its range ends on 9999-12-30.
-    let (day, end) = ("9999-12-31T00:00:00Z", "9999-12-31T23:59:59Z");
+    let day = "9999-12-31T00:00:00Z";
+    let end = "9999-12-31T23:59:59Z";
     let csv =
         format!("id,state,created_at,updated_at,t\na,Q,,{new},{day}\nb,Q,{old},{new},{end}\n");
     let line = |id, created, t| json!({"id": id, "state": "Q", "created_at": created, "updated_at": new, "context": {"t": t}});
@@ -220,7 +223,8 @@ fn times_survive_an_import_or_cause_a_warning() {
 #[test]
 fn an_export_warns_about_rows_that_an_import_would_refuse_or_change() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let dir = dir.path();
     let double = "context.s = { type = 'list', items = 'string' }\n\
                   states.Q.on.double.assign.s = 'ctx.s + ctx.s'";
     apply(&dev, dir, "big", 1, double);
@@ -244,7 +248,8 @@ fn an_export_warns_about_rows_that_an_import_would_refuse_or_change() {
 #[test]
 fn a_migration_that_changes_the_output_of_a_task_is_announced() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let dir = dir.path();
     let with_output =
         |fields: &str| format!("states.Q.invoke.task = 't'\ntasks.t.output = {fields}");
     apply(&dev, dir, "m", 1, &with_output("{ v.type = 'int' }"));
@@ -259,7 +264,8 @@ fn a_migration_that_changes_the_output_of_a_task_is_announced() {
 #[test]
 fn a_migration_that_loses_values_is_announced() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dir, dev) = (dir.path(), Dev::start(1, &dir.path().join("data")));
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let dir = dir.path();
     let int = "{ type = 'int', default = 7 }";
     let first = format!("context = {{ n = {int}, gone = {int}, wide = {int} }}");
     let second = "context.n = { type = 'string', default = '' }\ncontext.wide.type = 'double'";

@@ -91,8 +91,8 @@ fn the_worker_tutorial_works_in_python() {
 fn the_worker_tutorial_works_in_typescript() {
     let dir = tempfile::tempdir().expect("a directory");
     // This stands for `npm install`, which would need the network.
-    let (client, modules) =
-        (repository().join("clients/typescript"), dir.path().join("node_modules"));
+    let client = repository().join("clients/typescript");
+    let modules = dir.path().join("node_modules");
     write(dir.path(), "package.json", r#"{"type": "module"}"#);
     std::fs::create_dir(&modules).expect("the directory can be written");
     for (name, target) in
@@ -150,7 +150,8 @@ fn documented_settings_are_valid() {
 
 /// The words of the first command in a line of a shell script.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut quote) = (vec![String::new()], None);
+    let mut words = vec![String::new()];
+    let mut quote = None;
     for character in line.chars() {
         match (quote, character) {
             (None, '#' | ';' | '|' | '&' | '<' | '>' | '\\') => break,

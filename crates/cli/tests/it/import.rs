@@ -300,7 +300,8 @@ fn a_local_time_that_does_not_exist_is_refused_before_anything_is_proposed() {
     let text = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'Q'\nstates.Q.on.go = 'Q'\n\
         context.due = { type = 'timestamp', optional = true }";
     dev.run(&["apply", &write(dir.path(), "m.toml", text)]).check(0, &[]);
-    let (valid, skipped) = ("2024-03-31 01:30:00", "2024-03-31 02:30:00");
+    let valid = "2024-03-31 01:30:00";
+    let skipped = "2024-03-31 02:30:00";
     let table = |column| format!("id,state,{column}\na,Q,{valid}\nb,Q,{skipped}\n");
     let line = |id, time| json!({"id": id, "event": "go", "time": time});
     for (name, rows, place) in [

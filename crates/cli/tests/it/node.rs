@@ -538,8 +538,8 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let last_word = |output: &[String]| {
         let word =
             |of: &str| output.last().and_then(|line| line.split(of).nth(1)).map(str::to_owned);
-        let (endpoint, peer) =
-            (word("clients ").expect("an address"), word("peers ").expect("an address"));
+        let endpoint = word("clients ").expect("an address");
+        let peer = word("peers ").expect("an address");
         let endpoint = endpoint.split(',').next().expect("it has a first part");
         quorate(&["--endpoint", endpoint, "get", "lifecycle/a"]).check(0, &["out:Init"]);
         let status = dev.run(&["cluster", "status"]);

@@ -60,7 +60,8 @@ fn a_node_joins_with_the_id_in_its_certificate() {
     let client = format!("{certs}/client-dev");
     dev.run(&["--certs", &client, "create", "lifecycle/a"]).check(0, &["out:Init"]);
     cert(&certs, &["node", "7"]).check(0, &["out:node-7"]);
-    let (own, data) = (format!("{certs}/node-7"), path(dir.path(), "joined"));
+    let own = format!("{certs}/node-7");
+    let data = path(dir.path(), "joined");
     let member = dev.endpoints.split(',').next().expect("it has nodes").to_owned();
     let joined = Server::start(&["--join", &member, "--data-dir", &data, "--certs", &own]);
     joined.run(&["--certs", &client, "propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);

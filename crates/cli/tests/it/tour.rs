@@ -189,7 +189,8 @@ fn explain_shows_each_step_on_every_node() {
     dev.run(&["create", "lifecycle/e"]).check(0, &[]);
     let begin = Instant::now();
     loop {
-        let (mut forwarded, mut terms) = (0, Vec::new());
+        let mut forwarded = 0;
+        let mut terms = Vec::new();
         for (endpoint, event) in dev.endpoints.split(',').zip(["start", "stop", "reset"]) {
             let run =
                 dev.run(&["propose", "lifecycle/e", event, "--explain", "--endpoint", endpoint]);

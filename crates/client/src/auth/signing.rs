@@ -78,7 +78,9 @@ impl SigningKey {
     pub fn generate(name: &str) -> Result<SigningKey, KeyError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(|_| KeyError::Random)?;
-        let (name, cluster, secret) = (name.to_owned(), String::new(), hex::encode(seed));
+        let name = name.to_owned();
+        let cluster = String::new();
+        let secret = hex::encode(seed);
         SigningKey::new(KeyFile { name, cluster, secret })
     }
 

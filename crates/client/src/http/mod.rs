@@ -140,7 +140,8 @@ impl Transport {
             if response.status().is_success() {
                 return Ok(response.into_body());
             }
-            let (status, mut body) = (response.status().as_u16(), Vec::new());
+            let status = response.status().as_u16();
+            let mut body = Vec::new();
             self.read_body(response, &mut body, &Signals::default()).await?;
             let problem = serde_json::from_slice::<Problem>(&body);
             Err(problem.map_or(AttemptErrorKind::Status(status), |problem| {

@@ -40,7 +40,8 @@ struct Current {
 
 impl Pool {
     pub(super) fn new(config: &ClientConfig) -> Pool {
-        let (config, connections) = (config.clone(), build(config));
+        let connections = build(config);
+        let config = config.clone();
         Pool(Mutex::new(Current { config, connections, checked: None, last_error: None }))
     }
 

@@ -17,7 +17,8 @@ pub(super) fn inject(request: Builder) -> Builder {
     let Some(span) = spans.find(|span| span.is_valid()) else { return request };
     let flags = u8::from(span.is_sampled());
     let parent = format!("00-{}-{}-{flags:02x}", span.trace_id(), span.span_id());
-    let (request, state) = (request.header(TRACEPARENT, parent), span.trace_state().header());
+    let request = request.header(TRACEPARENT, parent);
+    let state = span.trace_state().header();
     match hyper::header::HeaderValue::try_from(state) {
         Ok(state) if !state.is_empty() => request.header("tracestate", state),
         Ok(_) | Err(_) => request,

@@ -95,7 +95,8 @@ impl Client {
     ) -> Result<Vec<Result<Accepted, ClientError>>, ClientError> {
         let lines = lines.iter().map(|line| Line::new(line, self.generates_keys()));
         let mut lines = lines.collect::<Result<Vec<_>, _>>()?;
-        let (mut rest, mut has_response) = (&mut lines[..], false);
+        let mut rest = &mut lines[..];
+        let mut has_response = false;
         while !rest.is_empty() {
             let (part, later) = rest.split_at_mut(part_len(rest));
             let age = first_sent.map_or(Duration::ZERO, |sent| sent.elapsed());
@@ -112,7 +113,8 @@ impl Client {
             if batch.lines.iter().any(|line| line.transient_error().is_some()) {
                 break;
             }
-            (rest, has_response) = (later, true);
+            rest = later;
+            has_response = true;
         }
         Ok(lines.into_iter().map(Line::into_result).collect())
     }
@@ -134,7 +136,8 @@ impl Client {
         batch: &mut Batch<'_, '_>,
         attempts: &mut Attempts,
     ) -> Result<(), ClientError> {
-        let (call, sent) = (batch.call(), batch.pending().count());
+        let call = batch.call();
+        let sent = batch.pending().count();
         // Each line keeps track of its own commit status.
         attempts.unknown = false;
         let result = self.send_with_retry(&call, attempts).await;
@@ -305,7 +308,8 @@ impl<'a> Line<'a> {
             ClientError::InvalidArgument(format!("a line is not valid JSON: {error}"))
         })?;
         json.push(b'\n');
-        let (instance, has_id) = ((&*line.machine, &*line.id), has_id || generate_key);
+        let instance = (&*line.machine, &*line.id);
+        let has_id = has_id || generate_key;
         Ok(Line { instance, json, has_id, pending: true, unknown: false, response: None })
     }
 
@@ -346,7 +350,8 @@ impl<'a> Line<'a> {
                     problem.detail
                 );
                 let hint = "read the instance, or retry with the same request id".to_owned();
-                (problem.detail, problem.hint) = (detail, hint);
+                problem.detail = detail;
+                problem.hint = hint;
                 Err(problem.with_applied(WasApplied::Unknown).into())
             }
             LineResult::Problem(problem) => Err(problem.into()),

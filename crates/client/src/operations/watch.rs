@@ -274,8 +274,10 @@ impl Watch {
             let endpoint = endpoint.authority().to_owned();
             match opened {
                 Ok(stream) => {
-                    (self.stream, self.endpoint) = (Some(stream), Some(endpoint));
-                    (self.failed_rounds, self.connecting_since) = (0, None);
+                    self.stream = Some(stream);
+                    self.endpoint = Some(endpoint);
+                    self.failed_rounds = 0;
+                    self.connecting_since = None;
                     return Ok(());
                 }
                 Err(AttemptErrorKind::Problem(status @ 400..=428, problem)) => {

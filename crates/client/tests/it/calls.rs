@@ -286,7 +286,8 @@ async fn a_silent_endpoint_is_hedged() {
         client.propose("m", "a", "start").key(format!("k{n}")).await.expect("one of two responds");
     }
     assert_eq!(lives.seen().len(), 6);
-    let (asked, served) = (hung.seen(), lives.seen());
+    let asked = hung.seen();
+    let served = lives.seen();
     assert!((1..=3).contains(&asked.len()), "three silences in a row open its breaker: {asked:?}");
     assert!(asked[0].contains("idempotency-key: k0") && served[0].contains("idempotency-key: k0"));
 }
@@ -443,7 +444,8 @@ async fn two_calls(
 
 #[tokio::test]
 async fn connections_are_reused_and_no_request_is_written_twice() {
-    let (keep, close) = (|| Step::Keep(COMMITTED), || Step::Reply(200, COMMITTED.to_owned()));
+    let keep = || Step::Keep(COMMITTED);
+    let close = || Step::Reply(200, COMMITTED.to_owned());
     for first in [keep(), close()] {
         let (applied, seen) = two_calls(vec![first, close()], |_| ()).await;
         assert!(applied.is_none() && seen[1].contains("host: 127.0.0.1:"), "{seen:?}");

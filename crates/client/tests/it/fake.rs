@@ -35,7 +35,8 @@ impl FakeServer {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let record = seen.clone();
         tokio::spawn(async move {
-            let (mut silent, mut kept) = (Vec::new(), None);
+            let mut silent = Vec::new();
+            let mut kept = None;
             for step in script {
                 let mut stream = match kept.take() {
                     Some(stream) => stream,

@@ -122,8 +122,10 @@ async fn every_operation_has_a_method() {
         for (method, operation) in item.as_object().unwrap() {
             let matches = |request: &String| {
                 let mut words = request.split([' ', '?']);
-                let (verb, target) = (words.next().unwrap(), words.next().unwrap());
-                let (expected, actual) = (path.split('/'), target.split('/'));
+                let verb = words.next().unwrap();
+                let target = words.next().unwrap();
+                let expected = path.split('/');
+                let actual = target.split('/');
                 verb.eq_ignore_ascii_case(method)
                     && expected.clone().count() == actual.clone().count()
                     && expected.zip(actual).all(|(a, b)| a == b || a.starts_with('{'))

@@ -26,15 +26,18 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         index_u16(events.binary_search(&name).expect("every event was collected above"))
     };
 
-    let (mut tree, mut timers) = (draft.tree.clone(), Vec::new());
+    let mut tree = draft.tree.clone();
+    let mut timers = Vec::new();
     let mut fan_outs = Vec::new();
     for (id, handlers) in handlers(draft, number) {
         tree.node_mut(id).handlers = handlers.into_iter().collect();
     }
     for declared in all() {
         let state = tree.node_mut(declared.id);
-        (state.always, state.on_done) = (plain(&declared.always), plain(&declared.on_done));
-        (state.entry, state.exit) = (declared.entry.clone(), declared.exit.clone());
+        state.always = plain(&declared.always);
+        state.on_done = plain(&declared.on_done);
+        state.entry = declared.entry.clone();
+        state.exit = declared.exit.clone();
         state.entry_event = declared.entry_event.clone();
         state.limit = declared.limit.clone();
         state.invoke = declared.invoke.as_ref().map(|invoke| Invoke {
@@ -45,7 +48,8 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         });
         for it in &declared.fan_outs {
             state.fan_outs.push(FanOutId(index_u16(fan_outs.len())));
-            let (on_done, on_error) = (plain(&it.on_done), plain(&it.on_error));
+            let on_done = plain(&it.on_done);
+            let on_error = plain(&it.on_error);
             fan_outs.push(FanOut { on_done, on_error, ..it.fan_out.clone() });
         }
         state.result = declared.result.clone();
@@ -55,7 +59,8 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         for timer in &declared.timers {
             let mut transitions = plain(&timer.transitions);
             transitions.iter_mut().for_each(|it| it.reenter |= timer.always_reenters());
-            let (name, schedule) = (timer.name.as_str().into(), timer.schedule.clone());
+            let name = timer.name.as_str().into();
+            let schedule = timer.schedule.clone();
             state.timers.push(TimerId(index_u16(timers.len())));
             timers.push(Timer {
                 state: declared.id,

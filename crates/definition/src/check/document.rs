@@ -250,7 +250,9 @@ impl StateReader<'_, '_> {
 
     /// Starts the draft of a state with its annotations and its `invoke`.
     fn invoking_state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
-        let (members, path, node) = (source.members, source.key_path.as_str(), self.tree.get(id));
+        let members = source.members;
+        let path = source.key_path.as_str();
+        let node = self.tree.get(id);
         check_keys(members, path, &STATE_KEYS, self.report);
         let mut draft = DraftState {
             id: Some(id),
@@ -265,7 +267,8 @@ impl StateReader<'_, '_> {
 
     /// Reads the rest of a state, except for its children and its `entry`.
     fn finish_state(&mut self, draft: &mut DraftState, source: &Source<'_>) {
-        let (members, path) = (source.members, source.key_path.as_str());
+        let members = source.members;
+        let path = source.key_path.as_str();
         let node = self.tree.node(draft.id);
         self.behavior(members, path, draft);
         for (key, is_used, message) in [

@@ -266,7 +266,8 @@ impl Draft {
     }
 
     fn timers(&self, timers: &[DraftTimer]) -> Vec<Member> {
-        let (mut members, mut after) = (Vec::new(), Vec::new());
+        let mut members = Vec::new();
+        let mut after = Vec::new();
         for DraftTimer { kind, name, written, transitions, .. } in timers {
             match kind {
                 _ if written.is_empty() => after.extend(self.transitions(name, transitions)),

@@ -41,7 +41,8 @@ impl StateReader<'_, '_> {
             for (event, declared) in self.payloads.iter().filter(|(event, _)| matches(event)) {
                 if let Some(field) = needed.iter().find(|field| same_in(declared, field).is_none())
                 {
-                    let (field, wildcard) = (quoted(&field.name), quoted(wildcard));
+                    let field = quoted(&field.name);
+                    let wildcard = quoted(wildcard);
                     let message = format!("the payload lacks the field {field} of {wildcard}");
                     let hint = Some("declare it here too, with the same type".to_owned());
                     self.report.error(span, &join("events", event), message, hint);

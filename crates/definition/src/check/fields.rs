@@ -111,7 +111,8 @@ fn read_level(found: &Member, path: &str, depth: usize, report: &mut Report) -> 
 }
 
 fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Option<Field> {
-    let (name, path) = (found.key.as_str(), &join(parent, &found.key));
+    let name = found.key.as_str();
+    let path = &join(parent, &found.key);
     check_field_name(found, path, report)?;
     let members = object(&found.item, path, report)?;
     check_keys(members, path, &FIELD_KEYS, report);
@@ -168,7 +169,8 @@ fn declaration(
     };
     let [min, max] = ["min", "max"]
         .map(|key| applies(key).and_then(|it| literal(it, &field, path, "bound", report)));
-    (field.min, field.max) = (min, max);
+    field.min = min;
+    field.max = max;
     if let Some(found) = applies("maxLength") {
         let path = join(path, "maxLength");
         let max = if keyword == "string" { MAX_CONTEXT_BYTES } else { MAX_ITEMS };
@@ -304,7 +306,8 @@ fn literal(
     what: &str,
     report: &mut Report,
 ) -> Option<Data> {
-    let (written, path) = (data_of(&found.item.value)?, join(path, &found.key));
+    let written = data_of(&found.item.value)?;
+    let path = join(path, &found.key);
     let limit = written.to_string().len() * 8 + MAX_FILLED_BYTES;
     let (message, hint) = match field.accept(written, &Meter::default()) {
         Ok(value) if value.bytes() <= limit => {

@@ -23,7 +23,8 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
     let exits: Vec<_> = definition.states().map(|it| exits(definition, it, &mut used)).collect();
     let reached = reachable(definition, &exits);
     for ((id, state), exits) in definition.states().zip(&draft.states).zip(&exits) {
-        let (node, name) = (definition.node(id), &state.name);
+        let node = definition.node(id);
+        let name = &state.name;
         let mut warn =
             |message, hint| report.warning(state.key_span, &state.key_path, message, hint);
         if !reached.contains(&id) && node.parent.is_none_or(|parent| reached.contains(&parent)) {
@@ -371,7 +372,8 @@ fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
 /// Warns of timeouts whose last transition is followed by `always` or `onDone` transitions that a
 /// `limit` can refuse. The timeout then skips them, and nothing tries them again.
 fn stranding_timeouts(definition: &Definition, draft: &Draft, report: &mut Report) {
-    let (mut sources, mut pending) = (vec![BTreeSet::new(); definition.state_count()], Vec::new());
+    let mut sources = vec![BTreeSet::new(); definition.state_count()];
+    let mut pending = Vec::new();
     for leaf in
         definition.states().filter(|it| definition.is_leaf(*it) && !definition.is_final(*it))
     {

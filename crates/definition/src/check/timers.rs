@@ -51,7 +51,8 @@ impl StateReader<'_, '_> {
             return None;
         };
         let schedule = self.fixed(Some(delay_ms), TimerKind::After, member.key_span, path)?;
-        let (kind, name) = (TimerKind::After, member.key.clone());
+        let kind = TimerKind::After;
+        let name = member.key.clone();
         Some(DraftTimer { kind, name, schedule, written: Vec::new(), transitions })
     }
 
@@ -282,7 +283,8 @@ impl StateReader<'_, '_> {
 
     /// Checks the rules for timers that involve other states.
     pub(crate) fn check_timers(&mut self, root: &DraftState, states: &[DraftState]) {
-        let (tree, draft) = (self.tree, |id: StateId| &states[usize::from(id.0)]);
+        let tree = self.tree;
+        let draft = |id: StateId| &states[usize::from(id.0)];
         for state in std::iter::once(root).chain(states) {
             let ancestors = state.id.into_iter().flat_map(|id| tree.ancestors(id));
             let running =

@@ -142,7 +142,8 @@ impl StateReader<'_, '_> {
             );
             return Vec::new();
         }
-        let (mut transitions, mut always_matches) = (Vec::new(), false);
+        let mut transitions = Vec::new();
+        let mut always_matches = false;
         for (index, item) in items.iter().enumerate() {
             let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.to_owned() };
             if always_matches {
@@ -183,8 +184,8 @@ impl StateReader<'_, '_> {
             return None;
         };
         check_keys(members, path, &TRANSITION_KEYS, self.report);
-        let (description, meta) =
-            (description(members, path, self.report), meta(members, path, self.report));
+        let description = description(members, path, self.report);
+        let meta = meta(members, path, self.report);
         let guard = find(members, "guard");
         let guard = guard.and_then(|found| {
             self.expression(&found.item, &join(path, "guard"), &[Type::Bool], names)
@@ -192,7 +193,8 @@ impl StateReader<'_, '_> {
         let assign =
             find(members, "assign").map_or_else(Vec::new, |found| self.tables(found, path, names));
         let send = find(members, "send").map(|found| self.send_actions(found, path, names.event));
-        let (mut roles, mut from) = (Vec::new(), Vec::new());
+        let mut roles = Vec::new();
+        let mut from = Vec::new();
         for found in members.iter().filter(|it| it.key == "roles" || it.key == "from") {
             if trigger == Trigger::Internal {
                 let message = format!("only a transition under `on` can have `{}`", found.key);
@@ -292,7 +294,8 @@ impl StateReader<'_, '_> {
         path: &str,
         names: Declarations<'_>,
     ) -> Vec<Assignments> {
-        let (path, items) = (join(path, &found.key), one_or_many(&found.item));
+        let path = join(path, &found.key);
+        let items = one_or_many(&found.item);
         if items.len() > MAX_TABLES {
             let message = format!("too many tables: {} (limit {MAX_TABLES})", items.len());
             self.report.error(found.key_span, &path, message, None);
@@ -588,7 +591,8 @@ pub(crate) fn report_compile_error(
 pub(crate) fn duration_ms(text: &str) -> Option<u64> {
     const UNITS: [(&str, u64); 5] =
         [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 24 * 3_600_000)];
-    let (mut rest, mut total) = (text, 0_u64);
+    let mut rest = text;
+    let mut total = 0_u64;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit())?;
         let (number, after) = rest.split_at(digits);

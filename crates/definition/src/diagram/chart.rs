@@ -160,7 +160,8 @@ impl Chart {
     /// Ranks the nodes, and fills the lists of children.
     fn sort(&mut self, definition: &Definition) {
         let count = self.nodes.len();
-        let (mut order, mut is_seen) = (Vec::new(), vec![false; count]);
+        let mut order = Vec::new();
+        let mut is_seen = vec![false; count];
         let mut visit = |node: usize, order: &mut Vec<usize>| {
             if !std::mem::replace(&mut is_seen[node], true) {
                 order.push(node);
@@ -198,7 +199,8 @@ impl Chart {
 
     /// All nodes, each before its children.
     pub(super) fn preorder(&self) -> Vec<usize> {
-        let (mut all, mut waiting) = (Vec::new(), self.top.iter().rev().collect::<Vec<_>>());
+        let mut all = Vec::new();
+        let mut waiting = self.top.iter().rev().collect::<Vec<_>>();
         while let Some(node) = waiting.pop() {
             all.push(*node);
             waiting.extend(self.nodes[*node].children.iter().rev());

@@ -19,7 +19,8 @@ pub fn dot(definition: &Definition, counts: &Counts) -> String {
     );
     level(&chart, &chart.top, "start", 4, &mut out);
     for ((from, to), labels) in &chart.arrows {
-        let (tail, head) = (clip(&chart, "ltail", *from), clip(&chart, "lhead", *to));
+        let tail = clip(&chart, "ltail", *from);
+        let head = clip(&chart, "lhead", *to);
         let _ = writeln!(out, "    s{from} -> s{to} [label=\"{}\"{tail}{head}];", lines(labels));
     }
     out + "}\n"

@@ -154,7 +154,8 @@ impl Layout {
     /// The positions of the arrows that run across a shape, along its border, or along an earlier
     /// arrow.
     fn misleading_arrows(&self) -> Vec<usize> {
-        let (mut misleading, mut used) = (Vec::new(), BTreeSet::new());
+        let mut misleading = Vec::new();
+        let mut used = BTreeSet::new();
         for (index, halves) in self.routes.chunks(2).enumerate() {
             let lines: Vec<_> = halves.iter().map(|half| cells_along(&half.points)).collect();
             let steps = lines.iter().flat_map(|line| line.windows(2));

@@ -36,7 +36,9 @@ pub fn svg(definition: &Definition, counts: &Counts) -> String {
 /// Draws the states as boxes with arrows between them. Returns the SVG, its width and its height.
 fn graph(layout: &Layout) -> (String, usize, usize) {
     let pixel = |(column, row): Cell| (MARGIN + column * COLUMN, MARGIN + row * ROW);
-    let (mut boxes, mut arrows, mut texts) = (String::new(), String::new(), String::new());
+    let mut boxes = String::new();
+    let mut arrows = String::new();
+    let mut texts = String::new();
     for Shape { kind, lines, corners } in &layout.shapes {
         let ((left, top), (right, bottom)) = (pixel(corners.0), pixel(corners.1));
         let class = match kind {
@@ -46,7 +48,8 @@ fn graph(layout: &Layout) -> (String, usize, usize) {
             Kind::Label => None,
         };
         if let Some(class) = class {
-            let (width, height) = (right - left, bottom - top);
+            let width = right - left;
+            let height = bottom - top;
             let _ = write!(
                 boxes,
                 r#"<rect class="{class}" x="{left}" y="{top}" width="{width}" height="{height}" rx="8"/>"#
@@ -54,7 +57,8 @@ fn graph(layout: &Layout) -> (String, usize, usize) {
         }
         let border = usize::from(class.is_some());
         for (row, line) in lines.iter().enumerate() {
-            let (x, y) = (left + COLUMN / 2 + border * COLUMN, top + (row + border) * ROW + 4);
+            let x = left + COLUMN / 2 + border * COLUMN;
+            let y = top + (row + border) * ROW + 4;
             let class = if row < border { r#" class="name""# } else { "" };
             let _ = write!(texts, r#"<text{class} x="{x}" y="{y}">{}</text>"#, escaped(line));
         }
@@ -82,11 +86,13 @@ fn matrix(chart: &Chart) -> (String, usize, usize) {
     };
     let labels: Vec<String> = chart.nodes.iter().map(label).collect();
     let box_width = labels.iter().map(String::len).max().unwrap_or(0) * COLUMN + 30;
-    let (mut out, left, top) =
-        (String::from(r#"<g class="table">"#), MARGIN + box_width, MARGIN + box_width * 3 / 4);
+    let mut out = String::from(r#"<g class="table">"#);
+    let left = MARGIN + box_width;
+    let top = MARGIN + box_width * 3 / 4;
     for (index, label) in labels.iter().enumerate() {
-        let (x, y, label) =
-            (left + index * CELL + CELL / 2, top + index * CELL + CELL * 2 / 3, escaped(label));
+        let x = left + index * CELL + CELL / 2;
+        let y = top + index * CELL + CELL * 2 / 3;
+        let label = escaped(label);
         let _ = write!(
             out,
             r#"<text class="row" x="{}" y="{y}">{label}</text><text transform="translate({x} {}) rotate(-50)">{label}</text>"#,
@@ -96,11 +102,13 @@ fn matrix(chart: &Chart) -> (String, usize, usize) {
     }
     let side = labels.len() * CELL;
     for offset in (0..=side).step_by(CELL) {
-        let (x, y) = (left + offset, top + offset);
+        let x = left + offset;
+        let y = top + offset;
         let _ = write!(out, r#"<path class="cell" d="M{left} {y}h{side}M{x} {top}v{side}"/>"#);
     }
     for ((from, to), labels) in &chart.arrows {
-        let (x, y) = (left + to * CELL + CELL / 2, top + from * CELL + CELL / 2);
+        let x = left + to * CELL + CELL / 2;
+        let y = top + from * CELL + CELL / 2;
         let _ = write!(
             out,
             r#"<circle cx="{x}" cy="{y}" r="7"><title>{}</title></circle>"#,

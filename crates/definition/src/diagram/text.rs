@@ -20,7 +20,8 @@ pub fn text(definition: &Definition, counts: &Counts) -> String {
 fn list(chart: &Chart) -> String {
     let mut out = String::new();
     for index in chart.preorder() {
-        let (node, indent) = (&chart.nodes[index], 2 * (chart.ancestors(index).count() - 1));
+        let node = &chart.nodes[index];
+        let indent = 2 * (chart.ancestors(index).count() - 1);
         let _ = writeln!(out, "{:indent$}{}", "", node.marked_title());
         for note in &node.notes {
             let _ = writeln!(out, "{:indent$}    {note}", "");
@@ -49,7 +50,10 @@ struct Canvas(Vec<Vec<(usize, Option<String>)>>);
 fn paint(layout: &Layout) -> String {
     let mut canvas = Canvas(vec![vec![(0, None); layout.size.0]; layout.size.1]);
     for Shape { kind, corners: ((left, top), (right, bottom)), .. } in &layout.shapes {
-        let (left, top, right, bottom) = (*left, *top, *right, *bottom);
+        let left = *left;
+        let top = *top;
+        let right = *right;
+        let bottom = *bottom;
         if *kind != Kind::Label {
             canvas.line(&[(left, top), (right, top), (right, bottom), (left, bottom), (left, top)]);
         }

@@ -220,7 +220,8 @@ fn write_string(text: &str, out: &mut Vec<u8>) {
             0x0c => out.push(b'f'),
             b'\r' => out.push(b'r'),
             byte => {
-                let (high, low) = (HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 0xf)]);
+                let high = HEX[usize::from(byte >> 4)];
+                let low = HEX[usize::from(byte & 0xf)];
                 out.extend_from_slice(&[b'u', b'0', b'0', high, low]);
             }
         }

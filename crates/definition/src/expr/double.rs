@@ -51,8 +51,8 @@ impl Double {
         let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let all = [whole, fraction].concat();
-        let (sign, digits) =
-            (if self.0.is_sign_negative() { "-" } else { "" }, all.trim_matches('0'));
+        let sign = if self.0.is_sign_negative() { "-" } else { "" };
+        let digits = all.trim_matches('0');
         if digits.is_empty() {
             return format!("{sign}0{no_fraction}");
         }

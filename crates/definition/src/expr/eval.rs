@@ -48,7 +48,8 @@ pub struct Scope<'a> {
 impl<'a> Scope<'a> {
     /// Returns a scope without fields, names or a caller, at time 0.
     pub fn empty(meter: &'a Meter) -> Scope<'a> {
-        let (context, event) = (&[][..], &[][..]);
+        let context = &[][..];
+        let event = &[][..];
         Scope { context, event, state: "", id: "", actor: None, now_ms: 0, created_ms: 0, meter }
     }
 }
@@ -182,7 +183,8 @@ impl Expression {
     /// # Panics
     /// If `context` is not the context with which the expression was parsed.
     pub fn equalities<'f>(&self, context: &'f [Field]) -> Vec<(&'f str, Data)> {
-        let (mut found, mut conjuncts) = (Vec::new(), vec![&self.root]);
+        let mut found = Vec::new();
+        let mut conjuncts = vec![&self.root];
         while let Some(node) = conjuncts.pop() {
             if let Operation::BinaryOp(BinaryOp::And, operands) = &node.what {
                 conjuncts.extend(operands.iter().rev());
@@ -339,7 +341,8 @@ impl Evaluator<'_> {
             Operation::Map(parts) => self.map(node, parts)?,
             Operation::Call(function, arguments) => {
                 let arguments = arguments.iter().map(|argument| self.value(argument));
-                let (arguments, mut cost) = (arguments.collect::<Result<Vec<_>, _>>()?, 0);
+                let arguments = arguments.collect::<Result<Vec<_>, _>>()?;
+                let mut cost = 0;
                 let result = function.call(&arguments, self.scope, &mut cost);
                 self.charge(cost, node)?;
                 result.map_err(fail)?
@@ -418,7 +421,8 @@ impl Evaluator<'_> {
         if let Macro::All | Macro::Exists = kind {
             return decide(kind == Macro::Exists, items.map(|item| test(&item))).map(Data::Bool);
         }
-        let (mut kept, mut count) = (Vec::new(), 0);
+        let mut kept = Vec::new();
+        let mut count = 0;
         for item in items {
             let has_test = kind != Macro::Map || parts.len() == 3;
             if has_test && !test(&item)? {

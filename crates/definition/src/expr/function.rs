@@ -160,7 +160,8 @@ impl Function {
             (F::Least | F::Greatest, [D::List(items)]) => self.extreme(items),
             (F::Least | F::Greatest, items) => self.extreme(items),
             (F::Backoff, [D::Int(attempt), base, cap]) => {
-                let (base_ms, cap_ms) = (base.as_delay_ms(), cap.as_delay_ms());
+                let base_ms = base.as_delay_ms();
+                let cap_ms = cap.as_delay_ms();
                 let delay_ms = backoff(*attempt, base_ms, cap_ms, scope.now_ms, scope.id);
                 match (base, cap) {
                     (D::Int(_), D::Int(_)) => Ok(D::Int(delay_ms)),

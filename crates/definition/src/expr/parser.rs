@@ -176,8 +176,8 @@ impl<'n> Typed<'n> {
             what => what,
         };
         if let (Type::Double, Operation::Value(Data::Int(number))) = (&self.kind, &*literal) {
-            (*literal, other.kind) =
-                (Operation::Value(Data::Double((*number).into())), Type::Double);
+            *literal = Operation::Value(Data::Double((*number).into()));
+            other.kind = Type::Double;
         }
         self.field.map_or(Ok(()), |field| other.node.check_enums(field))
     }
@@ -197,7 +197,8 @@ impl<'a, 'n> Parser<'a, 'n> {
         self.expect(":")?;
         let no = self.conditional()?;
         let Some(kind) = yes.kind.unify(&no.kind, self.meter) else {
-            let (yes, no) = (yes.kind.name(), no.kind.name());
+            let yes = yes.kind.name();
+            let no = no.kind.name();
             let what = format!("the branches of `? :` have different types: {yes} and {no}");
             return Err(self.error_at(at, what));
         };
@@ -239,7 +240,8 @@ impl<'a, 'n> Parser<'a, 'n> {
         mut right: Typed<'n>,
     ) -> Parsed<'n> {
         let Some(kind) = operator.result(&left.kind, &right.kind, self.meter) else {
-            let (one, other) = (left.kind.name(), right.kind.name());
+            let one = left.kind.name();
+            let other = right.kind.name();
             let error =
                 self.error_at(at, format!("cannot apply this operator to {one} and {other}"));
             return Err(match (&left.kind, &right.kind) {
@@ -320,7 +322,8 @@ impl<'a, 'n> Parser<'a, 'n> {
                     _ => self.binary_operation(at, BinaryOp::At, value, index)?,
                 }
             } else if self.eat(".")? {
-                let (at, name) = (self.start, self.ident("a member or a method")?);
+                let at = self.start;
+                let name = self.ident("a member or a method")?;
                 if self.eat("(")? {
                     self.method(at, value, name)
                 } else {
@@ -416,7 +419,8 @@ impl<'a, 'n> Parser<'a, 'n> {
     }
 
     fn primary(&mut self) -> Parsed<'n> {
-        let (at, token) = (self.start, std::mem::replace(&mut self.token, Token::End));
+        let at = self.start;
+        let token = std::mem::replace(&mut self.token, Token::End);
         self.advance()?;
         let literal = |kind, value| Ok(Typed::leaf(at, kind, Operation::Value(value)));
         match token {
@@ -562,7 +566,8 @@ impl<'a, 'n> Parser<'a, 'n> {
     }
 
     fn list(&mut self, at: usize) -> Parsed<'n> {
-        let (mut items, mut kind) = (Vec::new(), Type::Never);
+        let mut items = Vec::new();
+        let mut kind = Type::Never;
         while !self.eat("]")? {
             let item = self.conditional()?;
             kind = self.item_type(&kind, &item)?;
@@ -578,7 +583,8 @@ impl<'a, 'n> Parser<'a, 'n> {
             return Err(self.error_at(item.node.at, "a list cannot contain null"));
         }
         let Some(kind) = others.unify(&item.kind, self.meter) else {
-            let (others, found) = (others.name(), item.kind.name());
+            let others = others.name();
+            let found = item.kind.name();
             let what = format!("list items must have one type, found {others} and {found}");
             return Err(self.error_at(item.node.at, what));
         };
@@ -587,7 +593,8 @@ impl<'a, 'n> Parser<'a, 'n> {
 
     /// Parses a map literal. With constant keys it is an object, whose values may differ in type.
     fn map(&mut self, at: usize) -> Parsed<'n> {
-        let (mut parts, mut members) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut members = Vec::new();
         while !self.eat("}")? {
             let key = self.conditional()?;
             self.require_type(&key, &Type::String, "a map key")?;
@@ -658,7 +665,8 @@ impl<'a, 'n> Parser<'a, 'n> {
             return Err(error.with_hint(hint));
         };
         if value.kind == Type::String {
-            (value.node.what, value.kind) = (Operation::Value(Data::Int(time_ms)), Type::Int);
+            value.node.what = Operation::Value(Data::Int(time_ms));
+            value.kind = Type::Int;
         }
         Ok((value, literal_ms))
     }
@@ -702,7 +710,8 @@ impl<'a, 'n> Parser<'a, 'n> {
         read: fn(usize) -> Operation,
     ) -> Parsed<'n> {
         self.expect(".")?;
-        let (start, name) = (self.start, self.ident("a field name")?);
+        let start = self.start;
+        let name = self.ident("a field name")?;
         let Some(index) = fields.iter().position(|field| field.name == name) else {
             let known = fields.iter().map(|field| field.name.as_str());
             let error = self.unknown(start, &format!("{scope} field"), name, known);

@@ -98,7 +98,8 @@ impl Timestamp {
         let offset = if has_shape(zone, "Z") {
             0
         } else if has_shape(zone, "+00:00") || has_shape(zone, "-00:00") {
-            let (hours, minutes): (i64, i64) = (zone[1..3].parse().ok()?, zone[4..].parse().ok()?);
+            let hours: i64 = zone[1..3].parse().ok()?;
+            let minutes: i64 = zone[4..].parse().ok()?;
             let seconds = (hours < 24 && minutes < 60).then_some(hours * 3_600 + minutes * 60)?;
             if zone.starts_with('-') { -seconds } else { seconds }
         } else {
@@ -130,7 +131,8 @@ impl Timestamp {
     /// Converts nanoseconds since the Unix epoch. Returns `None` outside the years 1 to 9999.
     pub fn from_nanos(nanos: i128) -> Option<Timestamp> {
         let second = i128::from(SECOND);
-        let (seconds, nanos) = (nanos.div_euclid(second), nanos.rem_euclid(second));
+        let seconds = nanos.div_euclid(second);
+        let nanos = nanos.rem_euclid(second);
         Timestamp::new(seconds.try_into().ok()?, nanos.try_into().ok()?)
     }
 

@@ -168,7 +168,8 @@ impl Conformer {
     }
 
     fn list(&mut self, field: &Field, items: &[Data]) -> Conformed {
-        let (declared, mut changed) = (self.item(field, items.len())?, None);
+        let declared = self.item(field, items.len())?;
+        let mut changed = None;
         for (index, item) in items.iter().enumerate() {
             if let Some(item) = self.value(declared, item).map_err(|it| it.at_index(index))? {
                 changed.get_or_insert_with(|| items.to_vec())[index] = item;
@@ -178,7 +179,8 @@ impl Conformer {
     }
 
     fn map(&mut self, field: &Field, entries: &[(Arc<str>, Data)]) -> Conformed {
-        let (declared, mut changed) = (self.item(field, entries.len())?, None);
+        let declared = self.item(field, entries.len())?;
+        let mut changed = None;
         for (index, (key, value)) in entries.iter().enumerate() {
             if key.starts_with(RESERVED_KEY_PREFIX) {
                 return Err(FieldErrorKind::ReservedKey.into());
@@ -192,7 +194,8 @@ impl Conformer {
 
     fn object(&mut self, field: &Field, entries: &[(Arc<str>, Data)]) -> Conformed {
         self.work += UNIT * (1 + entries.len()) / 2;
-        let (mut changed, mut given) = (None, 0);
+        let mut changed = None;
+        let mut given = 0;
         for (index, (key, value)) in entries.iter().enumerate() {
             let converted = match field.member(key) {
                 Some(member) if member.is_optional() && *value == Data::Null => Some(Data::Null),

@@ -60,7 +60,8 @@ impl Reader<'_> {
     }
 
     fn object(&mut self, scanner: &mut Scanner<'_>, depth: usize) -> Result<Value, SyntaxError> {
-        let (mut members, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut members = Vec::new();
+        let mut seen = BTreeSet::new();
         scanner.object(|scanner, key, key_span| {
             self.key_path.push_key(&key);
             let item = self.item(scanner, depth + 1)?;

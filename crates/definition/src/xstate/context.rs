@@ -57,7 +57,8 @@ pub(super) fn import(
 
 /// Returns the initial values, and the declarations that cannot be inferred from them.
 pub(super) fn export(fields: &[Member], report: &mut Report) -> (Table, Table) {
-    let (mut values, mut declared) = (Table::new(Span::default()), Table::new(Span::default()));
+    let mut values = Table::new(Span::default());
+    let mut declared = Table::new(Span::default());
     for Member { key, key_span, item } in fields {
         let members = as_object(item).unwrap_or_default();
         let mut field = Table::new(item.span);

@@ -112,7 +112,9 @@ impl<'a> Exporter<'a, '_> {
     fn state(&mut self, index: usize, mut saved: Table) -> Table {
         let tree = self.tree;
         let node = &tree.nodes[index];
-        let (members, place, span) = (node.members, node.place.as_str(), node.item.span);
+        let members = node.members;
+        let place = node.place.as_str();
+        let span = node.item.span;
         let mut out = Table::new(span);
         if tree.is_final(index) {
             out.copy(members, &["type"]);
@@ -256,12 +258,14 @@ impl<'a> Exporter<'a, '_> {
     /// that `import` would spell differently.
     fn timers(&mut self, index: usize, saved: &mut Table) -> Table {
         let node = &self.tree.nodes[index];
-        let (mut after, mut spellings) = (Table::new(node.item.span), Table::new(node.item.span));
+        let mut after = Table::new(node.item.span);
+        let mut spellings = Table::new(node.item.span);
         let timeout = find(node.members, "timeout").zip(get(node.members, "onTimeout"));
         let timers = get_object(node.members, "after").iter().map(|timer| (timer, None));
         let mut has_names = false;
         for (timer, on_timeout) in timers.chain(timeout.map(|(timer, then)| (timer, Some(then)))) {
-            let (members, span) = (as_object(&timer.item).unwrap_or_default(), timer.key_span);
+            let members = as_object(&timer.item).unwrap_or_default();
+            let span = timer.key_span;
             let (place, written, named) = match on_timeout {
                 Some(_) => (join(&node.place, "timeout"), as_str(&timer.item).unwrap_or(""), None),
                 None => (
@@ -330,7 +334,8 @@ impl<'a> Exporter<'a, '_> {
     /// Adds a named delay, with a number if another delay has its name.
     fn name_delay(&mut self, name: &str, schedule: Item, is_free: impl Fn(&str) -> bool) -> String {
         let content = canonical(&schedule.value);
-        let (mut key, mut number) = (name.to_owned(), self.schedules.len());
+        let mut key = name.to_owned();
+        let mut number = self.schedules.len();
         while !is_free(&key) || self.schedules.get(&key).is_some_and(|other| *other != content) {
             number += 1;
             key = format!("{name}_{number}");
@@ -365,7 +370,8 @@ impl<'a> Exporter<'a, '_> {
         let tree = self.tree;
         let source = copy.map_or(declarer, |(source, _)| source);
         let members = as_object(item).unwrap_or_default();
-        let (mut out, mut saved) = (Table::new(item.span), Table::new(item.span));
+        let mut out = Table::new(item.span);
+        let mut saved = Table::new(item.span);
         let target = as_str(item).or(get_str(members, "target"));
         let target = target.and_then(|target| tree.quorate_target(declarer, target));
         if let Some(target) = target.filter(|_| self.repeated_bytes <= MAX_CONFIG_BYTES) {

@@ -116,7 +116,8 @@ fn key_timers_by_delay(state: &mut Item) -> bool {
         } else if key == "after"
             && let Some(timers) = timers_by_delay(item)
         {
-            (*item, found) = (timers.item(), true);
+            *item = timers.item();
+            found = true;
         }
     }
     found
@@ -124,7 +125,8 @@ fn key_timers_by_delay(state: &mut Item) -> bool {
 
 fn timers_by_delay(list: &Item) -> Option<Table> {
     let Value::Array(items) = &list.value else { return None };
-    let (mut timers, mut positions) = (Table::new(list.span), BTreeMap::new());
+    let mut timers = Table::new(list.span);
+    let mut positions = BTreeMap::new();
     for item in items {
         let mut rest = Table { members: as_object(item)?.to_vec(), span: item.span };
         let delay = rest.members.remove(rest.members.iter().position(|it| it.key == "delay")?).item;
@@ -201,8 +203,11 @@ impl Importer<'_, '_> {
     fn state(&mut self, index: usize) -> Table {
         let tree = self.tree;
         let node = &tree.nodes[index];
-        let (members, place, span) = (node.members, node.place.as_str(), node.item.span);
-        let (mut out, mut todo) = (Table::new(span), Table::new(span));
+        let members = node.members;
+        let place = node.place.as_str();
+        let span = node.item.span;
+        let mut out = Table::new(span);
+        let mut todo = Table::new(span);
         if object(node.item, place, self.report).is_none() {
             todo.put("state", node.item.clone());
         }
@@ -266,7 +271,8 @@ impl Importer<'_, '_> {
 
     /// Reports a key of a state unless it is converted or has no effect.
     fn other_key(&mut self, index: usize, member: &Member, todo: &mut Table) {
-        let (key, place) = (member.key.as_str(), &self.tree.nodes[index].place);
+        let key = member.key.as_str();
+        let place = &self.tree.nodes[index].place;
         let is_root = index == ROOT;
         let is_converted = if ["on", "after", "states"].contains(&key)
             || is_root && key == "context"
@@ -352,7 +358,9 @@ impl Importer<'_, '_> {
         let place = join(&node.place, "on");
         let mut all = Vec::new();
         for member in get_object(node.members, "on").iter().filter(|on| !on.key.is_empty()) {
-            let (key, span, here) = (&member.key, member.key_span, join(&place, &member.key));
+            let key = &member.key;
+            let span = member.key_span;
+            let here = join(&place, &member.key);
             let event = self.events.get("event", key, span, &here, self.report);
             if key == "*" {
                 self.tree.check_wildcard(index, span, &here, self.report);
@@ -425,7 +433,8 @@ impl Importer<'_, '_> {
     fn invocations(&mut self, index: usize, out: &mut Table, todo: &mut Table) {
         let node = &self.tree.nodes[index];
         let Some(found) = find(node.members, "invoke") else { return };
-        let (mut converted, mut rest) = (Vec::new(), Vec::new());
+        let mut converted = Vec::new();
+        let mut rest = Vec::new();
         for (item, place) in alternatives(found, &node.place) {
             let (message, hint) = if index == ROOT {
                 (
@@ -490,7 +499,8 @@ impl Importer<'_, '_> {
     /// Converts `after` to `after`, `timeout` and `onTimeout`.
     fn timers(&mut self, index: usize, out: &mut Table) {
         let node = &self.tree.nodes[index];
-        let (timers, saved) = (get_object(node.members, "after"), saved(node.members));
+        let timers = get_object(node.members, "after");
+        let saved = saved(node.members);
         let place = join(&node.place, "after");
         let timeout = get_str(saved, "timeout");
         if let Some(found) = get(saved, "timeout")
@@ -505,7 +515,8 @@ impl Importer<'_, '_> {
         let mut names = Names::new(timers.iter().map(|timer| timer.key.as_str()), is_timer_name);
         let mut after = Table::new(node.item.span);
         for member in timers {
-            let (span, here) = (member.key_span, join(&place, &member.key));
+            let span = member.key_span;
+            let here = join(&place, &member.key);
             let is_timeout = timeout == Some(&member.key);
             let trigger = if is_timeout { Trigger::Timeout } else { Trigger::Other };
             let mut transitions = self.transitions(index, member, &place, trigger);
@@ -610,7 +621,8 @@ impl Importer<'_, '_> {
         place: &str,
         trigger: Trigger,
     ) -> Table {
-        let (mut out, mut todo) = (Table::new(item.span), Table::new(item.span));
+        let mut out = Table::new(item.span);
+        let mut todo = Table::new(item.span);
         let members = as_object(item).unwrap_or_default();
         if is_empty_object(item) {
             let message = "this transition is empty; `JSON.stringify` may have lost its functions";
@@ -822,7 +834,8 @@ fn alternatives<'a>(
     member: &'a Member,
     place: &str,
 ) -> impl Iterator<Item = (&'a Item, String)> + use<'a> {
-    let (items, place) = (as_list(&member.item), join(place, &member.key));
+    let items = as_list(&member.item);
+    let place = join(place, &member.key);
     items.iter().enumerate().map(move |(index, item)| {
         (item, if items.len() > 1 { format!("{place}[{index}]") } else { place.clone() })
     })
@@ -856,7 +869,8 @@ fn short(transitions: Vec<Table>) -> Vec<Item> {
 
 /// Merges the transitions of a state for one event with those that it declares for descendants.
 fn handler(own: Vec<Table>, copies: Copies, report: &mut Report) -> Vec<Item> {
-    let (mut all, mut own) = (Vec::new(), own.into_iter());
+    let mut all = Vec::new();
+    let mut own = own.into_iter();
     for ((position, _), (mut transition, from)) in copies {
         all.extend(own.by_ref().take(position.saturating_sub(all.len())));
         transition.set("from", Value::Array(from));

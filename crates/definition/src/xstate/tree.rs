@@ -67,7 +67,9 @@ impl<'a> Tree<'a> {
             Some(parent) => format!("{}.{name}", self.nodes[parent].path),
         };
         let names = Names::new(states.iter().map(|state| state.key.as_str()), is_state_name);
-        let (children, by_key, end) = (Vec::new(), BTreeMap::new(), index);
+        let children = Vec::new();
+        let by_key = BTreeMap::new();
+        let end = index;
         self.nodes.push(Node {
             item,
             members,
@@ -233,7 +235,9 @@ impl<'a> Tree<'a> {
 
 /// Splits a path at its dots. XState escapes a dot in a key with a backslash.
 fn segments(path: &str) -> Vec<String> {
-    let (mut all, mut segment, mut chars) = (Vec::new(), String::new(), path.chars());
+    let mut all = Vec::new();
+    let mut segment = String::new();
+    let mut chars = path.chars();
     while let Some(c) = chars.next() {
         match c {
             '\\' => segment.extend(chars.next()),
@@ -292,7 +296,8 @@ impl Names {
         }
         // Leave room for a number.
         stem.truncate(MAX_NAME_BYTES - 8);
-        let (mut name, number) = (stem.clone(), self.numbers.entry(stem.clone()).or_insert(1));
+        let mut name = stem.clone();
+        let number = self.numbers.entry(stem.clone()).or_insert(1);
         while !self.taken.insert(name.clone()) {
             *number += 1;
             name = format!("{stem}_{number}");

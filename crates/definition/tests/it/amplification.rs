@@ -114,7 +114,8 @@ fn the_defaults_of_many_outputs_are_not_filled_in_beyond_the_size_limit() {
         "tasks": { "w": { "output": { "l": { "type": "list", "items": item } } } },
         "states": { "s0": { "invoke": invoke, "on": { "invoke.stopped": "s1" } }, "s1": {} },
     }));
-    let (definition, meter) = (checked.definition.unwrap(), Meter::default());
+    let definition = checked.definition.unwrap();
+    let meter = Meter::default();
     let output = json!({ "l": vec![json!({}); 200] }).to_string();
     for fan_out in definition.fan_outs() {
         let results = [ItemResult::Output(&output); 64];

@@ -88,7 +88,8 @@ fn sources() -> impl Strategy<Value = (String, String)> {
         // TOML has the escapes of JSON, but it does not allow an unescaped DEL.
         let toml_quoted = |text: &str| quoted(text).replace('\u{7f}', "\\u007f");
         let names: Vec<&String> = states.keys().collect();
-        let (mut toml, mut json) = (String::new(), Vec::new());
+        let mut toml = String::new();
+        let mut json = Vec::new();
         toml += &format!("initial = {}\nformat = 1\nversion = {version}\n", toml_quoted(names[0]));
         toml += &format!("description = {}\nmachine = \"{machine}\"\n", toml_quoted(&text));
         for (key, (number, word)) in &meta {
@@ -122,7 +123,8 @@ proptest! {
         prop_assert!(of_toml.errors.is_empty(), "{}\n{:?}", toml, of_toml.errors);
         let of_json = parse(&json, Format::Json);
         prop_assert!(of_json.errors.is_empty(), "{}\n{:?}", json, of_json.errors);
-        let (toml, json) = (of_toml.definition.unwrap(), of_json.definition.unwrap());
+        let toml = of_toml.definition.unwrap();
+        let json = of_json.definition.unwrap();
         prop_assert_eq!(toml.canonical_json(), json.canonical_json());
         prop_assert_eq!(&toml, &json);
         // Parsing the canonical JSON and writing it again must give the same text.

@@ -81,8 +81,10 @@ fn nested_states_timers_and_always_are_drawn() {
 #[test]
 fn the_text_of_every_example_shows_all_states_and_arrows() {
     for (name, source) in examples::definitions() {
-        let (definition, none) = (definition(&source), Counts::new());
-        let (drawn, image) = (text(&definition, &none), svg(&definition, &none));
+        let definition = definition(&source);
+        let none = Counts::new();
+        let drawn = text(&definition, &none);
+        let image = svg(&definition, &none);
         for state in definition.states() {
             assert!(drawn.contains(definition.node(state).name()), "{name}\n{drawn}");
         }
@@ -118,7 +120,8 @@ fn random_machines_are_drawn() {
                 source += &format!("{}.on.e{event} = \"#{target}\"\n", key(path));
             }
         }
-        let (definition, none) = (definition(&source), Counts::new());
+        let definition = definition(&source);
+        let none = Counts::new();
         let drawn = text(&definition, &none);
         assert_eq!(svg(&definition, &none).matches("<rect").count(), paths.len(), "{drawn}");
         assert_eq!(drawn.matches('e').count() - 1, source.matches(".on.e").count(), "{drawn}");

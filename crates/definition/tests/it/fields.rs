@@ -27,7 +27,8 @@ fn declare(declaration: &str) -> Arc<Definition> {
 
 /// The JSON that is stored for `json`, or the path and the error.
 fn store(definition: &Definition, json: &str) -> String {
-    let (fields, meter) = (definition.context(), Meter::default());
+    let fields = definition.context();
+    let meter = Meter::default();
     let object = parse_object(&format!("{{\"f\": {json}}}"), &meter).unwrap();
     match field::read_values(fields, &object, &meter) {
         Ok(values) => {
@@ -184,7 +185,8 @@ fn equal_declarations_have_one_canonical_form() {
             r#"{"default":{"n":1},"fields":{"n":{"default":1,"type":"int"}},"type":"object"}"#,
         ),
     ] {
-        let (one, other) = (declare(one), declare(other));
+        let one = declare(one);
+        let other = declare(other);
         assert_eq!(one.hash(), other.hash());
         assert!(
             one.canonical_json().contains(&format!("\"f\":{expected}")),

@@ -81,13 +81,15 @@ proptest! {
 
     #[test]
     fn agrees_with_serde_json(edits in prop::collection::vec(any::<(prop::sample::Index, prop::sample::Index, bool)>(), 0..3)) {
-        let (mut text, noise): (Vec<char>, Vec<char>) = (SAMPLE.chars().collect(), NOISE.chars().collect());
+        let mut text: Vec<char> = SAMPLE.chars().collect();
+        let noise: Vec<char> = NOISE.chars().collect();
         for (at, replacement, insert) in edits {
             let at = at.index(text.len());
             text.splice(at..at + usize::from(!insert), [*replacement.get(&noise)]);
         }
         let text = String::from_iter(text);
-        let (ours, theirs) = (parse_object(&text, &Meter::default()), serde_json::from_str::<Map<String, Value>>(&text));
+        let ours = parse_object(&text, &Meter::default());
+        let theirs = serde_json::from_str::<Map<String, Value>>(&text);
         prop_assert_eq!(check_object(&text).err(), ours.clone().err());
         prop_assert_eq!(ours.is_ok(), theirs.is_ok(), "{}", text);
         if let (Ok(ours), Ok(theirs)) = (ours, theirs) {

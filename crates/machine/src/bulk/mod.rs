@@ -135,7 +135,8 @@ impl Writer<'_> {
                 if bulk.dry_run {
                     return Ok(Effect::Committed);
                 }
-                let (id, revision) = (instance.id, instance.record.revision);
+                let id = instance.id;
+                let revision = instance.record.revision;
                 let state = instance.definition.shared_state(instance.record.state);
                 self.write_deletion(instance, details);
                 if matches!(bulk.action, BulkAction::Purge { .. }) {

@@ -195,7 +195,8 @@ impl Writer<'_> {
             meter.start_instance();
             let mut roles = deferred.roles.clone();
             if let (Some(origin), Some(roles)) = (&deferred.origin, &mut roles) {
-                let (sender, receiver) = (&origin.instance.machine, instance.definition.name());
+                let sender = &origin.instance.machine;
+                let receiver = instance.definition.name();
                 *roles = self.db.current_send_roles(sender, receiver, roles);
             }
             let eval = self.db.eval_context(instance, entry, roles.as_deref(), meter);

@@ -151,10 +151,12 @@ impl FanOutChanges {
             let Some(kept) = self.kept.iter().find(|kept| kept.number == open.number) else {
                 continue;
             };
-            let (earlier, later) = (instance.definition.fan_out(open.id), new.fan_out(kept.id));
+            let earlier = instance.definition.fan_out(open.id);
+            let later = new.fan_out(kept.id);
             let changed = later.output().iter().find(|field| !earlier.output().contains(field));
             if let Some(field) = changed.filter(|_| later.collects_results()) {
-                let (work, field) = (later.work.name().to_owned(), field.name.clone());
+                let work = later.work.name().to_owned();
+                let field = field.name.clone();
                 return Err(Reason::OutputChanged { work, field });
             }
         }

@@ -216,7 +216,8 @@ impl Run<'_> {
     /// Copies the records of the entries since the last call. The history at the end would not do,
     /// because retention shortens or deletes it.
     fn record_entries(&mut self) -> Result<(), SimulationError> {
-        let (Simulation { registry, index, .. }, machine) = (&self.simulation, self.machine);
+        let Simulation { registry, index, .. } = &self.simulation;
+        let machine = self.machine;
         let db = &registry.db;
         let first = self.records.len();
         let mut record = |event: &Event<'_>| {

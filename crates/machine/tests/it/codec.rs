@@ -341,7 +341,10 @@ fn encoded(value: &impl Codec) -> Vec<u8> {
 
 fn replies() -> Vec<Reply> {
     let hash = Definition::lifecycle().hash();
-    let (index, term, version, revision) = (1 << 40, 3, 2, 300);
+    let index = 1 << 40;
+    let term = 3;
+    let version = 2;
+    let revision = 300;
     let text = |text: &str| text.to_owned();
     let instance = InstanceState {
         state: text("Init"),
@@ -408,7 +411,8 @@ fn replies() -> Vec<Reply> {
         Reply::Abandoned,
     ];
     let (event, to) = (text("start"), text("Init"));
-    let (expected_state, expected_revision) = (Some(text("Done")), Some(7));
+    let expected_state = Some(text("Done"));
+    let expected_revision = Some(7);
     let state = text("Running");
     let reasons = [
         Reason::MachineNotFound { machine: text("jop") },

@@ -42,7 +42,8 @@ fn documented_definitions_have_no_errors_or_warnings() {
 fn the_documented_invalid_definition_gives_the_errors_shown() {
     let page = reference_page("machines.md");
     let mut blocks = blocks(&page).skip_while(|(language, _)| *language != "toml error");
-    let (text, shown) = (blocks.next().unwrap().1, blocks.next().unwrap().1);
+    let text = blocks.next().unwrap().1;
+    let shown = blocks.next().unwrap().1;
     let errors = parse(text, Format::Toml).errors;
     let rendered: Vec<String> = errors.iter().map(|error| error.render("job.toml", text)).collect();
     assert_eq!(rendered.join("\n").trim_end(), shown);

@@ -131,7 +131,8 @@ impl Driver {
 
     pub(crate) fn define(&mut self, toml: &str) -> String {
         let definition = definition(toml);
-        let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+        let canonical_json = definition.canonical_json().to_owned();
+        let hash = definition.hash();
         summary(&self.apply(&Command::Define { canonical_json, hash }))
     }
 }
@@ -152,7 +153,9 @@ pub(crate) fn propose(line: &str) -> Command {
         (_, Some(state)) => Trigger::Force(state.to_owned()),
         (None, None) => Trigger::Event(trigger.to_owned()),
     };
-    let (mut expect, mut data, mut create) = (Expect::default(), None, None);
+    let mut expect = Expect::default();
+    let mut data = None;
+    let mut create = None;
     for word in words {
         match word.split_once('=').unwrap() {
             ("rev", revision) => expect.revision = Some(revision.parse().unwrap()),
@@ -235,7 +238,8 @@ pub(crate) fn summary(reply: &Reply) -> String {
         Reply::Rejected(rejected) => {
             let instance = rejected.instance.as_ref();
             let instance = instance.map(|at| format!(" [{} r{}]", at.state, at.revision));
-            let (code, detail) = (rejected.reason.code().as_str(), &rejected.reason);
+            let code = rejected.reason.code().as_str();
+            let detail = &rejected.reason;
             format!("{code}: {detail}{}", instance.unwrap_or_default())
         }
     }

@@ -54,7 +54,8 @@ impl Mirror<'_> {
     }
 
     async fn load_instances(&mut self, machine: &str) -> Result<()> {
-        let (list, mut cursor) = (self.client.list(machine).page_size(PAGE_LEN), None);
+        let list = self.client.list(machine).page_size(PAGE_LEN);
+        let mut cursor = None;
         loop {
             let page = list.page(cursor).await?;
             let mut batch = Batch::default();
@@ -70,7 +71,8 @@ impl Mirror<'_> {
     }
 
     async fn load_histories(&self, machine: &str, end: Position) -> Result<()> {
-        let (list, mut cursor) = (self.client.list(machine).histories().page_size(PAGE_LEN), None);
+        let list = self.client.list(machine).histories().page_size(PAGE_LEN);
+        let mut cursor = None;
         loop {
             let page = list.page(cursor).await?;
             let mut batch = Batch::default();

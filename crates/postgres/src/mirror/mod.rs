@@ -91,7 +91,8 @@ impl Mirror<'_> {
                 self.metrics.mirror.on_behind(first.record.time_ms);
             }
             events.retain(|event| self.is_mirrored(&event.machine));
-            let (mut batch, len) = (Batch::default(), events.len());
+            let mut batch = Batch::default();
+            let len = events.len();
             for event in events {
                 batch.add_event(&mut self.tables, &event).await?;
             }

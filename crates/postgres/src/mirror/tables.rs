@@ -127,7 +127,8 @@ impl<'a> Tables<'a> {
     /// Statements that are sent together form one transaction, or join the one that is open.
     async fn create_table(&self, machine: &str) -> Result<Table> {
         let name = identifier(machine, "_instances");
-        let (table, values) = (quote(&name), literals(&[machine, &name]));
+        let table = quote(&name);
+        let values = literals(&[machine, &name]);
         let create = format!(
             "CREATE TABLE {table} ({COMMON}); INSERT INTO mirrored_machines VALUES ({values})"
         );
@@ -152,8 +153,9 @@ impl<'a> Tables<'a> {
             .find(|name| taken.iter().all(|row| row.get::<_, &str>(0) != name))
             .unwrap_or_default();
 
-        let (table, column, values) =
-            (quote(table), quote(&name), literals(&[machine, field, sql_type, &name]));
+        let table = quote(table);
+        let column = quote(&name);
+        let values = literals(&[machine, field, sql_type, &name]);
         // While this waits for a long query, all later queries wait behind it. So it gives up soon.
         let add = format!(
             "SET LOCAL lock_timeout = '500ms';
@@ -193,7 +195,8 @@ impl<'a> Tables<'a> {
         let replaced: Vec<String> = REPLACED.into_iter().chain(typed).map(quote).collect();
         let updates: Vec<String> =
             replaced.iter().map(|column| format!("{column} = excluded.{column}")).collect();
-        let (replaced, updates) = (replaced.join(", "), updates.join(", "));
+        let replaced = replaced.join(", ");
+        let updates = updates.join(", ");
         // `NULL::name` could mean a built-in type, but none ends in `_instances`.
         let upsert = format!(
             "INSERT INTO {name} AS existing (id, created_at, {replaced})

@@ -148,7 +148,8 @@ pub(crate) async fn run(
     while relay.finish_attempt(true).await? {}
 
     let begin_attempt = session.prepare(BEGIN_ATTEMPT).await?;
-    let (mut next_turn, mut cleaned_at) = (i64::MIN, Instant::now());
+    let mut next_turn = i64::MIN;
+    let mut cleaned_at = Instant::now();
     let mut behind_since_ms = None;
     loop {
         let limits = (ROWS_PER_TURN, MAX_BATCH_LEN, MAX_BATCH_BYTES);

@@ -56,7 +56,8 @@ fn each_row_takes_effect_once_while_connectors_the_database_and_the_leader_are_k
     let mut connectors = [setup.connector(&[]).ready(), setup.connector(&[]).ready()];
     let allowed = Arc::new(AtomicI64::new(0));
     let writers = (0..WRITERS).map(|writer| {
-        let (url, allowed) = (setup.postgres.url(), Arc::clone(&allowed));
+        let url = setup.postgres.url();
+        let allowed = Arc::clone(&allowed);
         setup.runtime.spawn(async move {
             while write(&url, writer, steps, &allowed).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;

@@ -84,7 +84,8 @@ pub(crate) async fn connect(url: &str) -> Result<tokio_postgres::Client, tokio_p
 impl Setup {
     pub(crate) fn start(nodes: usize) -> Setup {
         let cluster = Cluster::start(nodes).unwrap();
-        let (client, runtime) = (client(&cluster.endpoints()), Runtime::new().unwrap());
+        let client = client(&cluster.endpoints());
+        let runtime = Runtime::new().unwrap();
         let setup = Setup { cluster, postgres: Postgres::start().unwrap(), client, runtime };
         setup.apply("counter", COUNTER);
         let mut init = Command::new(env!("CARGO_BIN_EXE_quorate-postgres"));

@@ -180,7 +180,8 @@ fn is_dialable(address: &str) -> bool {
 /// Writes each new value of `contents` to `path`, off the event loop.
 async fn save_changes(mut contents: watch::Receiver<String>, path: PathBuf) {
     while contents.changed().await.is_ok() {
-        let (text, path) = (contents.borrow_and_update().clone(), path.clone());
+        let text = contents.borrow_and_update().clone();
+        let path = path.clone();
         let write = move || {
             let temporary = path.with_extension("tmp");
             std::fs::write(&temporary, text)?;

@@ -52,10 +52,13 @@ impl Network {
         if let Some(tls) = options.tls.clone() {
             links.spawn(tls.reload_periodically());
         }
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let connect: Box<Connect> = {
-            let (endpoint, inbox, tasks, links) =
-                (Arc::clone(&endpoint), inbox.clone(), tasks.clone(), links.clone());
+            let endpoint = Arc::clone(&endpoint);
+            let inbox = inbox.clone();
+            let tasks = tasks.clone();
+            let links = links.clone();
             Box::new(move |peer, class, address, stop| {
                 let _runtime = links.enter();
                 let to_event = move |event| link_event(class, &event, incarnation);

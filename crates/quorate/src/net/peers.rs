@@ -124,7 +124,8 @@ impl Peers {
     fn open(&self, node: NodeId, address: &str, is_member: bool) -> PeerLinks {
         let stop = self.stop.child_token();
         let connect = |class| (self.connect)(node, class, address.to_owned(), stop.clone());
-        let (messages, bulk) = (connect(ConnectionClass::Messages), connect(ConnectionClass::Bulk));
+        let messages = connect(ConnectionClass::Messages);
+        let bulk = connect(ConnectionClass::Bulk);
         PeerLinks {
             messages,
             bulk,

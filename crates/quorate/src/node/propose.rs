@@ -298,7 +298,8 @@ impl<S: StateMachine> Node<S> {
             baggage,
             explain,
         } = proposal;
-        let (bytes, max_bytes) = (body.len(), self.inner.config.max_command_bytes);
+        let bytes = body.len();
+        let max_bytes = self.inner.config.max_command_bytes;
         if bytes > max_bytes {
             return Err(ProposeError::TooLarge { bytes, max_bytes });
         }

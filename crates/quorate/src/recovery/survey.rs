@@ -34,7 +34,8 @@ use crate::runtime::state_dir::{STATE_DIR, StateDir};
 /// # node.propose(1).await?;
 /// # for node in cluster.nodes() { node.shutdown_now().await?; }
 /// # let dir = tempfile::tempdir()?;
-/// # let (surviving_dir, new_dir) = (cluster.data_dir(node.id()), dir.path().join("new"));
+/// # let surviving_dir = cluster.data_dir(node.id());
+/// # let new_dir = dir.path().join("new");
 /// // Two of three nodes are gone for good.
 /// let survey = Survey::open([surviving_dir], 1);
 /// survey.check()?;

@@ -30,8 +30,8 @@ impl<S: StateMachine> Assembled<S> {
         let Storage::Empty(dir, record) = self.storage else {
             unreachable!("only an empty node bootstraps")
         };
-        let (owner, max_level) =
-            (Owner { cluster: cluster.id, node }, self.workers.snapshot_options.max_level);
+        let owner = Owner { cluster: cluster.id, node };
+        let max_level = self.workers.snapshot_options.max_level;
         let (log, stored, identity) = record
             .bootstrap(&dir, &cluster)
             .and_then(|()| {

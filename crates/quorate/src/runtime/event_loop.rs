@@ -299,7 +299,8 @@ impl EventLoop {
     }
 
     fn record_election(&mut self, term: u64) {
-        let (leader, time_ms) = (self.replica.raft().node(), self.clock.now().wall_ms);
+        let leader = self.replica.raft().node();
+        let time_ms = self.clock.now().wall_ms;
         merge_elections(&mut self.elections, &[Election { term, leader, time_ms }]);
         for peer in self.peers.ids() {
             self.share_elections(peer);
@@ -511,7 +512,8 @@ impl EventLoop {
     /// connections. It keeps trying to connect, because an uncommitted removal can be undone.
     fn detect_rejection(&mut self) {
         let raft = self.replica.raft();
-        let (node, members) = (raft.node(), raft.membership());
+        let node = raft.node();
+        let members = raft.membership();
         let rejects = |peer| self.peers.status(peer).is_some_and(|link| link.unknown_to_peer);
         let rejected = raft.leader().is_none()
             && members.voters.iter().any(|voter| *voter != node && rejects(*voter))

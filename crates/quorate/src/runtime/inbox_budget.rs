@@ -20,7 +20,8 @@ pub(crate) struct InboxBudget {
 
 impl InboxBudget {
     pub(crate) fn new(max_bytes: usize, max_pending_bytes: usize) -> InboxBudget {
-        let (bytes, pending_bytes) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let bytes = AtomicUsize::new(0);
+        let pending_bytes = AtomicUsize::new(0);
         InboxBudget { bytes, max_bytes, pending_bytes, max_pending_bytes }
     }
 

@@ -8,7 +8,8 @@ use quorate_raft::types::NodeId;
 use tracing::{debug, error, info, warn};
 
 pub(super) fn log_event(status: &Status, event: &RaftEvent) {
-    let (node, term) = (status.node.get(), status.term.0);
+    let node = status.node.get();
+    let term = status.term.0;
     match event {
         RaftEvent::LeaderSuspected { leader } => {
             warn!(node, term, leader = leader.get(), "leader is refusing connections");
@@ -49,7 +50,8 @@ pub(super) fn log_event(status: &Status, event: &RaftEvent) {
             warn!(node, term, to = to.get(), "leadership transfer timed out; remaining leader");
         }
         RaftEvent::MembershipChanged { index, members } => {
-            let (voters, learners) = (numbers(&members.voters), numbers(&members.learners));
+            let voters = numbers(&members.voters);
+            let learners = numbers(&members.learners);
             let outgoing = numbers(&members.voters_outgoing);
             info!(node, index = index.0, ?voters, ?outgoing, ?learners, "membership changed");
         }

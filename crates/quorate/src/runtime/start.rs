@@ -163,7 +163,8 @@ async fn assemble<S: StateMachine>(
     mut machine: S,
     links: &Handle,
 ) -> Result<(Assembled<S>, Node<S>), StartError> {
-    let (id, config) = (options.id, options.config.clone());
+    let id = options.id;
+    let config = options.config.clone();
     let skipped_entries =
         options.skipped_entries.iter().map(|name| name.parse()).collect::<Result<Vec<_>, _>>();
     let skipped_entries = skipped_entries.map_err(|error| ConfigError::new("skip_entry", error))?;

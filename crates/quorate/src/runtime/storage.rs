@@ -48,9 +48,11 @@ pub(super) fn open<S: StateMachine>(
     max_level: Level,
     identities: &IdentityStore,
 ) -> Result<Opened, StartError> {
-    let (node, token) = (options.id, token_hash(&options.cluster_token));
+    let node = options.id;
+    let token = token_hash(&options.cluster_token);
     let random_u128 = || random_u128().map_err(StartError::system("get random bytes"));
-    let (new_incarnation, random) = (random_u128()?, random_u128()?);
+    let new_incarnation = random_u128()?;
+    let random = random_u128()?;
     let open = || -> Result<Opened, LogError> {
         let disk = RealDisk::open(&options.data_dir)?;
         let dir = DataDir::open(disk.clone())?;
@@ -85,8 +87,8 @@ pub(super) fn open<S: StateMachine>(
             max_level,
             state,
         )?;
-        let (bootstrap, incarnation) =
-            (Bootstrap::member(identity.cluster().clone()), identity.incarnation());
+        let bootstrap = Bootstrap::member(identity.cluster().clone());
+        let incarnation = identity.incarnation();
         identities.attach(identity, stored.hard_state.rolled_back);
         Ok(Opened {
             disk,
@@ -148,7 +150,8 @@ pub(super) fn load_state<S: StateMachine>(
     if stored.snapshot.as_ref().is_some_and(|meta| meta.checkpoint_id() == id)
         && let Some(file) = SnapshotFile::open_checkpoint(disk, options, last)?
     {
-        let (name, meta) = (file.name(), file.meta().clone());
+        let name = file.name();
+        let meta = file.meta().clone();
         let resumed = applier.resume(&meta, &mut file.reader());
         resumed.map_err(|error| classify_restore_error(last, &error))?;
         return Ok(Some(Input::CheckpointTaken { name }));

@@ -223,7 +223,8 @@ impl NodeStatus {
 
     /// Fills in what the replica knows, and leaves the rest empty.
     pub(crate) fn new(info: &NodeInfo, replica: &Replica) -> NodeStatus {
-        let (status, members) = (replica.status(), replica.raft().membership());
+        let status = replica.status();
+        let members = replica.raft().membership();
         let raft = &status.raft;
         let active_peers =
             raft.peers.iter().filter(|peer| peer.voter && peer.recently_active).count() as u64;

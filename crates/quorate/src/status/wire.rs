@@ -572,7 +572,8 @@ mod tests {
 
     #[test]
     fn long_strings_are_truncated_so_that_the_largest_status_decodes() {
-        let (mut status, long) = (sample(), "€".repeat(MAX_STRING_BYTES));
+        let mut status = sample();
+        let long = "€".repeat(MAX_STRING_BYTES);
         let peer = PeerStatus {
             address: long.clone(),
             last_error: Some(ConnectionError { message: long, rejected: false }),

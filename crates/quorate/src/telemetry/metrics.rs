@@ -189,7 +189,8 @@ mod tests {
     /// Percentiles over the whole life of the process would hide a disk that has become slow.
     #[test]
     fn fsync_window_forgets_earlier_minutes() {
-        let (histogram, start) = (AtomicHistogram::default(), Instant::now());
+        let histogram = AtomicHistogram::default();
+        let start = Instant::now();
         let mut window = SlidingWindow::for_fsyncs(start);
         let mut p99_us_at = |minutes: u64, count: u32, duration_ms: u64| {
             (0..count).for_each(|_| histogram.observe(Duration::from_millis(duration_ms)));
@@ -206,7 +207,8 @@ mod tests {
 
     #[test]
     fn commit_window_covers_the_last_seconds() {
-        let (mut total, start) = (Histogram::default(), Instant::now());
+        let mut total = Histogram::default();
+        let start = Instant::now();
         let mut window = SlidingWindow::for_commits(start);
         total.observe(700);
         window.advance(start + Duration::from_secs(5), || total.clone());

@@ -32,8 +32,9 @@ pub(crate) struct Exporter {
 impl Collector for Exporter {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let published = self.published.borrow().clone();
-        let (metrics, replica, status) =
-            (self.counters.snapshot(&published.replica), &published.replica, &published.status);
+        let metrics = self.counters.snapshot(&published.replica);
+        let replica = &published.replica;
+        let status = &published.status;
         let out = &mut Writer(encoder);
         requests(out, &metrics, replica, status)?;
         leadership(out, replica, status)?;

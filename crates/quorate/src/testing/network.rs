@@ -133,7 +133,8 @@ async fn accept(listener: TcpListener, route: Route, state: Arc<Mutex<State>>) {
         let Some(target) = target else { continue };
         let state = Arc::clone(&state);
         tokio::spawn(async move {
-            let (mut cut, mut forwarding) = (pin!(cut.cancelled()), pin!(forward(inbound, target)));
+            let mut cut = pin!(cut.cancelled());
+            let mut forwarding = pin!(forward(inbound, target));
             poll_fn(|context| {
                 // Forwarding under the lock guarantees that nothing passes after `partition` has
                 // returned.

@@ -29,7 +29,8 @@ impl Raft {
     /// false if that is not possible, for example because this log does not contain `last`.
     pub(crate) fn send_vote_catch_up(&mut self, to: NodeId, last: EntryId) -> bool {
         let holds = self.log.id_at(last.index) == Some(last);
-        let (from, through) = (last.index.next(), self.log.last.index);
+        let from = last.index.next();
+        let through = self.log.last.index;
         // Damage elsewhere in the log is no obstacle. In a two-node cluster, a damaged node may
         // have the only copy of the last entry.
         if !self.config.vote_catch_up

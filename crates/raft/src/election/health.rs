@@ -28,7 +28,8 @@ pub(crate) struct NodeHealth {
 
 impl Raft {
     pub(crate) fn on_health_tick(&mut self, elapsed: u64) {
-        let (timeout, busy) = (self.config.election_timeout_ticks, self.log.pending_writes() > 0);
+        let timeout = self.config.election_timeout_ticks;
+        let busy = self.log.pending_writes() > 0;
         let slow_ticks = self.config.slow_disk_ticks();
         let NodeHealth { disk, cooldown, transfer_backoff, .. } = &mut self.health;
         disk.on_tick(elapsed, busy, timeout);
@@ -118,7 +119,8 @@ impl DiskLatency {
         // Round up, so that a small average can decay to zero.
         self.mean_sixteenths -= self.mean_sixteenths.div_ceil(4);
         self.mean_sixteenths += sample / 4;
-        (self.busy_ticks, self.idle_ticks) = (0, 0);
+        self.busy_ticks = 0;
+        self.idle_ticks = 0;
     }
 
     /// Estimates the write latency in ticks, as the mean of recent writes. While a write is pending

@@ -78,8 +78,9 @@ impl LeaderHealth {
 
 impl Raft {
     pub(crate) fn update_disk_lag(&mut self) {
-        let (persisted, commit, bound) =
-            (self.log.persisted(), self.commit, self.config.slow_disk_ticks());
+        let persisted = self.log.persisted();
+        let commit = self.commit;
+        let bound = self.config.slow_disk_ticks();
         self.role.expect_leader_mut().health.on_progress(persisted, commit, bound);
     }
 
@@ -87,8 +88,9 @@ impl Raft {
     /// better. `disk_hangs` is only true if the other nodes form a quorum without this one.
     pub(crate) fn check_leader_health(&mut self, elapsed: u64, disk_hangs: bool) {
         let timeout = self.config.election_timeout_ticks;
-        let (last, commit, slow_ticks) =
-            (self.log.last.index, self.commit, self.config.slow_disk_ticks());
+        let last = self.log.last.index;
+        let commit = self.commit;
+        let slow_ticks = self.config.slow_disk_ticks();
         let leader = self.role.expect_leader_mut();
         leader.health.on_tick(elapsed, slow_ticks);
         leader.health.on_progress(self.log.persisted(), commit, slow_ticks);
@@ -200,7 +202,8 @@ impl Raft {
         // A new leader's commit index may be too low until the leader commits an entry of its own
         // term. But a peer that holds the first such entry holds all that were committed before.
         let committed = self.commit.max(leader.term_start_index);
-        let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
+        let membership = self.membership();
+        let timeout = self.config.election_timeout_ticks;
         let fit = leader.peers.iter().filter_map(|(node, peer)| {
             let health = peer.health.filter(|health| !health.in_cooldown && !health.full)?;
             let is_fit = membership.voters.contains(node)

@@ -91,14 +91,15 @@ impl Raft {
     /// The voter that can take over fastest, among those that have responded within an election
     /// timeout and can accept entries.
     fn fastest_successor(&self, leader: &Leader) -> Option<NodeId> {
-        let (membership, timeout) = (self.membership(), self.config.election_timeout_ticks);
+        let membership = self.membership();
+        let timeout = self.config.election_timeout_ticks;
         let is_fit = |(node, progress): &(&NodeId, &Progress)| {
             let full = progress.health.is_some_and(|health| health.full);
             membership.voters.contains(node) && progress.silent_ticks < timeout && !full
         };
         let rank = |(node, progress): &(&NodeId, &Progress)| {
-            let (silent, id) =
-                (std::cmp::Reverse(progress.silent_ticks), std::cmp::Reverse(**node));
+            let silent = std::cmp::Reverse(progress.silent_ticks);
+            let id = std::cmp::Reverse(**node);
             (self.can_take_over(leader, **node), progress.matched, silent, id)
         };
         leader.peers.iter().filter(is_fit).max_by_key(rank).map(|(node, _)| *node)
@@ -136,7 +137,8 @@ impl Raft {
         if !transfer.is_pinned && !self.can_take_over(leader, transfer.to) {
             transfer.to = self.fastest_successor(leader).unwrap_or(transfer.to);
         }
-        let (to, had_started) = (transfer.to, transfer.has_started);
+        let to = transfer.to;
+        let had_started = transfer.has_started;
         transfer.has_started = self.can_take_over(leader, to);
         if transfer.has_started && !had_started {
             if self.lease_until_us().is_some() {

@@ -167,7 +167,8 @@ impl Raft {
         assert!(!matches!(self.role, RoleState::Leader(_)), "a leader does not campaign");
         let term = self.hard_state.term.next();
         self.out.events.push(RaftEvent::PreVoteStarted(term));
-        let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
+        let last = self.log.last;
+        let two_voters = self.only_other_voter().is_some();
         for voter in self.other_voters() {
             self.send_with_term(term, voter, Message::PreVoteRequest { last, two_voters });
         }
@@ -186,7 +187,8 @@ impl Raft {
         self.restart_election_timer();
         self.role = RoleState::Candidate(Candidate::default());
         self.out.events.push(RaftEvent::ElectionStarted(term));
-        let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
+        let last = self.log.last;
+        let two_voters = self.only_other_voter().is_some();
         for voter in self.other_voters() {
             self.send_after_sync(voter, Message::VoteRequest { last, reason, two_voters });
         }
@@ -222,7 +224,8 @@ impl Raft {
         }
         if term == self.hard_state.term.next() && self.outranks(from, last) {
             // The rival may have refused this node's request before it suspected the leader too.
-            let (last, two_voters) = (self.log.last, self.only_other_voter().is_some());
+            let last = self.log.last;
+            let two_voters = self.only_other_voter().is_some();
             return self.send_with_term(term, from, Message::PreVoteRequest { last, two_voters });
         }
         let would_consider = term > self.hard_state.term && !has_live_leader;

@@ -168,7 +168,8 @@ impl RaftLog {
             }
         }
         if entry.id == self.last {
-            (self.last_timestamp_ms, self.last_uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
+            self.last_timestamp_ms = entry.timestamp_ms;
+            self.last_uptime_ms = entry.uptime_ms;
         }
         assert!(self.term_at(entry.id.index).is_some(), "a repaired entry is in the log");
         true
@@ -272,7 +273,8 @@ impl RaftLog {
             self.memberships.push((entry.id.index, Arc::clone(membership)));
         }
         self.last = entry.id;
-        (self.last_timestamp_ms, self.last_uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
+        self.last_timestamp_ms = entry.timestamp_ms;
+        self.last_uptime_ms = entry.uptime_ms;
         self.window_bytes += entry.window_bytes();
         self.window.push_back(entry);
         assert!(self.unwritten <= self.last.index, "a new entry is unwritten");
@@ -353,13 +355,15 @@ impl RaftLog {
         let restores = keeps && self.damage.snapshot_lost;
         assert!(last.index > self.base.index || restores, "the base never decreases");
         if !keeps || last == self.last {
-            (self.last_timestamp_ms, self.last_uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
+            self.last_timestamp_ms = meta.timestamp_ms;
+            self.last_uptime_ms = meta.uptime_ms;
         }
         if !keeps {
             self.last = last;
             self.memberships.clear();
             self.window.clear();
-            (self.window_bytes, self.committed_bytes) = (0, 0);
+            self.window_bytes = 0;
+            self.committed_bytes = 0;
             self.unwritten = last.index.next();
             self.damage = Damage::default();
         }

@@ -174,7 +174,8 @@ impl Raft {
     /// Records the wall clock from a peer's response to `round`. A `wall_ms` of 0 means that the
     /// peer does not know the time.
     pub(crate) fn record_peer_clock(&mut self, from: NodeId, round: u64, wall_ms: u64) {
-        let (own_ms, bound) = (self.wall_ms, self.config.max_clock_skew_ms);
+        let own_ms = self.wall_ms;
+        let bound = self.config.max_clock_skew_ms;
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         if peer.clock.is_some_and(|reading| reading.round >= round) {
@@ -207,7 +208,8 @@ impl Raft {
     /// tick, each new clock reading from a peer, and each membership change, but not for each
     /// entry.
     pub(crate) fn update_quorum_time(&mut self) {
-        let (leader, membership) = (self.role.expect_leader(), self.membership());
+        let leader = self.role.expect_leader();
+        let membership = self.membership();
         let reading = |peer: &Progress| peer.clock.map_or(0, |reading| reading.wall_ms);
         let quorum_time_ms = self.quorum_reached(leader, &membership, self.wall_ms, reading);
         let round = |peer: &Progress| peer.clock.map_or(0, |reading| reading.round);

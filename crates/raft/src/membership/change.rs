@@ -334,7 +334,8 @@ impl Membership {
     fn prune_non_members(&mut self) {
         let members = self.members();
         self.addresses.retain(|node, _| members.contains(node));
-        let (learners, voters) = (&self.learners, &self.voters);
+        let learners = &self.learners;
+        let voters = &self.voters;
         self.promotions.retain(|node, _| learners.contains(node));
         for replaced in self.promotions.values_mut() {
             *replaced = replaced.filter(|node| voters.contains(node));

@@ -136,7 +136,8 @@ impl Raft {
 
     /// Adds and removes peers, so that they match the newest membership.
     pub(crate) fn sync_peers(&mut self) {
-        let (node, last) = (self.config.node, self.log.last.index);
+        let node = self.config.node;
+        let last = self.log.last.index;
         let membership = self.membership();
         let members = membership.members();
         let peers = &mut self.role.expect_leader_mut().peers;
@@ -247,7 +248,8 @@ impl Raft {
     /// Advances the timers of learners that are catching up, and of removed nodes to which the
     /// leader still sends.
     pub(crate) fn on_membership_tick(&mut self, elapsed: u64) {
-        let (timeout, last) = (self.config.election_timeout_ticks, self.log.last.index);
+        let timeout = self.config.election_timeout_ticks;
+        let last = self.log.last.index;
         let is_committed = self.is_membership_committed();
         let RoleState::Leader(leader) = &mut self.role else { return };
         for peer in leader.peers.values_mut() {

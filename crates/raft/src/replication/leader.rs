@@ -152,8 +152,11 @@ impl Raft {
     /// entry that the peer has acknowledged in this term, because the peer's later entries may come
     /// from a deposed leader (hashicorp/raft #695).
     pub(crate) fn broadcast_heartbeat(&mut self) {
-        let (from, term, commit) = (self.config.node, self.hard_state.term, self.commit);
-        let (now_us, promise_us) = (self.lease_promises.clock_us, self.promise_us());
+        let from = self.config.node;
+        let term = self.hard_state.term;
+        let commit = self.commit;
+        let now_us = self.lease_promises.clock_us;
+        let promise_us = self.promise_us();
         let steady_ms = self.steady_ms().unwrap_or(0);
         let leader = self.role.expect_leader_mut();
         leader.heartbeat_elapsed_ticks = 0;
@@ -171,7 +174,9 @@ impl Raft {
             // heartbeat carries a zero id and commit index 0.
             let last_acked = self.log.id_at(peer.matched).unwrap_or(EntryId::ZERO);
             let capped = commit.min(last_acked.index);
-            let (round, mac, rollback) = (leader.round, peer.mac, peer.rollback);
+            let round = leader.round;
+            let mac = peer.mac;
+            let rollback = peer.rollback;
             let message = Message::Heartbeat {
                 commit: capped,
                 round,
@@ -196,7 +201,8 @@ impl Raft {
 
     /// Handles a peer's acknowledgement that its log is durable and matches up to `matched`.
     pub(crate) fn on_append_response(&mut self, from: NodeId, matched: Index) {
-        let (last, commit) = (self.log.last.index, self.commit);
+        let last = self.log.last.index;
+        let commit = self.commit;
         let Some(progress) = self.on_peer_contact(from) else { return };
         assert!(matched <= last, "a peer acknowledges only entries that it was sent");
         if progress.on_acknowledged(matched) {
@@ -292,8 +298,9 @@ impl Raft {
     /// Entries are batched into as few messages as possible.
     pub(crate) fn send_appends(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
-        let (last, max_bytes, round) =
-            (self.log.last.index, self.config.max_append_bytes, leader.round);
+        let last = self.log.last.index;
+        let max_bytes = self.config.max_append_bytes;
+        let round = leader.round;
         let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
         for to in peers {
             // Terminates because each append uses up in-flight capacity, and a probe or snapshot
@@ -362,8 +369,8 @@ impl Raft {
     /// Requests a disk read of entries for `peer` that are no longer in memory, from `from` up to
     /// `through` at most.
     pub(crate) fn fetch(&mut self, peer: NodeId, purpose: FetchKind, from: Index, through: Index) {
-        let (through, max_bytes) =
-            (through.min(self.log.window_first().prev()), self.config.max_append_bytes);
+        let through = through.min(self.log.window_first().prev());
+        let max_bytes = self.config.max_append_bytes;
         self.out.fetches.push(Fetch { peer, purpose, from, through, max_bytes });
     }
 

@@ -63,8 +63,8 @@ impl Raft {
         if let Some((_, meta)) = self.installing.take_if(|(number, _)| *number >= from) {
             self.install = Some(meta);
         }
-        let (shortest, longest) =
-            (self.config.heartbeat_ticks, 2 * self.config.election_timeout_ticks);
+        let shortest = self.config.heartbeat_ticks;
+        let longest = 2 * self.config.election_timeout_ticks;
         let was_paused = self.is_paused();
         let pause = self.pause.get_or_insert(Pause {
             retry_in_ticks: shortest,

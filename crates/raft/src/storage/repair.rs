@@ -209,8 +209,10 @@ impl Raft {
             return;
         }
         self.repair.covered.insert(from, lost_base);
-        let (node, persisted, log, covered) =
-            (self.config.node, self.log.persisted(), &self.log, &self.repair.covered);
+        let node = self.config.node;
+        let persisted = self.log.persisted();
+        let log = &self.log;
+        let covered = &self.repair.covered;
         let held = quorum::reached(&membership, |voter| {
             let lost = covered.get(&voter).filter(|last| log.id_at(last.index) == Some(**last));
             let acknowledged =

@@ -96,7 +96,8 @@ impl Raft {
 
     /// The other voter, if this node is one of exactly two and no change of voters is in progress.
     pub(crate) fn only_other_voter(&self) -> Option<NodeId> {
-        let (node, membership) = (self.config.node, self.membership());
+        let node = self.config.node;
+        let membership = self.membership();
         let is_pair =
             !membership.is_joint() && membership.voters.len() == 2 && membership.is_voter(node);
         membership.voters.iter().copied().find(|voter| is_pair && *voter != node)

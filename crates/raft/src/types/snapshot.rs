@@ -90,10 +90,13 @@ impl SnapshotMeta {
     /// If `bytes` is not exactly one valid `SnapshotMeta`.
     pub fn decode(bytes: &mut Bytes) -> Result<SnapshotMeta, DecodeError> {
         let mut from = Reader(bytes);
-        let (last, term, timestamp_ms, uptime_ms) =
-            (from.id()?, from.term()?, from.u64()?, from.u64()?);
-        let (membership_index, epoch, level) =
-            (from.index()?, from.u64()?, Level::from_bytes(from.u32()?.to_le_bytes()));
+        let last = from.id()?;
+        let term = from.term()?;
+        let timestamp_ms = from.u64()?;
+        let uptime_ms = from.u64()?;
+        let membership_index = from.index()?;
+        let epoch = from.u64()?;
+        let level = Level::from_bytes(from.u32()?.to_le_bytes());
         let membership = Arc::new(Membership::decode(from.0)?);
         from.end()?;
         if membership_index > last.index || last.index == Index(0) {

@@ -54,8 +54,8 @@ fn list(directory: &std::path::Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// differs.
 fn print_difference(path: &std::path::Path, known: &str, output: &str) {
     println!("--- {}", path.display());
-    let (known, output): (Vec<&str>, Vec<&str>) =
-        (known.lines().collect(), output.lines().collect());
+    let known: Vec<&str> = known.lines().collect();
+    let output: Vec<&str> = output.lines().collect();
     let same = known.iter().zip(&output).take_while(|(one, other)| one == other).count();
     known[same..].iter().take(20).for_each(|line| println!("-{line}"));
     output[same..].iter().take(20).for_each(|line| println!("+{line}"));

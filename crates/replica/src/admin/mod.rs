@@ -40,8 +40,8 @@ impl Replica {
         if self.admin_requests.len() >= MAX_REQUESTS_LEN {
             return self.respond_admin(origin, Err(ClusterError::Overloaded));
         }
-        let (number, deadline) =
-            (self.next_number(), self.tick + self.config.proposal_timeout_ticks);
+        let number = self.next_number();
+        let deadline = self.tick + self.config.proposal_timeout_ticks;
         let call = AdminCall { request, stage: AdminStage::Queued };
         self.admin_requests.insert(number, origin, call, self.tick, deadline);
     }
@@ -64,7 +64,8 @@ impl Replica {
             let caller =
                 self.admin_requests.get_mut(number).expect("only pending requests are sent");
             caller.request.stage = AdminStage::Sent(leader);
-            let (ticket, request) = (Ticket(number), caller.request.request.clone());
+            let ticket = Ticket(number);
+            let request = caller.request.request.clone();
             self.send(leader, PeerMessage::AdminRequest { ticket, request });
         }
     }
@@ -100,7 +101,8 @@ impl Replica {
     /// Retries a request that had no effect after a delay. If it came from a peer and this node is
     /// no longer the leader, responds `NoLeader` so that the peer retries instead.
     pub(crate) fn requeue_admin_request(&mut self, number: u64, stage: AdminStage) {
-        let (not_before, leader) = (self.next_retry_tick(), self.raft.leader());
+        let not_before = self.next_retry_tick();
+        let leader = self.raft.leader();
         let Some(caller) = self.admin_requests.get_mut(number) else { return };
         if caller.origin.is_peer() && leader != Some(self.raft.node()) {
             return self.complete_admin_request(number, Err(ClusterError::NoLeader { leader }));
@@ -163,7 +165,8 @@ impl Replica {
 
     /// Completes leadership transfers once the new leader is known.
     pub(crate) fn complete_transfers(&mut self) {
-        let (term, leader) = (self.raft.term(), self.raft.leader());
+        let term = self.raft.term();
+        let leader = self.raft.leader();
         let is_complete = |caller: &PendingRequest<AdminCall>| matches!(caller.request.stage, AdminStage::SteppedDown(from) if from < term);
         let Some(leader) = leader else { return };
         for number in self.admin_requests.all(is_complete) {

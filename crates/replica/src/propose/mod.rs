@@ -87,7 +87,8 @@ impl Replica {
         explain: bool,
         timeout: u64,
     ) {
-        let (number, now_us) = (self.next_number(), self.now.monotonic_us);
+        let number = self.next_number();
+        let now_us = self.now.monotonic_us;
         let mut trace = None;
         if explain && self.traced.len() < self.config.max_traces_len {
             self.traced.push(number);
@@ -154,7 +155,8 @@ impl Replica {
         if !self.raise_first_level() {
             return;
         }
-        let (now_us, timestamp_ms) = (self.now.monotonic_us, self.now.wall_ms);
+        let now_us = self.now.monotonic_us;
+        let timestamp_ms = self.now.wall_ms;
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(number) = self.proposals.requests.next_to_send(self.tick) {
@@ -225,7 +227,8 @@ impl Replica {
         let envelope = CommandEnvelope { kind, body, ..CommandEnvelope::default() };
         let command =
             envelope.encode().expect("an envelope without other fields is within all limits");
-        let (ticket, timestamp_ms) = (self.next_number(), self.now.wall_ms);
+        let ticket = self.next_number();
+        let timestamp_ms = self.now.wall_ms;
         self.raft.step(ready::Input::Propose { ticket, command, timestamp_ms });
         ticket
     }
@@ -272,7 +275,8 @@ impl Replica {
             let retry_tick = self.tick.saturating_add(self.config.retry_delay_ticks);
             return self.timer.on_refused(number, retry_tick);
         };
-        let (origin, proposal) = (caller.origin, &caller.request);
+        let origin = caller.origin;
+        let proposal = &caller.request;
         assert!(proposal.stage == Stage::Submitted, "only a submitted proposal is refused");
         let error = match refusal {
             // Temporary: soon another node leads, or this one accepts proposals again.
@@ -459,8 +463,8 @@ impl Replica {
             }
             Origin::Peer(peer, ticket) => {
                 let trace = proposal.trace.map(|trace| trace.finish(self.now.monotonic_us));
-                let (bytes, max_bytes) =
-                    (outcome.as_ref().map_or(0, Bytes::len), self.config.max_reply_bytes);
+                let bytes = outcome.as_ref().map_or(0, Bytes::len);
+                let max_bytes = self.config.max_reply_bytes;
                 if bytes > max_bytes {
                     // The transport would drop it, and the peer would retry until it timed out.
                     outcome =

@@ -112,7 +112,8 @@ impl Replica {
         if self.reads.len(false) == 0 {
             return;
         }
-        let (last, leaderless) = (self.raft.status().persisted, self.raft.leader().is_none());
+        let last = self.raft.status().persisted;
+        let leaderless = self.raft.leader().is_none();
         let error = if leaderless && self.is_removed() {
             // No leader will respond. Cancel the requests so that their reads are failed below.
             self.resend_read_requests(true);

@@ -125,7 +125,8 @@ pub(crate) fn read(
         }
         for _ in 0..len {
             let header = Header(read_array(source)?);
-            let (key_len, reply_len) = (header.key_len(), header.reply_len().unwrap_or(0));
+            let key_len = header.key_len();
+            let reply_len = header.reply_len().unwrap_or(0);
             if key_len > MAX_KEY_BYTES || reply_len > MAX_REPLY_BYTES {
                 return Err(invalid("a key or its reply is too long"));
             }
@@ -156,7 +157,8 @@ fn read_record(source: &mut dyn Read) -> io::Result<ReplyRecord> {
     let command_hash = read_number(source)?;
     let cached = match read_array(source)? {
         [0] => {
-            let (len, mut reply) = (read_len(source, MAX_REPLY_BYTES)?, Vec::new());
+            let len = read_len(source, MAX_REPLY_BYTES)?;
+            let mut reply = Vec::new();
             read_bytes(source, len, &mut reply)?;
             CachedReply::Reply(reply.into())
         }

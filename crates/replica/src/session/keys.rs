@@ -60,7 +60,8 @@ impl SavedChunks {
         let mut before = std::mem::take(&mut self.0);
         for (principal, share) in &keys.shares {
             for (number, chunk) in (split(share.front).0..).zip(&share.chunks) {
-                let (id, now) = ((*principal, number), Arc::downgrade(chunk));
+                let id = (*principal, number);
+                let now = Arc::downgrade(chunk);
                 if before.remove(&id).is_none_or(|saved| !saved.ptr_eq(&now)) {
                     save(id, Some(chunk));
                 }
@@ -308,7 +309,8 @@ impl PrincipalKeys {
 
     fn pop(&mut self) {
         let oldest = self.at(self.front);
-        let (bytes, uptime_ms) = (oldest.charged_bytes(), oldest.uptime_ms);
+        let bytes = oldest.charged_bytes();
+        let uptime_ms = oldest.uptime_ms;
         self.len -= 1;
         self.bytes -= bytes;
         self.since_ms = self.since_ms.max(uptime_ms.saturating_add(1));
@@ -435,11 +437,14 @@ mod tests {
 
     #[test]
     fn keys_of_any_size_are_found_until_they_are_evicted_and_clones_are_unaffected() {
-        let (mut keys, mut model) = (Keys::default(), [const { VecDeque::<Stored>::new() }; 2]);
-        let (mut copies, fills_a_chunk) = (Vec::new(), CHUNK_BYTES - Header::BYTES - 8);
+        let mut keys = Keys::default();
+        let mut model = [const { VecDeque::<Stored>::new() }; 2];
+        let mut copies = Vec::new();
+        let fills_a_chunk = CHUNK_BYTES - Header::BYTES - 8;
         for step in 0..6_000_u64 {
             let [share, action, size, len, ..] = mix(1, step).to_le_bytes().map(usize::from);
-            let (principal, queue) = (PrincipalId(share as u64 % 2), &mut model[share % 2]);
+            let principal = PrincipalId(share as u64 % 2);
+            let queue = &mut model[share % 2];
             // Alternate between growing and running empty.
             if action < [60, 220][usize::from(step % 2_000 >= 1_000)] {
                 keys.share(principal);
@@ -478,7 +483,8 @@ mod tests {
 
     #[test]
     fn duplicates_and_records_out_of_order_are_detected() {
-        let (mut keys, [old, new]) = (Keys::default(), [1_u64, 2].map(|n| (n.to_le_bytes(), None)));
+        let mut keys = Keys::default();
+        let [old, new] = [1_u64, 2].map(|n| (n.to_le_bytes(), None));
         assert!(keys.push(PrincipalId(1), record(&new)));
         assert!(!keys.push(PrincipalId(1), record(&old)));
         assert!(keys.push(PrincipalId(2), record(&old)) && !keys.has_duplicates());

@@ -102,7 +102,8 @@ impl NodeSession {
             clippy::cast_possible_truncation,
             reason = "the two halves of the id are taken on purpose"
         )]
-        let (low, high) = (self.id as u64, (self.id >> 64) as u64);
+        let low = self.id as u64;
+        let high = (self.id >> 64) as u64;
         *self = NodeSession::new(u128::from(mix(high, low)) << 64 | u128::from(mix(low, high)));
     }
 }

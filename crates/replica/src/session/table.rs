@@ -150,7 +150,8 @@ impl Sessions {
             .or_insert_with(|| Session::new(principal, (self.uses, uptime_ms), 0));
         let by_use = self.by_use.entry(session.principal).or_default();
         by_use.remove(&session.last_use);
-        (session.last_use, session.last_use_ms) = (self.uses, uptime_ms);
+        session.last_use = self.uses;
+        session.last_use_ms = uptime_ms;
         by_use.insert(session.last_use, id);
         if self.sessions.len() > self.limits.max_sessions_len {
             self.close_one(uptime_ms);
@@ -336,7 +337,8 @@ impl Sessions {
             (totals[&session.principal], session.bytes - spared(**id, session), **id)
         };
         let Some((id, session)) = self.sessions.iter_mut().max_by_key(size) else { return false };
-        let (before, spared) = (session.bytes, spared(*id, session));
+        let before = session.bytes;
+        let spared = spared(*id, session);
         let wanted = before - before / SHRINK_SHARE;
         while session.bytes > spared && (session.bytes == before || session.bytes > wanted) {
             self.bytes -= session.evict_lowest();

@@ -78,7 +78,8 @@ impl Replica {
     pub(crate) fn on_compaction_wanted(&mut self, through: Index) {
         let through = through.max(self.checkpoints.restored_log_end);
         if through > self.checkpoints.erase_through {
-            (self.checkpoints.erase_through, self.checkpoints.erase_tick) = (through, self.tick);
+            self.checkpoints.erase_through = through;
+            self.checkpoints.erase_tick = self.tick;
             if self.is_erasing() {
                 self.discard_abandoned_snapshot();
             }
@@ -174,7 +175,8 @@ impl Replica {
 
     /// Returns the index after which peers are likely to need the log.
     fn needed_by_peers(&mut self) -> Index {
-        let (policy, config) = (&self.snapshot_policy, &self.config);
+        let policy = &self.snapshot_policy;
+        let config = &self.config;
         let recent = policy.behind(config, 1);
         let slowest = self.raft.slowest_peer();
         let peers = self.raft.status().peers;

@@ -39,7 +39,9 @@ impl Exports {
 
     /// Whoever still needs a snapshot asks again.
     pub(crate) fn on_failed(&mut self, not_before: u64) {
-        (self.wanted, self.pending, self.not_before) = (None, None, not_before);
+        self.wanted = None;
+        self.pending = None;
+        self.not_before = not_before;
     }
 
     /// Keeps a snapshot for as long as it is being offered.

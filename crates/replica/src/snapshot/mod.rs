@@ -100,7 +100,8 @@ impl Replica {
     /// and reads the chunks that peers have requested.
     pub(crate) fn drive_transfers(&mut self) {
         if let Some(fetch) = &self.fetcher.fetch {
-            let (source, last) = (fetch.source, fetch.last);
+            let source = fetch.source;
+            let last = fetch.last;
             if !fetch.complete && !self.raft.needs_snapshot(last) {
                 // The log has meanwhile received the entries that the snapshot covers, so the
                 // snapshot is not needed.

@@ -66,7 +66,8 @@ impl LeaderTrace {
     /// no trace context.
     pub(crate) fn of(trace: &Trace, command: &bytes::Bytes) -> Option<LeaderTrace> {
         let envelope = CommandEnvelope::decode(command).ok()?;
-        let (traceparent, baggage) = (envelope.trace?, envelope.baggage);
+        let traceparent = envelope.trace?;
+        let baggage = envelope.baggage;
         Some(LeaderTrace { traceparent, baggage, trace: trace.clone() })
     }
 }

@@ -163,7 +163,8 @@ impl Wire for AdminResult {
             return Err(DecodeError::new("admin result too large"));
         }
         let proto: ResultProto = decode(bytes)?;
-        let (node, optional_node) = (|| node_id(proto.node), optional_node_id(proto.node)?);
+        let node = || node_id(proto.node);
+        let optional_node = optional_node_id(proto.node)?;
         let refusal = match proto.code() {
             ResultCode::Unspecified => {
                 return Err(DecodeError::new(format!("unknown admin result code {}", proto.code)));

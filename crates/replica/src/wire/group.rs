@@ -78,7 +78,8 @@ pub fn decode_results(reply: &Bytes) -> Result<Vec<ProposeResult>, DecodeError> 
 }
 
 fn decode_all<T: Wire>(bytes: &Bytes) -> Result<Vec<T>, DecodeError> {
-    let (mut from, mut items) = (Reader(bytes.clone()), Vec::new());
+    let mut from = Reader(bytes.clone());
+    let mut items = Vec::new();
     while !from.0.is_empty() {
         if items.len() == MAX_GROUP_LEN {
             return Err(DecodeError::new(format!("a group has at most {MAX_GROUP_LEN} commands")));

@@ -54,7 +54,8 @@ impl Script {
 
     /// Replaces the applier by one that is restored from its snapshot.
     fn restart(&mut self, limits: &SessionLimits) {
-        let (index, at_ms) = (self.applier.applied().index.next(), self.applier.read_time_ms(0));
+        let index = self.applier.applied().index.next();
+        let at_ms = self.applier.read_time_ms(0);
         let members = Entry::bootstrap(Membership::from_voters([NodeId::new(1)]));
         let entry = Entry {
             id: EntryId { term: Term(1), index },
@@ -63,7 +64,8 @@ impl Script {
             ..members
         };
         self.applier.apply(ApplyBatch { entries: vec![entry], waiters: vec![] });
-        let ((meta, write), mut written) = (self.applier.snapshot(Term(1)), Vec::new());
+        let (meta, write) = self.applier.snapshot(Term(1));
+        let mut written = Vec::new();
         write(&mut written).unwrap();
         let mut restored = Applier::new(Tally::default(), Level::FIRST, limits.clone());
         restored.restore(&meta, &mut &written[..]).unwrap();

@@ -287,7 +287,8 @@ fn peers_are_served_at_a_bounded_rate() {
     };
     driver.turn((0..20).map(ask).collect());
     assert_eq!(asked(&mut driver), Vec::<String>::new(), "no tick, no credit");
-    let (mut chunks, mut ticks) = (Vec::new(), 0);
+    let mut chunks = Vec::new();
+    let mut ticks = 0;
     while ticks < 60 {
         driver.tick(1);
         ticks += 1;

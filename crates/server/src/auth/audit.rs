@@ -37,8 +37,9 @@ impl AuditLog {
             tracing::warn!(target: "audit", omitted, allowed, "audit lines were dropped by the rate limit");
         }
         let truncate = |text: &str| format!("{text:.MAX_FIELD_CHARS$}");
-        let (principal, path, resource) =
-            (principal.unwrap_or("unknown"), truncate(path), resource.map(truncate));
+        let principal = principal.unwrap_or("unknown");
+        let path = truncate(path);
+        let resource = resource.map(truncate);
         tracing::info!(target: "audit", principal, method, path, allowed, resource, "access");
     }
 }
@@ -58,7 +59,8 @@ impl RateLimit {
     fn admit(&self, now: Instant) -> Option<u64> {
         let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if window.start.is_none_or(|start| now.duration_since(start) >= WINDOW) {
-            (window.start, window.written) = (Some(now), 0);
+            window.start = Some(now);
+            window.written = 0;
         }
         if window.written == MAX_LINES_PER_WINDOW {
             window.omitted += 1;
@@ -77,7 +79,8 @@ mod tests {
 
     #[test]
     fn a_flood_is_cut_off_and_the_next_window_reports_the_omitted_lines() {
-        let (limit, now) = (RateLimit::default(), Instant::now());
+        let limit = RateLimit::default();
+        let now = Instant::now();
         let written = (0..MAX_LINES_PER_WINDOW + 5).filter(|_| limit.admit(now) == Some(0)).count();
         assert_eq!(written, MAX_LINES_PER_WINDOW as usize);
         assert_eq!((limit.admit(now + WINDOW), limit.admit(now + WINDOW)), (Some(5), Some(0)));

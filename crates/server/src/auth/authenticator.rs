@@ -94,7 +94,8 @@ impl Authenticator {
             {
                 return Box::pin(provider.authenticate(token)).await;
             }
-            let (token, table) = (Hash::of(&[token]), self.principals().await?);
+            let token = Hash::of(&[token]);
+            let table = self.principals().await?;
             let (name, principal) = table
                 .by_token(token)
                 .ok_or_else(|| unauthenticated("the token is invalid or revoked"))?;

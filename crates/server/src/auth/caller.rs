@@ -85,7 +85,8 @@ impl Caller {
         let Some(user) = on_behalf_of else { return Ok(self.describe()) };
         let actor = format!("{} for {user}", self.describe());
         if actor.len() > MAX_ACTOR_BYTES {
-            let (len, max_len) = (user.len(), MAX_ACTOR_BYTES - (actor.len() - user.len()));
+            let len = user.len();
+            let max_len = MAX_ACTOR_BYTES - (actor.len() - user.len());
             let detail = format!(
                 "Quorate-Actor is {len} bytes long; the limit for {} is {max_len}",
                 self.name

@@ -291,7 +291,8 @@ impl Objects {
     pub(super) async fn write_segment(&self, entries: Vec<Entry>) -> Result<()> {
         let cluster = self.cluster;
         let encode = move || {
-            let (first, last) = (&entries[0], &entries[entries.len() - 1]);
+            let first = &entries[0];
+            let last = &entries[entries.len() - 1];
             let numbers = [first.id.index.0, last.id.index.0, last.timestamp_ms];
             let name = SegmentName::from_numbers(numbers).name();
             let mut contents =

@@ -36,7 +36,8 @@ pub struct RestorableRange {
 
 impl fmt::Display for RestorableRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, last) = (timestamp(self.first_ms), timestamp(self.last_ms));
+        let first = timestamp(self.first_ms);
+        let last = timestamp(self.last_ms);
         write!(f, "{first} to {last} (index {} to {})", self.first_index, self.last_index)
     }
 }

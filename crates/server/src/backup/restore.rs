@@ -84,7 +84,8 @@ impl Archive {
         let later = purges.into_iter().filter(|purge| purge.index > index);
         let commands: Vec<Command> = later.map(repeat).collect();
 
-        let (into, objects) = (into.into(), listing.objects);
+        let into = into.into();
+        let objects = listing.objects;
         blocking(move || {
             let download = Download::new(&objects.archive, base.files());
             let mut batches = Box::pin(entries(&objects, segments, name.index, index));

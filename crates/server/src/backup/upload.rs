@@ -69,7 +69,8 @@ pub(crate) async fn run(
     settings: BackupSettings,
     skipped: Vec<SkippedEntry>,
 ) {
-    let (node, status) = (&service.node, &service.backup);
+    let node = &service.node;
+    let status = &service.backup;
     loop {
         let change = if let Some(term) = node.inspect(|it| it.is_leader().then_some(it.term)) {
             tokio::select! {
@@ -257,7 +258,8 @@ impl Session<'_> {
             None => {}
         }
         let last = entries.last().ok_or_else(|| ArchiveError::node("the log has ended early"))?;
-        let (id, timestamp_ms) = (last.id, last.timestamp_ms);
+        let id = last.id;
+        let timestamp_ms = last.timestamp_ms;
         self.objects.write_segment(entries).await?;
         head.index = id.index.0;
         head.term = id.term.0;
@@ -268,7 +270,8 @@ impl Session<'_> {
 
     async fn upload_purges(&self, view: View, head: &mut Head) -> Result<()> {
         while head.purges < view.purge_count() {
-            let (first, reader) = (head.purges, view.clone());
+            let first = head.purges;
+            let reader = view.clone();
             let read =
                 move || reader.purges(first, MAX_PURGES_PER_OBJECT).map_err(ArchiveError::node);
             let purges = blocking(read).await?;

@@ -72,7 +72,9 @@ impl ServerConfig {
             "a joining node learns the members from the cluster; remove cluster.members",
         );
         for (position, member) in members.iter().enumerate() {
-            let (id, peer, earlier) = (member.id, &member.peer, &members[..position]);
+            let id = member.id;
+            let peer = &member.peer;
+            let earlier = &members[..position];
             errors.require(id != 0, KEY, ZERO_ID);
             errors.require(is_in_range(id), KEY, ID_TOO_LARGE);
             errors.require(

@@ -75,7 +75,8 @@ impl WebhookSender {
     /// Keeps one delivery task running for each active webhook while this node is the leader.
     /// Dropping the future aborts them.
     pub(crate) async fn run(self) {
-        let (sender, mut tasks) = (Arc::new(self), JoinSet::new());
+        let sender = Arc::new(self);
+        let mut tasks = JoinSet::new();
         let mut running = BTreeMap::<String, watch::Sender<Webhook>>::new();
         loop {
             let node = &sender.feed.node;
@@ -84,7 +85,8 @@ impl WebhookSender {
                 .await
                 .map(|read| read.value)
                 .unwrap_or_default();
-            let (is_leader, cluster) = (node.inspect(NodeStatus::is_leader), sender.feed.cluster());
+            let is_leader = node.inspect(NodeStatus::is_leader);
+            let cluster = sender.feed.cluster();
             let is_active = |Webhook { settings, is_disabled, .. }: &Webhook| {
                 is_leader && !settings.is_paused && !is_disabled && settings.cluster == cluster
             };
@@ -165,7 +167,8 @@ impl Delivery {
     }
 
     async fn follow_feed(&self, start: &Webhook, progress: &mut Progress) -> Result<()> {
-        let (feed, filter) = (Arc::clone(&self.sender.feed), start.settings.filter.clone());
+        let feed = Arc::clone(&self.sender.feed);
+        let filter = start.settings.filter.clone();
         let position = progress.position;
         let mut reader =
             Reader::open(feed, client(), filter, move |view, _| Ok(view.position(position)))
@@ -186,7 +189,8 @@ impl Delivery {
 
     /// Sends one event until the receiver accepts it or it is parked.
     async fn deliver(&self, event: &FeedEvent, progress: &mut Progress) -> Result<()> {
-        let (id, mut last_error) = (MessageId(event.position), None);
+        let id = MessageId(event.position);
+        let mut last_error = None;
         while let Err(SendError { failure, retry_after }) = self.send(event).await {
             if last_error.as_ref() != Some(&failure.error) {
                 let error = last_error.insert(failure.error.clone());
@@ -196,7 +200,8 @@ impl Delivery {
             progress.failures = progress.failures.saturating_add(1);
             let delay = backoff(progress.failures).max(retry_after);
             let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
-            let (generation, position) = (self.generation, event.position.log);
+            let generation = self.generation;
+            let position = event.position.log;
             let change = WebhookChange::Failed { generation, event: position, failure, delay_ms };
             self.propose(change).await;
             let webhook = self.reload().await?;
@@ -212,7 +217,8 @@ impl Delivery {
                 return Ok(());
             }
         }
-        (progress.has_delivered, progress.failures) = (true, 0);
+        progress.has_delivered = true;
+        progress.failures = 0;
         Ok(())
     }
 
@@ -224,12 +230,14 @@ impl Delivery {
 
     /// Sends each parked event whose redelivery an operator has requested.
     async fn redeliver_parked(&self) -> Result<()> {
-        let (mut updates, mut failures) = (self.webhook.clone(), 0_u32);
+        let mut updates = self.webhook.clone();
+        let mut failures = 0_u32;
         while updates.wait_for(|webhook| webhook.parked.next_due().is_some()).await.is_ok() {
             while let Some(event) = self.next_due().await? {
                 let failure = self.send(&event).await.err().map(|error| error.failure);
                 let is_delivered = failure.is_none();
-                let (generation, event) = (self.generation, event.position.log);
+                let generation = self.generation;
+                let event = event.position.log;
                 let is_stored =
                     self.propose(WebhookChange::Redelivered { generation, event, failure }).await;
                 failures = if is_delivered && is_stored { 0 } else { failures.saturating_add(1) };
@@ -280,7 +288,8 @@ impl Delivery {
         let Progress { position, reported, has_delivered, .. } = *progress;
         let change = WebhookChange::Report { generation: self.generation, position, has_delivered };
         if position > reported && self.propose(change).await {
-            (progress.reported, progress.has_delivered) = (position, false);
+            progress.reported = position;
+            progress.has_delivered = false;
         }
     }
 

@@ -156,7 +156,8 @@ async fn read(node: &Node<Registry>, after: Option<Position>) -> Result<Option<U
 }
 
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
-    let (mut after, mut last_cleanup) = (None, Instant::now());
+    let mut after = None;
+    let mut last_cleanup = Instant::now();
     loop {
         let Ok(Some(Update { page, has_gap, is_last })) = read(&node, after).await else {
             // The node is stopping or cannot read an event, or the feed has not started. The readers

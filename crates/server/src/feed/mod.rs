@@ -147,8 +147,9 @@ pub(crate) fn decode_record(record: HistoryRecord<impl AsRef<str>>) -> Result<Hi
         .map_err(ApiError::internal)?;
     if let Some(proof) = &record.signed {
         let text: SignedText = serde_json::from_str(&proof.text).map_err(ApiError::internal)?;
-        (record.actor, record.request_id, record.data) =
-            (Some(text.by), Some(text.key), text.proposal.data);
+        record.actor = Some(text.by);
+        record.request_id = Some(text.key);
+        record.data = text.proposal.data;
     }
     Ok(record)
 }
@@ -210,7 +211,8 @@ mod tests {
     async fn a_reader_detects_events_that_were_evicted_before_the_hub_read_them() {
         let limits = Limits { event_block_bytes: 256, ..Limits::default() };
         let server = TestServer::with_registry(Registry::with_limits(limits)).await;
-        let (node, feed) = (&server.service.node, &server.service.feed);
+        let node = &server.service.node;
+        let feed = &server.service.feed;
         let change = StorageChange { feed_max_bytes: Some(1_000), ..StorageChange::default() };
         node.propose(Command::Configure(change)).await.unwrap();
         let mut reader =

@@ -58,7 +58,9 @@ impl Reader {
             Ok((position, view.feed_after(position.log, &filter, PAGE_LEN)?, filter))
         });
         let (position, page, filter) = read.await?;
-        let (events, through, state) = (Vec::new().into_iter(), position, State::Unsubscribed);
+        let events = Vec::new().into_iter();
+        let through = position;
+        let state = State::Unsubscribed;
         let mut reader =
             Reader { feed, client, filter, position, events, through, permit: None, state, purges };
         reader.keep(page);
@@ -141,7 +143,8 @@ impl Reader {
 
     /// Reads the next page. Returns whether the feed goes on after it.
     async fn read_page(&mut self) -> Result<bool> {
-        let (after, filter) = (self.position.log, self.filter.clone());
+        let after = self.position.log;
+        let filter = self.filter.clone();
         let read = self.feed.query(&self.client, move |view| {
             Ok((view.feed_after(after, &filter, PAGE_LEN)?, view.feed_end()))
         });
@@ -154,8 +157,8 @@ impl Reader {
     /// is out of memory gets one event at a time.
     fn keep(&mut self, FeedPage { mut events, through }: FeedPage) {
         let bytes = events.iter().map(FeedEvent::bytes).sum();
-        (self.through, self.permit) =
-            (through, self.feed.memory.acquire(self.client.clone(), bytes));
+        self.through = through;
+        self.permit = self.feed.memory.acquire(self.client.clone(), bytes);
         if let (None, Some(first)) = (&self.permit, events.first()) {
             self.through = first.position;
             events.truncate(1);
@@ -177,10 +180,12 @@ mod tests {
 
     /// Returns a reader that has not seen the creations of `old` and `new`, and these two events.
     async fn behind_two_events(server: &TestServer) -> (Reader, Vec<FeedEvent>) {
-        let (node, feed) = (&server.service.node, &server.service.feed);
+        let node = &server.service.node;
+        let feed = &server.service.feed;
         let reader = feed.open(ClientId::Anonymous, EventFilter::default(), None).await.unwrap();
         for id in ["old", "new"] {
-            let (machine, id) = ("lifecycle".into(), id.into());
+            let machine = "lifecycle".into();
+            let id = id.into();
             node.propose(Command::Create { machine, id, context: None }).await.unwrap();
         }
         let view = feed.current_view().await.unwrap();
@@ -193,8 +198,8 @@ mod tests {
     #[tokio::test]
     async fn a_reader_skips_no_event_while_the_node_refuses_reads() {
         let server = TestServer::start(&[]).await;
-        let (node, (mut reader, mut events)) =
-            (&server.service.node, behind_two_events(&server).await);
+        let node = &server.service.node;
+        let (mut reader, mut events) = behind_two_events(&server).await;
         // The reader subscribed between the two events.
         let (hub, live) = mpsc::channel(1);
         hub.try_send(Notification::Event(events.pop().unwrap())).unwrap();

@@ -89,7 +89,8 @@ fn build_request(
     event: &FeedEvent,
 ) -> Result<Request<Full<Bytes>>, axum::BoxError> {
     let body = serde_json::to_vec(&Message::from(decode_event(event)?))?;
-    let (id, now_ms) = (MessageId(event.position).to_string(), crate::service::now_ms());
+    let id = MessageId(event.position).to_string();
+    let now_ms = crate::service::now_ms();
     let signatures = webhook.secrets(now_ms).map(|secret| sign(secret, &id, now_ms / 1_000, &body));
     let request = Request::post(&webhook.settings.url)
         .header(header::CONTENT_TYPE, "application/json")

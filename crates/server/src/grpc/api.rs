@@ -97,7 +97,8 @@ impl Quorate for GrpcApi {
         request: Request<Streaming<pb::Line>>,
     ) -> Reply<Self::ProposeAllStream> {
         let (context, messages) = split(request)?;
-        let (connection, mut number) = (Arc::clone(&context.connection), 0);
+        let connection = Arc::clone(&context.connection);
+        let mut number = 0;
         let lines = messages.map_ok(move |line| {
             number += 1;
             let mut reservation = connection.reserve();
@@ -265,8 +266,8 @@ impl Quorate for GrpcApi {
 
     async fn list_events(&self, request: Request<pb::EventsRequest>) -> Reply<pb::RecentEvents> {
         let (context, pb::EventsRequest { machine, id, state, limit, timeout }) = split(request)?;
-        let (context, filter) =
-            (context.with_options(timeout, None)?, EventFilter { machine, id, state });
+        let context = context.with_options(timeout, None)?;
+        let filter = EventFilter { machine, id, state };
         reply(self.0.list_events(&context, filter, limit.map(i64::from)).await?)
     }
 

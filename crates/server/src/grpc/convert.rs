@@ -90,7 +90,8 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         request,
         complete,
     } = line;
-    let (context, data) = (parse_object("context", context)?, parse_object("data", data)?);
+    let context = parse_object("context", context)?;
+    let data = parse_object("data", data)?;
     Ok(Mutation {
         machine,
         id,
@@ -419,7 +420,8 @@ impl From<ListPage> for pb::InstanceList {
                 etag,
                 context,
             } = row;
-            let (etag, context) = (etag.to_string(), context.map(json_text));
+            let etag = etag.to_string();
+            let context = context.map(json_text);
             pb::instance_list::Row {
                 id,
                 version,
@@ -494,7 +496,8 @@ impl From<HistoryRecord> for pb::Record {
             signature,
             public_key,
         });
-        let (data, context) = (data.map(json_text), context.map(json_text));
+        let data = data.map(json_text);
+        let context = context.map(json_text);
         let common = pb::Record {
             revision,
             version,

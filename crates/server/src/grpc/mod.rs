@@ -104,8 +104,8 @@ pub(crate) async fn router(service: Service) -> Router {
     let api = route(
         QuorateServer::new(api::GrpcApi(service.clone())).max_decoding_message_size(usize::MAX),
     );
-    let (health, reflection) =
-        (route(standard::health(&service).await), route(standard::reflection()));
+    let health = route(standard::health(&service).await);
+    let reflection = route(standard::reflection());
     methods().iter().fold(Router::new(), |router, method| {
         let standard = if method.is_health_check() {
             Some(&health)

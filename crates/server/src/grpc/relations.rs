@@ -26,7 +26,8 @@ impl From<FanOut> for pb::FanOut {
             error,
             problem,
         } = fan_out;
-        let (status, error) = (name_of(&status), error.map(Into::into));
+        let status = name_of(&status);
+        let error = error.map(Into::into);
         pb::FanOut {
             number,
             state,
@@ -52,8 +53,9 @@ impl From<ChildList> for pb::ChildList {
 impl From<FanOutItem> for pb::child_list::Item {
     fn from(item: FanOutItem) -> Self {
         let FanOutItem { fan_out, index, machine, task, id, status, output, error } = item;
-        let (status, output, error) =
-            (name_of(&status), output.map(json_text), error.map(Into::into));
+        let status = name_of(&status);
+        let output = output.map(json_text);
+        let error = error.map(Into::into);
         pb::child_list::Item { fan_out, index, machine, task, id, status, output, error }
     }
 }

@@ -21,8 +21,8 @@ use crate::service::{RequestContext, Service};
 /// The node is serving while it is a member, knows a leader, and is not draining.
 pub(super) async fn health(service: &Service) -> HealthServer<impl Health + use<>> {
     let is_serving = |status: &NodeStatus| status.leader.is_some() && !status.removed;
-    let ((reporter, server), node) =
-        (tonic_health::server::health_reporter(), service.node.clone());
+    let (reporter, server) = tonic_health::server::health_reporter();
+    let node = service.node.clone();
     let mut serving = node.inspect(is_serving);
     report(&reporter, serving).await;
     let draining = service.draining.clone();
@@ -71,7 +71,8 @@ pub(super) async fn guard_stream(
     }
     let interrupt = service.register_interrupt(&context)?;
     let request = request.map(|body| {
-        let (waiter, trigger) = (interrupt.clone(), interrupt.clone());
+        let waiter = interrupt.clone();
+        let trigger = interrupt.clone();
         // The reflection service ignores errors in its input, so report them through the interrupt.
         let chunks = body.into_data_stream().inspect_err(move |error| {
             if let Some(error) = find_api_error(error) {

@@ -35,7 +35,8 @@ impl From<ApiError> for Status {
         };
         let message = truncate(format!("{}; {}", problem.detail, problem.hint), MAX_MESSAGE_BYTES);
 
-        let (reason, applied) = (name_of(&problem.code), name_of(&problem.applied));
+        let reason = name_of(&problem.code);
+        let applied = name_of(&problem.applied);
         let info = HashMap::from([("applied".to_owned(), applied.clone())]);
         let details = ErrorDetails::with_error_info(reason.to_uppercase(), "quorate", info);
 

@@ -68,7 +68,8 @@ async fn propose_batch(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response> {
-    let (connection, len) = (Arc::clone(&context.connection), body.size_hint().lower());
+    let connection = Arc::clone(&context.connection);
+    let len = body.size_hint().lower();
     let mut upload = Upload { body: Some(body.into_data_stream()), timeout: service.timeouts.body };
     let batch = service.open_batch(context.clone(), BatchKind::Request)?;
     require_media_type(&headers, NDJSON)?;
@@ -132,7 +133,9 @@ struct Upload {
 impl Upload {
     /// Reads the whole body into memory.
     async fn read(&mut self, connection: &Arc<Connection>, max_bytes: usize) -> Result<Vec<Chunk>> {
-        let (mut total, mut chunks, mut chunk) = (0, Vec::new(), Chunk::new(connection));
+        let mut total = 0;
+        let mut chunks = Vec::new();
+        let mut chunk = Chunk::new(connection);
         while let Some(mut data) = self.receive().await? {
             total += data.len();
             if total > max_bytes {

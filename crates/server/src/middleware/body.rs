@@ -126,9 +126,11 @@ async fn buffer(
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
-    let (start, timeout) = (Instant::now(), service.timeouts.body);
+    let start = Instant::now();
+    let timeout = service.timeouts.body;
     let read = async {
-        let (mut chunks, mut bytes) = (body.into_data_stream(), Vec::new());
+        let mut chunks = body.into_data_stream();
+        let mut bytes = Vec::new();
         while let Some(chunk) = chunks.try_next().await.map_err(|_| ApiError::incomplete_body())? {
             admit(&chunk)?;
             bytes.extend_from_slice(&chunk);
@@ -216,7 +218,8 @@ impl MessageScanner {
         while let Some((byte, rest)) = data.split_first() {
             if self.missing > 0 {
                 let len = self.missing.min(data.len());
-                (self.missing, data) = (self.missing - len, &data[len..]);
+                self.missing = self.missing - len;
+                data = &data[len..];
             } else {
                 self.prefix.push(*byte);
                 data = rest;

@@ -76,7 +76,8 @@ async fn authenticate(
     let caller = service.auth.authenticate(certificate.as_ref(), &head.headers).await.inspect_err(
         |error| {
             if error.code() == ProblemCode::Unauthenticated {
-                let (method, path) = (head.method.as_str(), head.uri.path());
+                let method = head.method.as_str();
+                let path = head.uri.path();
                 service.audit.record(&AuditEntry {
                     principal: None,
                     method,

@@ -97,7 +97,8 @@ impl Acceptor {
         max_connections: usize,
         tasks: TaskTracker,
     ) {
-        let (this, limit) = (Arc::new(self), ConnectionLimit::new(max_connections));
+        let this = Arc::new(self);
+        let limit = ConnectionLimit::new(max_connections);
         let refusals = Arc::new(Semaphore::new(MAX_REFUSALS));
         for number in 0.. {
             let (stream, address) =
@@ -228,7 +229,8 @@ impl Acceptor {
         let timeouts = &self.service.timeouts;
         let mut checks = interval(timeouts.header.min(timeouts.response) / 4 + MIN_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut is_stopping, mut was_idle) = (false, false);
+        let mut is_stopping = false;
+        let mut was_idle = false;
         loop {
             tokio::select! {
                 result = driver.as_mut() => {
@@ -289,7 +291,8 @@ impl Drop for GaugeGuard<'_> {
 /// Sends an error in plain HTTP/1.1 and closes the connection. `head` starts with the status. The
 /// request is drained, because unread bytes would cause a TCP reset that loses the response.
 async fn refuse(mut stream: TcpStream, head: &str, problem: &Problem) -> io::Result<()> {
-    let (media_type, body) = (problem::MEDIA_TYPE, serde_json::to_string(problem)?);
+    let media_type = problem::MEDIA_TYPE;
+    let body = serde_json::to_string(problem)?;
     let len = body.len();
     let response = format!(
         "HTTP/1.1 {head}\r\ncontent-type: {media_type}\r\ncontent-length: {len}\r\nconnection: close\r\n\r\n{body}"

@@ -119,7 +119,8 @@ impl Connection {
     /// client's share.
     pub(crate) fn identify(&self, client: ClientId) {
         let mut state = self.state();
-        (state.client, state.unauthenticated_bytes) = (client, None);
+        state.client = client;
+        state.unauthenticated_bytes = None;
     }
 
     /// Charges a new request of `bytes` to `quota` if the client has not authenticated yet. One
@@ -190,7 +191,8 @@ impl Connection {
 
     /// The connection is idle if no request has been open for `max_idle`.
     pub(crate) fn activity(&self, max_idle: Duration) -> Activity {
-        let (state, now) = (self.state(), Instant::now());
+        let state = self.state();
+        let now = Instant::now();
         if state.open.values().flatten().any(|data| now.duration_since(data.since) >= data.timeout)
         {
             Activity::Stalled

@@ -83,7 +83,8 @@ impl ConnectionLimit {
             // A connection has just closed, and is about to release its permit.
             return Some(());
         }
-        let (mut anonymous, mut known) = (HashMap::<_, Group>::new(), HashMap::<_, Group>::new());
+        let mut anonymous = HashMap::<_, Group>::new();
+        let mut known = HashMap::<_, Group>::new();
         for (number, occupant) in open.iter() {
             let connection = occupant.connection.get();
             let group =
@@ -189,13 +190,15 @@ mod tests {
 
     #[test]
     fn a_flood_from_one_address_does_not_evict_the_handshake_of_another() {
-        let (anonymous, known) = (busy(&[(1, 10..11), (2, 11..16)]), busy(&[(3, 0..10)]));
+        let anonymous = busy(&[(1, 10..11), (2, 11..16)]);
+        let known = busy(&[(3, 0..10)]);
         assert_eq!(choose_victim(16, &anonymous, &known, &at(2)), Some(11));
     }
 
     #[test]
     fn idle_connections_go_before_busy_ones_and_only_a_greedy_client_loses_a_busy_one() {
-        let (none, mut known) = (busy(&[]), busy(&[(1, 0..12), (2, 12..16)]));
+        let none = busy(&[]);
+        let mut known = busy(&[(1, 0..12), (2, 12..16)]);
         assert_eq!(choose_victim(16, &none, &known, &at(3)), Some(11));
         assert_eq!(choose_victim(16, &none, &known, &at(1)), None, "it would only displace itself");
         known.get_mut(&at(2)).unwrap()[1].1 = Some(Instant::now());

@@ -206,7 +206,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_queue_of_one_client_delays_another_by_one_turn() {
-        let (semaphore, order) = (FairSemaphore::new(1), Mutex::new(Vec::new()));
+        let semaphore = FairSemaphore::new(1);
+        let order = Mutex::new(Vec::new());
         let work = async |name| {
             let _permit = semaphore.acquire(client(name)).await;
             tokio::task::yield_now().await;

@@ -72,7 +72,8 @@ struct Scrape {
 
 impl Scrape {
     fn encode_states(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let (name, help) = ("quorate_state_instances", "Instances, by machine and state");
+        let name = "quorate_state_instances";
+        let help = "Instances, by machine and state";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for StateUsage { machine, state, instances, .. } in &self.states {
             let labels = [("machine", &**machine), ("state", &**state)];

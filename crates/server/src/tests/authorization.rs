@@ -240,7 +240,8 @@ async fn each_operation_admits_exactly_the_roles_that_it_requires() {
 async fn each_step_and_each_forced_change_is_authorized_separately() {
     let server = TestServer::start(&["proposer:lifecycle"]).await;
     let token = ("authorization", "Bearer p0");
-    let (own, other) = (r#"{"machine":"lifecycle","id":"a"}"#, r#"{"machine":"job","id":"a"}"#);
+    let own = r#"{"machine":"lifecycle","id":"a"}"#;
+    let other = r#"{"machine":"job","id":"a"}"#;
     let steps = format!(r#"{{"steps":[{own},{other}]}}"#);
     assert_eq!(server.send("POST", "/v1/transactions", &[token], &steps).await.0, 403);
     let headers = [token, ("content-type", "application/x-ndjson")];
@@ -402,7 +403,8 @@ async fn concurrent_revocations_leave_an_operator() {
 async fn request_ids_and_actors_belong_to_the_principal() {
     let server = TestServer::start(&["proposer", "proposer"]).await;
     let (one, other) = (("authorization", "Bearer p0"), ("authorization", "bearer p1"));
-    let (key, create) = (("idempotency-key", "k"), "/v1/machines/lifecycle/instances");
+    let key = ("idempotency-key", "k");
+    let create = "/v1/machines/lifecycle/instances";
     let (status, first) = server.send("POST", create, &[one, key], r#"{"id":"a"}"#).await;
     assert_eq!(status, 201, "{first}");
     assert_eq!(server.send("POST", create, &[one, key], r#"{"id":"a"}"#).await, (201, first));
@@ -416,7 +418,8 @@ async fn request_ids_and_actors_belong_to_the_principal() {
         (200, format!("{open}\n"))
     );
     let (propose, request) = (format!("{create}/a/proposals"), format!("{session}:1"));
-    let (request, start) = (("quorate-request", request.as_str()), r#"{"event":"start"}"#);
+    let request = ("quorate-request", request.as_str());
+    let start = r#"{"event":"start"}"#;
     let (_, body) = server.send("POST", &propose, &[other, request], start).await;
     assert!(body.contains("session_unknown"), "{body}");
     let (status, body) =

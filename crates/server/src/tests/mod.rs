@@ -63,8 +63,8 @@ impl TestServer {
     ) -> TestServer {
         let directory = tempfile::tempdir().unwrap();
         config.node.data_dir = directory.path().to_owned();
-        (config.listen.api, config.listen.peer) =
-            ("127.0.0.1:0".to_owned(), "127.0.0.1:0".to_owned());
+        config.listen.api = "127.0.0.1:0".to_owned();
+        config.listen.peer = "127.0.0.1:0".to_owned();
         config.limits.segment_bytes = 4 << 20;
         config.timeouts.proposal = Duration::from_secs(60);
         let running = server::start(config.clone(), listeners, registry).await.unwrap();
@@ -78,7 +78,8 @@ impl TestServer {
     }
 
     async fn add_principal(&self, name: &str, grant: &str) {
-        let (token, grants) = (Some(Hash::of(&[name.as_bytes()])), vec![grant.parse().unwrap()]);
+        let token = Some(Hash::of(&[name.as_bytes()]));
+        let grants = vec![grant.parse().unwrap()];
         self.change_access(AccessChange::Add {
             name: name.to_owned(),
             principal: Principal { token, grants, key: None, expires_ms: None },

@@ -56,7 +56,8 @@ async fn a_waiting_request_is_confirmed_once_per_second() {
         let line = metrics.lines().find(|line| line.starts_with("quorate_reads_served_total"));
         line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
     };
-    let (before, started) = (reads().await, Instant::now());
+    let before = reads().await;
+    let started = Instant::now();
     let _request = server.service.register_interrupt(&context).unwrap();
     while reads().await < before + 8 {
         assert!(started.elapsed() < Duration::from_secs(60), "the confirmations have stopped");

@@ -112,9 +112,10 @@ async fn a_webhook_waits_for_an_event_that_the_store_cannot_read() {
 #[tokio::test]
 async fn a_query_that_waits_for_the_disk_delays_no_write() {
     let server = TestServer::start(&[]).await;
-    let (node, (unblock, blocked)) = (&server.service.node, std::sync::mpsc::channel());
-    let (view, (started, has_started)) =
-        (query::local_view(node).await.unwrap(), tokio::sync::oneshot::channel());
+    let node = &server.service.node;
+    let (unblock, blocked) = std::sync::mpsc::channel();
+    let view = query::local_view(node).await.unwrap();
+    let (started, has_started) = tokio::sync::oneshot::channel();
     let slow = query::run(None, move || {
         started.send(()).unwrap();
         blocked.recv().unwrap();

@@ -211,8 +211,10 @@ fn variables_replace_lists_clear_options_and_keep_numeric_strings() {
 
 #[test]
 fn the_default_settings_give_the_default_node() {
-    let (server, mut library) = (ServerConfig::default().node_config(), quorate::Config::default());
+    let server = ServerConfig::default().node_config();
+    let mut library = quorate::Config::default();
     // Only the checkpoints are tuned for declared machines.
-    (library.min_snapshot_entries, library.max_unsaved_bytes) = (250_000, 96 << 20);
+    library.min_snapshot_entries = 250_000;
+    library.max_unsaved_bytes = 96 << 20;
     assert_eq!(format!("{server:?}"), format!("{library:?}"));
 }

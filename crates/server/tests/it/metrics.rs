@@ -120,7 +120,8 @@ fn expressions(value: &Value, found: &mut Vec<String>) {
 async fn page_is_current_and_alerts_use_only_existing_metrics() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap();
-    let (metrics, alerts) = (metrics().await, alerts(&read("deploy/alerts.yml")));
+    let metrics = metrics().await;
+    let alerts = alerts(&read("deploy/alerts.yml"));
 
     let mut page =
         format!("{INTRO}\n## Alerts\n\n| Alert | Meaning | Cause | Action |\n|---|---|---|---|\n");

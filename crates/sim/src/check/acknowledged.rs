@@ -65,7 +65,8 @@ impl Acknowledged {
             *received = Received { term, ..Received::default() };
         }
         if received.turn_us != now_us {
-            (received.before, received.turn_us) = (received.now, now_us);
+            received.before = received.now;
+            received.turn_us = now_us;
         }
         if let Message::AppendResponse { matched } = message
             && *matched > Index(0)
@@ -83,7 +84,8 @@ impl Acknowledged {
                 // The follower reports lost data, so the leader forgets the follower's
                 // acknowledgements. Also clear `before`, the acknowledgements as of the start of
                 // this turn, because this turn's heartbeats are checked against them.
-                (received.now.last, received.before.last) = (EntryId::ZERO, EntryId::ZERO);
+                received.now.last = EntryId::ZERO;
+                received.before.last = EntryId::ZERO;
             }
         }
     }

@@ -40,7 +40,8 @@ impl<T> ByNode<T> {
     /// run with the same node id, each has its value under one of these keys. After the swap, a
     /// look-up of `node` finds the value of the other process.
     pub(super) fn switch_process(&mut self, node: NodeId) {
-        let (one, other) = (place(node), place(other_process(node)));
+        let one = place(node);
+        let other = place(other_process(node));
         self.slot(other_process(node));
         self.0.swap(one, other);
     }

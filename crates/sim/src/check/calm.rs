@@ -42,7 +42,8 @@ impl Calm {
 
     /// Records a request for a leadership transfer, which allows one more change of leader.
     pub(crate) fn on_transfer(&mut self, now_us: u64, leaders: u64) {
-        (self.asked_us, self.max_leaders) = (now_us, leaders + 1);
+        self.asked_us = now_us;
+        self.max_leaders = leaders + 1;
     }
 
     /// Whether a leadership transfer may still be in progress: it was requested less than four
@@ -68,7 +69,8 @@ impl Calm {
             self.max_leaders = leaders;
         }
         if committed > self.committed || now_us < WARMUP_US || max_pause_us == u64::MAX {
-            (self.committed, self.moved_us) = (committed, now_us);
+            self.committed = committed;
+            self.moved_us = now_us;
         }
         // The cluster may be without a leader only during a leadership transfer. A transfer sets
         // `max_leaders` to `leaders + 1`, so equal values mean that no transfer is pending.

@@ -76,7 +76,8 @@ impl Known {
         if *newest != EntryId::ZERO && *newest != id {
             self.older.insert(*newest, *known);
         }
-        (*newest, *known) = (id, entry);
+        *newest = id;
+        *known = entry;
     }
 }
 

@@ -200,7 +200,8 @@ impl Checks {
 
     /// Records a follower's response that a leader receives.
     pub fn on_response(&mut self, node: NodeId, now_us: u64, envelope: &Envelope) {
-        let (from, log) = ((envelope.from, envelope.term), self.logs.written(node));
+        let from = (envelope.from, envelope.term);
+        let log = self.logs.written(node);
         self.acknowledged.on_response((node, now_us), from, &envelope.message, log);
     }
 

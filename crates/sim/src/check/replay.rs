@@ -119,7 +119,8 @@ fn hashes_of(applier: &Applier<CombinedMachine>) -> [u64; 2] {
     // Use the term of the last applied entry, because nodes with equal states may have different
     // current terms.
     let (meta, write) = applier.snapshot(applier.applied().term);
-    let (mut covers, mut state) = (BytesMut::new(), Vec::new());
+    let mut covers = BytesMut::new();
+    let mut state = Vec::new();
     meta.encode(&mut covers);
     write(&mut state).expect("writing to a Vec cannot fail");
     [hash_content(HASH_START, &covers), hash_content(HASH_START, &state)]

@@ -99,7 +99,8 @@ impl Rounds {
         in_force: impl Iterator<Item = &'a Membership>,
     ) -> Result<(), Violation> {
         let responses = self.leaders.of(leader);
-        let (mut confirmed, mut used) = (0, u64::MAX);
+        let mut confirmed = 0;
+        let mut used = u64::MAX;
         for membership in in_force {
             if is_quorum(membership, |voter| voter == leader) {
                 return Ok(());

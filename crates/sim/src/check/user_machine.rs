@@ -87,7 +87,8 @@ impl UserMachineCheck {
         if record.reply.as_ref() == Some(reply) {
             return Ok(());
         }
-        let (replied, received) = (self.reply(record.reply.as_ref()), self.reply(Some(reply)));
+        let replied = self.reply(record.reply.as_ref());
+        let received = self.reply(Some(reply));
         let what = format!("{client} received {received}, but {node} replied {replied}");
         Err(self.violation("the client receives the reply that the nodes computed", record, &what))
     }
@@ -103,7 +104,8 @@ impl UserMachineCheck {
         let mut restored = UserMachine::new(self.factory.clone(), "a restored machine".into());
         let mut restored_at = Index(0);
         for (place, (node, record)) in self.first.values().enumerate() {
-            let (node, index) = (node.to_string(), record.context.entry.index);
+            let node = node.to_string();
+            let index = record.context.entry.index;
             for user in [&mut alone, &mut restored] {
                 user.apply(&record.context, record.command.as_ref());
             }
@@ -139,8 +141,8 @@ impl UserMachineCheck {
 
     /// A line of the trace about one command.
     pub(crate) fn describe(&self, record: &ApplyRecord) -> String {
-        let (command, reply) =
-            (self.factory.show(record.command.as_ref()), self.reply(record.reply.as_ref()));
+        let command = self.factory.show(record.command.as_ref());
+        let reply = self.reply(record.reply.as_ref());
         format!("{} {command} -> {reply}", record.context.entry)
     }
 
@@ -152,10 +154,11 @@ impl UserMachineCheck {
         first: (&str, &ApplyRecord),
         second: (&str, &ApplyRecord),
     ) -> Result<(), Violation> {
-        let ((who, one), (other, two)) = (first, second);
+        let (who, one) = first;
+        let (other, two) = second;
         if one.reply != two.reply {
-            let (one_reply, two_reply) =
-                (self.reply(one.reply.as_ref()), self.reply(two.reply.as_ref()));
+            let one_reply = self.reply(one.reply.as_ref());
+            let two_reply = self.reply(two.reply.as_ref());
             let what = format!("{who} replied {one_reply}, {other} replied {two_reply}");
             return Err(self.violation(rules[0], one, &what));
         }
@@ -168,7 +171,8 @@ impl UserMachineCheck {
         }
         if one.state_hash != two.state_hash {
             let reply = self.reply(one.reply.as_ref());
-            let (one_state, two_state) = (state(&one.state_shown), state(&two.state_shown));
+            let one_state = state(&one.state_shown);
+            let two_state = state(&two.state_shown);
             let what = format!(
                 "both replied {reply}, but\n  {who} then had {one_state}\n  {other} then had {two_state}"
             );

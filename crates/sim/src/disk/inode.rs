@@ -205,7 +205,8 @@ impl Contents {
     }
 
     fn change(&mut self, change: &Change) -> Replaced {
-        let (kept, len) = (self.bytes.len(), self.len);
+        let kept = self.bytes.len();
+        let len = self.len;
         match change {
             Change::Write { offset, bytes } => {
                 let there =
@@ -273,11 +274,13 @@ impl Contents {
 /// Splits a write at sector boundaries. Returns each chunk with its offset.
 pub(crate) fn sectors(offset: usize, bytes: &[u8]) -> Vec<(usize, &[u8])> {
     let mut chunks = Vec::new();
-    let (mut at, mut rest) = (offset, bytes);
+    let mut at = offset;
+    let mut rest = bytes;
     while !rest.is_empty() {
         let (chunk, after) = rest.split_at(rest.len().min(SECTOR - at % SECTOR));
         chunks.push((at, chunk));
-        (at, rest) = (at + chunk.len(), after);
+        at = at + chunk.len();
+        rest = after;
     }
     chunks
 }

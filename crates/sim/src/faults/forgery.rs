@@ -96,8 +96,10 @@ fn forge(rng: &mut Rng, from: NodeId, status: &Status, is_whole: bool) -> PeerMe
         // it would assume data loss and stop voting. A receiver that is rolled back cannot check
         // the claim, and Raft has no defence against a lie about who leads.
         16 if is_whole => {
-            let (held, seal) = (EntryId::new(status.term.0 + 1, last.index.0 + 1), rng.next_u64());
-            let (commit, round) = (Index(0), 1);
+            let held = EntryId::new(status.term.0 + 1, last.index.0 + 1);
+            let seal = rng.next_u64();
+            let commit = Index(0);
+            let round = 1;
             let claim = Message::Heartbeat {
                 commit,
                 round,
@@ -160,7 +162,8 @@ fn forged_append(rng: &mut Rng, last: EntryId) -> Message {
         uptime_ms: timestamp_ms,
         payload: Payload::Noop { epoch: 1 },
     };
-    let (term, next) = (last.term.0, last.index.0 + 1);
+    let term = last.term.0;
+    let next = last.index.0 + 1;
     let entries = match rng.below(3) {
         0 => vec![at(term, next, 1 << 50), at(term, next + 1, 0)],
         1 => vec![at(term, next + 1, 0)],

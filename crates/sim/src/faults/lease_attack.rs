@@ -186,7 +186,9 @@ impl LeaseAttack {
     /// Sets up the conditions that precede the leader's isolation, and chooses the time of the
     /// isolation.
     fn prepare(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
-        let (now_us, promise_us, leader) = (env.now_us, self.promise_us, self.leader);
+        let now_us = env.now_us;
+        let promise_us = self.promise_us;
+        let leader = self.leader;
         let mut lasts_us = self.rng.below(promise_us / 2);
         if self.has(Condition::ClocksApart) {
             let (slowest, fastest) = env.profile.limits.leases.clock_bounds();
@@ -289,7 +291,8 @@ impl LeaseAttack {
     /// Isolates the leader, and triggers the faults that were chosen for that moment.
     fn cut(&mut self, env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>) {
         self.is_cut = true;
-        let (now_us, leader) = (env.now_us, self.leader);
+        let now_us = env.now_us;
+        let leader = self.leader;
         self.campaign_us = now_us;
         let heard = self.has(Condition::Transfer);
         for side in [Some(leader), self.companion].into_iter().flatten() {
@@ -316,7 +319,8 @@ impl LeaseAttack {
             self.set_ticks(env, members, leader, SLOW_PER_MILLE);
         }
         if self.has(Condition::WallClocks) {
-            let (is_back, by_ms) = (self.rng.chance(500), self.rng.below(MAX_WALL_MS));
+            let is_back = self.rng.chance(500);
+            let by_ms = self.rng.below(MAX_WALL_MS);
             let offset_ms = if is_back { WALL_START_MS - by_ms } else { WALL_START_MS + by_ms };
             for (_, member) in members.iter_mut().filter(|(node, _)| (**node == leader) == is_back)
             {

@@ -466,7 +466,8 @@ impl FaultInjector {
         anyone: NodeId,
         target: NodeId,
     ) -> bool {
-        let (other, now_us) = (self.pick(env), env.now_us);
+        let other = self.pick(env);
+        let now_us = env.now_us;
         match class {
             Class::Partition | Class::Bridge => self.partition(env, class),
             Class::Isolation => isolate(env, anyone, true, true),
@@ -529,7 +530,8 @@ impl FaultInjector {
             return;
         }
         for _ in 0..self.rng.between(2, 4) {
-            let (after_us, by) = (self.rng.below(extra_us), self.pick(env));
+            let after_us = self.rng.below(extra_us);
+            let by = self.pick(env);
             env.after(after_us, Event::ForceCampaign { by, muted: None });
         }
         env.after(extra_us, Event::ForceCampaign { by: leader, muted: None });

@@ -37,8 +37,8 @@ impl Wipes {
         let mut rng = Rng::stream(seed, "wipes");
         let mut weights = CLASSES.iter().zip(&profile.faults.weights);
         let is_on = weights.any(|(class, weight)| *class == Class::Wipe && *weight > 0);
-        let (disturbs_bootstrap, may_lose_quorum) =
-            (is_on && rng.chance(600), is_on && rng.chance(200));
+        let disturbs_bootstrap = is_on && rng.chance(600);
+        let may_lose_quorum = is_on && rng.chance(200);
         Wipes {
             faults_left: rng.between(1, 12),
             rng,
@@ -102,7 +102,8 @@ fn wipe_and_restart(
     down_us: u64,
 ) {
     let member = members.get_mut(&node).expect("the node exists");
-    let (rng, down_us) = (Rng::new(env.wipes.rng.next_u64()), env.wipes.rng.below(down_us));
+    let rng = Rng::new(env.wipes.rng.next_u64());
+    let down_us = env.wipes.rng.below(down_us);
     member.wipe(env, rng);
     env.after(down_us, Event::Restart(node));
 }

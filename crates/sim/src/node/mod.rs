@@ -436,7 +436,8 @@ impl SimNode {
     }
 
     fn run(&mut self, env: &mut Env, pid: ProcessId) -> Result<(), Violation> {
-        let (node, has_faults) = (self.node, self.disk.has_faults());
+        let node = self.node;
+        let has_faults = self.disk.has_faults();
         match self.open(env, pid) {
             Ok(None) => {}
             Ok(Some(running)) if self.disk_state == DiskState::Healthy && running.is_damaged() => {
@@ -638,7 +639,8 @@ impl SimNode {
     /// When a check fails.
     pub fn on_work(&mut self, env: &mut Env, pid: ProcessId, work: Work) -> Result<(), Violation> {
         let Some(work) = self.on_work_of_older(env, pid, work)? else { return Ok(()) };
-        let (paused, stalled) = (self.paused_until_us, self.stalled_until_us);
+        let paused = self.paused_until_us;
+        let stalled = self.stalled_until_us;
         let clocks = (self.clock, self.monotonic, self.wall_offset_ms);
         let Some(running) = self.running_process(pid) else { return Ok(()) };
         let wait = match work {
@@ -762,7 +764,8 @@ impl SimNode {
         let limits = &env.profile.limits;
         let voters = if env.voters.contains(&self.node) { env.voters.as_slice() } else { &[] };
         let found = storage::open(&fork, voters, limits.max_window_bytes, limits.segment_bytes);
-        let (base, last) = (running.log.base(), running.log.last());
+        let base = running.log.base();
+        let last = running.log.last();
         // Ask the log, not the Raft core, how many entries are damaged. The core counts an entry as
         // repaired even while a full disk delays its write.
         let damaged = running.log.damaged().len();

@@ -260,10 +260,13 @@ where
     /// Wraps the user's state machine and command generator in functions on bytes, for the
     /// simulator.
     fn factory(&self) -> UserFactory {
-        let (fresh, command) = (self.machine.clone(), self.command.clone());
-        let (state, invariant) = (self.state.clone(), self.invariant.clone());
+        let fresh = self.machine.clone();
+        let command = self.command.clone();
+        let state = self.state.clone();
+        let invariant = self.invariant.clone();
         let machine = move |store, cache_bytes| -> Box<dyn Machine> {
-            let (state, invariant) = (state.clone(), invariant.clone());
+            let state = state.clone();
+            let invariant = invariant.clone();
             Box::new(Checked { machine: fresh(store, cache_bytes), state, invariant })
         };
         UserFactory {

@@ -211,7 +211,8 @@ impl Client {
     fn begin(&mut self, env: &mut Env) {
         self.operation += 1;
         self.attempts = 0;
-        (self.began_us, self.copies) = (env.now_us, (0, 0));
+        self.began_us = env.now_us;
+        self.copies = (0, 0);
         let reads_first = self.resend.as_ref().is_some_and(|resend| resend.reads_first);
         if reads_first || (self.operation > 1 && self.rng.chance(300)) {
             let floor = env.checks.linearizable.floor();
@@ -405,7 +406,8 @@ impl Client {
         let differs =
             |first: &&Bytes| **first != reply && redacted(env, first) != redacted(env, &reply);
         if let Some(first) = self.replies.get(&operation).filter(differs) {
-            let (first, later) = (describe(first, self.formats), describe(&reply, self.formats));
+            let first = describe(first, self.formats);
+            let later = describe(&reply, self.formats);
             let what =
                 format!("operation {operation} of {}: first {first}; later {later}", self.label());
             return Err(Violation::safety("a retried request gets the same reply", what));
@@ -483,7 +485,8 @@ impl Client {
         if self.copies.0 != self.copies.1 || !self.rng.chance(100) {
             return self.pause(env);
         }
-        let (body, append) = (body.clone(), appends(body));
+        let append = appends(body);
+        let body = body.clone();
         env.count("client sent a refused write as a new request");
         if append.client == SHARED {
             self.not_accepted.push(append.value);
@@ -502,14 +505,15 @@ impl Client {
         let Activity::Proposing(envelope) = &self.activity else {
             unreachable!("only writes are forgotten")
         };
-        let (is_key, builtin) =
-            (matches!(envelope.request_id, Some(RequestId::Key(_))), sent(envelope));
+        let is_key = matches!(envelope.request_id, Some(RequestId::Key(_)));
+        let builtin = sent(envelope);
         let builtin = builtin.filter(|append| append.client != SHARED);
         if builtin.is_some() {
             self.resend = Some(Resend { body: envelope.body.clone(), reads_first: true });
         }
         if !is_key {
-            (self.sequence, self.sessions_left) = (0, self.sessions_left + 1);
+            self.sequence = 0;
+            self.sessions_left = self.sessions_left + 1;
         }
         env.count("client's request id expired");
         self.end_without_reply(env);

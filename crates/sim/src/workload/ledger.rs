@@ -99,7 +99,8 @@ impl LedgerStorage {
 
     pub(crate) fn clear(&mut self, ledger: &mut Ledger) -> io::Result<()> {
         *ledger = Ledger::new(ledger.extension.take());
-        (self.lens, self.changes) = (BTreeMap::new(), 0);
+        self.lens = BTreeMap::new();
+        self.changes = 0;
         self.table.clear()?;
         // Unlike the model, a real store needs space for this.
         self.store.commit(&mut std::iter::empty())
@@ -336,8 +337,8 @@ impl StateMachine for Ledger {
     }
 
     fn snapshot(&self, level: u16) -> Snapshot {
-        let (lists, extension) =
-            (self.lists.clone(), self.extension().map(|machine| machine.snapshot(level)));
+        let lists = self.lists.clone();
+        let extension = self.extension().map(|machine| machine.snapshot(level));
         let head = self.head();
         Box::new(move |out| {
             out.write_all(&head)?;

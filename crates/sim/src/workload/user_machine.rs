@@ -141,7 +141,8 @@ impl UserMachine {
     pub(crate) fn new(factory: UserFactory, place: String) -> UserMachine {
         let machine = factory.fresh();
         let wake_at_ms = machine.wake_at_ms();
-        let (snapshot, record) = (None, Vec::new());
+        let snapshot = None;
+        let record = Vec::new();
         UserMachine { factory, place, machine, is_on_node: false, wake_at_ms, snapshot, record }
     }
 
@@ -153,7 +154,9 @@ impl UserMachine {
         cache_bytes: u64,
     ) -> UserMachine {
         let machine = (factory.machine)(store.clone(), cache_bytes);
-        let (wake_at_ms, snapshot, record) = (None, None, Vec::new());
+        let wake_at_ms = None;
+        let snapshot = None;
+        let record = Vec::new();
         UserMachine { factory, place, machine, is_on_node: true, wake_at_ms, snapshot, record }
     }
 
@@ -186,7 +189,8 @@ impl UserMachine {
                 );
                 resume_unwind(Box::new(text))
             });
-        (self.snapshot, self.wake_at_ms) = (Some(snapshot), wake_at_ms);
+        self.snapshot = Some(snapshot);
+        self.wake_at_ms = wake_at_ms;
         self.record.push(ApplyRecord {
             context: context.clone(),
             command: command.cloned(),
@@ -225,7 +229,8 @@ impl UserMachine {
         if let Some(snapshot) = &snapshot {
             self.machine.restore(snapshot)?;
         }
-        (self.snapshot, self.wake_at_ms) = (snapshot, self.machine.wake_at_ms());
+        self.snapshot = snapshot;
+        self.wake_at_ms = self.machine.wake_at_ms();
         Ok(())
     }
 }

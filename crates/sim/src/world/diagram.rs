@@ -161,7 +161,8 @@ fn row(at_us: u64, step: &Step, nodes: usize) -> String {
 /// half-way.
 fn arrow(from: usize, to: usize, kind: &str, lost: bool, nodes: usize) -> String {
     let mut row: Vec<char> = lines(nodes).chars().collect();
-    let (left, right) = (from.min(to), from.max(to));
+    let left = from.min(to);
+    let right = from.max(to);
     for place in row.iter_mut().take(right).skip(left + 1) {
         *place = if *place == '|' { '+' } else { '-' };
     }

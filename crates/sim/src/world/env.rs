@@ -216,7 +216,8 @@ impl Env {
     /// Adds a line about `node` to the trace and to the sequence diagram.
     pub fn log_node(&mut self, node: NodeId, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
-            let (text, now_us) = (text(), self.now_us);
+            let text = text();
+            let now_us = self.now_us;
             self.trace.line(now_us, node, || text.clone());
             self.trace.draw(|diagram| diagram.node(now_us, node, text));
         }
@@ -225,7 +226,8 @@ impl Env {
     /// Adds a line about `client` to the trace and to the sequence diagram.
     pub fn log_client(&mut self, client: ClientId, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
-            let (text, now_us) = (text(), self.now_us);
+            let text = text();
+            let now_us = self.now_us;
             self.trace.line(now_us, client, || text.clone());
             self.trace.draw(|diagram| diagram.client(now_us, format!("{client} {text}")));
         }
@@ -235,7 +237,8 @@ impl Env {
     /// spans all nodes.
     pub fn log_world(&mut self, who: &str, text: impl FnOnce() -> String) {
         if self.trace.is_on() {
-            let (text, now_us) = (text(), self.now_us);
+            let text = text();
+            let now_us = self.now_us;
             self.trace.line(now_us, who, || text.clone());
             self.trace.draw(|diagram| diagram.world(now_us, text));
         }

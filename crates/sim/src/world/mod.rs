@@ -439,7 +439,8 @@ impl World {
         }
         let leads = self.leader().is_some();
         let env = &mut self.env;
-        let (leaders, committed) = (env.checks.leaders(), env.checks.committed());
+        let leaders = env.checks.leaders();
+        let committed = env.checks.committed();
         let max_pause_us = env.profile.limits.election_timeout_ticks * TICK_US * 3 / 4;
         // Allow any pause in commits while large messages to a follower are dropped. Replies to
         // forwarded writes cannot reach that follower, so all clients may be blocked on it.
@@ -662,7 +663,8 @@ fn member(members: &mut BTreeMap<NodeId, SimNode>, node: NodeId) -> &mut SimNode
 fn handshake(env: &mut Env, members: &mut BTreeMap<NodeId, SimNode>, from: ProcessId, to: NodeId) {
     let hear = env.network.carries(from.node, to) && env.network.carries(to, from.node);
     let hear = hear && env.duplicates.reaches(from, to, env.now_us);
-    let (mut member, mut called) = (None, None);
+    let mut member = None;
+    let mut called = None;
     for (node, one) in members {
         if *node == from.node {
             member = Some(one);

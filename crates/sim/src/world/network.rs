@@ -330,7 +330,8 @@ impl Network {
         let (pid, first_us) = self.heard.entry(link).or_insert((from.number, sent_us));
         let is_replaced = *pid != from.number && sent_us <= *first_us;
         if *pid != from.number && !is_replaced {
-            (*pid, *first_us) = (from.number, sent_us);
+            *pid = from.number;
+            *first_us = sent_us;
         }
         let lost =
             is_replaced || self.reset_at.get(&link).is_some_and(|reset_us| sent_us <= *reset_us);

@@ -109,7 +109,8 @@ impl Queue {
     /// The position in `self.ring` of the earliest time slot that holds an event.
     fn nearest(&self) -> Option<usize> {
         let begin = place_in_ring(self.first);
-        let (word, bit) = (begin / 64, begin % 64);
+        let word = begin / 64;
+        let bit = begin % 64;
         let ahead = self.filled[word] >> bit;
         if ahead != 0 {
             return Some(begin + ahead.trailing_zeros() as usize);
@@ -143,7 +144,8 @@ mod tests {
     #[test]
     fn pops_in_the_same_order_as_a_heap() {
         let mut rng = Rng::new(7);
-        let (mut queue, mut heap) = (Queue::new(), BinaryHeap::new());
+        let mut queue = Queue::new();
+        let mut heap = BinaryHeap::new();
         let mut now_us = 0;
         for round in 0..200_000_u32 {
             // The queue alternately grows and shrinks, and is sometimes empty.

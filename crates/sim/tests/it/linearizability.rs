@@ -87,7 +87,8 @@ fn two_appends_never_share_a_position() {
 #[test]
 fn the_search_agrees_with_brute_force() {
     let mut rng = Rng::stream(1, "small histories");
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for number in 0..10_000 {
         let shape = HistoryShape {
             operations: rng.between(2, 7),

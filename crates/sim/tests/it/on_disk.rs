@@ -29,7 +29,8 @@ impl StateMachine for Tally {
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
-        let (table, unsaved) = (self.table.snapshot(), self.unsaved.unwrap_or(0));
+        let table = self.table.snapshot();
+        let unsaved = self.unsaved.unwrap_or(0);
         Box::new(move |out| table(out).and_then(|()| out.write_all(&unsaved.to_le_bytes())))
     }
 

@@ -19,7 +19,8 @@ fn check_world(seed: u64, mut world: World) -> quorate_sim::world::Report {
 
 #[test]
 fn a_seed_determines_the_trace() {
-    let (first, second) = (check(2, TraceMode::Fingerprint), check(2, TraceMode::Fingerprint));
+    let first = check(2, TraceMode::Fingerprint);
+    let second = check(2, TraceMode::Fingerprint);
     assert_eq!(first.fingerprint, second.fingerprint);
     assert_eq!(first.events, second.events);
 }

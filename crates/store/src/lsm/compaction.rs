@@ -217,7 +217,8 @@ fn has_much_garbage(runs: &[Run]) -> bool {
 
 /// Returns the number of runs up to the oldest one that the newer ones have outgrown, or 0.
 fn outgrown_len(runs: &[Run]) -> usize {
-    let (mut len, mut newer_bytes) = (0, 0);
+    let mut len = 0;
+    let mut newer_bytes = 0;
     for (at, run) in runs.iter().enumerate() {
         let bytes = run.entry_bytes().max(MIN_RUN_BYTES);
         if newer_bytes >= 2 * bytes {
@@ -278,7 +279,8 @@ impl Job {
         let may_move = |file: &TableFile| {
             file.meta.entry_bytes >= file_bytes / 4 && !(is_oldest && file.meta.has_tombstones)
         };
-        let (mut read_bytes, mut freed_bytes) = (0, 0);
+        let mut read_bytes = 0;
+        let mut freed_bytes = 0;
         let mut has_written = false;
         let next = loop {
             if let Some(file) = self.merge.take_file(may_move)? {
@@ -321,7 +323,8 @@ impl Job {
         // An install or a repair has replaced the inputs.
         let inputs = inputs.ok_or(ErrorKind::Interrupted)?;
         if runs.get(inputs.end).is_none_or(|run| run.id != self.output) {
-            let (files, from) = (Arc::default(), Slice::default());
+            let files = Arc::default();
+            let from = Slice::default();
             runs.insert(inputs.end, Run { id: self.output, files, from, garbage_bytes: 0 });
         }
         let (newer, older) = runs.split_at_mut(inputs.end);

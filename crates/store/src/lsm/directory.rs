@@ -168,7 +168,8 @@ impl Directory {
                 }
                 writer.write(key, value)?;
             }
-            let (id, files) = (self.next_run_id(), writer.finish()?.into());
+            let id = self.next_run_id();
+            let files = writer.finish()?.into();
             runs.push((tree, Run { id, files, from: Slice::default(), garbage_bytes }));
         }
         Ok(runs)

@@ -149,7 +149,8 @@ impl TableFile {
         // The cache tells files apart by a tree id and by the id within the file. The second is not
         // unique, because the file may come from another node.
         let tree_id = self.meta.id;
-        let (cache, descriptors) = (Arc::clone(cache), Some(Arc::clone(descriptors)));
+        let cache = Arc::clone(cache);
+        let descriptors = Some(Arc::clone(descriptors));
         contain(|| {
             Table::recover(self.path(), checksum, 0, tree_id, cache, descriptors, false, false)
         })

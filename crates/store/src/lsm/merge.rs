@@ -36,7 +36,8 @@ struct Cursor {
 impl Cursor {
     /// Moves to the start of the file at `at`. Returns false if there is none.
     fn move_to(&mut self, at: usize) -> bool {
-        (self.at, self.records) = (at, None);
+        self.at = at;
+        self.records = None;
         let Some(file) = self.files.get(at) else { return false };
         if *file.meta.first_key > *self.key {
             self.key = Slice::new(&file.meta.first_key);

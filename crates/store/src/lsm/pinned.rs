@@ -40,7 +40,8 @@ impl PinnedVersion {
             bytes: file.meta.bytes,
             checksum: file.meta.checksum,
         });
-        let (bytes, checksum) = (manifest.len() as u64, xxh3_128(&manifest));
+        let bytes = manifest.len() as u64;
+        let checksum = xxh3_128(&manifest);
         let list = list.chain([FileInfo { name: MANIFEST_FILE.into(), bytes, checksum }]).collect();
         Ok(PinnedVersion { directory, version, list, tables, manifest })
     }
@@ -74,7 +75,8 @@ impl PinnedVersion {
                 break;
             }
             for (key, value) in page {
-                let (key, value) = (Slice::from(key), Slice::from(value));
+                let key = Slice::from(key);
+                let value = Slice::from(value);
                 if !(&from..&to).contains(&&key) {
                     return Err(io::Error::other("a peer has sent a key that is out of order"));
                 }

@@ -66,7 +66,8 @@ impl Version {
     /// Like [`Reader::records`], but the result owns the files that it reads.
     pub(super) fn merged(&self, from: &[u8], to: &[u8]) -> Records<'static> {
         let trees = self.tree_of(from)..=self.tree_of(to.max(from));
-        let (from, to) = (Slice::new(from), Slice::new(to));
+        let from = Slice::new(from);
+        let to = Slice::new(to);
         let merges = self.trees.range(trees).map(|(_, runs)| Merge::range(runs, &from, &to));
         let mut records = Some(merges.collect::<Vec<_>>().into_iter().flatten());
         Box::new(std::iter::from_fn(move || {

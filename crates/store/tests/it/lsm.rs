@@ -101,7 +101,8 @@ pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 #[test]
 fn compactions_bound_the_number_of_files_and_change_no_result() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut store, mut model) = (open(directory.path()), Model::new());
+    let mut store = open(directory.path());
+    let mut model = Model::new();
     let mut rng = fastrand::Rng::with_seed(1);
     let mut views = Vec::new();
     for round in 0..150 {
@@ -127,7 +128,8 @@ fn compactions_bound_the_number_of_files_and_change_no_result() {
 #[test]
 fn ranges_start_and_end_anywhere_in_a_large_table() {
     let directory = tempfile::tempdir().unwrap();
-    let (store, mut model) = (open(directory.path()), Model::new());
+    let store = open(directory.path());
+    let mut model = Model::new();
     commit(&store, &mut model, (0..8_000).map(|n| (2 * n, Some(noise(n, 200))))).unwrap();
     commit(&store, &mut model, (0..200).map(|n| (2 * n + 1, Some(noise(n, 20_000))))).unwrap();
     commit(&store, &mut model, (0..200).map(|n| (2 * n + 1, None))).unwrap();
@@ -142,7 +144,8 @@ fn ranges_start_and_end_anywhere_in_a_large_table() {
 #[test]
 fn many_small_commits_leave_few_files() {
     let directory = fast_directory();
-    let (store, mut model) = (open(directory.path()), Model::new());
+    let store = open(directory.path());
+    let mut model = Model::new();
     // No two commits overlap, so nothing but the size of their files is a reason to merge them.
     for round in 0..500 {
         commit(&store, &mut model, [(round, Some(noise(round, 100)))]).unwrap();
@@ -179,11 +182,13 @@ fn deleted_values_are_reclaimed_when_no_view_needs_them() {
     // Files that are dead, and files that are partly dead.
     for is_deleted in [|n| n < 900, |n| n % 10 != 0] {
         let directory = fast_directory();
-        let (store, mut model) = (open(directory.path()), Model::new());
+        let store = open(directory.path());
+        let mut model = Model::new();
         for batch in (0..1_000).step_by(50).map(|start| start..start + 50) {
             commit(&store, &mut model, batch.map(|n| (n, Some(noise(n, 4_000))))).unwrap();
         }
-        let (view, old_model) = (store.view(), model.clone());
+        let view = store.view();
+        let old_model = model.clone();
         let deletions = (0..1_000).filter(|&n| is_deleted(n)).map(|n| (n, None));
         commit(&store, &mut model, deletions).unwrap();
         let bound = live_bytes(&model) * 3 / 2 + (256 << 10);
@@ -204,7 +209,8 @@ fn deleted_values_are_reclaimed_when_no_view_needs_them() {
 #[test]
 fn compact_frees_the_space_at_once_and_leaves_deleted_data_in_no_file() {
     let directory = fast_directory();
-    let (store, mut model) = (open(directory.path()), Model::new());
+    let store = open(directory.path());
+    let mut model = Model::new();
     commit(&store, &mut model, (0..100).map(|n| (n, Some(noise(n, 2_000))))).unwrap();
     let is_stored = |n| {
         let marker = &noise(n, 2_000)[1_000..1_032];
@@ -237,7 +243,8 @@ fn compact_frees_the_space_at_once_and_leaves_deleted_data_in_no_file() {
 #[test]
 fn clear_removes_the_files_when_no_view_needs_them() {
     let directory = tempfile::tempdir().unwrap();
-    let (store, mut model) = (open(directory.path()), Model::new());
+    let store = open(directory.path());
+    let mut model = Model::new();
     commit(&store, &mut model, [(1, Some(noise(1, 8_000)))]).unwrap();
     store.clear().unwrap();
     assert_eq!(table_bytes(directory.path()), 0);
@@ -253,7 +260,8 @@ fn clear_removes_the_files_when_no_view_needs_them() {
 
 /// Creates a store with two tables, and returns its contents and its files.
 fn small_store(directory: &Path) -> (Model, BTreeMap<PathBuf, Vec<u8>>) {
-    let (store, mut model) = (open(directory), Model::new());
+    let store = open(directory);
+    let mut model = Model::new();
     let large = |byte| Some(Slice::from(vec![byte; 5_000]));
     commit(&store, &mut model, [(1, Some("a".into())), (2, large(2)), (3, large(3))]).unwrap();
     commit(&store, &mut model, [(1, None), (4, Some("b".into()))]).unwrap();
@@ -294,7 +302,8 @@ fn fast_directory() -> tempfile::TempDir {
 fn a_flipped_byte_is_detected_or_harmless() {
     let directory = fast_directory();
     let (model, originals) = small_store(directory.path());
-    let (mut detected, mut total) = (0, 0);
+    let mut detected = 0;
+    let mut total = 0;
     for (path, original) in &originals {
         for at in 0..original.len() {
             let mut bytes = original.clone();
@@ -463,7 +472,8 @@ fn a_repair_restores_the_entries_of_damaged_files_from_a_peer() {
             for path in damaged.iter().map(|id| directory.join("tables").join(id)) {
                 if is_missing { fs::remove_file(path).unwrap() } else { flip_bit(&path) }
             }
-            let (store, peer) = (open(directory), open(directories[1].path()).pin().unwrap());
+            let store = open(directory);
+            let peer = open(directories[1].path()).pin().unwrap();
             while store.scrub().is_some() {}
             let pinned = store.pin().unwrap();
             // The repair must not undo what is committed after its checkpoint.
@@ -501,8 +511,10 @@ impl Files for Remote<'_> {
 
 #[test]
 fn an_install_replaces_everything_or_nothing() {
-    let (source, directory) = (fast_directory(), fast_directory());
-    let (peer, mut new) = (open(source.path()), Model::new());
+    let source = fast_directory();
+    let directory = fast_directory();
+    let peer = open(source.path());
+    let mut new = Model::new();
     commit(&peer, &mut new, (3..300).map(|n| (n, Some(noise(n, 4_000))))).unwrap();
     commit(&peer, &mut new, [(4, None)]).unwrap();
     let pinned = peer.pin().unwrap();
@@ -518,7 +530,8 @@ fn an_install_replaces_everything_or_nothing() {
     }
     for is_linked in [false, true] {
         let store = open(directory.path());
-        let (view, copied) = (store.view(), Remote(&*pinned, None));
+        let view = store.view();
+        let copied = Remote(&*pinned, None);
         store.install(if is_linked { &*pinned } else { &copied }).unwrap();
         compare(&store, &new).unwrap();
         compare(&*view, &old).unwrap();
@@ -557,7 +570,8 @@ fn files_of_an_unfinished_commit_are_ignored_and_removed() {
 #[cfg(target_os = "linux")]
 fn a_commit_on_a_full_disk_leaves_no_files_and_can_be_retried() {
     let directory = tempfile::tempdir().unwrap();
-    let (store, mut model) = (open(directory.path()), Model::new());
+    let store = open(directory.path());
+    let mut model = Model::new();
     commit(&store, &mut model, [(1, Some(noise(1, 8_000)))]).unwrap();
     let mut before = files(directory.path());
     assert!(before.remove(&directory.path().join("reserve")).is_some());
@@ -579,7 +593,8 @@ fn a_commit_on_a_full_disk_leaves_no_files_and_can_be_retried() {
 #[cfg(target_os = "linux")]
 fn a_compaction_on_a_full_disk_is_retried() {
     let directory = tempfile::tempdir().unwrap();
-    let (store, mut model) = (open(directory.path()), Model::new());
+    let store = open(directory.path());
+    let mut model = Model::new();
     commit(&store, &mut model, [(1, Some(noise(1, 10)))]).unwrap();
     commit(&store, &mut model, [(1, Some(noise(2, 10)))]).unwrap();
     let next_manifest = directory.path().join("manifest.tmp");
@@ -607,7 +622,8 @@ fn deleting_frees_a_disk_that_the_store_has_filled() {
         Command::new("mount").args(arguments).arg(directory.path()).status().unwrap().success()
     );
     let mount = Mount(directory.path());
-    let (store, mut model) = (open(mount.0), Model::new());
+    let store = open(mount.0);
+    let mut model = Model::new();
     let batch = |number: u32| (number * 40..(number + 1) * 40).map(|n| (n, Some(noise(n, 8_000))));
     let is_full = |result: io::Result<()>| {
         result.inspect_err(|error| assert_eq!(error.kind(), ErrorKind::StorageFull)).is_err()

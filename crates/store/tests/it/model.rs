@@ -114,7 +114,8 @@ fn snapshot(table: &Table) -> Vec<u8> {
 
 fn run<S: Store>(store: impl Fn() -> S, directory: &Path, cache_bytes: u64, steps: &[Step]) {
     let new_table = || Table::new(store(), cache_bytes).with_hashed_prefix(HASHED);
-    let (mut table, mut model) = (new_table(), Model::new());
+    let mut table = new_table();
+    let mut model = Model::new();
     assert_eq!(table.open(directory).unwrap(), EntryId::ZERO);
     let mut saved = (EntryId::ZERO, Model::new());
     let mut running: Option<(Checkpoint, (EntryId, Model))> = None;
@@ -123,7 +124,8 @@ fn run<S: Store>(store: impl Fn() -> S, directory: &Path, cache_bytes: u64, step
         match step {
             Step::Write(write) => apply(&mut table, &mut model, write, stamp),
             Step::Savepoint { writes, is_kept } => {
-                let (mut changed, bytes) = (model.clone(), table.unsaved_bytes());
+                let mut changed = model.clone();
+                let bytes = table.unsaved_bytes();
                 table.savepoint();
                 writes.iter().for_each(|write| apply(&mut table, &mut changed, write, stamp));
                 if *is_kept {
@@ -152,7 +154,8 @@ fn run<S: Store>(store: impl Fn() -> S, directory: &Path, cache_bytes: u64, step
             }
             Step::AbandonCheckpoint => running = None,
             Step::View(writes) => {
-                let (mut view, mut model) = (table.view(), model.clone());
+                let mut view = table.view();
+                let mut model = model.clone();
                 writes.iter().for_each(|write| apply(&mut view, &mut model, write, stamp));
                 views.push((view, model));
             }
@@ -161,7 +164,8 @@ fn run<S: Store>(store: impl Fn() -> S, directory: &Path, cache_bytes: u64, step
                 let (view, contents) = index.get(&views);
                 running = None;
                 table.restore(&mut snapshot(view).as_slice()).unwrap();
-                (model, saved) = (contents.clone(), (EntryId::ZERO, Model::new()));
+                model = contents.clone();
+                saved = (EntryId::ZERO, Model::new());
             }
             Step::Reopen => {
                 views.drain(..).for_each(|(view, model)| assert_same(&view, &model));

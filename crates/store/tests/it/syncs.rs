@@ -19,7 +19,8 @@ const PROMISE: &str = "promise";
 /// Only one thread writes at a time, because no merge is due unless it is requested.
 fn workload(root: &Path) {
     let promise = || drop(fs::File::open(root.join(PROMISE)));
-    let (store, mut model) = (open(&root.join("first")), Model::new());
+    let store = open(&root.join("first"));
+    let mut model = Model::new();
     promise();
     for keys in [0..200, 190..200] {
         commit(&store, &mut model, keys.map(|n| (n, Some(noise(n, 4_000))))).unwrap();
@@ -27,7 +28,8 @@ fn workload(root: &Path) {
     }
     compact(&store);
     promise();
-    let (pinned, other) = (store.pin().unwrap(), open(&root.join("second")));
+    let pinned = store.pin().unwrap();
+    let other = open(&root.join("second"));
     other.install(&Remote(&*pinned, None)).unwrap();
     promise();
     other.install(&*pinned).unwrap();

@@ -112,7 +112,8 @@ fn restore_reads_exactly_one_snapshot() {
         let mut bytes = Vec::new();
         table.snapshot()(&mut bytes).unwrap();
         bytes.extend(b"rest");
-        let (mut source, mut restored) = (bytes.as_slice(), open(&MemoryStore::new(), 0));
+        let mut source = bytes.as_slice();
+        let mut restored = open(&MemoryStore::new(), 0);
         restored.restore(&mut source).unwrap();
         assert_eq!(source, b"rest");
         assert_eq!(restored.get(&longest).unwrap().unwrap().len(), len);

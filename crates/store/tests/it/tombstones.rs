@@ -82,9 +82,11 @@ fn gaps_never_hide_a_key() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut table = Table::new(MemoryStore::new(), 0);
         table.open(Path::new("")).unwrap();
-        let (mut model, mut views) = (BTreeSet::new(), Vec::new());
+        let mut model = BTreeSet::new();
+        let mut views = Vec::new();
         let write = |rng: &mut fastrand::Rng, table: &mut Table, model: &mut BTreeSet<Slice>| {
-            let (start, len) = (rng.u32(0..200), if rng.bool() { 1 } else { 60 });
+            let start = rng.u32(0..200);
+            let len = if rng.bool() { 1 } else { 60 };
             let is_put = rng.u8(0..3) == 0;
             for key in (start..start + len).map(|number| key(0, number)) {
                 if is_put {

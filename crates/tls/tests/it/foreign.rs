@@ -104,7 +104,8 @@ fn a_node_names_the_problem_of_an_unusable_certificate_at_startup() {
 
 #[test]
 fn a_client_names_the_problem_of_an_unusable_certificate_at_startup() {
-    let (ca, alice) = (ForeignCa::new(), "quorate://orders/client/alice");
+    let ca = ForeignCa::new();
+    let alice = "quorate://orders/client/alice";
     let cases = [
         (ca.issue(alice, &[ClientAuth]), "accepted"),
         (ca.issue("spiffe://orders/alice", &[ClientAuth]), "quorate://DOMAIN/client/NAME"),

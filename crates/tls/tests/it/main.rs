@@ -73,7 +73,8 @@ async fn refusal(node: &Tls, caller: &ClientTls) -> String {
 
 #[tokio::test]
 async fn a_node_refuses_wrong_certificates() {
-    let (ours, other) = (Issuer::new("orders"), Issuer::new("orders"));
+    let ours = Issuer::new("orders");
+    let other = Issuer::new("orders");
     let node = ours.node(1);
     let now = SystemTime::now();
     let caller = |issuer: &Issuer, holder: Holder, valid| {
@@ -153,12 +154,13 @@ async fn a_node_does_not_start_with_a_certificate_that_others_refuse() {
 /// be refused now.
 #[tokio::test]
 async fn certificates_are_replaced_while_connections_are_open() {
-    let (old, new) = (Issuer::new("orders"), Issuer::new("orders"));
+    let old = Issuer::new("orders");
+    let new = Issuer::new("orders");
     let nodes = [old.node(1), old.node(2)];
     let (near, far) = pair().await;
     let (called, calling) = tokio::join!(nodes[0].accept_node(far), nodes[1].connect_node(near));
-    let ((mut stream, certificate), (mut other, _)) =
-        (called.expect("accepted"), calling.expect("accepted"));
+    let (mut stream, certificate) = called.expect("accepted");
+    let (mut other, _) = calling.expect("accepted");
     other.write_all(b"hello").await.expect("it is open");
     other.flush().await.expect("it is open");
     let mut text = [0; 5];

@@ -133,7 +133,9 @@ impl Hello {
         };
         let incarnation = u128::from_le_bytes(fields.array()?);
         let start = fields.start()?;
-        let (mut class, mut rolled_back, mut probe) = (ConnectionClass::Messages, false, None);
+        let mut class = ConnectionClass::Messages;
+        let mut rolled_back = false;
+        let mut probe = None;
         fields.optional(|tag, value| match tag {
             TAG_CLASS if value == [CLASS_BULK] => class = ConnectionClass::Bulk,
             TAG_ROLLED_BACK => rolled_back = true,

@@ -47,7 +47,9 @@ impl ReconnectBackoff {
         self.credit = self.credit.saturating_add(lasted).min(MAX_CREDIT);
         self.quick_ms = &[];
         if let Some(credit) = self.credit.checked_sub(QUICK_COST) {
-            (self.credit, self.failures, self.quick_ms) = (credit, 0, &QUICK_MS);
+            self.credit = credit;
+            self.failures = 0;
+            self.quick_ms = &QUICK_MS;
         }
     }
 }

@@ -350,7 +350,8 @@ where
             Err(error) => return shared.record_failed_handshake(&error),
         };
         let is_member = (shared.endpoint.is_member)(peer);
-        let (end, ended) = (CancellationToken::new(), CancellationToken::new());
+        let end = CancellationToken::new();
+        let ended = CancellationToken::new();
         let _ended = ended.clone().drop_guard();
         let connection = InboundConnection { number, end: end.clone(), ended, is_member };
         let Ok(older) = shared.register(peer, class, connection) else { return };
@@ -576,7 +577,8 @@ impl ListenerState {
             rolled_back: hello.rolled_back,
         };
         check_peer(&self.endpoint, hello.from.node, storage, Direction::Inbound).await?;
-        let (start, rolled_back) = ((self.endpoint.start)(), (self.endpoint.is_rolled_back)());
+        let start = (self.endpoint.start)();
+        let rolled_back = (self.endpoint.is_rolled_back)();
         let storage = StorageIdentity { incarnation: identity.incarnation, start, rolled_back };
         Ok(HandshakeResponse::Accepted(HandshakeAck { version, node: identity.node, storage }))
     }
@@ -585,7 +587,8 @@ impl ListenerState {
     fn begin_handshake(&self) -> (u64, CancellationToken) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.newest += 1;
-        let (number, evicted) = (state.newest, CancellationToken::new());
+        let number = state.newest;
+        let evicted = CancellationToken::new();
         state.handshakes.insert(number, evicted.clone());
         if state.handshakes.len() > self.endpoint.config.max_handshakes
             && let Some((_, oldest)) = state.handshakes.pop_first()
@@ -692,7 +695,8 @@ mod tests {
     /// rate limit.
     #[test]
     fn failed_handshakes_do_not_fill_the_log() {
-        let (mut state, begin) = (ConnectionTable::default(), Instant::now());
+        let mut state = ConnectionTable::default();
+        let begin = Instant::now();
         let mut warns = |reason: &str, after_ms| {
             state.should_warn(reason, begin + Duration::from_millis(after_ms))
         };

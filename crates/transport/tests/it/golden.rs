@@ -27,7 +27,8 @@ fn the_encoding_matches_the_golden_file() {
         incarnation: 0x0123_4567_89AB_CDEF,
     };
     let start = StartId { number: 3, value: 0x3333 };
-    let (to, class) = (NodeId::new(2), ConnectionClass::Messages);
+    let to = NodeId::new(2);
+    let class = ConnectionClass::Messages;
     let hello = Hello {
         min_version: 1,
         max_version: 1,

@@ -17,7 +17,8 @@ fn hello() -> Hello {
         node: NodeId::new(1),
         incarnation: 0xA1,
     };
-    let (to, class) = (NodeId::new(2), ConnectionClass::Messages);
+    let to = NodeId::new(2);
+    let class = ConnectionClass::Messages;
     Hello {
         min_version: 0,
         max_version: MAX_WIRE_VERSION + 2,

@@ -155,7 +155,8 @@ async fn a_link_reconnects_when_its_peer_returns() {
 /// Checks a link to a peer that does not read: the send queue fills up to its limit, and `try_send`
 /// returns `Full`. When the connection is lost, the queue is emptied.
 async fn check_overflow(config: TransportConfig, body_len: usize) {
-    let (max_len, max_bytes) = (config.max_peer_queue_len, config.max_peer_queue_bytes);
+    let max_len = config.max_peer_queue_len;
+    let max_bytes = config.max_peer_queue_bytes;
     let mut one = Node::new(identity(1), config);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let link = one.link(2, listener.local_addr().expect("bound").to_string());

@@ -90,8 +90,9 @@ impl Node {
             is_member: Arc::new(|node| node.get() < 6),
         });
         let (to_inbox, inbox) = mpsc::channel(4);
-        let (stop, tasks, gate) =
-            (CancellationToken::new(), TaskTracker::new(), Arc::new(Barrier::new(2)));
+        let stop = CancellationToken::new();
+        let tasks = TaskTracker::new();
+        let gate = Arc::new(Barrier::new(2));
         Node { endpoint, inbox, to_inbox, stop, gate, tasks }
     }
 
@@ -138,7 +139,8 @@ impl Node {
 
     pub(crate) fn link(&self, peer: u64, address: impl Into<String>) -> Link {
         let endpoint = self.endpoint.clone();
-        let (peer, address) = (NodeId::new(peer), address.into());
+        let peer = NodeId::new(peer);
+        let address = address.into();
         Link::start(
             endpoint,
             peer,

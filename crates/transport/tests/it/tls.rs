@@ -42,7 +42,8 @@ async fn frames_arrive_over_an_encrypted_link() {
 #[tokio::test]
 async fn a_node_with_the_certificate_of_another_one_is_refused_in_both_directions() {
     let [one, _, three] = nodes();
-    let (first, third) = (one.listen().await, three.listen().await);
+    let first = one.listen().await;
+    let third = three.listen().await;
     let calling = three.link(1, first.local_addr().to_string());
     assert!(failed_with(&calling, "the certificate is for node 2, not for node 3").await.rejected);
     let called = one.link(3, third.local_addr().to_string());
@@ -53,7 +54,8 @@ async fn a_node_with_the_certificate_of_another_one_is_refused_in_both_direction
 async fn a_node_without_certificates_learns_why_it_is_refused() {
     let [one, ..] = nodes();
     let plain = Node::new(identity(2), config());
-    let (encrypted, open) = (one.listen().await, plain.listen().await);
+    let encrypted = one.listen().await;
+    let open = plain.listen().await;
     failed_with(&one.link(2, open.local_addr().to_string()), "encrypting the connection").await;
     failed_with(&plain.link(1, encrypted.local_addr().to_string()), "uses TLS").await;
 }

@@ -94,7 +94,8 @@ fn copy_sources(from: &Path, to: &Path, target: &Path) -> std::io::Result<()> {
     }
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (name, path) = (entry.file_name(), entry.path());
+        let name = entry.file_name();
+        let path = entry.path();
         if [".git", "target", "node_modules"].iter().any(|skipped| name == *skipped)
             || path == target
         {

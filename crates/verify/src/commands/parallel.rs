@@ -35,7 +35,8 @@ pub(super) fn in_order<T: Send, B>(
             });
         }
         drop(sender);
-        let (mut due, mut early) = (0, BTreeMap::new());
+        let mut due = 0;
+        let mut early = BTreeMap::new();
         for (number, result) in results {
             early.insert(number, result);
             while let Some(result) = early.remove(&due) {

@@ -55,7 +55,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         entries = corpus::read(&directory).context("cannot read the corpus")?;
         println!("corpus: {} runs in {}", entries.len(), directory.display());
     }
-    let (first, corpus_len) = (args.config.seed, entries.len() as u64);
+    let first = args.config.seed;
+    let corpus_len = entries.len() as u64;
     println!("first seed {first}");
 
     // The runs are numbered from 0, beginning with the corpus.

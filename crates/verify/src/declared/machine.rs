@@ -133,7 +133,8 @@ impl ExtensionMachine for ObservedRegistry {
     }
 
     fn redact(&self, reply: &Bytes) -> Option<Bytes> {
-        let (mut reply, mut encoded) = (super::decode(reply), Vec::new());
+        let mut reply = super::decode(reply);
+        let mut encoded = Vec::new();
         self.registry.redact(&mut reply).then(|| reply.encode(&mut encoded))?;
         Some(encoded.into())
     }

@@ -182,7 +182,8 @@ impl Extension for DeclaredMachines {
         // What a purge removes from a reply depends only on their order.
         let mut registry = Registry::with_limits(self.settings.limits.clone());
         let last = Context::new(EntryId::new(1, u32::MAX.into()), 1);
-        let (machine, id) = (LIFECYCLE.to_owned(), "any".to_owned());
+        let machine = LIFECYCLE.to_owned();
+        let id = "any".to_owned();
         registry.apply(&last, Command::Purge { machine, id, force: false, etag: None });
         self.observe(registry).redact(reply)
     }

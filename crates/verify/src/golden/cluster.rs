@@ -254,7 +254,8 @@ impl Cluster {
             broken(self.checks.on_sent(envelope))?;
             self.wire.send(envelope);
         }
-        let (stalled, disk) = (self.node(id)?.stalled, self.node(id)?.disk.clone());
+        let stalled = self.node(id)?.stalled;
+        let disk = self.node(id)?.disk.clone();
         let running = self.running_node(id)?;
         running.waiting.extend(ready.write);
         for fetch in ready.fetches {
@@ -314,7 +315,8 @@ impl Cluster {
             return Ok(());
         }
         // If a snapshot was installed, restore it instead of applying the entries that it covers.
-        let (restored, base) = (running.raft.snapshot(), running.raft.base());
+        let restored = running.raft.snapshot();
+        let base = running.raft.base();
         if restored.index > running.applied.last.index && restored == base {
             if through < restored.index {
                 // The snapshot is not used until its install is durable.
@@ -430,7 +432,8 @@ impl Cluster {
         let members = snapshot.map(|meta| (meta.membership_index, Arc::clone(&meta.membership)));
         let members = members.unwrap_or_default();
         let raft = Raft::new(node.config.clone(), stored.clone());
-        let (waiting, written) = (VecDeque::new(), Vec::new());
+        let waiting = VecDeque::new();
+        let written = Vec::new();
         node.running = Some(Running { raft, log, waiting, written, applied, members });
         broken(self.checks.on_start(id, &stored, &entries))?;
         if applied.last > EntryId::ZERO {

@@ -106,7 +106,8 @@ fn admin(cluster: &mut Cluster, command: &str, words: &[&str]) -> Result<(), Str
             change(cluster, command, node(name)?, which)
         }
         ("replace", [name, old, new]) => {
-            let (new, replaces) = (node(new)?, Some(node(old)?));
+            let new = node(new)?;
+            let replaces = Some(node(old)?);
             let add = Change::Add { node: Some(new), address: new.to_string(), voter: true, replaces };
             ask(cluster, node(name)?, add)
         }
@@ -145,7 +146,9 @@ fn start(cluster: &mut Cluster, count: &str, options: &[&str]) -> Result<(), Str
     // are clearer if the voter simply refuses.
     let plain = Config { vote_catch_up: false, ..Config::new(NodeId::new(1)) };
     let mut config = Config { election_timeout_ticks: 10, heartbeat_ticks: 2, ..plain };
-    let (mut leader, mut drift, mut greeting) = (None, None, 0);
+    let mut leader = None;
+    let mut drift = None;
+    let mut greeting = 0;
     for option in options {
         let (name, value) = option.split_once('=').ok_or("expected name=value")?;
         let value = number(value)?;

@@ -55,7 +55,8 @@ impl Invocation {
     }
 
     fn draw(rng: &mut Rng, work: &'static str) -> Invocation {
-        let (for_each, is_child) = (rng.chance(750), work != TASK);
+        let for_each = rng.chance(750);
+        let is_child = work != TASK;
         Invocation {
             work,
             for_each,

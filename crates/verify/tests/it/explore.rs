@@ -121,7 +121,8 @@ fn figure_8_is_safe() {
 /// comparison.
 fn check_nothing_is_missed(bounds: Bounds) {
     let mut whole = Search::new(Bounds { prunes_dead: false, ..bounds }, LIMITS);
-    let (mut states, mut all) = (Vec::new(), BTreeSet::new());
+    let mut states = Vec::new();
+    let mut all = BTreeSet::new();
     let found = whole.run_with(&mut |model, state| {
         let mut reduced = state.clone();
         model.prune_dead(&mut reduced);

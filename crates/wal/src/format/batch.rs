@@ -162,7 +162,10 @@ impl Encoder {
         }
         self.out.clear();
         self.entry_offsets.clear();
-        (self.seed, self.base, self.durable, self.number) = (seed, offset, durable, number);
+        self.seed = seed;
+        self.base = offset;
+        self.durable = durable;
+        self.number = number;
         self.hard_state = hard_state;
         self.open_batch();
     }
@@ -283,7 +286,8 @@ impl Encoder {
 
         self.out.put_bytes(0, self.out.len().next_multiple_of(SECTOR) - self.out.len());
         let zero_sectors = zero_sectors(&self.out[self.start..]);
-        let (runs, hard_state) = (&self.runs, self.hard_state);
+        let runs = &self.runs;
+        let hard_state = self.hard_state;
         record::push(
             &mut self.out,
             self.seed,

@@ -94,7 +94,8 @@ impl SegmentHeader {
 
     /// Decodes the header sector of the file `file`.
     pub(crate) fn decode(file: &str, sector: &[u8; SECTOR]) -> Result<SegmentHeader, LogError> {
-        let (mut fields, mut checksum) = (&sector[..CHECKED], &sector[CHECKED..]);
+        let mut fields = &sector[..CHECKED];
+        let mut checksum = &sector[CHECKED..];
         let whole = checksum.get_u32_le() == crc32c::crc32c(fields);
         if fields[..8] != *MAGIC {
             return Err(LogError::corrupt(file, 0, "not a log segment (bad magic number)"));

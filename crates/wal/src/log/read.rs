@@ -58,7 +58,8 @@ impl ReadPlan {
         collected: &mut Collected,
     ) -> Result<bool, LogError> {
         let last = extent.last.min(self.through);
-        let (mut offset, mut expected) = (extent.position.offset, extent.first);
+        let mut offset = extent.position.offset;
+        let mut expected = extent.first;
         while expected <= last {
             let Some(found) = segment.record_at(offset)? else {
                 offset = (offset + 1).next_multiple_of(SECTOR as u64);
@@ -214,8 +215,9 @@ pub(crate) fn entry_of(header: &RecordHeader, mut body: Bytes) -> Result<Option<
             return Ok(None);
         }
     };
-    let (id, timestamp_ms, uptime_ms) =
-        (EntryId::new(header.term, header.index), header.timestamp_ms, header.uptime_ms);
+    let id = EntryId::new(header.term, header.index);
+    let timestamp_ms = header.timestamp_ms;
+    let uptime_ms = header.uptime_ms;
     Ok(Some(Entry { id, timestamp_ms, uptime_ms, payload }))
 }
 

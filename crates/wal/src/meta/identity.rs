@@ -74,7 +74,8 @@ impl NodeRecord {
         };
         let mut cluster = ClusterRecord::joined(ClusterId::NIL);
         body.copy_to_slice(&mut cluster.id.0);
-        let (node, incarnation) = (take_node(&mut body)?, body.get_u128_le());
+        let node = take_node(&mut body)?;
+        let incarnation = body.get_u128_le();
         while !body.is_empty() {
             cluster.founders.insert(take_node(&mut body)?, body.get_u64_le());
         }
@@ -537,7 +538,8 @@ fn decode_peers_file(mut body: &[u8], expected: Owner) -> Result<PeersFile, LogE
     check_owner(PEERS_FILE, Owner { cluster, node }, expected)?;
     let start = take_start(&mut body).ok_or_else(out_of_range)?;
     let shown = body.get_u8() != 0;
-    let (mut peers, mut retired) = (BTreeMap::new(), Vec::new());
+    let mut peers = BTreeMap::new();
+    let mut retired = Vec::new();
     for mut peer in body.chunks(PEER_LEN) {
         if peer.len() < PEER_LEN || peers.len() > MAX_PEERS_LEN {
             return Err(LogError::corrupt(PEERS_FILE, 0, "file has the wrong length"));

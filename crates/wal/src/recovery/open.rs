@@ -234,7 +234,8 @@ fn finish_install<D: Disk>(
     recovered: &Recovered,
     meta: &SnapshotMeta,
 ) -> Result<(D::File, Recovered), LogError> {
-    let (base, found) = (meta.last, recovered.replay.hard_state);
+    let base = meta.last;
+    let found = recovered.replay.hard_state;
     let hard_state = if found.term >= meta.term {
         found
     } else {

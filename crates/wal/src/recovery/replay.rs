@@ -113,7 +113,8 @@ pub(crate) fn replay_segments<D: Disk>(
         let bytes = read_into(disk, &file, &mut buffer)?;
         let header = check_header(&file, bytes, *segment, options)?;
         replay.check_follows(&file, &header, before)?;
-        let (previous, lowest) = (header.previous, None);
+        let previous = header.previous;
+        let lowest = None;
         replay.summaries.push_back(SegmentSummary { segment: *segment, previous, lowest });
         let seed = Seed::new(options.cluster, *segment);
         let content =
@@ -254,7 +255,8 @@ impl Replay {
         before: Option<Position>,
     ) -> Result<(), LogError> {
         if before.is_none() && header.segment > FIRST_SEGMENT {
-            (self.next_batch, self.hard_state) = (header.batch, header.hard_state);
+            self.next_batch = header.batch;
+            self.hard_state = header.hard_state;
             if header.previous == self.index.base() {
                 return Ok(());
             }
@@ -490,7 +492,8 @@ impl Replay {
     /// Adds a new copy of an entry that an earlier start found damaged. Ignored if the log no
     /// longer holds the entry.
     fn repair(&mut self, entry: Entry, place: Position) {
-        let (index, last) = (entry.id.index, self.index.last().index);
+        let index = entry.id.index;
+        let last = self.index.last().index;
         if !self.index.repair(entry.id, place) {
             return;
         }

@@ -93,7 +93,8 @@ impl SegmentBytes<'_> {
             defects.push((records_end, "padding before the batch footer is not zero".to_owned()));
         }
         items.push(Item::Gap);
-        let (header, hard_state) = (footer.header, Some(footer.hard_state));
+        let header = footer.header;
+        let hard_state = Some(footer.hard_state);
         Some(Batch {
             header,
             runs: footer.runs,
@@ -122,12 +123,14 @@ struct Walk<'a, 'b> {
 
 impl Walk<'_, '_> {
     fn run(&mut self, from: usize) {
-        let (mut offset, mut in_sync) = (from, true);
+        let mut offset = from;
+        let mut in_sync = true;
         while offset < self.records_end {
             if (in_sync || self.may_decode(offset))
                 && let Some(next) = self.take(offset)
             {
-                (offset, in_sync) = (next, true);
+                offset = next;
+                in_sync = true;
                 continue;
             }
             if in_sync {
@@ -135,7 +138,8 @@ impl Walk<'_, '_> {
                     .push((offset, "a record listed in the batch footer is damaged".to_owned()));
                 self.items.push(Item::Gap);
             }
-            (offset, in_sync) = (offset + record::ALIGN, false);
+            offset = offset + record::ALIGN;
+            in_sync = false;
         }
         self.mark_lost_up_to(self.ids.len());
     }

@@ -39,7 +39,8 @@ impl SnapshotSelection {
         allow_damage: bool,
     ) -> Result<SnapshotSelection, LogError> {
         let mut selection = SnapshotSelection::default();
-        let (base, mut covered) = (index.base(), index.base());
+        let base = index.base();
+        let mut covered = index.base();
         for last in quarantined_local(disk)? {
             check_taken(last, index)?;
             covered = newer(covered, last);

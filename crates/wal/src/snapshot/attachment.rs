@@ -65,10 +65,11 @@ impl Attachments {
     pub(crate) fn decode(mut list: &[u8], header: &Header) -> Option<Attachments> {
         let chunk_bytes = u64::from(header.chunk_bytes);
         let mut attachments = Attachments { chunk_bytes, ..Attachments::default() };
-        let (mut chunks, mut bytes) = (0_u64, 0_u64);
+        let mut chunks = 0_u64;
+        let mut bytes = 0_u64;
         while !list.is_empty() {
-            let (file_bytes, checksum) =
-                (list.try_get_u64_le().ok()?, list.try_get_u128_le().ok()?);
+            let file_bytes = list.try_get_u64_le().ok()?;
+            let checksum = list.try_get_u128_le().ok()?;
             let name_len = list.try_get_u16_le().ok()?;
             let name = str::from_utf8(list.split_off(..name_len.into())?).ok()?.to_owned();
             let offset = header.file_bytes() + bytes + chunks * CHUNK_HEADER_BYTES as u64;

@@ -251,7 +251,8 @@ impl<D: Disk + Clone> SnapshotFile<D> {
 
     /// As [`check`](Self::check), but of the attachments above `max_bytes` it reads only the end.
     pub(crate) fn check_up_to(&self, max_bytes: u64) -> Result<(), LogError> {
-        let (mut number, mut check) = (1, 0);
+        let mut number = 1;
+        let mut check = 0;
         while let Some(chunk) = self.chunk(number)? {
             check = extend_checksum(check, &chunk);
             number += 1;
@@ -537,11 +538,14 @@ impl Header {
                 expected: options.cluster,
             });
         }
-        let (header_len, chunk_bytes) = (fields.get_u32_le(), fields.get_u32_le());
-        let (content_bytes, check) = (fields.get_u64_le(), fields.get_u32_le());
+        let header_len = fields.get_u32_le();
+        let chunk_bytes = fields.get_u32_le();
+        let content_bytes = fields.get_u64_le();
+        let check = fields.get_u32_le();
         let meta_len = fields.get_u32_le() as usize;
-        let (list_bytes, attached_chunks, attached_bytes) =
-            (fields.get_u64_le(), fields.get_u64_le(), fields.get_u64_le());
+        let list_bytes = fields.get_u64_le();
+        let attached_chunks = fields.get_u64_le();
+        let attached_bytes = fields.get_u64_le();
         let is_valid = group == options.group
             && bytes.len() <= MAX_HEADER_BYTES
             && header_len as usize == bytes.len()

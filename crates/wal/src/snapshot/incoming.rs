@@ -79,7 +79,9 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
     }
 
     fn new(disk: &D, file: D::File, options: SnapshotOptions, header: Header) -> Self {
-        let (disk, attachments, partial) = (disk.clone(), None, None);
+        let disk = disk.clone();
+        let attachments = None;
+        let partial = None;
         IncomingSnapshot { disk, file, options, header, next: 1, check: 0, attachments, partial }
     }
 
@@ -111,7 +113,8 @@ impl<D: Disk + Clone> IncomingSnapshot<D> {
         let attachments = match &self.attachments {
             Some(attachments) => attachments,
             None => {
-                let (disk, cluster) = (&self.disk, self.options.cluster);
+                let disk = &self.disk;
+                let cluster = self.options.cluster;
                 let list =
                     self.header.read_attachments(disk, &self.file, INCOMING_FILE, cluster)?;
                 remove_attachments_except(disk, &list.files)?;

@@ -95,7 +95,8 @@ impl<D: Disk + Clone> SnapshotWriter<D> {
     /// [`LogError::Full`] if the disk has no space: there is no snapshot, and nothing else has
     /// changed. [`LogError::Io`] is fatal, as for the log.
     pub fn finish(self) -> Result<SnapshotId, LogError> {
-        let (disk, tmp_name) = (self.disk.clone(), self.tmp_name.clone());
+        let disk = self.disk.clone();
+        let tmp_name = self.tmp_name.clone();
         let finished = self.complete();
         if matches!(finished, Err(LogError::Full { .. })) {
             let _ = disk.remove(&tmp_name);

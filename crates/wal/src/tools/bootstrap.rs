@@ -169,7 +169,8 @@ fn copy_error(error: io::Error) -> LogError {
 
 impl BootstrapPlan {
     fn snapshot_options(&self) -> SnapshotOptions {
-        let (cluster, chunk_bytes) = (self.owner.cluster, self.chunk_bytes);
+        let cluster = self.owner.cluster;
+        let chunk_bytes = self.chunk_bytes;
         SnapshotOptions { cluster, group: GroupId(0), chunk_bytes, max_level: Level::MAX }
     }
 }
@@ -248,7 +249,8 @@ impl<'a, T: Disk + Clone> NewLog<'a, T> {
         // The term in the copied snapshot must not exceed the term in which the new cluster begins.
         let term = meta.term.min(self.plan.hard_state.term);
         let meta = SnapshotMeta { term, membership: Arc::clone(self.members()), ..meta.clone() };
-        let (target, options) = (self.target.clone(), self.plan.snapshot_options());
+        let target = self.target.clone();
+        let options = self.plan.snapshot_options();
         let mut writer = SnapshotWriter::begin_as(target, options, meta.clone(), origin)?;
         writer.attach(files, owner).map_err(copy_error)?;
         io::copy(state, &mut writer).map_err(copy_error)?;

@@ -272,7 +272,8 @@ impl Inspection<'_> {
     ) -> Result<(), LogError> {
         let Some((cluster, group)) = self.owner else { return Ok(()) };
         let base = manifest.map_or(EntryId::ZERO, |manifest| manifest.base);
-        let (closed, durable_prefix) = (self.closed, self.durable_prefix);
+        let closed = self.closed;
+        let durable_prefix = self.durable_prefix;
         let options = RecoveryOptions {
             cluster,
             group,
@@ -339,7 +340,8 @@ impl Inspection<'_> {
                 }
             };
             self.totals.snapshots += 1;
-            let (bytes, chunks) = (found.name().bytes, found.chunks() - 1);
+            let bytes = found.name().bytes;
+            let chunks = found.chunks() - 1;
             let level = found.meta().level;
             self.totals.level = self.totals.level.pointwise_max(level);
             let kind = if origin == snapshot::file::Origin::Checkpoint {
@@ -494,7 +496,8 @@ impl Inspection<'_> {
 
 /// Describes a record. Never shows its payload, only length and checksum.
 fn show_record(record: &Record, mut body: &[u8]) -> String {
-    let (id, len) = (EntryId::new(record.header.term, record.header.index), body.len());
+    let id = EntryId::new(record.header.term, record.header.index);
+    let len = body.len();
     let kind = match record.header.kind {
         RecordKind::HardState if len == HARD_STATE_LEN => {
             let hard_state = take_hard_state(&mut body).map(show_hard_state);

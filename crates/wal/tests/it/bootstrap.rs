@@ -145,7 +145,8 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
             let options = SnapshotOptions { cluster: NEW, ..snapshot_options(1) };
             let file = SnapshotFile::newest(&new, &options).unwrap().unwrap();
             assert_eq!((file.meta().term, &file.meta().membership), (Term(9), members));
-            let (last, mut content) = (file.meta().last, Vec::new());
+            let last = file.meta().last;
+            let mut content = Vec::new();
             std::io::Read::read_to_end(&mut file.reader(), &mut content).unwrap();
             assert_eq!((last, content), (EntryId::new(2, 30), state(EntryId::new(2, 30), 3000)));
             assert_eq!(log.base(), last, "the log begins after the snapshot");
@@ -161,7 +162,8 @@ fn crash_leaves_a_complete_or_unusable_directory() {
         let plan = plan(&stored);
         let disk = SimDisk::new(Rng::new(1));
         bootstrap_from_log(&source, &stored, &disk, &plan).unwrap();
-        let (total, mut whole) = (disk.operations(), 0);
+        let total = disk.operations();
+        let mut whole = 0;
         assert!(total > 30, "too little is written: {total}");
         for stop_after in 0..=total {
             for way in 0..4 {
@@ -252,7 +254,8 @@ fn overlay_behaves_like_a_disk_and_changes_nothing() {
         }
         let before: Vec<_> =
             below.names().iter().map(|name| (name.clone(), below.contents(name))).collect();
-        let (real, overlay) = (below.fork(Rng::new(seed)), Overlay::new(below.clone()));
+        let real = below.fork(Rng::new(seed));
+        let overlay = Overlay::new(below.clone());
         for _ in 0..40 {
             let mut same = rng.clone();
             let shown = change(&real, &mut rng);

@@ -54,7 +54,8 @@ fn a_paused_leader(clients: &[&'static str]) {
 fn a_proxy_that_responds_with_502(clients: &[&'static str]) {
     let cluster = Cluster::start(1).unwrap();
     each(clients, |client| {
-        let (node, counts) = (cluster.api(0).to_owned(), Arc::new(Mutex::new(HashMap::new())));
+        let node = cluster.api(0).to_owned();
+        let counts = Arc::new(Mutex::new(HashMap::new()));
         let shared = Arc::clone(&counts);
         // Returns whether the first or, after that, every fourth exchange of this kind has come.
         let is_due = move |kind: &'static str| {
@@ -94,8 +95,9 @@ fn a_proxy_that_responds_with_502(clients: &[&'static str]) {
 /// Follows "Replace the CA" in `docs/guides/security.md`. The node restarts after each step,
 /// because a connection that stays open would hide a client that does not reload its files.
 fn a_rotated_ca(clients: &[&'static str]) {
-    let (dir, api, peer) =
-        (tempfile::tempdir().unwrap(), free_address().unwrap(), free_address().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let api = free_address().unwrap();
+    let peer = free_address().unwrap();
     let command = |args: &str| {
         let mut command = Command::new(quorate().unwrap());
         command.args(args.split(' ')).current_dir(&dir);

@@ -168,7 +168,8 @@ fn check_batch(clients: &[&'static str], fault: &str) {
         let results = driver.finish(batch).unwrap();
         assert_eq!(results.as_array().unwrap().len(), events.len(), "{}", driver.name);
         for (number, event) in events.iter().enumerate() {
-            let (result, expected) = (&results[number], (&json!(event), &json!(number / 10 + 1)));
+            let result = &results[number];
+            let expected = (&json!(event), &json!(number / 10 + 1));
             assert_eq!(
                 (&result["event"], &result["revision"]),
                 expected,

@@ -42,12 +42,15 @@ fn list_and_watch_leaves_no_gap(clients: &[&'static str]) {
         queue.create_all(0..JOBS);
         let Queue { machine, client, observer } = queue;
         let added = Arc::new(Mutex::new(Vec::new()));
-        let (node, shared, name) = (cluster.api(0).to_owned(), Arc::clone(&added), machine.clone());
+        let node = cluster.api(0).to_owned();
+        let shared = Arc::clone(&added);
+        let name = machine.clone();
         let proxy = Server::start(move |request, stream| {
             if !request.path().ends_with("/instances") {
                 return proxy::pass(&node, request, stream);
             }
-            let (page, mut added) = (proxy::fetch(&node, request)?, shared.lock().unwrap());
+            let page = proxy::fetch(&node, request)?;
+            let mut added = shared.lock().unwrap();
             // This id sorts first, so no later page has it.
             let id = format!("-{}", added.len());
             observer.call("create", json!({ "machine": name, "id": id })).unwrap();
@@ -65,7 +68,8 @@ fn list_and_watch_leaves_no_gap(clients: &[&'static str]) {
 
 fn a_watch_leaves_a_removed_node_and_reports_an_outage(clients: &[&'static str]) {
     let mut cluster = Cluster::start(3).unwrap();
-    let (endpoints, filter) = (cluster.endpoints(), json!({ "machine": "lifecycle" }));
+    let endpoints = cluster.endpoints();
+    let filter = json!({ "machine": "lifecycle" });
     // The watch starts at the first endpoint.
     let drivers = each(clients, |client| {
         let driver = Driver::connected(client, &endpoints);

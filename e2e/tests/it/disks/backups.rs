@@ -139,7 +139,8 @@ async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
 
 #[test]
 fn a_damaged_incomplete_or_foreign_archive_is_refused() {
-    let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let own = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
     for archive in [&own, &other] {
         let cluster =
             Cluster::start_with(options(1, archive.path().to_str().unwrap(), &[])).unwrap();
@@ -240,8 +241,8 @@ fn bases_share_their_files_and_expire() {
 #[test]
 #[ignore = "needs root to mount a tmpfs"]
 fn a_long_outage_fills_no_disk_and_a_new_base_heals_the_gap() {
-    let (disk, bucket) =
-        (TestDisk::in_memory(16 << 20).unwrap(), TestDisk::in_memory(64 << 20).unwrap());
+    let disk = TestDisk::in_memory(16 << 20).unwrap();
+    let bucket = TestDisk::in_memory(64 << 20).unwrap();
     let url = bucket.path().to_str().unwrap();
     let mut options = options(1, url, &[]);
     options.data_dirs.insert(0, disk.path().to_owned());

@@ -97,13 +97,15 @@ fn count_in_files(path: &Path, markers: &[String]) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_purged_instance_is_in_no_response_no_file_and_no_new_backup() {
-    let (archive, backups) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let archive = tempfile::tempdir().unwrap();
+    let backups = tempfile::tempdir().unwrap();
     let url = archive.path().to_str().unwrap();
     let env = [("QUORATE_BACKUP__URL", url), ("QUORATE_BACKUP__INTERVAL", "200ms")];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let mut cluster =
         Cluster::start_with(ClusterOptions { env, ..ClusterOptions::default() }).unwrap();
-    let (api, endpoints) = (&cluster.api(0).to_owned(), &cluster.endpoints());
+    let api = &cluster.api(0).to_owned();
+    let endpoints = &cluster.endpoints();
     define(api, "customer", CUSTOMER);
     // This responds with 404, so the events are parked.
     let receiver = format!("http://{api}/nowhere");

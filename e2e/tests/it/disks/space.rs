@@ -120,7 +120,8 @@ fn with_all_disks_four_fifths_full_a_backup_succeeds_and_a_wiped_node_rejoins() 
 #[ignore = "needs root to mount a tmpfs"]
 fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
     let small = SmallCluster::start();
-    let (cluster, endpoints) = (&small.cluster, &small.cluster.endpoints());
+    let cluster = &small.cluster;
+    let endpoints = &small.cluster.endpoints();
     let mut id = 0;
     let mut has_warned = false;
     // A refusal while a compaction needs room ends by itself. The test waits for a lasting one.
@@ -128,7 +129,8 @@ fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
     while refusals < 30 {
         let (status, response) = create_document(cluster.api(0), id);
         if status == 201 {
-            (id, refusals) = (id + 1, 0);
+            id = id + 1;
+            refusals = 0;
         } else {
             assert!(
                 response.contains("quota_exceeded") && response.contains("disks"),

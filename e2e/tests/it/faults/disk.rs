@@ -43,7 +43,8 @@ fn keep_full(cluster: &Cluster, disk: &TestDisk, nodes: std::ops::Range<usize>) 
     let is_full = |node: &usize| {
         http::get(cluster.api(*node), "/readyz").is_ok_and(|response| response.contains("is full"))
     };
-    let (mut full, mut in_a_row) = (Vec::new(), 0);
+    let mut full = Vec::new();
+    let mut in_a_row = 0;
     while in_a_row < 5 {
         disk.fill().unwrap();
         let before = std::mem::replace(&mut full, nodes.clone().filter(is_full).collect());

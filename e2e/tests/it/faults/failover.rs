@@ -68,7 +68,8 @@ fn a_killed_leader_behind_a_proxy_is_replaced_without_an_election_timeout() {
 async fn reset_connections_cause_no_election_and_stall_no_write() {
     let cluster = start(Network::Mesh);
     let terms = || [0, 1, 2].map(|node| cluster.metric(node, "quorate_term").unwrap());
-    let (before, load) = (terms(), Load::start(&cluster, 4));
+    let before = terms();
+    let load = Load::start(&cluster, 4);
     for round in 0..12 {
         cluster.mesh().unwrap().reset(round % 3);
         load.progress(20).await;

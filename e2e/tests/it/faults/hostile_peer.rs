@@ -28,8 +28,8 @@ fn peak_memory_mib(cluster: &Cluster) -> u64 {
 /// (Q07).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_member_cannot_stop_the_cluster() {
-    let (seconds, seed) =
-        (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
+    let seconds = env_number("QUORATE_HOSTILE_SECONDS", 3);
+    let seed = env_number("QUORATE_HOSTILE_SEED", 1);
     let mut cluster = Cluster::start(3).unwrap();
     let load = Load::start(&cluster, 2);
     load.progress(100).await;
@@ -43,8 +43,10 @@ async fn a_hostile_member_cannot_stop_the_cluster() {
     #[cfg(target_os = "linux")]
     let before_mib = peak_memory_mib(&cluster);
     let refused = |node| cluster.metric(node, "quorate_peer_invalid_messages_total").unwrap();
-    let (start, duration) = (Instant::now(), Duration::from_secs(seconds));
-    let (mut entropy, mut sent) = (Entropy::new(seed), 0);
+    let start = Instant::now();
+    let duration = Duration::from_secs(seconds);
+    let mut entropy = Entropy::new(seed);
+    let mut sent = 0;
     while start.elapsed() < duration || (0..2).any(|node| refused(node) == 0) {
         assert!(start.elapsed() < duration + TIMEOUT, "invalid messages are not counted");
         sent += hostile
@@ -90,7 +92,8 @@ async fn peer_traffic_is_not_decoded_on_the_event_loop() {
     };
     let hostile = Attacker::with_incarnations(&cluster.peers(), identity, |_| 7);
     let before = cpu_ticks(&process, "n1 loop");
-    let (body, started) = (Bytes::from(vec![7; 4 << 20]), Instant::now());
+    let body = Bytes::from(vec![7; 4 << 20]);
+    let started = Instant::now();
     while cpu_ticks(&process, "n1 links") < 20 {
         assert!(
             started.elapsed() < TIMEOUT,

@@ -171,7 +171,9 @@ async fn mixed(network: Network) {
     let mut cluster = Cluster::start_with(options).unwrap();
     let load = Load::start(&cluster, CLIENTS);
     load.progress(SOME_WRITES).await;
-    let (mut random, clock, mut round) = (Random::new(seed), Instant::now(), 0);
+    let mut random = Random::new(seed);
+    let clock = Instant::now();
+    let mut round = 0;
     while round < kinds.len() || clock.elapsed() < Duration::from_secs(60 * long) {
         // The rounds cycle through the kinds of fault. The faulty node is random, and is the leader
         // in two of three rounds on average. In some rounds, a second node gets a random fault too.
@@ -210,6 +212,7 @@ async fn mixed(network: Network) {
     }
     let result = load.stop().await;
     result.verify(&cluster).await;
-    let (total, took) = (result.total(), clock.elapsed());
+    let total = result.total();
+    let took = clock.elapsed();
     println!("seed {seed}: {round} rounds, {total} proposals acknowledged and found, {took:?}");
 }

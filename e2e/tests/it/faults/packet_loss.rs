@@ -25,8 +25,8 @@ pub(crate) fn run_isolated<F: Future<Output = ()>>(test: &str, body: impl FnOnce
             ended.unwrap();
         }
         Namespaces::Outside(output) => {
-            let (out, err) =
-                (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+            let out = String::from_utf8_lossy(&output.stdout);
+            let err = String::from_utf8_lossy(&output.stderr);
             println!("{out}\n{err}");
             assert!(
                 output.status.success(),
@@ -226,7 +226,8 @@ fn a_lossy_follower_link_does_not_delay_commits() {
         let slow = |cluster: &Cluster, _: usize, follower: usize| {
             cluster.net().unwrap().limit_with_loss(follower, 256).unwrap();
             Box::new(move |cluster: &Cluster| {
-                let (start, net) = (Instant::now(), cluster.net().unwrap());
+                let start = Instant::now();
+                let net = cluster.net().unwrap();
                 // On a slow host, the test's traffic may not saturate the link. So halve the link's
                 // bandwidth repeatedly until it drops packets.
                 let mut kilobits = 256;

@@ -35,7 +35,8 @@ async fn a_rolled_back_data_directory_loses_no_acknowledged_write() {
     let leader = cluster.leader().unwrap();
     let (restored, third) = ((leader + 1) % 3, (leader + 2) % 3);
 
-    let (data, copy) = (directory(restored.to_string()), directory("copy".to_owned()));
+    let data = directory(restored.to_string());
+    let copy = directory("copy".to_owned());
     cluster.kill(restored).unwrap();
     let copied = Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap();
     assert!(copied.success(), "the directory is copied");

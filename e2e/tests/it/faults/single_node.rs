@@ -54,7 +54,9 @@ pub(crate) async fn check_leader_is_replaced(cluster: Cluster, cut: impl Fn(&Clu
     let start = Instant::now();
     cluster.heal().unwrap();
     cluster.wait_leader(old, |leader| leader != old).unwrap();
-    let (from, to, rejoined) = (old + 1, new + 1, start.elapsed());
+    let from = old + 1;
+    let to = new + 1;
+    let rejoined = start.elapsed();
     println!(
         "node {to} replaced node {from} after {replaced:?}; the old leader rejoined after {rejoined:?}"
     );
@@ -91,8 +93,8 @@ async fn check_deposed_leader(is_partitioned: bool) {
     load.progress(FEW_WRITES).await;
     // Every later read must see the writes that are acknowledged by now.
     let busy = load.recorder().latest(CLIENTS);
-    let (reader, rest) =
-        (load.recorder().process(), connect_with_retries(&cluster.endpoint(other)));
+    let reader = load.recorder().process();
+    let rest = connect_with_retries(&cluster.endpoint(other));
     for id in &busy {
         reader.read(&rest, id).await.unwrap();
     }

@@ -61,7 +61,9 @@ async fn join_over_slow_link(bytes: u64, kilobits: u32) {
     let start = Instant::now();
     assert_eq!(cluster.start_join((first_leader + 1) % 3).unwrap(), joiner);
     let probe = LatencyProbe::start(near, "busy");
-    let (mut at_kill, mut at_transfer, mut at_vote) = (None, None, None);
+    let mut at_kill = None;
+    let mut at_transfer = None;
+    let mut at_vote = None;
     let mut memory_kib = [0; 4];
     while metric(&cluster, joiner, "quorate_snapshots_installed_total") == 0
         || !caught_up(&cluster, joiner)
@@ -144,7 +146,8 @@ fn max_snapshot_bytes(bytes: u64) -> u64 {
 async fn make_state(cluster: &Cluster, count: usize) {
     let next = Arc::new(AtomicUsize::new(0));
     let writers = (0..WRITERS).map(|_| {
-        let (client, next) = (connect_with_retries(&cluster.endpoints()), Arc::clone(&next));
+        let client = connect_with_retries(&cluster.endpoints());
+        let next = Arc::clone(&next);
         tokio::spawn(async move {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
@@ -177,7 +180,8 @@ async fn force_snapshot(cluster: &Cluster, node: usize) {
             continue;
         }
         let fillers = (0..WRITERS).map(|_| {
-            let (client, propose) = (connect_with_retries(&cluster.endpoints()), large(0));
+            let client = connect_with_retries(&cluster.endpoints());
+            let propose = large(0);
             tokio::spawn(async move {
                 let key = format!("fill-{:x}", random_id());
                 let error =
@@ -216,7 +220,8 @@ impl LatencyProbe {
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let latencies = tokio::spawn(async move {
-            let (mut latencies, mut number) = (Latencies { took: Vec::new(), failed: 0 }, 0);
+            let mut latencies = Latencies { took: Vec::new(), failed: 0 };
+            let mut number = 0;
             while !stopped.load(Ordering::Relaxed) {
                 number += 1;
                 let id = format!("{name}-{number}");
@@ -245,7 +250,8 @@ impl std::fmt::Display for Latencies {
         let at = |percent: usize| {
             self.took.get(self.took.len() * percent / 100).copied().unwrap_or_default()
         };
-        let (count, longest) = (self.took.len(), self.took.last().copied().unwrap_or_default());
+        let count = self.took.len();
+        let longest = self.took.last().copied().unwrap_or_default();
         write!(
             f,
             "{count}, p50 {:?}, p99 {:?}, longest {longest:?}, {} failed",

@@ -160,7 +160,8 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_transfers_
     let options = ClusterOptions { settings: SETTINGS, env, ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with(options).unwrap();
     let load = Load::start(&cluster, CLIENTS);
-    let (mut random, mut hits) = (Random::new(1), BTreeMap::<Moment, u32>::new());
+    let mut random = Random::new(1);
+    let mut hits = BTreeMap::<Moment, u32>::new();
     for round in 0.. {
         // After the planned rounds, it continues until each kind of work has been interrupted.
         let missing = MOMENTS.into_iter().find(|moment| !hits.contains_key(moment));
@@ -341,7 +342,8 @@ async fn a_node_pauses_while_a_checkpoint_has_no_space() {
     let disk = TestDisk::in_memory(8 << 20).unwrap();
     let mut cluster = start(1);
     cluster.stop(0).unwrap();
-    let (state, moved) = (cluster.data_dir(0).join("state"), disk.path().join("state"));
+    let moved = disk.path().join("state");
+    let state = cluster.data_dir(0).join("state");
     let copied = std::process::Command::new("mv").args([&state, &moved]).status().unwrap();
     assert!(copied.success(), "the store is moved");
     std::os::unix::fs::symlink(&moved, &state).unwrap();

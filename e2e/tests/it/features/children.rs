@@ -61,7 +61,8 @@ async fn wait_for_chunks(client: &Client, id: &str, chunks: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_saga_ships_each_article_or_undoes_everything() {
     let cluster = Cluster::start(1).unwrap();
-    let (client, calls) = (connect(&cluster.endpoints()), Calls::default());
+    let client = connect(&cluster.endpoints());
+    let calls = Calls::default();
     client.apply("shipment", SHIPMENT).await.unwrap();
     client.apply("checkout", CHECKOUT).await.unwrap();
     start_worker(&client, "checkout", &["reserve", "charge", "refund", "release"], &calls);
@@ -84,7 +85,8 @@ async fn the_saga_ships_each_article_or_undoes_everything() {
 async fn a_pipeline_finishes_or_is_cancelled_while_leaders_are_killed() {
     let chunks = env_number("E2E_CHUNKS").unwrap_or(10_000);
     let mut cluster = Cluster::start(3).unwrap();
-    let (client, calls) = (connect(&cluster.endpoints()), Calls::default());
+    let client = connect(&cluster.endpoints());
+    let calls = Calls::default();
     client.apply("video", VIDEO).await.unwrap();
     start_worker(&client, "video", &["encode", "join", "clean"], &calls);
 

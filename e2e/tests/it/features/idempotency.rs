@@ -101,7 +101,8 @@ async fn a_request_whose_key_was_evicted_is_not_applied_again() {
     let cluster = Cluster::start(1).unwrap();
     let client = connect_with_retries(&cluster.endpoints());
     create(&client, "lifecycle", "job").await;
-    let (started, start) = (Instant::now(), "start-the-job");
+    let started = Instant::now();
+    let start = "start-the-job";
     propose(&client, "job", "start", start).await;
     // Large replies fill the table with the fewest writes.
     create_wide(&client, MAX_ALLOWED_BYTES / 64).await;

@@ -11,8 +11,9 @@ use super::tools::{documented, python, run, single_node};
 #[ignore = "needs Flask and standardwebhooks"]
 fn the_webhook_receiver_accepts_only_signed_messages() {
     const SECRET: &str = "whsec_ZXhhbXBsZSBzZWNyZXQgZm9yIHRoZSBkb2NzIHRlc3Q=";
-    let (cluster, dir, address) =
-        (single_node(), tempfile::tempdir().unwrap(), free_address().unwrap());
+    let cluster = single_node();
+    let dir = tempfile::tempdir().unwrap();
+    let address = free_address().unwrap();
     let (host, port) = address.split_once(':').unwrap();
     std::fs::write(dir.path().join("app.py"), documented("guides/webhooks.md", "python")).unwrap();
     let mut flask = python();
@@ -22,7 +23,8 @@ fn the_webhook_receiver_accepts_only_signed_messages() {
     receiver.wait_until(|| post_unsigned().is_ok()).unwrap();
     assert_eq!(http::status(&post_unsigned().unwrap()), Some(401));
 
-    let (url, file) = (format!("http://{address}/events"), dir.path().join("secret"));
+    let url = format!("http://{address}/events");
+    let file = dir.path().join("secret");
     std::fs::write(&file, SECRET).unwrap();
     let set = ["webhook", "set", "mail", &url, "--secret-file", file.to_str().unwrap()];
     for arguments in [&set[..], &["create", "lifecycle/a"]] {

@@ -11,7 +11,8 @@ use super::tools::{grpc_project, installed, node_project, python, run, script, s
 #[test]
 #[ignore = "needs openapi-python-client"]
 fn openapi_python_client() {
-    let (cluster, dir) = (single_node(), tempfile::tempdir().unwrap());
+    let cluster = single_node();
+    let dir = tempfile::tempdir().unwrap();
     download_openapi(&cluster, dir.path());
     // The post hooks only format the generated code.
     std::fs::write(dir.path().join("config.yml"), "post_hooks: []\n").unwrap();
@@ -40,7 +41,8 @@ fn openapi_python_client() {
 #[test]
 #[ignore = "needs node, openapi-typescript and openapi-fetch"]
 fn openapi_typescript() {
-    let (cluster, dir) = (single_node(), node_project("openapi_typescript.ts"));
+    let cluster = single_node();
+    let dir = node_project("openapi_typescript.ts");
     download_openapi(&cluster, dir.path());
     let tool = |name: &str, args: &[&str]| {
         run(Command::new(installed(&format!("node_modules/.bin/{name}")))
@@ -61,7 +63,8 @@ fn openapi_typescript() {
 #[test]
 #[ignore = "needs grpcio-tools"]
 fn grpc_python() {
-    let (cluster, dir) = (single_node(), grpc_project());
+    let cluster = single_node();
+    let dir = grpc_project();
     run(python().arg(script("grpc_python.py")).args(["crud", cluster.api(0)]).current_dir(&dir));
 }
 

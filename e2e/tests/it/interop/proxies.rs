@@ -30,7 +30,8 @@ impl Proxy {
         file: &str,
         config: &str,
     ) -> Proxy {
-        let (dir, address) = (tempfile::tempdir().unwrap(), free_address().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let address = free_address().unwrap();
         let expand = |text: &str| {
             let (host, port) = address.split_once(':').unwrap();
             let text = text.replace("127.0.0.1", host).replace(":8080", &format!(":{port}"));

@@ -14,6 +14,7 @@ fn httpx_sse_gets_no_empty_events_and_resumes() {
 #[test]
 #[ignore = "needs node and eventsource"]
 fn eventsource_loses_no_change_on_reconnect() {
-    let (cluster, dir) = (single_node(), node_project("feed_eventsource.mjs"));
+    let cluster = single_node();
+    let dir = node_project("feed_eventsource.mjs");
     run(Command::new("node").args(["feed_eventsource.mjs", cluster.api(0)]).current_dir(&dir));
 }

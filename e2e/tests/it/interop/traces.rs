@@ -98,7 +98,8 @@ fn one_trace_shows_a_proposal_on_three_nodes() {
     // On a busy host the leader may change or a follower may lag, which leaves a trace incomplete.
     for attempt in 1..=10_u128 {
         let leader = cluster.leader().unwrap();
-        let (follower, trace) = ((leader + 1) % 3, format!("{attempt:032x}"));
+        let follower = (leader + 1) % 3;
+        let trace = format!("{attempt:032x}");
         let headers = [
             ("traceparent", &*format!("00-{trace}-{CLIENT_SPAN}-01")),
             ("baggage", "tenant=7;ttl=1, user=ann%20b"),
@@ -164,7 +165,8 @@ fn check_tree(spans: &[Span], follower: usize, leader: usize) {
 #[test]
 #[ignore = "needs opentelemetry-proto"]
 fn the_otel_variables_configure_mutual_tls_headers_compression_and_sampling() {
-    let (address, dir) = (free_address().unwrap(), tempfile::tempdir().unwrap());
+    let address = free_address().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let host = format!("1={}", address.split_once(':').unwrap().0);
     for args in [&["init"][..], &["node", &host], &["client", "exporter"]] {
         run(Command::new(quorate().unwrap()).arg("cert").args(args).current_dir(&dir));

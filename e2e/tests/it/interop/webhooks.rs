@@ -14,6 +14,7 @@ fn python_verifies_retries_redeliveries_and_a_rotation() {
 #[test]
 #[ignore = "needs node and standardwebhooks"]
 fn javascript_verifies_with_either_secret_during_a_rotation() {
-    let (cluster, dir) = (single_node(), node_project("webhooks_node.mjs"));
+    let cluster = single_node();
+    let dir = node_project("webhooks_node.mjs");
     run(Command::new("node").args(["webhooks_node.mjs", cluster.api(0)]).current_dir(&dir));
 }

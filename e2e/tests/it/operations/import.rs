@@ -15,8 +15,8 @@ fn expected() -> Value {
 }
 
 fn json_output(output: &Output) -> Value {
-    let (stdout, stderr) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "exit {:?}\n{stdout}\n{stderr}", output.status.code());
     serde_json::from_str(&stdout).unwrap_or(Value::Null)
 }

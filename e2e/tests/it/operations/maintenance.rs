@@ -20,7 +20,8 @@ const COMPACT_EARLY: &str = "[limits]\nmax_command_bytes = \"64KiB\"\nsegment_by
 async fn a_rolling_restart_fails_no_request() {
     let mut cluster = three_nodes(quorate_e2e::Network::Loopback);
     let (load, _) = start_load(&cluster).await;
-    let (start, rounds) = (Instant::now(), env_number("E2E_LONG").unwrap_or(1));
+    let start = Instant::now();
+    let rounds = env_number("E2E_LONG").unwrap_or(1);
     for _ in 0..rounds {
         for node in 0..cluster.size() {
             cluster.stop(node).unwrap();
@@ -59,9 +60,11 @@ async fn a_leader_with_a_slow_disk_is_replaced() {
     // The time limit for the change of leader grows on a host that is slow even without a fault.
     let bound = Duration::from_secs(10).max(200 * delay).max(5 * before);
     let syncs = || metric(&cluster, leader, "quorate_fsync_seconds_count");
-    let (start, synced) = (Instant::now(), syncs());
+    let start = Instant::now();
+    let synced = syncs();
     let next = cluster.wait_leader((leader + 1) % 3, |next| next != leader).unwrap();
-    let (took, done) = (start.elapsed(), syncs() - synced);
+    let took = start.elapsed();
+    let done = syncs() - synced;
     let least = delay * u32::try_from(done.saturating_sub(1)).unwrap();
     assert!(least <= start.elapsed(), "{done} syncs in {took:?}");
     println!(
@@ -135,8 +138,8 @@ async fn assert_rejects_requests(cluster: &Cluster, removed: usize) {
     let endpoints =
         format!("{},{}", cluster.endpoint(removed), cluster.endpoint((removed + 1) % 3));
     let output = quorate_e2e::cli(&endpoints, &["cluster", "status"]).unwrap();
-    let (table, warnings) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let table = String::from_utf8_lossy(&output.stdout);
+    let warnings = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && table.contains("leader"), "{table}{warnings}");
     let named = format!("{} was removed from the cluster", cluster.api(removed));
     assert!(warnings.contains(&named), "{warnings}");

@@ -26,13 +26,12 @@ struct Writers {
 
 impl Writers {
     fn start(cluster: &Cluster) -> Writers {
-        let (stop, writes) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(Vec::new())));
+        let stop = Arc::new(AtomicBool::new(false));
+        let writes = Arc::new(Mutex::new(Vec::new()));
         let write = |number: usize| {
-            let (client, stop, writes) = (
-                connect_with_retries(&cluster.endpoints()),
-                Arc::clone(&stop),
-                Arc::clone(&writes),
-            );
+            let client = connect_with_retries(&cluster.endpoints());
+            let stop = Arc::clone(&stop);
+            let writes = Arc::clone(&writes);
             tokio::spawn(async move {
                 let id = format!("writer-{number}");
                 client.create("lifecycle", ()).id(&id).key(format!("create-{id}")).await.unwrap();
@@ -98,7 +97,9 @@ async fn a_restarted_follower_causes_no_election() {
     let mut cluster = Cluster::start_with(ClusterOptions::default()).unwrap();
     let writers = Writers::start(&cluster);
     writers.progress(100).await;
-    let (mut round, mut smooth, returns) = (0, 0, long.unwrap_or(1));
+    let mut round = 0;
+    let mut smooth = 0;
+    let returns = long.unwrap_or(1);
     // A busy host can cause an election at any time, so the short run repeats a round that had one.
     // An election in three rounds in a row is not a coincidence.
     let mut retries = if long.is_some() { 0 } else { 2 };

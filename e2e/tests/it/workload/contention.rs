@@ -181,7 +181,8 @@ impl Worker {
                 }
                 // Acknowledge all earlier requests of the session: the client has received their
                 // responses or has given up on them.
-                let (session, sequence) = (self.session, self.requests);
+                let session = self.session;
+                let sequence = self.requests;
                 let request = SessionRequest { session, sequence, acknowledged: sequence - 1 };
                 if self.session_is_open { RequestId::Session(request) } else { RequestId::None }
             }

@@ -263,7 +263,8 @@ pub(crate) async fn changes(client: &Client, id: &str) -> (Vec<Change>, usize) {
 
 /// Like [`changes`], but returns `None` if the instance does not exist yet.
 pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Change>, usize)> {
-    let (mut changes, mut rejected) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut rejected = 0;
     let mut from = Some(1);
     while from.is_some() {
         let page = match client.history("lifecycle", id).page_size(500).page(from).await {

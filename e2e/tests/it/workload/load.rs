@@ -69,12 +69,15 @@ impl Load {
 
     /// Starts `clients` clients that know these endpoints, separated by commas.
     pub(crate) fn start_at(endpoints: &str, clients: usize) -> Load {
-        let (stop, stats) = (Arc::new(AtomicBool::new(false)), Arc::new(Stats::default()));
-        let (recorder, shared) = (Recorder::new(), Arc::new(Shared::default()));
+        let stop = Arc::new(AtomicBool::new(false));
+        let stats = Arc::new(Stats::default());
+        let recorder = Recorder::new();
+        let shared = Arc::new(Shared::default());
         let run = |number| {
             let worker = Worker::new(endpoints, number, &recorder, Arc::clone(&shared));
-            let (client, process, stats) =
-                (connect(endpoints), recorder.process(), Arc::clone(&stats));
+            let client = connect(endpoints);
+            let process = recorder.process();
+            let stats = Arc::clone(&stats);
             tokio::spawn(Writer { number, client, process, stats }.run(worker, Arc::clone(&stop)))
         };
         let clients = (0..clients).map(run).collect();
@@ -86,11 +89,14 @@ impl Load {
     /// no progress for [`TIMEOUT`].
     pub(crate) async fn progress(&self, more: usize) -> Duration {
         let acknowledged = || self.stats.count.load(Ordering::Relaxed);
-        let (start, target) = (Instant::now(), acknowledged() + more);
-        let (mut count, mut counted_at) = (0, start);
+        let start = Instant::now();
+        let target = acknowledged() + more;
+        let mut count = 0;
+        let mut counted_at = start;
         while acknowledged() < target {
             if acknowledged() > count {
-                (count, counted_at) = (acknowledged(), Instant::now());
+                count = acknowledged();
+                counted_at = Instant::now();
             }
             assert!(
                 counted_at.elapsed() < TIMEOUT,
@@ -270,7 +276,8 @@ fn client_config(endpoints: &str, retry: RetryPolicy) -> ClientConfig {
 
 /// Checks that the state of one node has exactly the acknowledged proposals, in order.
 async fn verify(client: &Client, instance: &OwnedInstance) {
-    let (OwnedInstance { id, keys }, node) = (instance, &client.endpoints()[0]);
+    let OwnedInstance { id, keys } = instance;
+    let node = &client.endpoints()[0];
     let mut seen: Vec<String> = Vec::new();
     let (changes, rejected) = changes(client, id).await;
     assert_eq!(rejected, 0, "{id} at {node}: a proposal was applied twice");

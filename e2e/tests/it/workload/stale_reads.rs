@@ -42,8 +42,9 @@ impl Readers {
     pub(crate) fn start(endpoints: &[Endpoint], recorder: &Recorder) -> Readers {
         let stop = Arc::new(AtomicBool::new(false));
         let reader = |endpoint: &Endpoint| {
-            let (address, recorder, stop) =
-                (endpoint.authority().to_owned(), recorder.clone(), Arc::clone(&stop));
+            let address = endpoint.authority().to_owned();
+            let recorder = recorder.clone();
+            let stop = Arc::clone(&stop);
             std::thread::spawn(move || {
                 let mut stale_reads = Vec::new();
                 while !stop.load(Ordering::Relaxed) {

@@ -66,7 +66,8 @@ fn add_five_on_each(dir: &Path, peers: &str) -> Vec<u64> {
                     .and_then(|word| word.parse::<u64>().ok())
                     .expect("the line ends with a number")
             };
-            let (added, read) = (total(), total());
+            let added = total();
+            let read = total();
             assert!(read >= added, "a read sees the proposal before it: {read} after {added}");
             added
         })

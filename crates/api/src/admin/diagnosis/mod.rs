@@ -328,7 +328,8 @@ fn broken_links(
 }
 
 fn broken_link(from: NodeId, failed: &MemberFailure, both_ways: bool) -> Finding {
-    let (MemberFailure { id, reason, .. }, at_address) = (failed, at_address(failed));
+    let MemberFailure { id, reason, .. } = failed;
+    let at_address = at_address(failed);
     if failed.rejected {
         let detail = format!(
             "the connection from node {from} to node {id}{at_address} is rejected: {reason}"
@@ -655,7 +656,8 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
 /// Builds the finding for a member that other nodes cannot reach. `runs` is true if the member
 /// still responds to the client.
 fn unreachable(failed: &MemberFailure, runs: bool) -> Finding {
-    let (MemberFailure { id, reason, .. }, at_address) = (failed, at_address(failed));
+    let MemberFailure { id, reason, .. } = failed;
+    let at_address = at_address(failed);
     if failed.rejected {
         let detail = format!("the connection to node {id}{at_address} is rejected: {reason}");
         return finding(FindingCode::Rejected, Some(*id), detail, REJECTED_ACTION);
@@ -692,8 +694,8 @@ fn skewed_clocks(status: &ClusterStatus) -> Vec<Finding> {
     let off = skews.into_iter().map(|(skew, id)| (skew.saturating_sub(median), id));
     off.filter(|(by_ms, _)| by_ms.unsigned_abs() >= MIN_CLOCK_SKEW_MS)
         .map(|(by_ms, id)| {
-            let (by_ms, way) =
-                (by_ms.unsigned_abs(), if by_ms > 0 { "ahead of" } else { "behind" });
+            let way = if by_ms > 0 { "ahead of" } else { "behind" };
+            let by_ms = by_ms.unsigned_abs();
             let detail = format!("the clock of node {id} is {by_ms} ms {way} the other nodes");
             finding(
                 FindingCode::ClockSkew,

@@ -79,7 +79,8 @@ async fn create(context: &mut Context, name: &str, path: &Path) -> Result<(), Cl
         return context.output.value(&added);
     }
     context.output.line(&path.display().to_string())?;
-    let (path, public_key) = (path.display(), key.public_key());
+    let path = path.display();
+    let public_key = key.public_key();
     note(&format!(
         "keep the file secret; sign with `quorate propose --sign {path}`\npublic key: {public_key}"
     ));
@@ -198,7 +199,8 @@ mod tests {
         let key = SigningKey::generate("ann").expect("there are random bytes");
         let start = Propose { event: Some("start".to_owned()), ..Propose::default() };
         let signed = key.sign("job", "7", &start, "k", 100);
-        let (text, signature) = (signed.text().to_owned(), signed.signature().to_owned());
+        let text = signed.text().to_owned();
+        let signature = signed.signature().to_owned();
         let committed = |event: &str| HistoryKind::Committed {
             event: event.to_owned(),
             from: "Init".to_owned(),

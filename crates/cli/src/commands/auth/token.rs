@@ -143,7 +143,8 @@ async fn list(context: &mut Context) -> Result<(), CliError> {
         return context.output.value(&list);
     }
     let rows = list.principals.into_iter().map(|row| {
-        let (key, expires) = (row.public_key.unwrap_or_default(), row.expires_ms.map(timestamp));
+        let key = row.public_key.unwrap_or_default();
+        let expires = row.expires_ms.map(timestamp);
         vec![row.name, row.auth_method, row.roles.join(", "), key, expires.unwrap_or_default()]
     });
     context.output.table(&["NAME", "AUTH", "ROLES", "KEY", "EXPIRES"], rows.collect())

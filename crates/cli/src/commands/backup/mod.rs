@@ -279,7 +279,9 @@ fn read(path: &Path, max_level: Level) -> Result<BackupSummary, CliError> {
         SnapshotFile::open_backup(&disk, &name, max_level)
     };
     let file = open().map_err(|error| unusable(&error))?;
-    let (meta, cluster, bytes) = (file.meta().clone(), file.cluster(), file.name().bytes);
+    let meta = file.meta().clone();
+    let cluster = file.cluster();
+    let bytes = file.name().bytes;
     let mut end =
         TailBuffer { last: Vec::new(), progress: ByteProgress::new("checking", Some(bytes)) };
     let failed = |error: io::Error| match error.downcast::<LogError>() {

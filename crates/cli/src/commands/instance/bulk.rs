@@ -186,7 +186,8 @@ async fn run_steps(
     actor: Option<&str>,
     summary: &mut Summary,
 ) -> Result<(), CliError> {
-    let (step_size, mut total) = (bulk.limit, None);
+    let step_size = bulk.limit;
+    let mut total = None;
     loop {
         // The first step only fetches a cursor, so that there is one before anything changes.
         bulk.limit = if summary.cursor.is_some() { step_size } else { Some(0) };

@@ -135,7 +135,8 @@ pub(crate) async fn run(context: &mut Context, args: ProposeArgs) -> Result<Exit
 
 /// The trace context of a new trace. Its id is printed, so that the user can search for it.
 fn new_trace() -> String {
-    let (trace, span) = (random_id() | 1, random_id() >> 64 | 1);
+    let trace = random_id() | 1;
+    let span = random_id() >> 64 | 1;
     note(&format!("trace {trace:032x}"));
     format!("00-{trace:032x}-{span:016x}-01")
 }

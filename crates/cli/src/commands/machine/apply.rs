@@ -35,7 +35,8 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
     let mut all = Vec::new();
     let order = apply_order(&definitions);
     for (done, position) in order.iter().enumerate() {
-        let (source, definition) = (&sources[*position], &definitions[*position]);
+        let source = &sources[*position];
+        let definition = &definitions[*position];
         let pending: Vec<_> = order[done + 1..].iter().map(|it| definitions[*it].name()).collect();
         let applied = context
             .client

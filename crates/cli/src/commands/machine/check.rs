@@ -54,7 +54,8 @@ pub(crate) fn run(output: &mut Output, args: CheckArgs) -> Result<Exit, CliError
     if let Some(steps) = run {
         return check_and_simulate(output, &files, context.as_deref(), &steps);
     }
-    let (mut sources, mut failures) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut failures = Vec::new();
     let mut unreadable = None;
     for (position, path) in files.iter().enumerate() {
         match DefinitionFile::read(path) {

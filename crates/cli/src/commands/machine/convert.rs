@@ -47,7 +47,8 @@ pub(crate) fn run(output: &mut Output, args: ConvertArgs) -> Result<Exit, CliErr
         XstateVersion::V4 => xstate::Version::V4,
         XstateVersion::V5 => xstate::Version::V5,
     });
-    let (name, mut source) = (file.to_string_lossy(), String::new());
+    let name = file.to_string_lossy();
+    let mut source = String::new();
     // Read a little more than the limit, so that the converter reports a file that is too large.
     let limit = xstate::MAX_CONFIG_BYTES as u64 + 1;
     File::open(&file)

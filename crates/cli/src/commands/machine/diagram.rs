@@ -39,7 +39,8 @@ pub(crate) async fn run(
     global: &GlobalArgs,
     args: DiagramArgs,
 ) -> Result<Exit, CliError> {
-    let (source, format) = (args.source.as_str(), args.format);
+    let source = args.source.as_str();
+    let format = args.format;
     let (name, draw): (_, fn(&Definition, &Counts) -> String) = match format {
         DiagramFormat::Text => (quorate_client::DiagramFormat::Text, diagram::text),
         DiagramFormat::Svg => (quorate_client::DiagramFormat::Svg, diagram::svg),

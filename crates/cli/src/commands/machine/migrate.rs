@@ -20,7 +20,8 @@ pub(crate) struct MigrateArgs {
 }
 
 pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
-    let (machine, dry_run) = (args.machine.as_str(), args.dry_run);
+    let machine = args.machine.as_str();
+    let dry_run = args.dry_run;
     let plan = context
         .client
         .migration(machine)
@@ -42,7 +43,9 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         return Ok(if is_complete { Exit::Ok } else { Exit::Error });
     }
     let all: u64 = plan.rows.iter().map(|row| row.instances).sum();
-    let (mut moved, mut failed, mut cursor) = (0, 0, None::<String>);
+    let mut moved = 0;
+    let mut failed = 0;
+    let mut cursor = None::<String>;
     loop {
         // Only the version of the plan has been checked, so a newer one must stop the migration.
         let result = context.client.migrate(machine, Some(plan.version), cursor.as_deref()).await;
@@ -66,7 +69,8 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
                 );
             }
         };
-        (moved, failed) = (moved + batch.moved, failed + batch.failed);
+        moved = moved + batch.moved;
+        failed = failed + batch.failed;
         if let Some(failure) = &batch.failure {
             note(&format!(
                 "{machine}/{} was not migrated: {}",

@@ -53,7 +53,8 @@ pub(crate) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<
 
 /// Describes what happens to a `field` of `version`, unless `new` keeps it or has a rule for it.
 fn loss(field: &Field, version: u64, new: &Definition) -> Option<String> {
-    let (name, rules) = (&field.name, new.migration().filter(|rules| rules.from == version));
+    let name = &field.name;
+    let rules = new.migration().filter(|rules| rules.from == version);
     let Some(index) = new.context().iter().position(|it| it.name == *name) else {
         let is_read = rules.is_some_and(|rules| {
             !rules.assign.is_empty() && rules.readable.iter().any(|it| it.name == *name)

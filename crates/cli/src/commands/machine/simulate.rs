@@ -190,7 +190,9 @@ impl StepResult {
 
 /// Splits the value of `--run` into steps at each comma that is outside of braces.
 fn split(steps: &str) -> Vec<&str> {
-    let (mut depth, mut begin, mut all) = (0_i32, 0, Vec::new());
+    let mut depth = 0_i32;
+    let mut begin = 0;
+    let mut all = Vec::new();
     for (at, c) in steps.char_indices() {
         match c {
             '{' => depth += 1,

@@ -61,7 +61,8 @@ pub(crate) fn run(output: &mut Output, command: LogCommand) -> Result<Exit, CliE
     let directory = data_directory(&dir)?;
     let disk = RealDisk::read_only(&directory)
         .map_err(|error| CliError::new(Exit::Error, error.to_string()))?;
-    let (mut written, mut found) = (Ok(()), Vec::new());
+    let mut written = Ok(());
+    let mut found = Vec::new();
     let mut torn = 0_u64;
     let detail = if entries { Detail::Records } else { Detail::Batches };
     let totals = inspect(&disk, detail, &mut |finding| {

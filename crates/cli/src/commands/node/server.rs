@@ -87,7 +87,8 @@ pub(crate) async fn run(global: &GlobalArgs, args: &ServerArgs) -> Result<Exit, 
     let running =
         Server::start_on(config, listeners).await.map_err(|error| start_failure(&error))?;
     if !args.attached {
-        let (api, peer) = (running.api_address(), running.peer_address());
+        let api = running.api_address();
+        let peer = running.peer_address();
         note(&format!("quorate server: clients {scheme}://{api}, peers {peer}"));
     }
     let failed = loop {

@@ -54,7 +54,8 @@ pub(super) async fn verify(context: &mut Context) -> Result<Exit, CliError> {
     if context.output.is_table() {
         let row = |VerifiedNode { node, verification }: &VerifiedNode<'_>| {
             let Verification { index, bytes, hash, error } = Verification::clone(verification);
-            let (hash, result) = (hash.unwrap_or_default(), error.unwrap_or("ok".to_owned()));
+            let hash = hash.unwrap_or_default();
+            let result = error.unwrap_or("ok".to_owned());
             vec![node.to_string(), index.to_string(), ByteSize(bytes).to_string(), hash, result]
         };
         let head = ["NODE", "INDEX", "FILES", "HASH", "RESULT"];
@@ -203,7 +204,8 @@ pub(super) fn verify_directory(output: &mut Output, directory: &Path) -> Result<
         }
         Some(_) => return Err(damaged("the last checkpoint is missing or damaged".to_owned())),
     }
-    let (directory, node) = (directory.display().to_string(), data.node.get());
+    let directory = directory.display().to_string();
+    let node = data.node.get();
     if output.is_table() {
         let size = ByteSize(bytes);
         output.line(&format!(

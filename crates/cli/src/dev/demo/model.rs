@@ -119,7 +119,8 @@ impl Model {
 impl Wait {
     /// Draws the next event, with its data or `null`.
     pub(super) fn event(&self, rng: &mut Rng) -> (&'static str, Value) {
-        let (mut rest, mut chosen) = (rng.u32(..100), "");
+        let mut rest = rng.u32(..100);
+        let mut chosen = "";
         for (event, share) in self.2 {
             chosen = event;
             let Some(smaller) = rest.checked_sub(*share) else { break };

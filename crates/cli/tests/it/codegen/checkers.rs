@@ -35,7 +35,8 @@ impl Project {
                 .path()
                 .join(definition.file_name().expect("it is a file"))
                 .with_extension(extension);
-            let (definition, file) = (definition.to_string_lossy(), file.to_string_lossy());
+            let definition = definition.to_string_lossy();
+            let file = file.to_string_lossy();
             quorate(&["codegen", &definition, "--file", &file]).check(0, &[]);
             dev.run(&["apply", &definition]).check(0, &[]);
         }
@@ -105,8 +106,8 @@ fn typescript_passes_tsc_and_mistakes_do_not() {
         "tsconfig.json",
         r#"{"compilerOptions": {"module": "nodenext", "target": "es2022", "types": ["node"]}}"#,
     );
-    let (client, modules) =
-        (repository("clients/typescript"), project.dir.path().join("node_modules"));
+    let client = repository("clients/typescript");
+    let modules = project.dir.path().join("node_modules");
     fs::create_dir(&modules).unwrap();
     symlink(&client, modules.join("quorate")).unwrap();
     symlink(client.join("node_modules/@types"), modules.join("@types")).unwrap();

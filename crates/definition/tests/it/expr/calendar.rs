@@ -8,7 +8,8 @@ use super::{check, outcome};
 /// Evaluates `text` at `start`, then at the resulting time, and so on, as a recurring timer does.
 #[track_caller]
 fn fires(text: &str, start: &str, expected: &str) {
-    let (expression, mut time) = (compile(text).unwrap(), Timestamp::parse_loose(start).unwrap());
+    let expression = compile(text).unwrap();
+    let mut time = Timestamp::parse_loose(start).unwrap();
     for expected in expected.split(", ") {
         let next = outcome(&expression, time.floor_ms().try_into().unwrap());
         time = Timestamp::parse_loose(expected).unwrap();

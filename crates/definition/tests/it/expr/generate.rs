@@ -113,7 +113,8 @@ pub(super) fn marked(random: &mut Rng) -> String {
         "$M",
         "$R",
     ];
-    let (form, depth) = (random.choice(form).unwrap(), random.u32(2..=4));
+    let form = random.choice(form).unwrap();
+    let depth = random.u32(2..=4);
     expand(random, form, depth, Vec::new())
 }
 
@@ -140,7 +141,8 @@ fn expression(random: &mut Rng, kind: char, depth: u32, locals: &[(char, String)
 }
 
 fn expand(random: &mut Rng, form: &str, depth: u32, mut locals: Vec<(char, String)>) -> String {
-    let (mut text, mut chars) = (String::new(), form.chars().peekable());
+    let mut text = String::new();
+    let mut chars = form.chars().peekable();
     while let Some(c) = chars.next() {
         match (c, chars.next_if(|next| matches!(c, '$' | '%') && next.is_ascii_uppercase())) {
             ('$', Some(kind)) => {

@@ -49,7 +49,8 @@ items.fields.qty = { type = "int", default = 1, min = 1 }
 
 static CONTEXT: LazyLock<(Arc<Definition>, Vec<Data>)> = LazyLock::new(|| {
     let definition = parse(MACHINE, Format::Toml).definition.expect("the machine is valid");
-    let (many, meter) = (Vec::from_iter(0..1_000), Meter::default());
+    let many = Vec::from_iter(0..1_000);
+    let meter = Meter::default();
     let given = parse_object(&format!("{{\"many\": {many:?}}}"), &meter).expect("valid JSON");
     let values = field::read_values(definition.context(), &given, &meter).expect("valid values");
     (definition, values)
@@ -71,9 +72,11 @@ pub(crate) fn check(text: &str) {
         Ok(expression) => expression,
         Err(error) => return assert!(!error.describe(text).is_empty()),
     };
-    let (meter, mut result) = (Meter::default(), None);
+    let meter = Meter::default();
+    let mut result = None;
     let memory = allocation_counter::measure(|| result = Some(eval(&expression, NOW_MS, &meter)));
-    let (result, spent) = (result.expect("the closure ran"), meter.spent());
+    let result = result.expect("the closure ran");
+    let spent = meter.spent();
     // The budget is 10,000. The operation that exceeds it is charged for two operands at most.
     assert!(spent <= 35_000, "{spent} units for {text}");
     assert!(memory.bytes_total <= 512 * spent as u64 + 8_192, "{memory:?} for {text}");

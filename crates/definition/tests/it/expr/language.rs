@@ -197,7 +197,8 @@ proptest! {
         let mut random = Rng::with_seed(seed);
         let text = generate::plain(&generate::marked(&mut random));
         let mut words: Vec<&str> = text.split_inclusive([' ', '(', '[', ',']).collect();
-        let (at, piece) = (random.usize(..words.len()), *random.choice(PIECES).unwrap());
+        let at = random.usize(..words.len());
+        let piece = *random.choice(PIECES).unwrap();
         let end = words[at].find([' ', ',', ')', ']']).unwrap_or(words[at].len());
         let changed = format!("{piece}{}", &words[at][end..]);
         words[at] = &changed;

@@ -37,7 +37,8 @@ fn random_expressions_have_the_same_values_and_errors_as_in_googles_cel() {
         'due': ctx.due, 'grace': ctx.grace, 'ns': ctx.ns, 'stock': ctx.stock, \
         'address': ctx.address, 'items': ctx.items}";
     let context = answer(&compile(context).unwrap(), NOW_MS);
-    let (mut random, mut texts) = (Rng::with_seed(1), std::collections::BTreeSet::new());
+    let mut random = Rng::with_seed(1);
+    let mut texts = std::collections::BTreeSet::new();
     while texts.len() < 10_000 {
         texts.insert(marked(&mut random));
     }
@@ -57,10 +58,12 @@ fn random_expressions_have_the_same_values_and_errors_as_in_googles_cel() {
 #[test]
 #[ignore = "needs Python with cronsim"]
 fn random_schedules_fire_at_the_same_times_as_in_cronsim() {
-    let (mut random, mut cases) = (Rng::with_seed(1), Vec::new());
+    let mut random = Rng::with_seed(1);
+    let mut cases = Vec::new();
     while cases.len() < 2_000 {
         let fields = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 7)].map(|(min, max)| {
-            let (low, step) = (random.u8(min..max), random.u8(2..8));
+            let low = random.u8(min..max);
+            let step = random.u8(2..8);
             let high = random.u8(low + 1..=max);
             match random.u8(..8) {
                 0..3 => "*".to_owned(),
@@ -76,7 +79,8 @@ fn random_schedules_fire_at_the_same_times_as_in_cronsim() {
         if days.iter().any(|it| it.starts_with("*/")) && days.iter().all(|it| *it != "*") {
             continue;
         }
-        let (schedule, now_ms) = (fields.join(" "), random.u64(..150_000_000) * 30_000);
+        let schedule = fields.join(" ");
+        let now_ms = random.u64(..150_000_000) * 30_000;
         let now = Timestamp::from_ms(now_ms);
         let cron = schedule.parse::<Cron>().ok();
         let next = cron.and_then(|cron| cron.next(now.seconds(), &Meter::default()));

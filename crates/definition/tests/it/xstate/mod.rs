@@ -558,7 +558,8 @@ fn graft(document: &mut Value, donor: &Value, (place, key, value): (usize, usize
         pointers(value, "", &mut all);
         all.swap_remove(index % all.len())
     };
-    let (place, key) = (pick(document, place), pick(donor, key));
+    let place = pick(document, place);
+    let key = pick(donor, key);
     let value = donor.pointer(&pick(donor, value)).unwrap().clone();
     match document.pointer_mut(&place).unwrap() {
         Value::Object(members) => {

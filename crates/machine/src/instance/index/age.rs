@@ -164,7 +164,8 @@ impl Iterator for Backward<'_> {
             if window.len() > MAX_WINDOW_LEN {
                 self.width = (self.unread.end - start) / 2;
             } else {
-                (self.window, self.unread.end) = (window, start);
+                self.window = window;
+                self.unread.end = start;
                 self.width = self.width.saturating_mul(2);
             }
         }

@@ -30,7 +30,8 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     ));
     let list = serde_json::json!({ "l": vec![7; 4_000] }).to_string();
     for id in 0..100 {
-        let (machine, id) = ("heavy".to_owned(), id.to_string());
+        let machine = "heavy".to_owned();
+        let id = id.to_string();
         driver.apply(&Command::Create { machine, id, context: Some(list.clone()) });
     }
     let response = driver.line("propose heavy/1 go");

@@ -137,7 +137,8 @@ fn no_cursor_repeats_a_self_transition() {
     let mut cursors = Vec::new();
     while let Some(cursor) = step(driver, &bulk).cursor {
         cursors.push(cursor.clone());
-        (bulk.cursor, bulk.limit) = (Some(cursor), 3);
+        bulk.cursor = Some(cursor);
+        bulk.limit = 3;
     }
     assert_eq!(cursors.len(), 4);
     for cursor in cursors {
@@ -256,7 +257,8 @@ fn transitions_check_the_roles_of_the_caller() {
     let driver = &mut jobs(1);
     run(driver, propose("die"));
     for (role, committed) in [("proposer", 0), ("support", 1)] {
-        let (trigger, roles) = (Trigger::Event("redrive".into()), Some(vec![role.to_owned()]));
+        let trigger = Trigger::Event("redrive".into());
+        let roles = Some(vec![role.to_owned()]);
         let action = BulkAction::Propose { trigger, data: None, roles };
         assert_eq!(run(driver, BulkCommand { action, ..delete(false) })[2], committed);
     }
@@ -301,10 +303,12 @@ fn bad_input_changes_nothing() {
 
 #[test]
 fn a_cursor_survives_a_new_leader_but_not_a_restore_of_an_earlier_state() {
-    let (driver, restored) = (&mut jobs(3), &mut jobs(3));
+    let driver = &mut jobs(3);
+    let restored = &mut jobs(3);
     let cursor = step(driver, &BulkCommand { limit: 1, ..propose("die") }).cursor;
     let resume = BulkCommand { cursor, ..propose("die") };
-    (driver.epoch, restored.epoch) = (8, 9);
+    driver.epoch = 8;
+    restored.epoch = 9;
     assert_eq!(run(driver, resume.clone())[2], 2);
     let reply = restored.apply(&Command::Bulk(resume));
     assert!(restored.describe(&reply).starts_with("conflict: the cursor is not"), "{reply:?}");

@@ -21,7 +21,9 @@ pub(crate) fn driver() -> Driver {
 }
 
 pub(crate) fn create(driver: &mut Driver, id: &str, context: &str) -> String {
-    let (machine, id, context) = ("order".to_owned(), id.to_owned(), Some(context.to_owned()));
+    let machine = "order".to_owned();
+    let id = id.to_owned();
+    let context = Some(context.to_owned());
     summary(&driver.apply(&Command::Create { machine, id, context }))
 }
 
@@ -356,7 +358,8 @@ fn transactions_are_atomic() {
         "created shop/1 Waiting r1; Waiting -pack-> Packing r2; Packing -ship-> Shipped r3; created shop/2 Waiting r1; \
          Waiting -pack-> Packing r2"
     );
-    let (before, next_ms) = (contents(&driver.registry), driver.registry.wake_at_ms());
+    let before = contents(&driver.registry);
+    let next_ms = driver.registry.wake_at_ms();
     assert!(
         transact(&mut driver, vec![go("2 ship"), create("3"), go("1 ship")])
             .starts_with("step 2: final")

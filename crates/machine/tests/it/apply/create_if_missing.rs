@@ -48,7 +48,8 @@ fn the_reply_says_whether_the_instance_was_created() {
 #[test]
 fn a_rejected_proposal_creates_nothing() {
     let mut driver = driver();
-    let (end, wake_at_ms) = (driver.registry.feed_end(), driver.registry.wake_at_ms());
+    let end = driver.registry.feed_end();
+    let wake_at_ms = driver.registry.wake_at_ms();
     for (line, expected) in [
         (
             r#"add create={"items":9}"#,

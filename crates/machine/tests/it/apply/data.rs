@@ -21,7 +21,9 @@ fn machine(body: &str) -> Driver {
 
 fn create(driver: &mut Driver, name: &str, context: &Value) -> String {
     let (machine, id) = name.split_once('/').unwrap();
-    let (machine, id, context) = (machine.into(), id.into(), Some(context.to_string()));
+    let machine = machine.into();
+    let id = id.into();
+    let context = Some(context.to_string());
     summary(&driver.apply(&Command::Create { machine, id, context }))
 }
 

@@ -32,7 +32,9 @@ fn plan(context: &str) -> Driver {
     let mut driver = Driver::new(Limits::default());
     let guard = ["!(-1 in ctx.l)"; 8].join(" && ");
     assert_eq!(driver.define(&PLAN.replace("GUARD", &guard)), "plan 1: new");
-    let (machine, id, context) = ("plan".to_owned(), "1".to_owned(), Some(context.to_owned()));
+    let machine = "plan".to_owned();
+    let id = "1".to_owned();
+    let context = Some(context.to_owned());
     driver.apply(&Command::Create { machine, id, context });
     driver
 }

@@ -47,7 +47,8 @@ fn an_instance_is_imported_in_its_present_state_with_timers_from_the_log_time() 
     let mut driver = driver();
     let reply = driver.apply(&instance("1", Some("Paid"), Some(5)));
     assert_eq!(summary(&reply), "created order/1 Paid r1");
-    let (found, now_ms) = (driver.registry.instance("order", "1").unwrap(), driver.now_ms());
+    let found = driver.registry.instance("order", "1").unwrap();
+    let now_ms = driver.now_ms();
     assert_eq!((found.created_ms, found.since_ms), (5, now_ms));
     assert_eq!(found.deadline_ms, Some(now_ms + 3_600_000));
     driver.clock_offset_ms += 3_600_000;

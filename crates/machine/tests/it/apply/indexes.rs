@@ -20,7 +20,8 @@ struct Jobs {
 
 impl Jobs {
     fn new(keys: &[&str]) -> Jobs {
-        let (store, mut driver) = (MemoryStore::new(), Driver::new(Limits::default()));
+        let store = MemoryStore::new();
+        let mut driver = Driver::new(Limits::default());
         let limits = Limits { max_instances_per_build_step: 50, ..Limits::default() };
         driver.registry = Registry::with_store(store.clone(), 0, limits);
         driver.registry.open(Path::new("")).unwrap();
@@ -89,9 +90,11 @@ fn lists_and_counts_read_only_the_instances_with_an_indexed_value() {
     jobs.add("j", 1_000, |number| json!({ "topic": format!("t{}", number % 250) }));
     jobs.propose("j257", "start");
     jobs.save();
-    let (view, before) = (jobs.driver.registry.view(), jobs.store.entries_read());
+    let view = jobs.driver.registry.view();
+    let before = jobs.store.entries_read();
     let ids = |state: Option<&str>| {
-        let (state, condition) = (state.map(str::to_owned), Some("ctx.topic == 't7'".to_owned()));
+        let state = state.map(str::to_owned);
+        let condition = Some("ctx.topic == 't7'".to_owned());
         let (rows, next) =
             view.list("m", &Filter { state, condition, ..Filter::default() }, 9, None).unwrap();
         assert_eq!(next, None);
@@ -141,7 +144,8 @@ fn a_count_takes_several_steps_and_a_page_of_contexts_is_bounded() {
     jobs.add("j", 300, |_| json!({ "topic": "x".repeat(4_000) }));
     let view = jobs.driver.registry.view();
     let expensive = ["ctx.topic == ctx.topic"; 8].join(" && ");
-    let (mut tally, mut steps) = (view.tally("m", expensive, 0).unwrap(), 0);
+    let mut tally = view.tally("m", expensive, 0).unwrap();
+    let mut steps = 0;
     while !tally.is_complete {
         view.count_step(&mut tally).unwrap();
         steps += 1;

@@ -148,7 +148,8 @@ fn timed(driver: &mut Driver, version: u64, state: &str) {
 fn the_new_version_decides_how_long_a_running_timer_lasts() {
     let retain = |time: &str| format!("type = \"final\"\nretain = \"{time}\"");
     let timeout = |time: &str| format!("timeout = \"{time}\"\nonTimeout = \"N\"");
-    let (forever, no_timeout) = (|| "type = \"final\"".to_owned(), || "on.back = \"N\"".to_owned());
+    let forever = || "type = \"final\"".to_owned();
+    let no_timeout = || "on.back = \"N\"".to_owned();
     // The instance enters A at minute 0. Migrations follow at the minutes 10 and 20. The number is
     // the minute of the deadline after the last one.
     for (versions, expected) in [

@@ -39,7 +39,8 @@ impl Jobs {
 
     fn define(&mut self, parts: &[&str]) {
         self.version += 1;
-        let (version, parts) = (self.version, parts.join("\n"));
+        let version = self.version;
+        let parts = parts.join("\n");
         let text = format!(
             "format = 1\nmachine = 'job'\nversion = {version}\ninitial = 'Queued'
             context.tenant = {{ type = 'string', default = 'a' }}
@@ -50,7 +51,8 @@ impl Jobs {
 
     /// Creates a job, and proposes the events to it.
     fn add(&mut self, id: &str, context: &Value, events: &[&str]) {
-        let (machine, context) = ("job".into(), Some(context.to_string()));
+        let machine = "job".into();
+        let context = Some(context.to_string());
         let reply = self.driver.apply(&Command::Create { machine, id: id.into(), context });
         assert!(matches!(reply, Reply::Created(_)), "{reply:?}");
         events.iter().for_each(|event| assert_eq!(self.send(id, event), "ok", "{id} {event}"));
@@ -66,7 +68,8 @@ impl Jobs {
 
     /// Reads all pages, of one instance each.
     fn list(&self, filter: &Filter) -> String {
-        let (mut ids, mut after) = (Vec::new(), None);
+        let mut ids = Vec::new();
+        let mut after = None;
         loop {
             let (rows, next) =
                 self.driver.registry.list("job", filter, 1, after.as_deref()).unwrap();
@@ -230,7 +233,8 @@ fn a_change_of_the_key_within_a_parent_is_checked_against_its_limit() {
 #[test]
 fn the_longest_path_can_have_a_limit_per_key() {
     let name = "x".repeat(60);
-    let (mut table, mut text) = (String::new(), format!("states.Queued.on.start = '{name}'\n"));
+    let mut table = String::new();
+    let mut text = format!("states.Queued.on.start = '{name}'\n");
     for depth in 0..4 {
         text += &if depth > 0 { format!("{table}initial = '{name}'\n") } else { String::new() };
         table += &format!("states.{name}.");
@@ -304,8 +308,8 @@ fn a_removed_child_blocks_the_migration_if_it_has_siblings_left() {
 #[test]
 fn timers_are_matched_by_their_state_and_their_key() {
     let timers = |parent: &str, delay: &str, child: &str| {
-        let (after, none) =
-            (format!("states.{parent}.after"), "guard = 'ctx.n < 0', target = 'Queued'");
+        let after = format!("states.{parent}.after");
+        let none = "guard = 'ctx.n < 0', target = 'Queued'";
         format!(
             "{after}.spent = {{ delay = '1m', {none} }}\n{after}.kept = {{ delay = '{delay}', {none} }}
             states.{parent}.states.Fetch.after.{child} = 'Encode'"

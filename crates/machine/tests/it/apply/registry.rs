@@ -336,7 +336,8 @@ fn replies_contain_no_message_text() {
         "create lifecycle/7",
     ] {
         let reply = driver.reply(line);
-        let (mut bytes, words) = (Vec::new(), summary(&reply));
+        let mut bytes = Vec::new();
+        let words = summary(&reply);
         reply.encode(&mut bytes);
         let text = String::from_utf8_lossy(&bytes);
         for word in [

@@ -104,7 +104,8 @@ fn the_request_id_of_a_signed_proposal_never_changes() {
 
 #[test]
 fn a_signed_proposal_can_create_its_instance() {
-    let (mut driver, mut text) = (cluster(), SignedText { id: "new".to_owned(), ..start() });
+    let mut driver = cluster();
+    let mut text = SignedText { id: "new".to_owned(), ..start() };
     text.proposal.context = Some(serde_json::Map::new());
     assert!(sign(&text, 1).parse().is_err(), "`context` requires `create`");
     text.proposal.create = true;
@@ -254,11 +255,13 @@ fn a_signed_proposal_has_the_roles_of_its_signer() {
     change_key(&mut driver, "cat", Some(3));
     let cancel = |driver: &mut Driver, machine: &str| {
         driver.define(&ORDER.replace("machine = \"order\"", &format!("machine = {machine:?}")));
-        let (machine, id) = (machine.to_owned(), "7".to_owned());
+        let machine = machine.to_owned();
+        let id = "7".to_owned();
         let context = Some(r#"{"customer":"c1"}"#.to_owned());
         driver.apply(&Command::Create { machine: machine.clone(), id, context });
         let mut text = SignedText { by: "cat".to_owned(), machine, ..start() };
-        (text.proposal.event, text.proposal.data) = (Some("cancel".to_owned()), None);
+        text.proposal.event = Some("cancel".to_owned());
+        text.proposal.data = None;
         apply(driver, &sign(&text, 3))
     };
     assert_eq!(cancel(&mut driver, "order"), "New -cancel-> Cancelled r2");
@@ -282,7 +285,8 @@ fn a_principal_that_has_expired_cannot_sign() {
 #[test]
 fn a_signed_proposal_may_name_the_target_state() {
     let mut text = start();
-    (text.proposal.event, text.proposal.to) = (None, Some("Running".to_owned()));
+    text.proposal.event = None;
+    text.proposal.to = Some("Running".to_owned());
     assert_eq!(apply(&mut cluster(), &sign(&text, 1)), "Init -start-> Running r2");
 }
 

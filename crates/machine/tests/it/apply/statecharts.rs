@@ -57,14 +57,16 @@ impl Chart {
 
     /// Proposes an event, and returns what that adds to the log.
     fn trace(&mut self, trigger: &str) -> String {
-        let (before, reply) = (self.log().len(), self.send(trigger));
+        let before = self.log().len();
+        let reply = self.send(trigger);
         assert!(reply.contains("->"), "{reply}");
         self.log()[before..].trim().to_owned()
     }
 
     /// Proposes an event, and returns the states whose timers it starts.
     fn restarts(&mut self, trigger: &str) -> Vec<String> {
-        let (before, reply) = (self.get().timers, self.send(trigger));
+        let before = self.get().timers;
+        let reply = self.send(trigger);
         assert!(reply.contains("->"), "{reply}");
         let started = self.get().timers.into_iter().filter(|timer| !before.contains(timer));
         started.map(|timer| timer.state.unwrap_or_else(|| "root".to_owned())).collect()
@@ -264,7 +266,9 @@ fn the_history_names_a_matched_event_and_the_metrics_name_its_wildcard() {
     let mut chart = Chart::new("initial = 'A'\nstates.A.on.'job.*' = 'A'");
     (0..3).for_each(|number| drop(chart.send(&format!("job.n{number}"))));
     assert_eq!(chart.send("job.last"), "A -job.last-> A r5");
-    let (event, from, to) = ("job.n0".into(), "A".into(), "A".into());
+    let event = "job.n0".into();
+    let from = "A".into();
+    let to = "A".into();
     assert_eq!(chart.history()[1], HistoryKind::Committed { event, from, to });
     let counters = chart.driver.registry.counters().into_iter().filter_map(|(series, count)| {
         let Counted::Transitions { event, .. } = &series.counted else { return None };
@@ -328,7 +332,8 @@ fn deciding_a_transition_with_one_timer_allocates_nothing_at_any_depth() {
     for state in [leaf.to_owned(), parent(&parent(leaf))] {
         let head = "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'";
         let definition = definition(&format!("{head}\nstates.A = {state}"));
-        let (meter, trigger) = (Meter::default(), Trigger::Event("go".into()));
+        let meter = Meter::default();
+        let trigger = Trigger::Event("go".into());
         let eval = EvalContext::at(definition.initial_leaf(definition.initial()), 1, &meter);
         let allocations = allocation_counter::measure(|| {
             let decision =

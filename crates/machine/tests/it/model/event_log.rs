@@ -52,7 +52,8 @@ fn command(kind: u8, machine: &str, id: u8) -> Command {
         let Command::Propose(proposal) = event(name) else { unreachable!() };
         Command::proposal(proposal, Some(u64::from(kind) * 3_000 + u64::from(id)))
     };
-    let (machine, id) = (machine.to_owned(), id.to_string());
+    let machine = machine.to_owned();
+    let id = id.to_string();
     match kind {
         0..3 => Command::Create { machine, id, context: None },
         3..5 => event("go"),
@@ -108,11 +109,13 @@ fn read_feed(registry: &Registry, mut after: LogPosition, filter: &EventFilter) 
 
 impl Pair {
     fn new(feed_max_bytes: u64, feed_max_age_ms: u64) -> Pair {
-        let (memory, disk) = (Registry::with_limits(limits()), Registry::new());
+        let memory = Registry::with_limits(limits());
+        let disk = Registry::new();
         let mut pair =
             Pair { memory, disk, store: MemoryStore::new(), log: vec![], events: vec![] };
         pair.restart(0);
-        let (feed_max_bytes, feed_max_age_ms) = (Some(feed_max_bytes), Some(feed_max_age_ms));
+        let feed_max_bytes = Some(feed_max_bytes);
+        let feed_max_age_ms = Some(feed_max_age_ms);
         let change = StorageChange { quota_bytes: None, feed_max_bytes, feed_max_age_ms };
         pair.append(Some(Command::Configure(change)));
         pair
@@ -145,7 +148,8 @@ impl Pair {
     }
 
     fn check_feed(&self, filter: &EventFilter) {
-        let (registry, start) = (&self.disk, self.disk.feed_start(filter).unwrap().log);
+        let registry = &self.disk;
+        let start = self.disk.feed_start(filter).unwrap().log;
         let matching = self.events.iter().filter(|event| event.matches(filter));
         let (evicted, kept): (Vec<_>, Vec<_>) =
             matching.cloned().partition(|event| event.position.log <= start);

@@ -27,11 +27,9 @@ fn random_expressions_and_payloads_never_panic() {
 /// Defines a machine with random expressions and sends it random data. Returns whether the
 /// definition was valid.
 fn play(random: &mut Random) -> bool {
-    let (guard, amount, name) = (
-        expression(random, "bool", 4),
-        expression(random, "int", 4),
-        expression(random, "string", 3),
-    );
+    let guard = expression(random, "bool", 4);
+    let amount = expression(random, "int", 4);
+    let name = expression(random, "string", 3);
     let mut text = json!({
         "format": 1, "machine": "m", "version": 1, "initial": "A",
         "context": {
@@ -55,17 +53,20 @@ fn play(random: &mut Random) -> bool {
         text.insert_str(at, random.pick(&["\"", "}", "[", "(", "\\", "é", "0", " && ", "."]));
     }
     let Some(definition) = parse(&text, Format::Json).definition else { return false };
-    let (mut registry, mut index) = (Registry::new(), 0);
+    let mut registry = Registry::new();
+    let mut index = 0;
     let mut apply = |registry: &mut Registry, command| {
         index += 1;
         let entry = EntryId { term: Term(1), index: Index(index) };
         let timestamp_ms = index * 7;
         registry.apply(&Context::new(entry, timestamp_ms).with_level(1), command)
     };
-    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+    let canonical_json = definition.canonical_json().to_owned();
+    let hash = definition.hash();
     apply(&mut registry, Command::Define { canonical_json, hash });
     for id in ["1", "2", "3", "4"] {
-        let (machine, id) = (definition.name().to_owned(), id.to_owned());
+        let machine = definition.name().to_owned();
+        let id = id.to_owned();
         let context =
             Some(json!({ "n": number(random), "l": vec![number(random); 3] }).to_string());
         apply(&mut registry, Command::Create { machine: machine.clone(), id: id.clone(), context });
@@ -85,7 +86,8 @@ fn play(random: &mut Random) -> bool {
             }),
         );
     }
-    let (machine, condition) = (definition.name().to_owned(), Some(expression(random, "bool", 4)));
+    let machine = definition.name().to_owned();
+    let condition = Some(expression(random, "bool", 4));
     let filter = Filter { condition: condition.clone(), ..Filter::default() };
     let _ = registry.list(&machine, &filter, 10, None);
     let data = Some(json!({ "x": 1 }).to_string());
@@ -236,7 +238,8 @@ fn chart_state(random: &mut fastrand::Rng, path: &str) -> Value {
     if random.u8(..4) == 0 {
         let last = json!({ "target": "#B", "assign": { "n": chart_number(random) } });
         let first = json!({ "target": "#C", "guard": "ctx.n > 2" });
-        (state["timeout"], state["onTimeout"]) = ("9ms".into(), json!([first, last]));
+        state["timeout"] = "9ms".into();
+        state["onTimeout"] = json!([first, last]);
     }
     if path != "B" && random.u8(..6) == 0 {
         state["limit"] = json!({ "max": 1, "per": "ctx.n" });
@@ -271,13 +274,16 @@ fn chart_number(random: &mut fastrand::Rng) -> &'static str {
 
 /// Sends random commands to two instances, and checks them after each one.
 fn play_chart(random: &mut fastrand::Rng, definition: &Definition) {
-    let (mut registry, mut now_ms) = (Registry::new(), 0);
-    let (canonical_json, hash) = (definition.canonical_json().to_owned(), definition.hash());
+    let mut registry = Registry::new();
+    let mut now_ms = 0;
+    let canonical_json = definition.canonical_json().to_owned();
+    let hash = definition.hash();
     registry.apply(&Context::new(EntryId::new(1, 1), 0), Command::Define { canonical_json, hash });
     for index in 2..20 {
         now_ms += random.u64(..6);
         let context = Context::new(EntryId::new(1, index), now_ms).with_level(1);
-        let (id, state) = (random.choice(["1", "2"]).unwrap(), random.choice(PATHS).unwrap());
+        let id = random.choice(["1", "2"]).unwrap();
+        let state = random.choice(PATHS).unwrap();
         let before = registry.instance("m", id).map_or(0, |instance| instance.revision);
         let event = random.choice(["a", "a.b", "a.c", "z"]).unwrap();
         let proposal =

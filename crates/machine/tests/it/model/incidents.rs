@@ -26,10 +26,13 @@ fn check(rows: &Path, definition: &str) {
     let mut driver = Driver::new(Limits::default());
     assert_eq!(driver.define(&read(&rows.with_file_name(definition))), "incident 1: new");
 
-    let (mut events, mut committed, mut rejected) = (0, 0, 0);
+    let mut events = 0;
+    let mut committed = 0;
+    let mut rejected = 0;
     for row in read(rows).lines().skip(1) {
         let mut fields = row.split(',');
-        let (id, to) = (fields.next().unwrap(), fields.next().unwrap());
+        let id = fields.next().unwrap();
+        let to = fields.next().unwrap();
         if driver.registry.instance("incident", id).is_err() {
             driver.apply(&Command::Create {
                 machine: "incident".to_owned(),

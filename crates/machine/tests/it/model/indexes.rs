@@ -206,8 +206,8 @@ impl World {
     }
 
     fn check_list_and_count(&mut self) {
-        let (condition, state) =
-            (self.random_condition(), self.rng.bool().then(|| "Queued".to_owned()));
+        let condition = self.random_condition();
+        let state = self.rng.bool().then(|| "Queued".to_owned());
         let Some(text) = text(&condition) else { return };
         let view = self.driver.registry.view();
         let mut tally = view.tally("m", text.clone(), 0).unwrap();
@@ -263,9 +263,12 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
     let mut while_building = 0;
     for seed in 0..seeds {
         println!("seed {seed}");
-        let (store, mut driver) = (MemoryStore::new(), Driver::new(Limits::default()));
+        let store = MemoryStore::new();
+        let mut driver = Driver::new(Limits::default());
         driver.registry = registry(&store);
-        let (rng, configs, jobs) = (Rng::with_seed(seed), vec![Config::default()], BTreeMap::new());
+        let rng = Rng::with_seed(seed);
+        let configs = vec![Config::default()];
+        let jobs = BTreeMap::new();
         let mut world = World { rng, store, driver, configs, jobs };
         world.define();
         for _ in 0..STEPS {

@@ -67,7 +67,8 @@ fn check(registry: &Registry) {
                 match record.kind {
                     HistoryKind::Created { to } => {
                         assert_eq!(next, 1, "only the first revision is a creation");
-                        (at, revision) = (Some(to), 1);
+                        at = Some(to);
+                        revision = 1;
                     }
                     HistoryKind::Committed { from, to, .. } => {
                         assert!(
@@ -75,7 +76,8 @@ fn check(registry: &Registry) {
                             "each move starts where the one before ended"
                         );
                         assert_eq!(next, revision + 1);
-                        (at, revision) = (Some(to), next);
+                        at = Some(to);
+                        revision = next;
                     }
                     HistoryKind::TimedOut { .. }
                     | HistoryKind::Forced { .. }
@@ -105,7 +107,8 @@ proptest! {
         commands in prop::collection::vec((0..7u8, 0..4u8, any::<u8>()), 1..80),
         restart in any::<prop::sample::Index>(),
     ) {
-        let (mut one, mut other) = (Driver::new(limits()), Driver::new(limits()));
+        let mut one = Driver::new(limits());
+        let mut other = Driver::new(limits());
         for driver in [&mut one, &mut other] {
             driver.define(&format!("format = 1\nmachine = \"job\"\nversion = 1\nhistory = 4\ninitial = \"A\"\n{STATES}"));
         }

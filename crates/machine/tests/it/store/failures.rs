@@ -13,8 +13,8 @@ use crate::support::Driver;
 
 #[test]
 fn a_failed_read_fails_queries_and_stops_apply() {
-    let (store, limits) =
-        (MemoryStore::new(), Limits { event_block_bytes: 1, ..Limits::default() });
+    let store = MemoryStore::new();
+    let limits = Limits { event_block_bytes: 1, ..Limits::default() };
     let mut driver = Driver::new(limits.clone());
     driver.registry = Registry::with_store(store.clone(), 0, limits);
     driver.registry.open(Path::new("")).unwrap();
@@ -22,7 +22,8 @@ fn a_failed_read_fails_queries_and_stops_apply() {
     driver.registry.checkpoint(EntryId::new(1, 1))().unwrap();
     store.fail_reads(Some(ErrorKind::InvalidData));
 
-    let (view, all) = (driver.registry.view(), EventFilter::default());
+    let view = driver.registry.view();
+    let all = EventFilter::default();
     let by_age = Filter { before_ms: Some(u64::MAX), ..Filter::default() };
     let start = LogPosition { index: 1, sub: 0 };
     for error in [
@@ -67,7 +68,8 @@ fn keys(store: &MemoryStore, first_byte: u8) -> Vec<Slice> {
 #[test]
 fn a_page_of_the_feed_ends_before_a_damaged_event() {
     let (driver, store) = saved_instances();
-    let (view, all) = (driver.registry.view(), EventFilter::default());
+    let view = driver.registry.view();
+    let all = EventFilter::default();
     let start = view.feed_start(&all).unwrap().log;
     // The search for the start of the page does not read this block.
     store.set_damaged_key(Some(keys(&store, BLOCK)[2].clone()));

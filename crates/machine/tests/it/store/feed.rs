@@ -165,7 +165,8 @@ fn events_are_kept_for_seven_days() {
 fn a_position_of_an_undone_history_is_refused() {
     let mut lost = Driver::new(Limits::default());
     lost.line("create lifecycle/a");
-    let (copy, shared) = (snapshot_bytes(&lost.registry), lost.registry.feed_end().unwrap());
+    let copy = snapshot_bytes(&lost.registry);
+    let shared = lost.registry.feed_end().unwrap();
     let undone = ["b", "c", "d", "e"].map(|id| {
         lost.line(&format!("create lifecycle/{id}"));
         lost.registry.feed_end().unwrap()
@@ -177,7 +178,8 @@ fn a_position_of_an_undone_history_is_refused() {
     for id in ["x", "y"] {
         restored.line(&format!("create lifecycle/{id}"));
     }
-    let (registry, end) = (&restored.registry, restored.registry.feed_end().unwrap());
+    let registry = &restored.registry;
+    let end = restored.registry.feed_end().unwrap();
     assert_eq!((registry.check_position(shared), registry.check_position(end)), (Ok(()), Ok(())));
     let ahead = Position { log: undone[3].log, ..end };
     let between = Position { log: undone[0].log, ..end };

@@ -120,7 +120,8 @@ fn an_instance_waits_unless_its_state_is_final_in_its_own_version() {
 
 #[test]
 fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
-    let (machines, states) = (MAX_SERIES / MAX_SERIES_PER_MACHINE + 2, MAX_SERIES_PER_MACHINE + 10);
+    let machines = MAX_SERIES / MAX_SERIES_PER_MACHINE + 2;
+    let states = MAX_SERIES_PER_MACHINE + 10;
     let mut driver = Driver::new(Limits::default());
     let ring: String =
         (0..states).map(|at| format!("states.s{at}.on.go = 's{}'\n", (at + 1) % states)).collect();

@@ -26,7 +26,8 @@ fn fill(driver: &mut Driver) -> usize {
 fn the_quota_stops_new_work_until_instances_are_deleted() {
     let mut driver = driver();
     driver.set_quota(20_000);
-    let (empty, created) = (driver.registry.storage_usage().used_bytes, fill(&mut driver));
+    let empty = driver.registry.storage_usage().used_bytes;
+    let created = fill(&mut driver);
     assert!((50..100).contains(&created), "{created}");
     let rejected = create(&mut driver, "more", CUSTOMER);
     assert!(

@@ -95,7 +95,8 @@ fn a_restored_registry_behaves_like_the_original() {
     other.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(everything(&other.registry), everything(&one.registry));
     assert_eq!(snapshot_bytes(&other.registry), bytes);
-    (other.index, other.actor) = (one.index, one.actor.clone());
+    other.index = one.index;
+    other.actor = one.actor.clone();
     for line in [
         "create job/new",
         "propose job/new back",

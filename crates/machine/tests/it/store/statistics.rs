@@ -39,7 +39,8 @@ fn driver(limits: Limits) -> Driver {
 fn edges(registry: &Registry) -> Vec<String> {
     let edges = registry.statistics("door", 0).unwrap().edges.into_iter().map(|edge| {
         let median = edge.median_ms.map(|ms| format!(" {}s", (ms + 500) / 1_000));
-        let (from, median) = (edge.from.unwrap_or_default(), median.unwrap_or_default());
+        let from = edge.from.unwrap_or_default();
+        let median = median.unwrap_or_default();
         format!("{from}>{} {:?}{median}", edge.to, edge.triggers)
     });
     edges.collect()

@@ -44,7 +44,9 @@ fn failure(kind: FailureKind) -> DeliveryFailure {
 }
 
 fn fail(driver: &mut Driver, event: Position, kind: FailureKind) -> String {
-    let (generation, event, failure) = (webhook(driver).generation, event.log, failure(kind));
+    let generation = webhook(driver).generation;
+    let event = event.log;
+    let failure = failure(kind);
     change(driver, WebhookChange::Failed { generation, event, failure, delay_ms: 500 })
 }
 
@@ -87,7 +89,8 @@ fn an_event_is_parked_after_its_attempts_and_an_outage_does_not_count() {
     assert_eq!(after.consecutive_failures, 7, "parking does not reset the backoff");
     assert_eq!(fail(&mut driver, event, FailureKind::Failed), "Unknown", "a former leader is late");
 
-    let (generation, position) = (after.generation, new_event(&mut driver).log);
+    let generation = after.generation;
+    let position = new_event(&mut driver).log;
     change(&mut driver, WebhookChange::Report { generation, position, has_delivered: true });
     assert_eq!((webhook(&driver).consecutive_failures, webhook(&driver).failures), (0, 7));
 }
@@ -95,7 +98,8 @@ fn an_event_is_parked_after_its_attempts_and_an_outage_does_not_count() {
 #[test]
 fn nothing_is_parked_without_a_limit_or_for_older_settings() {
     let mut driver = with_webhook(0);
-    let (event, generation) = (park_new_event(&mut driver).log, webhook(&driver).generation);
+    let event = park_new_event(&mut driver).log;
+    let generation = webhook(&driver).generation;
     set(&mut driver, 1);
     let failure = failure(FailureKind::Failed);
     let late = WebhookChange::Failed { generation, event, failure, delay_ms: 0 };
@@ -112,7 +116,8 @@ fn a_parked_event_outlives_the_feed_its_instance_and_a_change_of_settings() {
     park_new_event(&mut driver);
     let read = |driver: &Driver| driver.registry.feed_after(before, &EventFilter::default(), 1);
     let event = read(&driver).unwrap().events.remove(0);
-    let (machine, id) = ("lifecycle".into(), event.id.to_string());
+    let machine = "lifecycle".into();
+    let id = event.id.to_string();
     driver.apply(&Command::Delete { machine, id, force: true, etag: None });
     driver.clock_offset_ms += 30 * 24 * 3_600_000;
     set(&mut driver, 5);
@@ -126,7 +131,8 @@ fn a_redelivered_event_stays_parked_until_it_is_accepted() {
     let mut driver = with_webhook(1);
     let [first, second] = [(); 2].map(|()| park_new_event(&mut driver));
     let attempt = |driver: &mut Driver, kind: Option<FailureKind>| {
-        let (generation, failure) = (webhook(driver).generation, kind.map(failure));
+        let generation = webhook(driver).generation;
+        let failure = kind.map(failure);
         change(driver, WebhookChange::Redelivered { generation, event: first.log, failure });
         let row = |parked: Parked| (parked.attempts, parked.is_due);
         parked(&restored(driver)).into_iter().map(row).collect::<Vec<_>>()
@@ -148,7 +154,8 @@ fn a_redelivered_event_stays_parked_until_it_is_accepted() {
 fn at_the_limit_the_next_event_waits_until_there_is_room() {
     let mut driver = with_webhook(1);
     let events: Vec<_> = (0..=MAX_PARKED_EVENTS).map(|_| park_new_event(&mut driver)).collect();
-    let (last, full) = (events[MAX_PARKED_EVENTS], webhook(&driver));
+    let last = events[MAX_PARKED_EVENTS];
+    let full = webhook(&driver);
     assert_eq!(full.parked.count(), MAX_PARKED_EVENTS);
     assert!(full.position < last.log && full.retry.is_some());
     change(&mut driver, WebhookChange::Discard(Some(events[0])));
@@ -191,7 +198,8 @@ fn earlier_secrets_are_used_until_their_overlap_ends() {
     };
     let first = webhook(&driver).secret;
     assert_eq!(rotate(&mut driver, 60_000), ("Done".into(), 2));
-    let (rotated, end_ms) = (webhook(&driver), driver.now_ms() + 60_000);
+    let rotated = webhook(&driver);
+    let end_ms = driver.now_ms() + 60_000;
     assert_ne!(rotated.secret, first);
     assert_eq!(rotated.secrets(end_ms - 1).collect::<Vec<_>>(), [&rotated.secret, &first]);
     assert_eq!(rotated.secrets(end_ms).collect::<Vec<_>>(), [&rotated.secret]);

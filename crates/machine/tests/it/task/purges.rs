@@ -14,7 +14,8 @@ const SECRET: &str = "4111-1111";
 
 impl Jobs {
     fn purge(&mut self, id: &str) -> Reply {
-        let (machine, id) = ("m".into(), id.into());
+        let machine = "m".into();
+        let id = id.into();
         self.driver.apply(&Command::Purge { machine, id, force: true, etag: None })
     }
 

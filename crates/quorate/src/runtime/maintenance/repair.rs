@@ -58,7 +58,8 @@ pub(crate) struct RepairWorker {
 impl RepairWorker {
     /// Runs until the checkpoint thread has exited.
     pub(crate) fn run(self) -> Result<(), NodeError> {
-        let (mut backoff, mut next_attempt) = (MIN_BACKOFF, Instant::now());
+        let mut backoff = MIN_BACKOFF;
+        let mut next_attempt = Instant::now();
         loop {
             match self.jobs.recv_timeout(POLL_INTERVAL) {
                 Ok(job) => {
@@ -79,7 +80,8 @@ impl RepairWorker {
                 let _ = self.inbox.blocking_send(Event::DamageChanged);
             }
             if !is_damaged {
-                (backoff, next_attempt) = (MIN_BACKOFF, Instant::now());
+                backoff = MIN_BACKOFF;
+                next_attempt = Instant::now();
             } else if Instant::now() >= next_attempt {
                 let _ = self.inbox.blocking_send(Event::RepairWanted);
                 next_attempt = Instant::now() + backoff;
@@ -145,7 +147,9 @@ impl RepairWorker {
         // Reading the intact part of a large range takes long, and the peers must keep their
         // checkpoints meanwhile. Each request counts as a use, even one for an empty range.
         let keep_pinned = move || {
-            let (sleeper, from, to) = (Sleeper(finished), Bytes::new(), Bytes::new());
+            let sleeper = Sleeper(finished);
+            let from = Bytes::new();
+            let to = Bytes::new();
             let request = PeerMessage::ScanRequest { ticket: Ticket(0), index, from, to };
             while sleeper.sleep(PIN_DURATION / 4) {
                 for peer in peers.ids() {
@@ -159,7 +163,8 @@ impl RepairWorker {
 
     /// Asks the peers in turn, until one can read the start of the range.
     fn scan_peers(&self, index: Index, from: &[u8], to: &[u8]) -> io::Result<Vec<KeyValue>> {
-        let (from, to) = (Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
+        let from = Bytes::copy_from_slice(from);
+        let to = Bytes::copy_from_slice(to);
         // A late response is valid only for the same range at the same index.
         let mut hasher = Xxh3Default::new();
         for part in [&index.0.to_le_bytes()[..], &from.len().to_le_bytes(), &from, &to] {

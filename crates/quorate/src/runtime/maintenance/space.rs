@@ -55,8 +55,10 @@ impl SpaceWorker {
             if let Some(space) = self.measure() {
                 let (trend_period, time_until_full) = trend.add(Instant::now(), space.available);
                 let mut status = self.shared.status();
-                (status.total_bytes, status.available_bytes) = (space.total, space.available);
-                (status.trend_period, status.time_until_full) = (trend_period, time_until_full);
+                status.total_bytes = space.total;
+                status.available_bytes = space.available;
+                status.trend_period = trend_period;
+                status.time_until_full = time_until_full;
                 status.reserved_bytes = self.reserve(space);
                 let is_low = status.is_space_low();
                 drop(status);
@@ -116,7 +118,8 @@ mod tests {
 
     #[test]
     fn the_forecast_follows_the_last_hour() {
-        let (start, mut trend) = (Instant::now(), Trend::default());
+        let start = Instant::now();
+        let mut trend = Trend::default();
         let mut add = |minutes: u64, available| {
             let (_, until_full) = trend.add(start + Duration::from_secs(60 * minutes), available);
             until_full.map(|time| time.as_secs() / 60)

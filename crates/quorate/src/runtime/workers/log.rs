@@ -279,7 +279,8 @@ mod tests {
         raft.step(Input::Campaign);
         let vote = raft.ready().write.expect("the vote is written");
         raft.step(Input::Persisted(vote.number));
-        let (mut batch, command_bytes) = (WriteBatch::default(), 1 << 20);
+        let mut batch = WriteBatch::default();
+        let command_bytes = 1 << 20;
         while !batch.is_full() {
             let command = Bytes::from(vec![0; command_bytes]);
             raft.step(Input::Propose { ticket: 1, command, timestamp_ms: 0 });

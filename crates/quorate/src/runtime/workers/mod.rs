@@ -65,7 +65,8 @@ pub(super) fn queues() -> (Jobs, Queues) {
     let applier = mpsc::channel(MAX_APPLIER_QUEUE_LEN);
     let chunks = mpsc::channel(MAX_CHUNK_QUEUE_LEN);
     let scan_responses = blocking::sync_channel(MAX_REPAIR_QUEUE_LEN);
-    let (space, scrub) = (blocking::channel(), blocking::channel());
+    let space = blocking::channel();
+    let scrub = blocking::channel();
     let jobs = Jobs {
         log: log.0,
         applier: applier.0,

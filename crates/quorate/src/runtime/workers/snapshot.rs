@@ -126,7 +126,8 @@ impl CheckpointWorker {
     /// Runs until the applier has exited.
     pub(crate) fn run(mut self) -> Result<(), NodeError> {
         while let Some(checkpoint) = self.jobs.blocking_recv() {
-            let (last, start) = (checkpoint.meta.last, Instant::now());
+            let last = checkpoint.meta.last;
+            let start = Instant::now();
             let PendingCheckpoint { maintenance, compaction, .. } = checkpoint;
             match self.save(checkpoint) {
                 Ok(name) => {
@@ -318,9 +319,11 @@ impl ChunkWorker {
     fn store(&mut self, chunk: u64, bytes: &Bytes) -> Result<Input, LogError> {
         if chunk == 0 {
             let snapshot = IncomingSnapshot::begin(&self.disk, self.options, bytes)?;
-            let (name, reused_chunks) = (snapshot.name(), snapshot.next() - 1);
+            let name = snapshot.name();
+            let reused_chunks = snapshot.next() - 1;
             tracing::info!(last = %name.last, bytes = name.bytes, reused_chunks, "fetching a snapshot");
-            (self.incoming, self.has_space) = (Some(snapshot), false);
+            self.incoming = Some(snapshot);
+            self.has_space = false;
         } else {
             let Some(snapshot) = &mut self.incoming else { return Ok(Input::ChunkInvalid) };
             if !snapshot.take(chunk, bytes)? {
@@ -329,7 +332,9 @@ impl ChunkWorker {
         }
         let snapshot = self.incoming.take().expect("a transfer is in progress");
         self.check_space(&snapshot)?;
-        let (name, next, chunks) = (snapshot.name(), snapshot.next(), snapshot.chunks());
+        let name = snapshot.name();
+        let next = snapshot.next();
+        let chunks = snapshot.chunks();
         let meta = if next == chunks {
             Some(snapshot.finish()?)
         } else {

@@ -27,8 +27,8 @@ use crate::support::{
 /// forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_member_cannot_stop_the_others() {
-    let (seconds, seed) =
-        (env_number("QUORATE_HOSTILE_SECONDS", 3), env_number("QUORATE_HOSTILE_SEED", 1));
+    let seconds = env_number("QUORATE_HOSTILE_SECONDS", 3);
+    let seed = env_number("QUORATE_HOSTILE_SEED", 1);
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
     all_connected(&nodes).await;
@@ -124,7 +124,8 @@ async fn peer_traffic_is_decoded_off_the_event_loop() {
         .await
         .expect("the node starts");
     bounded(node.ready()).await.expect("the node runs");
-    let (cluster, group) = (node.cluster_id().unwrap(), GroupId::default());
+    let cluster = node.cluster_id().unwrap();
+    let group = GroupId::default();
     let identity =
         quorate_transport::Identity { cluster, group, node: NodeId::new(78), incarnation: 7 };
     let hostile = Attacker::with_incarnations(&[(77, node.status().peer_address)], identity, |_| 7);

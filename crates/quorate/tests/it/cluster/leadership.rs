@@ -125,7 +125,8 @@ async fn rolling_restart_fails_no_proposals() {
             .iter()
             .cloned()
             .map(|node| {
-                let (done, acknowledged) = (Arc::clone(&done), Arc::clone(&acknowledged));
+                let done = Arc::clone(&done);
+                let acknowledged = Arc::clone(&acknowledged);
                 tokio::spawn(async move {
                     while !done.load(Ordering::SeqCst) {
                         node.propose("word".into()).await?;

@@ -28,7 +28,8 @@ async fn reads_on_every_node_use_the_lease() {
     let nodes = start_all(&mut cluster).await;
     // Repeat until ten reads have used a lease. On a busy host the leader may change, and late
     // heartbeats can let the lease expire.
-    let (begin, mut written) = (Instant::now(), 0);
+    let begin = Instant::now();
+    let mut written = 0;
     while nodes.iter().map(|node| confirmed(node, "lease")).sum::<u64>() < 10
         || nodes.iter().all(|node| node.status().lease.is_none())
     {

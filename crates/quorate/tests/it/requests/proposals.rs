@@ -140,7 +140,8 @@ async fn explain_lists_each_step_of_a_forwarded_proposal() {
     let nodes = start_all(&mut cluster).await;
     // A follower may have become the leader meanwhile: then the test asks another node.
     let steps = loop {
-        let (led, term) = (leader(&nodes).await, nodes[0].status().term);
+        let led = leader(&nodes).await;
+        let term = nodes[0].status().term;
         let proposal = Proposal::new("explained".to_string()).explained();
         let proposed = bounded(nodes[(led + 1) % 3].propose_with(proposal))
             .await

@@ -23,7 +23,8 @@ use crate::support::{
 };
 
 fn save(backup: Backup, path: &Path) -> io::Result<()> {
-    let (mut file, bytes) = (File::create(path)?, backup.size());
+    let mut file = File::create(path)?;
+    let bytes = backup.size();
     for part in backup {
         file.write_all(&part?)?;
     }
@@ -79,7 +80,8 @@ async fn backup_from_any_node_includes_all_acknowledged_writes() {
     // Without new writes, a second backup uses the same snapshot.
     let last_entry =
         async || bounded(nodes[0].backup()).await.expect("a quorum is running").last_entry();
-    let (first, second) = (last_entry().await, last_entry().await);
+    let first = last_entry().await;
+    let second = last_entry().await;
     assert!(
         second == first || second.term > first.term,
         "only an election adds entries: {first}, {second}"
@@ -181,7 +183,8 @@ fn backup_of_alarm(dir: &Path, timestamp_ms: u64, due_ms: u64) -> PathBuf {
     let (meta, write) = applier.snapshot(Term(1));
     let disk = RealDisk::open(dir).expect("a directory");
     disk.create_dir("snapshot").expect("a directory");
-    let (cluster, group) = (ClusterId([7; 16]), GroupId::default());
+    let cluster = ClusterId([7; 16]);
+    let group = GroupId::default();
     let options = SnapshotOptions { cluster, group, chunk_bytes: 1000, max_level: Level::FIRST };
     let mut writer =
         SnapshotWriter::begin(disk.clone(), options, meta).expect("the disk has space");

@@ -125,7 +125,8 @@ fn find(path: &Path, number: u32) -> Vec<(PathBuf, usize)> {
         return entries.flatten().flat_map(|entry| find(&entry.path(), number)).collect();
     }
     // The node may have just removed the file.
-    let (bytes, value) = (fs::read(path).unwrap_or_default(), value(number));
+    let bytes = fs::read(path).unwrap_or_default();
+    let value = value(number);
     let text: String = bytes.iter().map(|byte| char::from(byte & 0x7f)).collect();
     let at = (0..16).find_map(|part| text.find(&value[part * 32..][..32]));
     at.map(|at| (path.to_owned(), at)).into_iter().collect()
@@ -228,7 +229,8 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
     let export = bounded(node.export()).await.expect("the node runs");
     let base = export.meta().last.index.0;
     put(&node, 20..400).await;
-    let (end, mut expected) = (applied_index(&node).await, entries(&node).await);
+    let end = applied_index(&node).await;
+    let mut expected = entries(&node).await;
     bounded(node.propose("0001".to_owned())).await.expect("the node runs");
     // These checkpoints would let the log go.
     for _ in 0..2 {
@@ -252,7 +254,8 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
         files: &**export.files(),
         log: &mut log.chunks(100).map(|entries| Ok(entries.to_vec())),
     };
-    let (commands, options) = (["0000".to_owned()], RestoreOptions::default());
+    let commands = ["0000".to_owned()];
+    let options = RestoreOptions::default();
     let new = restore_parts(contents, log.last(), &commands, dir.path().join("new"), &options);
     let new = new.expect("a new cluster");
     expected.remove(0);

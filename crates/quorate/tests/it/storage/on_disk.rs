@@ -160,8 +160,10 @@ impl OnDisk for Count {
     }
 
     fn checkpoint(&mut self, last: EntryId) -> Checkpoint {
-        let (count, file) = (self.count, self.file.clone());
-        let (saved, probe) = (Arc::clone(&self.saved), Arc::clone(&self.probe));
+        let count = self.count;
+        let file = self.file.clone();
+        let saved = Arc::clone(&self.saved);
+        let probe = Arc::clone(&self.probe);
         let mut text = format!("{} {} {count}", last.term.0, last.index.0);
         for (key, value) in &self.records {
             text = format!("{text}\n{} {}", hex::encode(key), hex::encode(value));
@@ -190,7 +192,8 @@ struct CountStorage(Arc<Probe>);
 impl Storage for CountStorage {
     fn pin(&self) -> io::Result<Arc<dyn Pinned>> {
         let text = self.0.stored.lock().expect("no test panics with it").clone();
-        let (bytes, checksum) = (text.len() as u64, xxh3_128(text.as_bytes()));
+        let bytes = text.len() as u64;
+        let checksum = xxh3_128(text.as_bytes());
         let list = [FileInfo { name: "count".to_owned(), bytes, checksum }];
         self.0.pins.fetch_add(1, SeqCst);
         Ok(Arc::new(PinnedCount { text, list, probe: Arc::clone(&self.0) }))
@@ -464,7 +467,8 @@ async fn damage_in_apply_stops_the_node_and_a_peer_replaces_its_storage() {
     let cluster = new_cluster(3);
     let mut nodes = start_all(&cluster).await;
     let (victim, probe) = nodes.pop().expect("three nodes");
-    let (id, other) = (victim.id(), &nodes[0].0);
+    let id = victim.id();
+    let other = &nodes[0].0;
     let total = propose_until_compacted(&[other, &victim], 100).await;
     assert_eq!(count(&victim).await, total);
     let restores = probe.restores.load(SeqCst);
@@ -596,7 +600,8 @@ async fn backup_and_lost_quorum_recovery_keep_the_state() {
     let old = survivor.cluster_id().expect("the cluster has formed");
     let recovered = survey.recover(dir.path().join("recovered"), old);
     for (new, expected, restores) in [(restored, total, 1), (recovered, total + 30, 0)] {
-        let (new, probe) = (new.expect("a new cluster"), Arc::default());
+        let new = new.expect("a new cluster");
+        let probe = Arc::default();
         for _ in 0..2 {
             let builder = Node::builder(&new.directory).id(new.node).cluster_token(&new.token);
             let builder = builder.config(config.clone());

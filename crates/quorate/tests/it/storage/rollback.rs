@@ -94,7 +94,8 @@ async fn node_rolled_back_to_a_live_copy_catches_up() {
 async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     let (mut cluster, first, [one, two, three]) = restored(false).await;
     stop(&first).await;
-    let (second, third) = (start(&mut cluster, two).await, start(&mut cluster, three).await);
+    let second = start(&mut cluster, two).await;
+    let third = start(&mut cluster, three).await;
     bounded(second.wait(|status| status.catching_up)).await.expect("the node runs");
     let elected =
         tokio::time::timeout(Duration::from_secs(4), third.wait(|status| status.leader.is_some()))

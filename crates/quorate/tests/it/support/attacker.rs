@@ -80,8 +80,9 @@ fn message(entropy: &mut Entropy, target: Target) -> PeerMessage {
     }
     let near = target.last;
     let last = EntryId::new(entropy.number(target.term), entropy.number(near));
-    let (number, ticket, yes) =
-        (entropy.number(near), Ticket(entropy.next()), entropy.below(2) == 0);
+    let number = entropy.number(near);
+    let ticket = Ticket(entropy.next());
+    let yes = entropy.below(2) == 0;
     match entropy.below(13) {
         0 | 1 => PeerMessage::Forward { proposals: vec![(ticket, command(entropy, number), yes)] },
         2 => {
@@ -161,8 +162,11 @@ fn command(entropy: &mut Entropy, number: u64) -> Bytes {
 fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
     let near = target.last;
     let mut id = || EntryId::new(entropy.number(target.term), entropy.number(near));
-    let (last, other) = (id(), id());
-    let (number, round, yes) = (entropy.number(near), entropy.number(9), entropy.below(2) == 0);
+    let last = id();
+    let other = id();
+    let number = entropy.number(near);
+    let round = entropy.number(9);
+    let yes = entropy.below(2) == 0;
     let payload = Payload::Command(Bytes::from_static(b"made up"));
     let entry = Entry { id: other, timestamp_ms: number, uptime_ms: number, payload };
     let entries = if yes { vec![entry.clone(), entry] } else { Vec::new() };
@@ -195,7 +199,8 @@ fn raft_message(entropy: &mut Entropy, target: Target) -> Message {
             steady_ms: number,
         },
         10 => {
-            let (standing, features) = (PeerHealth::default(), Level::MAX);
+            let standing = PeerHealth::default();
+            let features = Level::MAX;
             Message::HeartbeatResponse {
                 round,
                 health: standing,
@@ -329,9 +334,11 @@ impl Attacker {
             is_member: Arc::new(|_| true),
         });
         let (sender, inbox) = mpsc::channel(1_000);
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let link = |peer, class, address: &String| {
-            let (endpoint, stop) = (Arc::clone(&endpoint), stop.clone());
+            let endpoint = Arc::clone(&endpoint);
+            let stop = stop.clone();
             Link::start(
                 endpoint,
                 peer,

@@ -405,10 +405,8 @@ fn s4_1_a_change_is_refused_in_the_turn_that_commits_the_previous_change() {
     let mut inputs: Vec<Input> = cluster.sent().into_iter().map(Input::Received).collect();
     inputs.push(Input::Change { ticket: 2, change: learner(5) });
     cluster.turn(1, inputs);
-    let (first, second) = (
-        AdminOutcome::Done { node: Some(id(4)) },
-        AdminOutcome::Refused(AdminRefusal::ChangeInProgress),
-    );
+    let first = AdminOutcome::Done { node: Some(id(4)) };
+    let second = AdminOutcome::Refused(AdminRefusal::ChangeInProgress);
     assert_eq!(cluster.node(1).ended, [(2, second), (1, first)]);
 }
 

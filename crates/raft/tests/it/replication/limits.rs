@@ -153,7 +153,8 @@ fn a_node_that_restarts_with_a_full_window_of_applied_entries_takes_new_ones() {
     let mut stored = Stored::from_entries(disk.hard_state, disk.entries.clone());
     stored.snapshot = Some(snapshot_of_three(stored.last));
     stored.tail.drain(..stored.tail.len() - 1);
-    let (prev, term) = (stored.last, stored.hard_state.term);
+    let prev = stored.last;
+    let term = stored.hard_state.term;
     let mut restarted = Raft::new(config.clone(), stored);
 
     let next = EntryId { index: prev.index.next(), ..prev };

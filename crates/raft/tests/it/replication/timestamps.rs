@@ -54,7 +54,8 @@ fn check(shown: &[i64], own: i64, expected: Option<i64>) {
 
 #[test]
 fn timestamp_is_the_leaders_clock_clamped_to_the_quorum_time() {
-    let (year, bound) = (YEAR_MS.cast_signed(), BOUND_MS.cast_signed());
+    let year = YEAR_MS.cast_signed();
+    let bound = BOUND_MS.cast_signed();
     // The leader's clock is within the allowed skew, so the entry gets the leader's time.
     check(&[-100, 50], 20, Some(20));
     check(&[-900, -900], 0, Some(0));

@@ -53,7 +53,8 @@ fn serves(cluster: &mut Cluster, ticks: u64) -> bool {
 /// leads and nothing is truncated. The simulator's `damage` does the same with real logs.
 #[test]
 fn of_4096_patterns_of_damage_2401_recover_and_1695_stay_unavailable() {
-    let (mut recovered, mut unavailable) = (0, 0);
+    let mut recovered = 0;
+    let mut unavailable = 0;
     for copies in patterns_up_to_names() {
         let lost = |node: usize| {
             (0..4_u64).filter(move |entry| copies[node] >> entry & 1 == 1).map(|entry| entry + 2)
@@ -291,8 +292,8 @@ fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
         while cluster.raft(1).role() != Role::Leader {
             assert!(cluster.deliver_one());
         }
-        let (term, mut response) =
-            (cluster.raft(1).term().0, crate::support::cluster::heartbeat_response(0, 0));
+        let term = cluster.raft(1).term().0;
+        let mut response = crate::support::cluster::heartbeat_response(0, 0);
         if let Message::HeartbeatResponse { rollback_id, .. } = &mut response {
             *rollback_id = loss_number;
         }
@@ -314,7 +315,8 @@ fn repair_requests_back_off() {
     let mut cluster = three(&[1; 600]);
     cluster.damage(3, 2..=601);
     cluster.cuts = [(id(1), id(3)), (id(2), id(3))].into();
-    let (mut questions, mut late) = (0, 0);
+    let mut questions = 0;
+    let mut late = 0;
     for tick in 0..4_000 {
         cluster.step(3, Input::Tick { elapsed: 1, wall_ms: 0 });
         for sent in cluster.sent() {

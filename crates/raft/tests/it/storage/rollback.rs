@@ -34,7 +34,8 @@ fn restored() -> Cluster {
 /// Builds a heartbeat that says that the receiver has acknowledged the entry `last_acked`. Its MAC
 /// is valid, because all test nodes use the key 0.
 fn heartbeat_naming(commit: u64, last_acked: EntryId) -> Message {
-    let (commit, mac) = (Index(commit), mac(0, [last_acked.term.0, 0]));
+    let commit = Index(commit);
+    let mac = mac(0, [last_acked.term.0, 0]);
     Message::Heartbeat {
         commit,
         round: 90,
@@ -240,7 +241,8 @@ fn response_from_before_the_rollback_does_not_end_it() {
         }
     }
     cluster.propose(1, b"f");
-    let (committed, last) = (cluster.raft(1).commit_index(), cluster.raft(1).last().index);
+    let committed = cluster.raft(1).commit_index();
+    let last = cluster.raft(1).last().index;
     cluster.ask(2, 1, 1, heartbeat_response(1, 0));
     cluster.ask(2, 1, 1, Message::AppendResponse { matched: last });
     assert_eq!(cluster.raft(1).commit_index(), committed);

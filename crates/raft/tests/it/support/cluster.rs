@@ -43,7 +43,8 @@ pub(crate) fn heartbeat_response(round: u64, wall_ms: u64) -> Message {
 /// A heartbeat with the given commit index and round. The heartbeat does not claim that the
 /// follower has acknowledged any entry.
 pub(crate) fn heartbeat(commit: u64, round: u64) -> Message {
-    let (commit, last_acked) = (Index(commit), EntryId::ZERO);
+    let commit = Index(commit);
+    let last_acked = EntryId::ZERO;
     Message::Heartbeat {
         commit,
         round,
@@ -590,7 +591,8 @@ impl Cluster {
     /// Log matching (thesis 3.5): two logs that hold the same id are equal up to it.
     pub(crate) fn check_logs_match(&self) {
         for (a, b) in self.nodes.values().flat_map(|a| self.nodes.values().map(move |b| (a, b))) {
-            let (a, b) = (&a.written.entries, &b.written.entries);
+            let a = &a.written.entries;
+            let b = &b.written.entries;
             let same =
                 a.iter().zip(b).rposition(|(x, y)| x.id == y.id).map_or(0, |position| position + 1);
             assert_eq!(a[..same], b[..same], "log matching");

@@ -419,7 +419,8 @@ fn s6_3_timestamps_never_decrease_along_the_log() {
         if cluster.leaders() != [number] {
             cluster.elect(number);
         }
-        let (other, term) = (3, cluster.raft(number).term().0);
+        let other = 3;
+        let term = cluster.raft(number).term().0;
         let wall_ms = timestamp_ms;
         cluster.step(number, Input::Tick { elapsed: 1, wall_ms });
         cluster.ask(other, number, term, heartbeat_response(0, wall_ms));

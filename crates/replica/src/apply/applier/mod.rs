@@ -184,8 +184,10 @@ impl<S: StateMachine> Applier<S> {
             waiting.next().is_none() || too_new.is_some(),
             "all callers of a batch wait for its entries, in order"
         );
-        let (through, checksums) = (self.applied.index, std::mem::take(&mut self.checksums));
-        let (level, wake_at_ms) = (self.level, self.machine.wake_at_ms());
+        let through = self.applied.index;
+        let checksums = std::mem::take(&mut self.checksums);
+        let level = self.level;
+        let wake_at_ms = self.machine.wake_at_ms();
         let report =
             Input::Applied { through, forwarded, unknown_sessions, checksums, level, wake_at_ms };
         ApplyResult { responses, report, too_new, rest }
@@ -243,7 +245,8 @@ impl<S: StateMachine> Applier<S> {
         assert!(entry.timestamp_ms >= self.timestamp_ms, "timestamps never decrease");
         assert!(entry.uptime_ms >= self.uptime_ms, "the uptimestamps never decrease");
         self.applied = entry.id;
-        (self.timestamp_ms, self.uptime_ms) = (entry.timestamp_ms, entry.uptime_ms);
+        self.timestamp_ms = entry.timestamp_ms;
+        self.uptime_ms = entry.uptime_ms;
         let applied = match &entry.payload {
             Payload::Noop { epoch } => {
                 self.epoch = *epoch;
@@ -512,7 +515,8 @@ impl<S: StateMachine> Applier<S> {
     }
 
     fn context(&self, actor: Option<String>, request_id: Option<RequestId>) -> Context {
-        let (level, epoch) = (self.level.machine, self.epoch);
+        let level = self.level.machine;
+        let epoch = self.epoch;
         Context { actor, request_id, level, epoch, ..Context::new(self.applied, self.timestamp_ms) }
     }
 
@@ -546,7 +550,8 @@ impl<S: StateMachine> Applier<S> {
             membership,
             level: self.level,
         };
-        let (state_hash, compaction) = (self.state_hash, self.compaction);
+        let state_hash = self.state_hash;
+        let compaction = self.compaction;
         let sessions = self.sessions.clone();
         let write = move |out: &mut dyn io::Write| {
             session_codec::write_number(out, FORMAT_VERSION)?;
@@ -639,8 +644,10 @@ impl<S: StateMachine> Applier<S> {
 
     fn finish_load(&mut self, meta: &SnapshotMeta) {
         self.level = meta.level;
-        (self.applied, self.epoch) = (meta.last, meta.epoch);
-        (self.timestamp_ms, self.uptime_ms) = (meta.timestamp_ms, meta.uptime_ms);
+        self.applied = meta.last;
+        self.epoch = meta.epoch;
+        self.timestamp_ms = meta.timestamp_ms;
+        self.uptime_ms = meta.uptime_ms;
         self.membership = Some((meta.membership_index, Arc::clone(&meta.membership)));
         self.checksums.clear();
         self.set_valid(true);
@@ -650,7 +657,9 @@ impl<S: StateMachine> Applier<S> {
     /// [`clear`](Self::clear).
     pub fn restored(&self) -> Input {
         let through = self.applied.index;
-        let (forwarded, unknown_sessions, checksums) = (Vec::new(), Vec::new(), Vec::new());
+        let forwarded = Vec::new();
+        let unknown_sessions = Vec::new();
+        let checksums = Vec::new();
         let wake_at_ms = self.machine.wake_at_ms();
         Input::Applied {
             through,
@@ -666,7 +675,8 @@ impl<S: StateMachine> Applier<S> {
 /// Returns a cached reply without the data that `machine` has erased since, if that changes it.
 fn redact<S: StateMachine>(machine: &S, command_hash: u64, reply: &[u8]) -> Option<Vec<u8>> {
     let redact_one = |reply: &Bytes| {
-        let (mut reply, mut redacted) = (S::Reply::decode(reply).ok()?, Vec::new());
+        let mut reply = S::Reply::decode(reply).ok()?;
+        let mut redacted = Vec::new();
         machine.redact(&mut reply).then(|| reply.encode(&mut redacted))?;
         Some(redacted)
     };

@@ -218,7 +218,8 @@ impl<S: StateMachine> Applier<S> {
         let (machine, storage) = opened.expect("the storage has been opened");
         assert!(storage.is_valid, "only a valid state is saved");
         assert!(storage.saving.is_none(), "one checkpoint runs at a time");
-        (storage.saving, storage.requested) = (Some(meta.last.index), false);
+        storage.saving = Some(meta.last.index);
+        storage.requested = false;
         storage.saved_keys.update(&self.sessions.keys, |id, chunk| {
             machine.put_record(&chunk_key(id), chunk);
         });
@@ -259,7 +260,9 @@ impl<S: StateMachine> Applier<S> {
 
     pub(super) fn set_valid(&mut self, is_valid: bool) {
         if let Some(storage) = &mut self.storage {
-            (storage.is_valid, storage.saved, storage.is_full) = (is_valid, Index(0), false);
+            storage.is_valid = is_valid;
+            storage.saved = Index(0);
+            storage.is_full = false;
             if is_valid {
                 storage.fatal_damage = None;
             } else {

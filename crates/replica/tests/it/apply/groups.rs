@@ -61,7 +61,8 @@ fn sums(applier: &mut Applier<Tally>, group: &CommandEnvelope) -> Vec<Result<u64
 
 fn with_open_session() -> Applier<Tally> {
     let mut applier = Applier::new(Tally::default(), Level::FIRST, SessionLimits::default());
-    let (kind, request_id) = (CommandKind::OpenSession, in_session(NODE_SESSION, 0, 0));
+    let kind = CommandKind::OpenSession;
+    let request_id = in_session(NODE_SESSION, 0, 0);
     apply(&mut applier, &CommandEnvelope { kind, request_id, ..Default::default() }).unwrap();
     applier
 }

@@ -120,7 +120,8 @@ impl Node {
         };
         // A record that is saved again has a new allocation, even if its bytes are the same.
         let before = addresses(&self.store);
-        let (checkpoint, mut bytes) = (self.applier.checkpoint(Term(1)), Vec::new());
+        let checkpoint = self.applier.checkpoint(Term(1));
+        let mut bytes = Vec::new();
         (checkpoint.write)(&mut bytes).unwrap();
         (checkpoint.save)().unwrap();
         self.applier.on_checkpoint_finished(true);
@@ -145,7 +146,8 @@ fn keyed(key: u64, body: &str) -> CommandEnvelope {
 
 #[test]
 fn a_checkpoint_writes_only_the_idempotency_keys_that_have_changed() {
-    let (mut node, body) = (Node::new(), "x".repeat(100));
+    let mut node = Node::new();
+    let body = "x".repeat(100);
     (0..2_000).for_each(|key| drop(node.apply(&keyed(key, &body))));
     let ((_, file), written) = node.checkpoint();
     assert!(written > 200_000 && file.len() < 1_000, "{written} and {}", file.len());
@@ -175,8 +177,10 @@ fn erased_data_leaves_retries_at_once_and_the_storage_at_a_compaction() {
     for erase in ERASE {
         let mut node = Node::new();
         let body = [SECRET, "other"].map(|body| encode_command(None, body.as_bytes()).unwrap());
-        let (kind, body) = (CommandKind::Group, body.concat().into());
-        let (single, group) = (keyed(1, SECRET), CommandEnvelope { kind, body, ..keyed(2, "") });
+        let kind = CommandKind::Group;
+        let body = body.concat().into();
+        let single = keyed(1, SECRET);
+        let group = CommandEnvelope { kind, body, ..keyed(2, "") };
         let assert_replies = |node: &mut Node, reply: &'static str| {
             assert_eq!(node.apply(&single), reply);
             let results = decode_results(&node.apply(&group)).unwrap();

@@ -127,7 +127,8 @@ fn a_leader_that_returns_replaces_its_lost_wake_entry() {
         "eight commands and the wake entry"
     );
 
-    let (id, times_ms) = (EntryId::new(2, held.index.0 + 1), due_ms + 100);
+    let id = EntryId::new(2, held.index.0 + 1);
+    let times_ms = due_ms + 100;
     let entry = Entry {
         id,
         timestamp_ms: times_ms,

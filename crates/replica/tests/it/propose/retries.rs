@@ -169,7 +169,8 @@ fn a_proposal_whose_entry_was_replaced_ends_as_unknown() {
 #[test]
 fn a_caller_can_set_a_shorter_timeout() {
     let impatient = |ticket, amount| {
-        let (command, ticket) = (envelope(key(), amount), Ticket(ticket));
+        let command = envelope(key(), amount);
+        let ticket = Ticket(ticket);
         Input::Propose { ticket, command, explain: false, timeout_ticks: Some(300) }
     };
     let mut driver = SingleNode::new(3, |_| {});

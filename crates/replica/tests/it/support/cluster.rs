@@ -311,7 +311,8 @@ impl Cluster {
         }
         for at in 0..self.nodes.len() {
             if self.nodes[at].down_until.is_some_and(|until| until <= self.now_ms) {
-                let (id, hard_state) = (self.nodes[at].id, self.nodes[at].hard_state);
+                let id = self.nodes[at].id;
+                let hard_state = self.nodes[at].hard_state;
                 let log = std::mem::take(&mut self.nodes[at].log);
                 self.nodes[at] = self.start(id, hard_state, log);
             }

@@ -300,7 +300,9 @@ fn admin_result(protobuf: &[u8]) -> Result<PeerMessage, DecodeError> {
 
 #[test]
 fn admin_messages_skip_unknown_fields() {
-    let (ticket, node, unknown_field) = (Ticket(5), NodeId::new(3), [0x78, 1]);
+    let ticket = Ticket(5);
+    let node = NodeId::new(3);
+    let unknown_field = [0x78, 1];
     let request = AdminRequest::Change(Change::Remove { node });
     let decoded = admin_request(&[[0x20, 3], unknown_field].concat());
     assert_eq!(decoded, Ok(PeerMessage::AdminRequest { ticket, request }));

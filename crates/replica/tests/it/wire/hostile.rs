@@ -18,7 +18,8 @@ use crate::support::single_node::{
 };
 
 fn refused(driver: &mut SingleNode, message: &PeerMessage) {
-    let (last, highest_seen) = (driver.replica.raft().last(), driver.ignored.len());
+    let last = driver.replica.raft().last();
+    let highest_seen = driver.ignored.len();
     driver.sent.clear();
     driver.turn(vec![Input::Received { from: PEER, message: message.clone() }]);
     assert_eq!(driver.replica.raft().last(), last, "{message:?}");

@@ -100,7 +100,8 @@ impl KeyCache {
         if let Some(known) = self.current().filter(|known| is_enough(known)) {
             return Ok(known);
         }
-        let (asked, mut states) = (Some(Instant::now()), self.state.subscribe());
+        let asked = Some(Instant::now());
+        let mut states = self.state.subscribe();
         self.wanted.notify_one();
         // After a failure, the next attempt would probably only take as long again.
         let state = states.wait_for(|state| state.started >= asked || state.has_failed).await;

@@ -95,7 +95,8 @@ impl Provider {
         validation.set_issuer(&[&self.issuer]);
         let OidcSettings { client_id, audiences, .. } = &self.settings;
         validation.set_audience(&audiences.iter().chain([client_id]).collect::<Vec<_>>());
-        (validation.validate_nbf, validation.leeway) = (true, CLOCK_LEEWAY_S);
+        validation.validate_nbf = true;
+        validation.leeway = CLOCK_LEEWAY_S;
         validation
     }
 

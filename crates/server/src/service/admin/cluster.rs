@@ -117,8 +117,8 @@ impl Service {
                 .filter(|offset_ms| *offset_ms != 0),
         };
         for report in &reports {
-            let (id, peer) =
-                (report.node, Some(report.address.clone()).filter(|address| !address.is_empty()));
+            let id = report.node;
+            let peer = Some(report.address.clone()).filter(|address| !address.is_empty());
             match &report.status {
                 Ok(status) => {
                     let clock_skew_ms = leader_links
@@ -233,7 +233,8 @@ impl Service {
         context: &RequestContext,
         request: impl Future<Output = Result<T, ClusterError>>,
     ) -> Result<T> {
-        let (start, interrupt) = (Instant::now(), self.register_interrupt(context)?);
+        let start = Instant::now();
+        let interrupt = self.register_interrupt(context)?;
         if context.timeout.is_some() {
             let has_leader = self.node.wait(|status| status.leader.is_some() || status.removed);
             if interrupt.guard(with_timeout(context.timeout, has_leader)).await?.is_none() {

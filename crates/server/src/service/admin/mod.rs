@@ -49,7 +49,8 @@ impl Service {
         self.authorize(context, Role::Operator)?;
         let interrupt = self.register_interrupt(context)?;
         let backup = interrupt.guard(self.node.backup()).await??;
-        let (size, (sender, receiver)) = (backup.size(), mpsc::channel(1));
+        let size = backup.size();
+        let (sender, receiver) = mpsc::channel(1);
         // A task, so that an interrupt releases the backup even if the client has stopped reading.
         tokio::spawn({
             let interrupt = interrupt.clone();

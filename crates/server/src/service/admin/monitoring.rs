@@ -46,7 +46,8 @@ impl Service {
         wait: Option<Duration>,
     ) -> Result<ElectionList> {
         self.authorize_diagnosis(context)?;
-        let (wait, start) = (status_timeout(wait), Instant::now());
+        let wait = status_timeout(wait);
+        let start = Instant::now();
         // A node that has just started is still connecting to the peers that have the list.
         let is_informed =
             |status: &NodeStatus| status.elections.first().is_some_and(|it| it.term >= status.term);
@@ -122,13 +123,15 @@ pub(in crate::service) async fn sample(service: Service) {
     let mut ticks = tokio::time::interval(Duration::from_millis(INTERVAL_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.reset();
-    let (mut last_reading, mut last_metrics) = (None, service.node.metrics());
+    let mut last_reading = None;
+    let mut last_metrics = service.node.metrics();
     loop {
         ticks.tick().await;
         let lag = service.node.inspect(|status| {
             status.leader.map(|_| status.commit_index.saturating_sub(status.applied_index))
         });
-        let (reading, metrics) = (service.read_counters().await, service.node.metrics());
+        let reading = service.read_counters().await;
+        let metrics = service.node.metrics();
         let rates = last_reading.zip(reading).and_then(|(start, end)| rates(start, end));
         let commit = Latency::of(&metrics.commit.since(&last_metrics.commit));
         let fsync = Latency::of(&metrics.fsync.since(&last_metrics.fsync));
@@ -143,13 +146,15 @@ pub(in crate::service) async fn sample(service: Service) {
             lag,
             used_bytes: reading.map(|reading| reading.used_bytes),
         });
-        (last_reading, last_metrics) = (reading, metrics);
+        last_reading = reading;
+        last_metrics = metrics;
     }
 }
 
 /// The transitions and the rejections per second, to two decimal places.
 fn rates(start: Reading, end: Reading) -> Option<[f64; 2]> {
-    let (elapsed, applied) = (end.at - start.at, end.activity.since(start.activity)?);
+    let elapsed = end.at - start.at;
+    let applied = end.activity.since(start.activity)?;
     let rate = |count: u64| (100.0 * count as f64 / elapsed.as_secs_f64()).round() / 100.0;
     (MAX_READ_TIME..=MAX_RATE_INTERVAL)
         .contains(&elapsed)
@@ -205,7 +210,8 @@ mod tests {
 
     #[test]
     fn there_is_no_rate_across_a_pause_or_a_snapshot() {
-        let (mut registry, now) = (Registry::new(), Instant::now());
+        let mut registry = Registry::new();
+        let now = Instant::now();
         let read = |registry: &Registry, seconds| Reading {
             at: now + Duration::from_secs(seconds),
             activity: registry.activity(),

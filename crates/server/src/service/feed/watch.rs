@@ -72,7 +72,8 @@ impl Service {
         limit: Option<i64>,
     ) -> Result<RecentEvents> {
         self.authorize_feed(context, &filter)?;
-        let (limit, caller) = (page_len(limit)?, context.clone());
+        let limit = page_len(limit)?;
+        let caller = context.clone();
         let query = move |view: &View, _| {
             let is_visible = |machine: &str| caller.has_role(Role::Reader, machine);
             view.check_filter(&filter, is_visible)?;

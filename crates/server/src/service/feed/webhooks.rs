@@ -46,7 +46,8 @@ impl Service {
         check_url(&url)?;
         let view = self.feed.current_view().await?;
         let check = {
-            let (name, filter) = (name.clone(), filter.clone());
+            let name = name.clone();
+            let filter = filter.clone();
             move || {
                 let webhooks = view.webhooks();
                 let before = webhooks.get(&name);
@@ -136,7 +137,8 @@ impl Service {
         read.await?.try_map(|found| {
             let (page, last) = found.ok_or(unknown)?;
             let convert = |Parked { event, attempts, error, failed_ms, is_due }| {
-                let (id, event) = (MessageId(event.position), decode_event(&event)?);
+                let id = MessageId(event.position);
+                let event = decode_event(&event)?;
                 Ok(ParkedEvent { id, attempts, error, failed_ms, redelivering: is_due, event })
             };
             let parked = page.into_iter().map(convert).collect::<Result<_>>()?;

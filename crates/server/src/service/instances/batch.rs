@@ -209,8 +209,10 @@ impl Batch {
         let mut chunks = pin!(input.ready_chunks(MAX_CHUNK_LEN));
         while let Some(chunk) = chunks.next().await {
             let Ok(permits) = open_lines.reserve_many(chunk.len()).await else { return Ok(()) };
-            let (arrived, mut end) = (Instant::now(), Ok(()));
-            let (mut valid, mut open) = (Vec::new(), Vec::new());
+            let arrived = Instant::now();
+            let mut end = Ok(());
+            let mut valid = Vec::new();
+            let mut open = Vec::new();
             for line in chunk {
                 let BatchLine { number, mutation, reservation } = match line {
                     Ok(line) => line,
@@ -261,7 +263,8 @@ impl Batch {
     fn dispatch(&self, pipeline: &mut Pipeline) {
         let is_interrupted = self.interrupt.check().is_err();
         let max_bytes = MAX_GROUP_BYTES.min(self.service.limits.max_command_bytes);
-        let (mut group, mut bytes) = (Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut bytes = 0;
         for line in std::mem::take(&mut pipeline.waiting) {
             if group.len() == MAX_GROUP_LEN || bytes + line.command.bytes() > max_bytes {
                 self.submit(pipeline, std::mem::take(&mut group), std::mem::take(&mut bytes));
@@ -282,8 +285,8 @@ impl Batch {
         let Some(oldest) = group.first() else { return };
         let mut options = self.options.clone();
         // The cluster uses the age to detect a retry whose key it may have evicted.
-        (options.age, options.bytes) =
-            (options.age.saturating_add(oldest.arrived.elapsed()), bytes);
+        options.age = options.age.saturating_add(oldest.arrived.elapsed());
+        options.bytes = bytes;
         pipeline.busy.extend(group.iter().map(|line| line.instance));
         let commands = group.iter().map(|line| line.command.clone()).collect();
         let submitted = self.service.submit_group(options, commands);

@@ -33,7 +33,8 @@ impl Service {
                 Ok(_) => return Err(ApiError::unexpected_reply()),
                 Err(rejection) => return Ok(BulkOutcome::Rejected(rejection)),
             };
-        let (by, count) = (context.caller.as_ref().map(|it| &*it.name), counts.committed);
+        let by = context.caller.as_ref().map(|it| &*it.name);
+        let count = counts.committed;
         if purges && count > 0 {
             tracing::warn!(target: "audit", machine, count, index, by, "instances were purged");
         }
@@ -73,8 +74,8 @@ fn bulk_command(context: &RequestContext, machine: String, request: Bulk) -> Res
             BulkAction::Delete { force }
         })
     } else {
-        let (propose, roles) =
-            (Propose { event, to, force, data, ..Propose::default() }, context.roles_for(&machine));
+        let propose = Propose { event, to, force, data, ..Propose::default() };
+        let roles = context.roles_for(&machine);
         ProposeCommand::from_request(String::new(), String::new(), propose).map(
             |ProposeCommand { trigger, data, .. }| BulkAction::Propose { trigger, data, roles },
         )

@@ -19,7 +19,8 @@ impl Service {
         page: Page,
     ) -> Result<Read<ChildList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        let (limit, from) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let limit = page_len(page.limit)?;
+        let from = decode_cursor(page.cursor)?;
         let read =
             self.scan(context, move |view, _| view.children(&machine, &id, limit, from.as_deref()));
         Ok(read.await?.map(|list| ChildList { cursor: encode_cursor(list.cursor), ..list }))

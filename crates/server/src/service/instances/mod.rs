@@ -85,7 +85,8 @@ impl Service {
         page: Page,
     ) -> Result<Read<ListPage>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let limit = page_len(page.limit)?;
+        let after = decode_cursor(page.cursor)?;
         let InstanceFilter { prefix, state, older_than, condition, order, with_context } = filter;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
@@ -126,7 +127,8 @@ impl Service {
         let Read { value: (view, mut tally), headers } = self.scan(context, start).await?;
         let steps = async {
             while !tally.is_complete {
-                let (permit, view) = (self.acquire(context, &self.scans).await?, Arc::clone(&view));
+                let permit = self.acquire(context, &self.scans).await?;
+                let view = Arc::clone(&view);
                 let step = move || view.count_step(&mut tally).map(|()| tally);
                 tally = query::run(permit, step).await?;
             }
@@ -169,7 +171,8 @@ impl Service {
         page: Page,
     ) -> Result<Read<HistoryList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let limit = page_len(page.limit)?;
+        let after = decode_cursor(page.cursor)?;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let query = move |view: &View, now_ms| {
             let filter = Filter { prefix, state, condition, now_ms, ..Filter::default() };
@@ -217,14 +220,17 @@ impl Service {
             Err(rejection) => return Ok(Deletion::Rejected(rejection)),
         };
         if let Some(reason) = force_reason {
-            let (machine, id, state) = (&deleted.machine, &deleted.id, &deleted.state);
+            let machine = &deleted.machine;
+            let id = &deleted.id;
+            let state = &deleted.state;
             let by = context.caller.as_ref().map(|caller| &*caller.name);
             tracing::warn!(target: "audit", machine, id, state, by, reason, "an instance was deleted by force");
         }
         if purge {
             // Without the id, which may itself be what had to be erased.
             let by = context.caller.as_ref().map(|caller| &*caller.name);
-            let (machine, index) = (&deleted.machine, deleted.index);
+            let machine = &deleted.machine;
+            let index = deleted.index;
             tracing::warn!(target: "audit", machine, index, by, "an instance was purged");
         }
         Ok(Deletion::Deleted(deleted.into()))

@@ -57,7 +57,8 @@ impl Service {
         if definition.reached_machines().is_empty() && definition.version() == 1 {
             return Ok(Linked::default());
         }
-        let (new, caller) = (Arc::clone(definition), context.clone());
+        let new = Arc::clone(definition);
+        let caller = context.clone();
         let query = move |registry: &Registry, _| {
             // Applying a definition again must succeed, whatever has become of the others.
             if registry.definition(new.name(), Some(new.version())).is_ok() {

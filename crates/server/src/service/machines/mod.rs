@@ -49,7 +49,8 @@ impl Service {
         pending: Vec<String>,
     ) -> Result<DefinitionApplied> {
         self.authorize_machine(context, Role::Definer, &machine)?;
-        let (permit, bytes) = (self.acquire(context, &self.parses).await?, source.clone());
+        let permit = self.acquire(context, &self.parses).await?;
+        let bytes = source.clone();
         let parse = move || quorate_machine::parse_bytes(&bytes, format);
         let parsed = tokio::task::spawn_blocking(move || permit.run(parse)).await;
         let mut checked = parsed.map_err(ApiError::internal)?;
@@ -60,7 +61,8 @@ impl Service {
             linked = self.read_linked(context, definition, pending).await?;
         }
 
-        let (permit, name) = (self.acquire(context, &self.parses).await?, machine.clone());
+        let permit = self.acquire(context, &self.parses).await?;
+        let name = machine.clone();
         let link = move || {
             let source = String::from_utf8_lossy(&source);
             linked.check(&mut checked, &source, format);
@@ -118,7 +120,8 @@ impl Service {
         page: Page,
     ) -> Result<Read<MachineList>> {
         self.authorize(context, Role::Reader)?;
-        let (limit, after) = (page_len(page.limit)?, decode_cursor(page.cursor)?);
+        let limit = page_len(page.limit)?;
+        let after = decode_cursor(page.cursor)?;
         let read = self
             .scan(context, move |view, _| Ok(view.machines_page(limit, after.as_deref())))
             .await?;

@@ -115,11 +115,12 @@ mod tests {
     /// Applies commands given as (actor, when it entered the log in ms, its time in µs). Returns
     /// the debts after the last one, rounded to seconds.
     fn debts(commands: impl IntoIterator<Item = (&'static str, u64, u64)>) -> Vec<(String, u64)> {
-        let (mut timer, start) = (Timer::new(Arc::default()), Instant::now());
+        let mut timer = Timer::new(Arc::default());
+        let start = Instant::now();
         let mut now = start;
         for (actor, appended_ms, time_us) in commands {
-            let (appended, time) =
-                (Duration::from_millis(appended_ms), Duration::from_micros(time_us));
+            let appended = Duration::from_millis(appended_ms);
+            let time = Duration::from_micros(time_us);
             now = now.max(start + appended) + time;
             timer.record(Some(actor), appended, time, now);
         }

@@ -178,7 +178,8 @@ impl Service {
         }
         let allowed = caller.has_role(role, machine);
         if !allowed || role >= Role::Definer {
-            let (method, path) = (context.method.as_str(), context.uri.path());
+            let method = context.method.as_str();
+            let path = context.uri.path();
             self.audit.record(&AuditEntry {
                 principal: Some(&caller.name),
                 method,
@@ -192,7 +193,8 @@ impl Service {
 }
 
 fn missing_role(caller: &Caller, role: Role, machine: Option<&str>) -> ApiError {
-    let (role, name) = (role.name(), caller.describe());
+    let role = role.name();
+    let name = caller.describe();
     let scope = machine.map(|machine| format!(" for machine {machine:?}")).unwrap_or_default();
     let roles: Vec<String> = caller.grants.iter().map(Grant::to_string).collect();
     let roles = if roles.is_empty() { "no role".to_owned() } else { roles.join(", ") };

@@ -143,7 +143,8 @@ pub(in crate::service) async fn monitor(
     service: Service,
     mut principals: watch::Receiver<Principals>,
 ) {
-    let (mut confirmed, mut known) = (Instant::now(), Principals::default());
+    let mut confirmed = Instant::now();
+    let mut known = Principals::default();
     loop {
         tokio::select! {
             () = sleep(CHECK_INTERVAL) => {}
@@ -163,7 +164,8 @@ pub(in crate::service) async fn monitor(
         // A read proves only that the state was current when the read started.
         if let Ok(Ok(table)) = read {
             check_callers(&service, &table, &known, started);
-            (confirmed, known) = (started, table);
+            confirmed = started;
+            known = table;
         }
         expire(&service, confirmed);
     }

@@ -46,7 +46,8 @@ pub(in crate::service) struct Submitted<P> {
 
 impl RequestContext {
     pub(in crate::service) fn write_options(&self) -> Result<WriteOptions> {
-        let (caller, write) = (self.caller.as_deref(), &self.write);
+        let caller = self.caller.as_deref();
+        let write = &self.write;
         Ok(WriteOptions {
             request_id: write.request_id.clone().map(|id| self.scope_request_id(id)),
             age: write.age.unwrap_or_default(),
@@ -158,7 +159,8 @@ impl Service {
         // The spans of a traced proposal are built from its steps.
         proposal.explain = options.explain || options.trace.is_some();
         if let Some(trace) = options.trace {
-            (proposal.trace, proposal.baggage) = (Some(trace.traceparent), trace.baggage);
+            proposal.trace = Some(trace.traceparent);
+            proposal.baggage = trace.baggage;
         }
         Ok((proposal, permit))
     }

@@ -67,7 +67,8 @@ async fn probes_need_no_credentials_and_accept_only_small_requests() {
 #[tokio::test]
 async fn anonymous_clients_with_too_many_streams_are_disconnected() {
     let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
-    let (mut anonymous_clients, mut calls) = (Vec::new(), JoinSet::new());
+    let mut anonymous_clients = Vec::new();
+    let mut calls = JoinSet::new();
     for _ in 0..8 {
         let anonymous = secure.connect(None).await;
         for _ in 0..200 {
@@ -86,7 +87,8 @@ async fn anonymous_clients_with_too_many_streams_are_disconnected() {
 async fn incomplete_messages_count_against_the_memory_budget() {
     for path in [METHODS[0], METHODS[3]] {
         let cluster = Cluster::one_with(|config| {
-            (config.limits.max_body_bytes, config.limits.max_http_bytes) = (256 << 10, 1 << 20);
+            config.limits.max_body_bytes = 256 << 10;
+            config.limits.max_http_bytes = 1 << 20;
             config.timeouts.body = Duration::from_secs(3_600);
         })
         .await;

@@ -69,10 +69,13 @@ fn code_of(status: &Status) -> (Code, &str) {
 #[tokio::test]
 async fn imported_records_keep_their_original_times() {
     let (_cluster, mut stub) = start().await;
-    let (state, original_time_ms) = (text("Running"), Some(5));
+    let state = text("Running");
+    let original_time_ms = Some(5);
     let import = pb::CreateRequest { state, original_time_ms, ..create("lifecycle", "a") };
     assert_eq!(stub.create(import).await.unwrap().into_inner().state(), "Running");
-    let (machine, id, event) = ("lifecycle".to_owned(), "a".to_owned(), text("stop"));
+    let machine = "lifecycle".to_owned();
+    let id = "a".to_owned();
+    let event = text("stop");
     let stop =
         pb::ProposeRequest { machine, id, event, original_time_ms: Some(6), ..Default::default() };
     stub.propose(stop).await.unwrap();
@@ -561,7 +564,8 @@ async fn prefixes_and_recent_events() {
     for id in ["a", "b"] {
         stub.create(create("lifecycle", id)).await.unwrap();
     }
-    let (machine, prefix) = ("lifecycle".to_owned(), text("b"));
+    let machine = "lifecycle".to_owned();
+    let prefix = text("b");
     let list = pb::ListRequest { machine, prefix, ..Default::default() };
     assert_eq!(stub.list(list).await.unwrap().into_inner().instances[0].id, "b");
 

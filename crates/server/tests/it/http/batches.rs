@@ -8,7 +8,8 @@ use crate::support::{Cluster, get, put_toml, send};
 
 /// The creation of an instance of `lifecycle`, and events that are only valid in this order.
 fn life(id: &str, events: usize) -> impl Iterator<Item = Value> + use<> {
-    let (id, cycle) = (id.to_owned(), ["start", "stop", "reset"].into_iter().cycle());
+    let id = id.to_owned();
+    let cycle = ["start", "stop", "reset"].into_iter().cycle();
     let create = json!({ "machine": "lifecycle", "id": id });
     let events = cycle
         .take(events)
@@ -92,7 +93,8 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
 async fn lines_are_applied_in_order_and_once_while_the_leader_changes() {
     // Small groups, so that many are in flight and instances span several of them.
     let cluster = Cluster::three_with(|config| config.limits.max_command_bytes = 1_024).await;
-    let (transfers, done) = (std::cell::Cell::new(0), std::cell::Cell::new(false));
+    let transfers = std::cell::Cell::new(0);
+    let done = std::cell::Cell::new(false);
     let transfer = async {
         while !done.get() {
             cluster.hand_over(transfers.get() % 3 + 1).await;
@@ -133,7 +135,8 @@ async fn lines_are_applied_in_order_and_once_while_the_leader_changes() {
 #[tokio::test]
 async fn no_line_overtakes_one_that_was_refused() {
     let cluster = Cluster::one_with(|config| {
-        (config.limits.max_command_bytes, config.limits.max_pending_bytes) = (1_024, 4_096);
+        config.limits.max_command_bytes = 1_024;
+        config.limits.max_pending_bytes = 4_096;
     })
     .await;
     // All creations come first, and only a few groups of them are accepted.

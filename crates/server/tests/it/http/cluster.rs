@@ -55,7 +55,8 @@ async fn a_follower_explains_that_it_asked_the_leader() {
     let begin = Instant::now();
     // Retry until the leader stays the same for a whole request.
     let (leader, follower, outcome) = loop {
-        let (led, term) = (leader(&cluster).await, cluster.servers[0].node().status().term);
+        let led = leader(&cluster).await;
+        let term = cluster.servers[0].node().status().term;
         let follower = (led + 1) % 3;
         let ask = post(&format!("{INSTANCES}/a/proposals?explain=true"), r#"{"to":"Running"}"#);
         let (status, outcome) = cluster.check_on(follower, ask).await;
@@ -285,7 +286,8 @@ async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
 
 #[tokio::test]
 async fn the_status_tells_a_node_of_another_cluster_from_one_that_is_down() {
-    let (cluster, other) = (Cluster::one().await, Cluster::one().await);
+    let cluster = Cluster::one().await;
+    let other = Cluster::one().await;
     for peer in [other.servers[0].peer_address().to_string(), "127.0.0.1:9".to_owned()] {
         let (status, added) = cluster
             .post("/v1/cluster/members", &json!({ "peer": peer, "voter": false }).to_string())

@@ -27,7 +27,8 @@ async fn machines_are_paginated() {
         let text = JOB.replace("\"job\"", &format!("{name:?}"));
         assert_eq!(cluster.check(put_toml(&format!("/v1/machines/{name}"), &text)).await.0, 201);
     }
-    let (mut names, mut path) = (Vec::new(), "/v1/machines?limit=2".to_owned());
+    let mut names = Vec::new();
+    let mut path = "/v1/machines?limit=2".to_owned();
     loop {
         let (status, page) = cluster.get(&path).await;
         assert_eq!(status, 200, "{page}");

@@ -15,7 +15,9 @@ async fn check(cluster: &Cluster, page: &str, command: &str) -> Value {
     let words = words(command);
     let mut words = words.iter().map(String::as_str);
     assert_eq!(words.next(), Some("curl"));
-    let (mut ask, mut method, mut server) = (get("/"), None, 0);
+    let mut ask = get("/");
+    let mut method = None;
+    let mut server = 0;
     let mut headers = Vec::new();
     let mut body = None;
     while let Some(word) = words.next() {
@@ -144,7 +146,8 @@ async fn follow(name: &str) {
             mask(&mut shown);
             // Reads are repeated until the response is right, because the nodes need some time to
             // learn about each other.
-            let (begin, asks) = (Instant::now(), !command.contains(" -"));
+            let begin = Instant::now();
+            let asks = !command.contains(" -");
             let response = loop {
                 let mut response =
                     check(&cluster, &page, &command.replace(SHOWN_LEASE, &lease)).await;

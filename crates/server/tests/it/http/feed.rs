@@ -111,7 +111,8 @@ impl Watch {
     async fn next(&mut self) -> Option<Value> {
         loop {
             while let Some((event, rest)) = self.text.split_once("\n\n") {
-                let (event, rest) = (event.to_owned(), rest.to_owned());
+                let event = event.to_owned();
+                let rest = rest.to_owned();
                 self.text = rest;
                 let field = |name: &str| {
                     event.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)
@@ -160,7 +161,8 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
         (&only["to"], &only["data"], &only["revision"]),
         (&json!("Running"), &json!({ "n": 1 }), &json!(2))
     );
-    let (mut seen, mut last) = (Vec::new(), String::new());
+    let mut seen = Vec::new();
+    let mut last = String::new();
     for node in [1, 0, 2] {
         for _ in 0..7 {
             let event = watch.next().await.unwrap();
@@ -245,7 +247,8 @@ async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Val
     tokio::spawn(async move {
         let mut refused = 0;
         while let Ok((stream, _)) = listener.accept().await {
-            let (sender, refuses) = (sender.clone(), refused < refuse);
+            let sender = sender.clone();
+            let refuses = refused < refuse;
             refused += usize::from(refuses);
             let take = service_fn(move |request: Request<Incoming>| {
                 let sender = sender.clone();
@@ -380,11 +383,13 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     let mut first = Watch::open(address, "").await;
     create(0..1).await;
     first.next().await.unwrap();
-    let (from, mut readers) = (format!("from={}", first.last), Vec::new());
+    let from = format!("from={}", first.last);
+    let mut readers = Vec::new();
     for part in 0..40 {
         let from = from.clone();
         readers.push(tokio::spawn(async move {
-            let (mut watch, mut seen) = (Watch::open(address, &from).await, Vec::new());
+            let mut watch = Watch::open(address, &from).await;
+            let mut seen = Vec::new();
             while seen.len() < 400 {
                 seen.push(watch.next().await.unwrap()["id"].as_str().unwrap().to_owned());
             }
@@ -425,8 +430,8 @@ async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers
         let body = json!({ "url": url }).to_string();
         assert_eq!(cluster.check(post("/v1/webhooks/mail", &body).method("PUT")).await.0, 200);
     };
-    let ((broken, _refused), (working, _received)) =
-        (receiver(usize::MAX).await, receiver(0).await);
+    let (broken, _refused) = receiver(usize::MAX).await;
+    let (working, _received) = receiver(0).await;
     set(&broken).await;
     assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
     cluster

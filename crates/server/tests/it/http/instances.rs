@@ -80,7 +80,8 @@ async fn list_pages_have_no_gaps_or_overlaps() {
         cluster.post(INSTANCES, &json!({ "id": id }).to_string()).await;
     }
     cluster.post(&format!("{INSTANCES}/c/proposals"), r#"{"to":"Running"}"#).await;
-    let (mut seen, mut path) = (Vec::new(), format!("{INSTANCES}?limit=2"));
+    let mut seen = Vec::new();
+    let mut path = format!("{INSTANCES}?limit=2");
     loop {
         let (status, page) = cluster.get(&path).await;
         assert_eq!(status, 200, "{page}");

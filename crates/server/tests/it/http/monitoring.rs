@@ -18,7 +18,8 @@ async fn stop(cluster: &mut Cluster, id: u64) -> Stopped {
     let mut config = settings(&cluster.directory.path().join(id.to_string()));
     config.node.id = id;
     for server in &cluster.servers {
-        let (id, peer) = (server.node().id().get(), server.peer_address().to_string());
+        let id = server.node().id().get();
+        let peer = server.peer_address().to_string();
         config.cluster.members.push(MemberSettings { id, peer, api: None });
     }
     let place = cluster.servers.iter().position(|server| server.node().id().get() == id);
@@ -44,7 +45,8 @@ async fn restarting_followers_changes_no_election() {
         cluster.hand_over(node).await;
     }
     let before = cluster.get(ELECTIONS).await.1["elections"].take();
-    let (before, term) = (items(&before), cluster.servers[2].node().status().term);
+    let before = items(&before);
+    let term = cluster.servers[2].node().status().term;
     assert!((1..=3).all(|node| before.iter().any(|it| it["leader"] == node)), "{before:?}");
     assert!(before.is_sorted_by(|a, b| a["term"].as_u64() > b["term"].as_u64()), "{before:?}");
     // In the end, no node that has won an election remembers doing so.
@@ -88,7 +90,8 @@ async fn a_node_that_catches_up_reports_no_traffic_and_a_stopped_one_is_a_findin
     restart(&mut cluster, stopped).await;
 
     let samples_until = async |after_ms: &Value, wanted: &dyn Fn(&Value) -> bool| {
-        let (path, begin) = (format!("/v1/cluster/metrics?after_ms={after_ms}"), Instant::now());
+        let path = format!("/v1/cluster/metrics?after_ms={after_ms}");
+        let begin = Instant::now();
         loop {
             let metrics = cluster.get(&path).await.1;
             assert_eq!(metrics["node"], 3);

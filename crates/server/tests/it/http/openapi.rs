@@ -100,7 +100,8 @@ impl Document {
 
     /// Checks a response against the schema for its status and its media type.
     fn check_response(&self, id: &str, response: &TestResponse) {
-        let (responses, status) = (&self.operation(id)["responses"], response.status.to_string());
+        let responses = &self.operation(id)["responses"];
+        let status = response.status.to_string();
         let documented = responses.get(&status).unwrap_or(&responses["default"]);
         let media_type =
             response.headers["content-type"].to_str().unwrap().split(';').next().unwrap();

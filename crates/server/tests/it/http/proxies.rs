@@ -80,8 +80,8 @@ async fn the_response_to_a_batch_begins_only_after_its_body_has_ended() {
 #[tokio::test]
 async fn a_batch_that_is_shorter_than_announced_applies_nothing() {
     let cluster = Cluster::one().await;
-    let (body, mut stream) =
-        (lines(0..10, 0), TcpStream::connect(cluster.address()).await.unwrap());
+    let body = lines(0..10, 0);
+    let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     let head = format!(
         "POST /v1/proposals HTTP/1.1\r\nhost: localhost\r\ncontent-type: {NDJSON}\r\ncontent-length: 3000000"
     );

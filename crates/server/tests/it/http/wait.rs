@@ -93,8 +93,8 @@ async fn the_current_state_a_deletion_and_bad_input_end_a_wait() {
     for query in ["state=Dnoe", "state=", "wait=soon", "from=x", &too_many] {
         assert_eq!(wait(query).await.0, 400, "{query}");
     }
-    let (query, delete) =
-        (format!("wait=2m&from={from}"), get(&format!("{INSTANCE}?force&reason=x")));
+    let query = format!("wait=2m&from={from}");
+    let delete = get(&format!("{INSTANCE}?force&reason=x"));
     let ((_, deleted), _) = tokio::join!(wait(&query), cluster.check(delete.method("DELETE")));
     assert_eq!(deleted, json!({ "outcome": "deleted", "state": "Queued" }));
     assert_eq!(wait("").await.1["code"], "instance_not_found");

@@ -54,8 +54,8 @@ impl Receiver {
     async fn start(status: u16) -> Receiver {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
-        let ((log, attempts), status) =
-            (watch::channel(Vec::new()), Arc::new(AtomicU16::new(status)));
+        let (log, attempts) = watch::channel(Vec::new());
+        let status = Arc::new(AtomicU16::new(status));
         let poison_status = Arc::clone(&status);
         let handle = move |headers: HeaderMap, body: Bytes| {
             let is_poison = body.windows(6).any(|bytes| bytes == b"poison");
@@ -165,7 +165,8 @@ async fn bad_requests_change_nothing_and_do_not_echo_a_secret() {
 
 #[tokio::test]
 async fn messages_carry_both_signatures_during_an_overlap() {
-    let (cluster, receiver) = (Cluster::one().await, Receiver::start(500).await);
+    let cluster = Cluster::one().await;
+    let receiver = Receiver::start(500).await;
     let old = set(&cluster, &receiver.url, 1).await["secret"].take();
     let new = json!(Secret::from([7; 32]));
     let mut ids = (0..).map(|id: u32| id.to_string());
@@ -192,7 +193,8 @@ async fn messages_carry_both_signatures_during_an_overlap() {
 
 #[tokio::test]
 async fn a_poison_event_is_parked_and_redelivered_as_the_same_message() {
-    let (cluster, receiver) = (Cluster::one().await, Receiver::start(500).await);
+    let cluster = Cluster::one().await;
+    let receiver = Receiver::start(500).await;
     set(&cluster, &receiver.url, 2).await;
     for id in ["poison1", "a", "poison2", "b"] {
         create(&cluster, id).await;
@@ -208,7 +210,8 @@ async fn a_poison_event_is_parked_and_redelivered_as_the_same_message() {
     }
 
     let page = cluster.get("/v1/webhooks/h/parked?limit=1").await.1;
-    let (first, attempt) = (&page["parked"][0], receiver.attempts("poison1", 2).await.remove(0));
+    let first = &page["parked"][0];
+    let attempt = receiver.attempts("poison1", 2).await.remove(0);
     assert_eq!(first["id"], attempt.header("webhook-id"));
     assert_eq!((&first["event"], &first["attempts"]), (&attempt.json()["data"], &json!(2)));
     assert_eq!(first["error"], "the receiver responded 500 Internal Server Error");
@@ -241,7 +244,8 @@ async fn a_poison_event_is_parked_and_redelivered_as_the_same_message() {
 
 #[tokio::test]
 async fn an_outage_parks_nothing_and_retry_after_is_honored() {
-    let (cluster, receiver) = (Cluster::one().await, Receiver::start(429).await);
+    let cluster = Cluster::one().await;
+    let receiver = Receiver::start(429).await;
     set(&cluster, "http://127.0.0.1:1/", 1).await;
     create(&cluster, "poison").await;
     status_when(&cluster, |status| status["failures"].as_u64() >= Some(2)).await;
@@ -256,7 +260,8 @@ async fn an_outage_parks_nothing_and_retry_after_is_honored() {
 
 #[tokio::test]
 async fn gone_disables_a_webhook_until_it_is_set_again() {
-    let (cluster, receiver) = (Cluster::one().await, Receiver::start(410).await);
+    let cluster = Cluster::one().await;
+    let receiver = Receiver::start(410).await;
     set(&cluster, &receiver.url, 1).await;
     create(&cluster, "poison").await;
     let status = status_when(&cluster, |status| status["state"] == "disabled").await;
@@ -273,7 +278,8 @@ async fn gone_disables_a_webhook_until_it_is_set_again() {
 
 #[tokio::test]
 async fn a_new_leader_continues_the_attempts_with_the_same_id() {
-    let (cluster, receiver) = (Cluster::three().await, Receiver::start(500).await);
+    let cluster = Cluster::three().await;
+    let receiver = Receiver::start(500).await;
     cluster.hand_over(1).await;
     set(&cluster, &receiver.url, 1_000).await;
     create(&cluster, "poison").await;

@@ -16,7 +16,8 @@ const HOUR: Duration = Duration::from_secs(3_600);
 #[tokio::test]
 async fn silent_connections_lock_nobody_out() {
     let cluster = Cluster::one_with(|config| {
-        (config.limits.max_connections, config.timeouts.header) = (8, HOUR);
+        config.limits.max_connections = 8;
+        config.timeouts.header = HOUR;
     })
     .await;
     let mut silent = Vec::new();
@@ -29,7 +30,8 @@ async fn silent_connections_lock_nobody_out() {
 #[tokio::test]
 async fn busy_anonymous_clients_displace_only_each_other() {
     let secure = Secure::start(|config| {
-        (config.limits.max_connections, config.timeouts.header) = (8, HOUR);
+        config.limits.max_connections = 8;
+        config.timeouts.header = HOUR;
     })
     .await;
     let ann = secure.connect(Some("ann")).await;
@@ -66,7 +68,8 @@ async fn a_principal_with_all_connections_yields_one_to_another() {
 #[tokio::test]
 async fn a_principal_with_many_connections_leaves_memory_for_another() {
     let secure = Secure::start(|config| {
-        (config.limits.max_body_bytes, config.limits.max_http_bytes) = (256 << 10, 1 << 20);
+        config.limits.max_body_bytes = 256 << 10;
+        config.limits.max_http_bytes = 1 << 20;
         config.timeouts.body = HOUR;
     })
     .await;

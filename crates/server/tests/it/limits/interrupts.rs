@@ -155,7 +155,8 @@ async fn five_seconds_without_a_leader_end_all_requests() {
 async fn an_election_does_not_end_a_watch() {
     let (cluster, leader) = three().await;
     let follower = &cluster.servers[(leader + 1) % 3];
-    let (client, opened) = (H2::plain(follower).await, Instant::now());
+    let client = H2::plain(follower).await;
+    let opened = Instant::now();
     let mut watch = client.get("/v1/watch");
     assert_eq!(watch.status().await, 200);
     cluster.servers[leader].node().shutdown_now().await.unwrap();

@@ -68,8 +68,8 @@ impl Secure {
         let node = cluster.servers[0].node();
         node.wait(|status| status.feature_level >= Some(1)).await.unwrap();
         for name in ["root", "ann", "bob"] {
-            let (token, grants) =
-                (Some(Hash::of(&[name.as_bytes()])), vec!["operator".parse().unwrap()]);
+            let token = Some(Hash::of(&[name.as_bytes()]));
+            let grants = vec!["operator".parse().unwrap()];
             let principal = Principal { token, grants, key: None, expires_ms: None };
             node.propose(Command::Access(AccessChange::Add { name: name.into(), principal }))
                 .await

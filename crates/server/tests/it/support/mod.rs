@@ -170,7 +170,8 @@ impl Cluster {
 
     /// Makes a node the leader. On a slow machine the transfer may fail; then it is repeated.
     pub(crate) async fn hand_over(&self, to: u64) {
-        let (begin, body) = (Instant::now(), serde_json::json!({ "to": to }).to_string());
+        let begin = Instant::now();
+        let body = serde_json::json!({ "to": to }).to_string();
         loop {
             let (status, response) = self.post("/v1/cluster/transfer", &body).await;
             if (status, &response["leader"]) == (200, &Value::from(to)) {

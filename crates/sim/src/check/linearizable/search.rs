@@ -174,7 +174,8 @@ impl<'a> Search<'a> {
         let mut state = State::first(self.object.kind);
         let mut frames: Vec<Frame> = Vec::new();
         let mut completed_placed = 0;
-        let (mut longest, mut longest_blocked) = (0, None);
+        let mut longest = 0;
+        let mut longest_blocked = None;
         let mut next_try = 0;
         loop {
             if completed_placed == self.completed_len {
@@ -187,11 +188,13 @@ impl<'a> Search<'a> {
                 frames.push(Frame { operation, before: state });
                 self.place(operation);
                 completed_placed += usize::from(operation < self.completed_len);
-                (state, next_try) = (next, 0);
+                state = next;
+                next_try = 0;
                 continue;
             }
             if longest_blocked.is_none() || frames.len() > longest {
-                (longest, longest_blocked) = (frames.len(), self.pending.first_completion());
+                longest = frames.len();
+                longest_blocked = self.pending.first_completion();
             }
             let Some(frame) = frames.pop() else {
                 let blocked = longest_blocked.expect("an object without responses is linearizable");
@@ -203,7 +206,8 @@ impl<'a> Search<'a> {
             };
             self.unplace(frame.operation);
             completed_placed -= usize::from(frame.operation < self.completed_len);
-            (state, next_try) = (frame.before, frame.operation + 1);
+            state = frame.before;
+            next_try = frame.operation + 1;
         }
     }
 
@@ -366,7 +370,8 @@ impl Pending {
         for (place, operation) in by_completion.iter().enumerate() {
             rank[*operation] = place;
         }
-        let (calls, completions) = (Links::new(completed.len()), Links::new(completed.len()));
+        let calls = Links::new(completed.len());
+        let completions = Links::new(completed.len());
         Pending { calls, completions, by_completion, rank }
     }
 
@@ -429,13 +434,15 @@ impl Links {
     }
 
     fn remove(&mut self, number: usize) {
-        let (previous, next) = (self.previous[number + 1], self.next[number + 1]);
+        let previous = self.previous[number + 1];
+        let next = self.next[number + 1];
         self.next[previous] = next;
         self.previous[next] = previous;
     }
 
     fn reinsert(&mut self, number: usize) {
-        let (previous, next) = (self.previous[number + 1], self.next[number + 1]);
+        let previous = self.previous[number + 1];
+        let next = self.next[number + 1];
         self.next[previous] = number + 1;
         self.previous[next] = number + 1;
     }

@@ -39,7 +39,9 @@ impl Process {
 
     /// Performs the handshake with `other`. Returns false if the handshake must be retried.
     pub(crate) fn connects_to(&mut self, env: &mut Env, other: &mut Process) -> bool {
-        let (node, peer, start) = (self.pid.node, other.pid.node, self.identity.start());
+        let node = self.pid.node;
+        let peer = other.pid.node;
+        let start = self.identity.start();
         match other.identity.admit_inbound(node, self.claim()) {
             Ok(()) => {}
             Err(LogError::StaleStart { known, .. }) => {

@@ -476,7 +476,8 @@ impl Process {
             let line = self.replica.raft().status().to_string();
             if line != self.status_line {
                 env.log("", || line.clone());
-                let (now_us, node) = (env.now_us, self.pid.node);
+                let now_us = env.now_us;
+                let node = self.pid.node;
                 // Remove the first word of the status line: it is the node's name.
                 let state = line.split_once(' ').map_or(line.as_str(), |(_, state)| state);
                 env.trace.draw(|diagram| diagram.node(now_us, node, state.to_owned()));
@@ -829,7 +830,8 @@ impl Process {
         }
         let (kind, body) = wire::encode(message);
         let packet = Packet { from, to, kind: MessageKind::of(message), len: body.len() };
-        let (sent_us, cluster) = (env.now_us, self.cluster().id);
+        let sent_us = env.now_us;
+        let cluster = self.cluster().id;
         let arrivals = env.network.route(sent_us, packet);
         self.trace_message(env, to, message, arrivals);
         let Arrivals { first: Some(first_us), copy } = arrivals else { return Ok(()) };
@@ -848,7 +850,8 @@ impl Process {
         if !env.trace.is_on() {
             return;
         }
-        let (from, now_us) = (self.pid.node, env.now_us);
+        let from = self.pid.node;
+        let now_us = env.now_us;
         let (kind, what) = format::message(message);
         let arrival = match (arrivals.first, arrivals.copy) {
             (None, _) => "LOST".to_string(),

@@ -42,12 +42,14 @@ impl RollbackMonitor {
             && envelope.term >= raft.term()
             && let Some(id) = env.checks.lost_by(raft.node(), envelope.from, envelope.term, round)
         {
-            (self.was_warned, self.has_reacted) = (true, false);
+            self.was_warned = true;
+            self.has_reacted = false;
             self.lost = Some((envelope.term, id));
         } else if let Input::Connected { peer, .. } = input {
             self.accepted_by.insert(*peer);
         } else if let Input::StaleStart { .. } = input {
-            (self.was_warned, self.has_reacted) = (true, false);
+            self.was_warned = true;
+            self.has_reacted = false;
         } else if let Input::Tick { elapsed } = input {
             self.ticks += elapsed;
         }

@@ -51,7 +51,8 @@ impl Process {
     /// Brings the applier to the state with which the log continues. `resumes`: the store holds
     /// that state.
     pub(crate) fn load_state(&mut self, env: &mut Env, resumes: bool) -> Result<(), StartError> {
-        let (last, on_disk) = (self.raft().snapshot(), self.raft().takes_checkpoints());
+        let last = self.raft().snapshot();
+        let on_disk = self.raft().takes_checkpoints();
         if self.raft().status().snapshot_lost || last == EntryId::ZERO && !on_disk {
             return Ok(());
         }
@@ -371,7 +372,9 @@ impl Process {
         }
         let arriving =
             self.snapshots.incoming.take().expect("a chunk belongs to a snapshot that has begun");
-        let (name, next, chunks) = (arriving.name(), arriving.next(), arriving.chunks());
+        let name = arriving.name();
+        let next = arriving.next();
+        let chunks = arriving.chunks();
         let whole = if next == chunks {
             Some(arriving.finish()?)
         } else {

@@ -163,7 +163,8 @@ impl Model {
         let from = state.nodes[node];
         let Outcome { to, sent, elected, decided } =
             self.outcomes.of(&mut self.tables, from, code)?;
-        let (before, after) = (self.tables.summary(from), self.tables.summary(*to));
+        let before = self.tables.summary(from);
+        let after = self.tables.summary(*to);
         let is_candidate = after.role == Role::Candidate && after.term > before.term;
         let out_of_bounds = after.term > self.bounds.terms || state.left.campaigns == Some(0);
         if *to == from && sent.is_empty() || is_candidate && out_of_bounds {

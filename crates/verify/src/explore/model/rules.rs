@@ -47,7 +47,8 @@ pub(super) fn check_snapshot(
     node: usize,
     covered: u16,
 ) -> Result<(), Violation> {
-    let (own, all) = (tables.list(covered), tables.list(state.committed));
+    let own = tables.list(covered);
+    let all = tables.list(state.committed);
     if all.starts_with(own) {
         return Ok(());
     }
@@ -114,7 +115,8 @@ fn check_logs(tables: &Tables, state: &State, changed: usize) -> Result<(), Viol
             if a == b || matching(tables, tables.list(a), tables.list(b)) {
                 continue;
             }
-            let (a, b) = (ids(tables, tables.list(a)), ids(tables, tables.list(b)));
+            let a = ids(tables, tables.list(a));
+            let b = ids(tables, tables.list(b));
             let what = format!("n{} holds {a}, n{} holds {b}", changed + 1, place + 1);
             return Err(Violation::safety("log matching", what));
         }
@@ -129,8 +131,8 @@ fn matching(tables: &Tables, a: &[u16], b: &[u16]) -> bool {
 
 /// Checks that a node's step has removed no committed entry from its disk.
 fn check_kept(tables: &Tables, state: &State, step: NodeStep) -> Result<(), Violation> {
-    let (before, after) =
-        (tables.summary(step.from).disk, tables.summary(state.nodes[step.node]).disk);
+    let before = tables.summary(step.from).disk;
+    let after = tables.summary(state.nodes[step.node]).disk;
     if before == after {
         return Ok(());
     }
@@ -151,7 +153,8 @@ fn note_committed(tables: &Tables, state: &mut State, changed: usize) -> Result<
     if number == state.committed {
         return Ok(());
     }
-    let (own, all) = (tables.list(number), tables.list(state.committed));
+    let own = tables.list(number);
+    let all = tables.list(state.committed);
     if own.starts_with(all) {
         state.committed = number;
     } else if !all.starts_with(own) {

@@ -162,7 +162,8 @@ impl Reader<'_> {
     }
 
     fn take(&mut self) -> u64 {
-        let (mut number, mut shift) = (0, 0);
+        let mut number = 0;
+        let mut shift = 0;
         loop {
             let byte = self.take_byte();
             number |= u64::from(byte & 0x7f) << shift;

@@ -166,7 +166,8 @@ impl ModelNode {
             self.compacted.clone_from(&snapshot.expect("compaction needs a snapshot").covered);
         }
         let leads = self.raft.role() == Role::Leader;
-        let (commit, term) = (self.raft.commit_index(), self.raft.term());
+        let commit = self.raft.commit_index();
+        let term = self.raft.term();
         if leads && commit > before.commit_index() {
             output.decided = members::newest(&self.log()).map(|(_, newest)| Arc::clone(newest));
         }

@@ -12,7 +12,8 @@ use quorate_sim::check::Violation;
 /// last step breaks.
 pub fn format(model: &mut Model, path: &[Action], violation: &Violation) -> Vec<String> {
     let mut lines = Vec::new();
-    let (mut state, mut next) = (model.start(), State::default());
+    let mut state = model.start();
+    let mut next = State::default();
     for (number, action) in path.iter().enumerate() {
         let (what, node) = describe(model, *action);
         lines.push(format!("{:>3}  {what}", number + 1));

@@ -55,7 +55,8 @@ fn mix(a: u64, b: u64) -> u64 {
         clippy::cast_possible_truncation,
         reason = "the two halves are wanted, one after the other"
     )]
-    let (low, high) = (product as u64, (product >> 64) as u64);
+    let low = product as u64;
+    let high = (product >> 64) as u64;
     low ^ high ^ a.rotate_left(29)
 }
 
@@ -84,7 +85,8 @@ impl Fingerprints {
     pub fn new(max_len: u64, max_bytes: usize) -> Fingerprints {
         let max_len = usize::try_from(max_len).unwrap_or(usize::MAX);
         let hundreds = (max_bytes / SLOT_BYTES / 100).min(max_len / FULL_PERCENT + 1).max(1);
-        let (max_len, slots) = (max_len.min(hundreds * FULL_PERCENT), hundreds * 100);
+        let max_len = max_len.min(hundreds * FULL_PERCENT);
+        let slots = hundreds * 100;
         Fingerprints { slots: vec![0; slots * SLOT_BYTES], len: 0, max_len }
     }
 

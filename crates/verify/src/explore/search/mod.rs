@@ -142,7 +142,10 @@ impl Search {
         self.seen = Search::nothing_seen(self.limits);
         self.origins = Some(Origins::default());
         self.found = Frontier::default();
-        (self.actions, self.depth, self.widest, self.expanded) = (0, 0, 0, 0);
+        self.actions = 0;
+        self.depth = 0;
+        self.widest = 0;
+        self.expanded = 0;
         let outcome = self.levels(&mut |_, _| {});
         let same = matches!(&outcome, SearchOutcome::Broken(again, _) if again == violation);
         assert!(same, "the search is deterministic");
@@ -273,7 +276,9 @@ impl Search {
 
     fn replay(&mut self, origins: &[u8]) -> Vec<Action> {
         let mut state = self.model.start();
-        let (mut path, mut next, mut actions) = (Vec::new(), State::default(), Vec::new());
+        let mut path = Vec::new();
+        let mut next = State::default();
+        let mut actions = Vec::new();
         for origin in origins {
             self.model.actions(&state, &mut actions);
             let action = actions[usize::from(*origin)];

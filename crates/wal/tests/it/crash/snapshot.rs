@@ -247,7 +247,9 @@ fn run(seed: u64, stop_after: Option<u64>) -> (SimDisk, Model) {
 
 #[test]
 fn a_crash_at_any_point_leaves_no_gap_between_snapshot_and_log() {
-    let (mut points, mut compacted, mut received) = (0, 0, 0);
+    let mut points = 0;
+    let mut compacted = 0;
+    let mut received = 0;
     for seed in 0..4 {
         let (disk, model) = run(seed, None);
         let total = disk.operations();

@@ -64,8 +64,10 @@ fn written(seed: u64, closed: bool) -> Directory {
     let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
     let (mut identity, _) = Identity::open_or_create(&data, wanted, INCARNATION).unwrap();
     let (mut log, _) = Log::open(data, options(SEGMENT_BYTES)).unwrap();
-    let (mut model, mut peers) = (Model::new(), BTreeMap::new());
-    let (mut older, mut earlier): (Vec<(String, Vec<u8>)>, Vec<Truth>) = (Vec::new(), Vec::new());
+    let mut model = Model::new();
+    let mut peers = BTreeMap::new();
+    let mut older: Vec<(String, Vec<u8>)> = Vec::new();
+    let mut earlier: Vec<Truth> = Vec::new();
     for step in 0..STEPS {
         if step % 11 == 3 {
             peers.insert(2 + step as u64, 100 + u128::from(seed));
@@ -177,7 +179,8 @@ fn damage(files: &mut Files, older: &[(String, Vec<u8>)], way: Damage, rng: &mut
             bytes[at..end].fill(0);
         }
         Damage::SwappedSectors => {
-            let (one, other) = (sector(rng), sector(rng));
+            let one = sector(rng);
+            let other = sector(rng);
             if one.max(other) + SECTOR <= before.len() {
                 bytes[one..one + SECTOR].copy_from_slice(&before[other..other + SECTOR]);
                 bytes[other..other + SECTOR].copy_from_slice(&before[one..one + SECTOR]);
@@ -229,10 +232,13 @@ impl Table {
 /// In each run, applies `damages` random faults to a copy of a directory and starts a node on it.
 /// Panics at the first silent loss or unsafe start.
 fn run(directories: &[Directory], runs: u64, damages: usize, seed: u64) -> Table {
-    let (mut table, place) = (Table::default(), Place::new());
+    let mut table = Table::default();
+    let place = Place::new();
     let times =
         std::env::var("QUORATE_DAMAGES").ok().and_then(|times| times.parse().ok()).unwrap_or(1);
-    let (mut done, mut tried, runs) = (0, 0, runs * times);
+    let mut done = 0;
+    let mut tried = 0;
+    let runs = runs * times;
     while done < runs {
         tried += 1;
         let mut rng = Rng::stream(seed * 1_000_000 + tried, "damage");
@@ -278,7 +284,8 @@ fn difference(sound: &Files, damaged: &Files) -> String {
     let differ = names.into_iter().filter(|name| sound.get(*name) != damaged.get(*name));
     differ
         .map(|name| {
-            let (one, other) = (sound.get(name), damaged.get(name));
+            let one = sound.get(name);
+            let other = damaged.get(name);
             let lens = (one.map(Vec::len), other.map(Vec::len));
             let at = one
                 .zip(other)
@@ -319,7 +326,8 @@ fn after_a_crash_only_a_lost_tail_goes_undetected() {
     let directories = directories(false);
     let table = run(&directories, 400, 1, 3);
     table.print("400 single damages to nodes that were killed");
-    let (back, all) = (table.of("TakenBack"), table.0.values().sum::<u64>());
+    let back = table.of("TakenBack");
+    let all = table.0.values().sum::<u64>();
     assert!(back > 0 && back * 10 < all, "{back} of {all}");
 }
 

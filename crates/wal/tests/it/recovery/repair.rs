@@ -200,7 +200,8 @@ fn data_after_a_cleanly_closed_log_is_ignored() {
 /// go unnoticed. Known bug T83.
 #[test]
 fn misdirected_write_is_never_lost_silently() {
-    let (mut ended, mut misdirected) = (BTreeMap::new(), 0);
+    let mut ended = BTreeMap::new();
+    let mut misdirected = 0;
     for seed in 0..300 {
         let disk = SimDisk::new(Rng::new(seed));
         let wanted = Owner { cluster: CLUSTER, node: NodeId::new(1) };
@@ -208,7 +209,8 @@ fn misdirected_write_is_never_lost_silently() {
         Identity::open_or_create(&dir, wanted, INCARNATION).unwrap();
         drop(dir);
         let (mut log, _) = open(&disk, 32 << 10).unwrap();
-        let (one, other) = (vec![command(1, 2, 9000), command(1, 3, 200)], commands(1, 4..=9));
+        let one = vec![command(1, 2, 9000), command(1, 3, 200)];
+        let other = commands(1, 4..=9);
         persist(&mut log, 1, Some(vote(1, 1)), &one).unwrap();
         disk.inject(quorate_sim::disk::Fault::Misdirect, 0);
         persist(&mut log, 2, Some(vote(2, 1)), &other).unwrap();
@@ -231,7 +233,8 @@ fn last_write_misdirected_to_another_segment_is_detected() {
     let (disk, truth) = sound(false);
     let (last_file, start) = place(&disk, "batch 8");
     let (file, at) = place(&disk, "command 2:9");
-    let (mut from, mut to) = (disk.contents(&last_file).unwrap(), disk.contents(&file).unwrap());
+    let mut from = disk.contents(&last_file).unwrap();
+    let mut to = disk.contents(&file).unwrap();
     let into = at.next_multiple_of(SECTOR);
     let written = from[start..start + SECTOR].to_vec();
     to[into..into + SECTOR].copy_from_slice(&written);

@@ -75,7 +75,8 @@ fn contents() -> Vec<Vec<u8>> {
 }
 
 fn export(last: EntryId, store: Store) -> Option<Export> {
-    let (disk, options) = (SimDisk::new(Rng::new(1)), snapshot_options(CHUNK_BYTES));
+    let disk = SimDisk::new(Rng::new(1));
+    let options = snapshot_options(CHUNK_BYTES);
     let mut writer = SnapshotWriter::begin_checkpoint(disk.clone(), options, covers(last)).unwrap();
     writer.write_all(&state(last, STATE_BYTES)).unwrap();
     writer.finish().unwrap();
@@ -106,7 +107,9 @@ fn send(incoming: &mut IncomingSnapshot<SimDisk>, chunks: &[Bytes], end: usize) 
 fn install(disk: &SimDisk, incoming: IncomingSnapshot<SimDisk>) -> SnapshotFile<SimDisk> {
     let meta = incoming.finish().unwrap();
     let (mut log, _) = open(disk, 4096).unwrap();
-    let (number, hard_state, install) = (WriteNumber(1), Some(vote(3, 0)), Some(&meta));
+    let number = WriteNumber(1);
+    let hard_state = Some(vote(3, 0));
+    let install = Some(&meta);
     log.write(&[WriteRequest { number, hard_state, install, repaired: &[], entries: &[] }])
         .unwrap();
     let _ = log.sync().unwrap();
@@ -137,13 +140,15 @@ fn assert_holds(snapshot: &SnapshotFile<SimDisk>, last: EntryId, contents: Vec<V
 
 #[test]
 fn an_export_reaches_a_peer_a_backup_and_a_restored_cluster_unchanged() {
-    let (chunks, disk) = (chunks(LAST, contents()), new_disk());
+    let chunks = chunks(LAST, contents());
+    let disk = new_disk();
     let mut incoming = begin(&disk, &chunks);
     send(&mut incoming, &chunks, chunks.len());
     assert_eq!(incoming.missing_bytes().unwrap(), Some(0));
     assert_holds(&install(&disk, incoming), LAST, contents());
 
-    let (backup, disk) = (backups::open(&chunks.concat()).unwrap(), SimDisk::new(Rng::new(3)));
+    let backup = backups::open(&chunks.concat()).unwrap();
+    let disk = SimDisk::new(Rng::new(3));
     assert_holds(&backup, LAST, contents());
     backups::restore(&backup, &disk, &plan_after(LAST)).unwrap();
     disk.crash_losing_all();
@@ -162,7 +167,8 @@ fn storage_of_another_checkpoint_is_not_exported() {
 fn a_damaged_attachment_is_neither_sent_nor_accepted_nor_restored() {
     let mut store = Store::new(LAST, contents());
     store.contents[5][2_999] ^= 1;
-    let (export, chunks) = (export(LAST, store).unwrap(), chunks(LAST, contents()));
+    let export = export(LAST, store).unwrap();
+    let chunks = chunks(LAST, contents());
     let (first, last) = (chunks.len() - 5, chunks.len() - 1);
     assert!(export.chunk(first as u64 - 1).is_ok());
     assert!(matches!(export.chunk(first as u64), Err(LogError::StateDamaged { .. })));
@@ -223,9 +229,11 @@ fn a_transfer_completes_after_a_power_failure_at_any_chunk() {
 
 #[test]
 fn a_later_snapshot_reuses_the_files_that_have_arrived_and_drops_the_others() {
-    let (old, disk) = (chunks(LAST, contents()), new_disk());
+    let old = chunks(LAST, contents());
+    let disk = new_disk();
     send(&mut begin(&disk, &old), &old, old.len());
-    let (last, contents) = (EntryId::new(3, 40), vec![vec![9; 10], contents().remove(5)]);
+    let last = EntryId::new(3, 40);
+    let contents = vec![vec![9; 10], contents().remove(5)];
     let new = chunks(last, contents.clone());
     let mut incoming = begin(&disk, &new);
     assert_eq!(send(&mut incoming, &new, new.len()), new.len() - 1 - 5);

@@ -35,7 +35,8 @@ pub(super) fn restore(
     disk: &SimDisk,
     plan: &BootstrapPlan,
 ) -> Result<(), LogError> {
-    let (meta, state) = (backup.meta().clone(), &mut backup.reader());
+    let meta = backup.meta().clone();
+    let state = &mut backup.reader();
     let contents = BackupContents { meta, state, files: backup, log: &mut std::iter::empty() };
     bootstrap_from_backup(contents, disk, plan)
 }
@@ -94,7 +95,8 @@ fn a_new_log_begins_with_the_state_of_the_backup() {
     let stored = start(&disk).unwrap();
     assert_eq!((stored.last, stored.hard_state), (plan.entry.id, plan.hard_state));
     let options = SnapshotOptions { cluster: NEW, ..snapshot_options(1) };
-    let (mut content, file) = (Vec::new(), SnapshotFile::newest(&disk, &options).unwrap().unwrap());
+    let mut content = Vec::new();
+    let file = SnapshotFile::newest(&disk, &options).unwrap().unwrap();
     std::io::Read::read_to_end(&mut file.reader(), &mut content).unwrap();
     assert_eq!(content, state(LAST, LEN));
 

@@ -103,7 +103,8 @@ fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     let disk = sim();
     drop(open(&disk, SEGMENT_BYTES).unwrap());
     let (last, other) = (EntryId::new(2, 40), EntryId::new(2, 44));
-    let (chunks, others) = (chunks_of(last, 5000), chunks_of(other, 5000));
+    let chunks = chunks_of(last, 5000);
+    let others = chunks_of(other, 5000);
     let options = snapshot_options(1);
     let mut arriving = IncomingSnapshot::begin(&disk, options, &chunks[0]).unwrap();
     assert!(arriving.take(1, &chunks[1]).unwrap());

@@ -182,7 +182,8 @@ pub(crate) fn take<D: Disk + Clone>(
 /// The state in the newest snapshot, and its last entry.
 pub(crate) fn newest<D: Disk + Clone>(disk: &D) -> Option<(EntryId, Vec<u8>)> {
     let found = SnapshotFile::newest(disk, &snapshot_options(1)).unwrap()?;
-    let (last, mut state) = (found.meta().last, Vec::new());
+    let last = found.meta().last;
+    let mut state = Vec::new();
     found.reader().read_to_end(&mut state).unwrap();
     Some((last, state))
 }

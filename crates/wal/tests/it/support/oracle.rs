@@ -234,7 +234,8 @@ impl Truth {
         log: &Log<D>,
         damaged: &[EntryId],
     ) -> Result<(), String> {
-        let (mut index, last) = (log.base().index.next(), self.last().index);
+        let mut index = log.base().index.next();
+        let last = self.last().index;
         while index <= last {
             let hole =
                 damaged.iter().find(|id| id.index >= index).map_or(last.next(), |id| id.index);

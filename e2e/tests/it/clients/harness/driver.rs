@@ -26,7 +26,8 @@ pub(crate) fn each<T: AsRef<str> + Sync, R: Send>(
 ) -> Vec<R> {
     std::thread::scope(|scope| {
         let spawn = |item| {
-            let (name, check): (&str, _) = (T::as_ref(item), &check);
+            let name: &str = T::as_ref(item);
+            let check = &check;
             let thread = std::thread::Builder::new().name(name.to_owned());
             thread.spawn_scoped(scope, move || check(item)).unwrap()
         };
@@ -94,7 +95,8 @@ impl Driver {
     /// Starts the driver of a client. Its first call must be `connect`.
     pub(crate) fn start(name: &'static str) -> Driver {
         const PYTHON: &str = "../target/clients/venv/bin/python";
-        let (output, calls) = (Arc::new(Output::default()), AtomicU64::new(0));
+        let output = Arc::new(Output::default());
+        let calls = AtomicU64::new(0);
         let (program, args): (_, &[_]) = match name {
             "rust" => {
                 let input = Input::Task(rust_driver::start(Arc::clone(&output)));
@@ -110,7 +112,8 @@ impl Driver {
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned
             .unwrap_or_else(|error| panic!("cannot run {program}: {error}; see .ci/install-tools"));
-        let (stdout, shared) = (child.stdout.take().unwrap(), Arc::clone(&output));
+        let stdout = child.stdout.take().unwrap();
+        let shared = Arc::clone(&output);
         std::thread::spawn(move || shared.read(BufReader::new(stdout)));
         Driver { name, input: Input::Process(Mutex::new(child)), output, calls }
     }
@@ -137,7 +140,8 @@ impl Driver {
     /// Sends a call without waiting for its response.
     pub(crate) fn begin(&self, name: &'static str, mut args: Value) -> Call {
         let reference = self.calls.fetch_add(1, Ordering::Relaxed) + 1;
-        (args["ref"], args["call"]) = (reference.into(), name.into());
+        args["ref"] = reference.into();
+        args["call"] = name.into();
         match &self.input {
             Input::Task(sender) => sender.blocking_send(args).unwrap(),
             Input::Process(child) => {
@@ -196,7 +200,8 @@ impl Driver {
 
     #[track_caller]
     fn wait<T>(&self, what: &str, mut find: impl FnMut(&mut Messages) -> Option<T>) -> T {
-        let (messages, mut found) = (self.output.messages.lock().unwrap(), None);
+        let messages = self.output.messages.lock().unwrap();
+        let mut found = None;
         let waited = self.output.changed.wait_timeout_while(messages, TIMEOUT, |messages| {
             found = find(messages);
             found.is_none() && messages.end.is_none()

@@ -158,7 +158,8 @@ impl RustDriver {
                 json!(instances)
             }
             "next" => {
-                let (mut watch, mut changes) = (self.watch.lock().await, Vec::new());
+                let mut watch = self.watch.lock().await;
+                let mut changes = Vec::new();
                 for _ in 0..args["count"].as_u64().unwrap() {
                     changes.push(watch.as_mut().unwrap().next().await?);
                 }

@@ -20,7 +20,8 @@ impl Request {
         let mut lines = reader.by_ref().lines().map_while(Result::ok);
         let first = lines.next()?;
         let mut words = first.split(' ').map(str::to_owned);
-        let (method, target) = (words.next()?, words.next()?);
+        let method = words.next()?;
+        let target = words.next()?;
         let headers = lines.map_while(|line| {
             line.split_once(':').map(|(name, value)| (name.to_lowercase(), value.trim().to_owned()))
         });
@@ -58,7 +59,8 @@ impl Server {
     ) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = Server { address: listener.local_addr().unwrap(), stopped: Arc::default() };
-        let (stopped, serve) = (Arc::clone(&server.stopped), Arc::new(serve));
+        let stopped = Arc::clone(&server.stopped);
+        let serve = Arc::new(serve);
         std::thread::spawn(move || {
             let streams = listener.incoming().flatten();
             for mut stream in streams.take_while(|_| !stopped.load(Ordering::SeqCst)) {

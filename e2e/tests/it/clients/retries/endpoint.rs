@@ -35,7 +35,8 @@ pub(super) struct Received {
 
 impl Received {
     fn new(endpoint: &str, request: &Request) -> Received {
-        let (mut lines, mut keys) = (Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut keys = Vec::new();
         if request.path() == "/v1/proposals" {
             for line in serde_json::Deserializer::from_slice(&request.body).into_iter::<Value>() {
                 let line = line.unwrap();
@@ -89,7 +90,9 @@ impl Endpoint {
             socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
             return Endpoint::Dead(socket);
         }
-        let (name, script, log) = (name.to_owned(), script.to_vec(), Arc::clone(log));
+        let name = name.to_owned();
+        let script = script.to_vec();
+        let log = Arc::clone(log);
         Endpoint::Scripted(Server::start(move |request, stream| {
             let received = Received::new(&name, request);
             let lines = received.lines.clone();

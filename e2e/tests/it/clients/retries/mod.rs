@@ -70,9 +70,12 @@ fn run(driver: &Driver, case: &Case) -> Option<String> {
     let addresses: Vec<_> = endpoints.iter().map(Endpoint::address).collect();
     let settings = json!({ "endpoints": addresses.join(","), "timeout_ms": case.timeout_ms });
     driver.call("connect", settings).unwrap();
-    let (mut results, mut problems, mut earlier_keys) = (Vec::new(), Vec::new(), HashSet::new());
+    let mut results = Vec::new();
+    let mut problems = Vec::new();
+    let mut earlier_keys = HashSet::new();
     for call in &case.calls {
-        let (begin, first) = (Instant::now(), log.lock().unwrap().requests.len());
+        let begin = Instant::now();
+        let first = log.lock().unwrap().requests.len();
         results.push(make_call(driver, call, &log));
         let requests = &log.lock().unwrap().requests[first..];
         problems.extend(check_call(requests, begin, &mut earlier_keys));
@@ -123,7 +126,8 @@ fn matches_all(patterns: &[String], requests: &[Received]) -> bool {
         _ => (patterns, requests.len() == patterns.len()),
     };
     let matches = |at: usize, word: &str| {
-        let (request, previous) = (&requests[at], &requests[at.saturating_sub(1)]);
+        let request = &requests[at];
+        let previous = &requests[at.saturating_sub(1)];
         match word.split_once('=') {
             None => word == "*" || word == request.endpoint,
             Some(("lines", lines)) => request.lines.join(",") == lines,

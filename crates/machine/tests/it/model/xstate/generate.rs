@@ -66,7 +66,8 @@ pub(super) fn chart(random: &mut Random, is_xstate: bool) -> Value {
 
 impl Generator<'_> {
     fn add(&mut self, path: Vec<&'static str>, is_final: bool) -> usize {
-        let (index, depth) = (self.nodes.len(), path.len());
+        let index = self.nodes.len();
+        let depth = path.len();
         self.nodes.push(Node { path, children: Vec::new(), is_final });
         if depth == 0 || !is_final && depth < 3 && index < 5 && self.random.one_in(2) {
             for name in &["A", "B", "C"][..2 + self.random.index(2)] {
@@ -140,8 +141,8 @@ impl Generator<'_> {
 
     fn timers(&mut self, index: usize, state: &mut Value) {
         while self.random.one_in(if index == ROOT { 8 } else { 3 }) {
-            let (ms, all) =
-                (100 * (1 + self.random.below(5)), self.transitions(index, Trigger::Other));
+            let ms = 100 * (1 + self.random.below(5));
+            let all = self.transitions(index, Trigger::Other);
             match (self.random.one_in(5), self.is_xstate) {
                 (true, true) => state["after"]["slow"] = all,
                 (true, false) => {
@@ -215,7 +216,8 @@ impl Generator<'_> {
     }
 
     fn target(&mut self, source: usize, target: usize) -> String {
-        let (from, to) = (&self.nodes[source], &self.nodes[target]);
+        let from = &self.nodes[source];
+        let to = &self.nodes[target];
         let level = from.path.len().saturating_sub(1);
         let is_relative = !self.random.one_in(4);
         if is_relative && is_below(to, from) {

@@ -90,7 +90,8 @@ fn random_run(seed: u64, is_xstate: bool) -> Option<(String, Vec<Value>, Vec<Val
     };
     let is_cycle = converted.errors.iter().all(|error| error.message.contains("never end"));
     assert!(is_cycle, "{chart}\n{:?}", converted.errors);
-    let (definition, converted) = (converted.definition?, converted.text.unwrap());
+    let definition = converted.definition?;
+    let converted = converted.text.unwrap();
     let (config, source) = if is_xstate { (chart, converted) } else { (converted, chart) };
     if seed.is_multiple_of(25) {
         assert_eq!(round_trip(&source, Format::Json).1.hash(), definition.hash(), "{source}");
@@ -243,7 +244,9 @@ impl Oracle {
     }
 
     fn check(&mut self, config: &str, steps: &[Value], seen: &[Value]) {
-        let (config, steps, seen) = (config.replace('\n', ""), json!(steps), json!(seen));
+        let config = config.replace('\n', "");
+        let steps = json!(steps);
+        let seen = json!(seen);
         let line = format!("{{\"config\": {config}, \"steps\": {steps}, \"seen\": {seen}}}\n");
         self.0.stdin.as_mut().unwrap().write_all(line.as_bytes()).unwrap();
     }

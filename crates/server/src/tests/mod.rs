@@ -2,12 +2,19 @@
 
 mod authorization;
 mod batches;
+mod config;
+mod grpc;
+mod http;
 mod import;
+mod limits;
 mod links;
+mod metrics;
 mod panics;
 mod revocation;
 mod signatures;
+mod start;
 mod storage;
+mod support;
 mod tasks;
 
 use std::sync::Arc;

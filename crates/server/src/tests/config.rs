@@ -1,0 +1,220 @@
+//! Precedence of the sources of settings, and error messages.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::{Override, ServerConfig};
+
+/// Loads settings from the text of a file, environment variables and flags.
+fn check(
+    file: &str,
+    variables: &[(&str, &str)],
+    flags: &[(&str, &str)],
+) -> Result<ServerConfig, Vec<String>> {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("quorate.toml");
+    std::fs::write(&path, file).unwrap();
+    let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let overrides: Vec<_> = flags
+        .iter()
+        .map(|(key, value)| Override {
+            key: (*key).to_owned(),
+            value: (*value).to_owned(),
+            flag: format!("--{}", key.replace('.', "-")),
+        })
+        .collect();
+    let place = format!("{}:", path.display());
+    ServerConfig::load(Some(&path), variables, &overrides).map_err(|error| {
+        error.errors.into_iter().map(|error| error.to_string().replace(&place, "file:")).collect()
+    })
+}
+
+fn origin(config: &ServerConfig, key: &str) -> String {
+    let line = config.dump().into_iter().find(|line| line.key == key).unwrap();
+    let origin = line.origin.to_string();
+    match origin.rsplit_once('/') {
+        Some((_, name)) => format!("{} from {name}", line.value),
+        None => format!("{} from {origin}", line.value),
+    }
+}
+
+#[test]
+fn later_sources_override_earlier_ones_and_origins_are_recorded() {
+    let file =
+        "[timeouts]\nelection = \"2s\"\nheartbeat = \"200ms\"\nproposal = \"4s\"\nread = \"4s\"\n";
+    let variables =
+        [("QUORATE_TIMEOUTS__HEARTBEAT", "250ms"), ("QUORATE_TIMEOUTS__READ", "5s"), ("HOME", "/")];
+    let config = check(file, &variables, &[("timeouts.read", "6s")]).unwrap();
+    assert_eq!(origin(&config, "timeouts.election"), "2s from quorate.toml:2");
+    assert_eq!(
+        origin(&config, "timeouts.heartbeat"),
+        "250ms from environment QUORATE_TIMEOUTS__HEARTBEAT"
+    );
+    assert_eq!(origin(&config, "timeouts.read"), "6s from flag --timeouts-read");
+    assert_eq!(origin(&config, "timeouts.header"), "30s from default");
+    assert_eq!(config.node_config().read_timeout, Duration::from_secs(6));
+}
+
+#[test]
+fn client_variables_are_ignored() {
+    check("", &[("QUORATE_ENDPOINTS", "x"), ("QUORATE_TOKEN", "x")], &[]).unwrap();
+}
+
+#[test]
+fn dumped_values_load_back_unchanged() {
+    let file = r#"
+[node]
+id = 2
+data_dir = "/var/lib/quorate"
+[cluster]
+token = "secret"
+[[cluster.members]]
+id = 1
+peer = "127.0.0.1:1481"
+[[cluster.members]]
+id = 2
+peer = "127.0.0.1:1581"
+api = "127.0.0.1:1580"
+[limits]
+max_body_bytes = "1MiB"
+segment_bytes = 33_554_432
+max_http_bytes = 100_000_001
+"#;
+    let config = check(file, &[], &[]).unwrap();
+    assert_eq!(config.node.data_dir, PathBuf::from("/var/lib/quorate"));
+    assert_eq!(config.limits.max_body_bytes, 1 << 20);
+    assert_eq!(config.listen.peer, "127.0.0.1:1581", "defaults to the address in cluster.members");
+    assert_eq!(origin(&config, "listen.api"), "127.0.0.1:1580 from cluster.members");
+    let dump = config.dump();
+    assert!(dump.iter().all(|line| !line.value.contains("secret")), "a secret is never shown");
+    let again: Vec<_> = dump.iter().map(|line| (line.key, line.value.as_str())).collect();
+    let again = check("", &[], &again).unwrap().dump();
+    for (first, second) in dump.iter().zip(&again) {
+        assert_eq!((first.key, &first.value), (second.key, &second.value));
+    }
+}
+
+/// Secrets must be masked, because `GET /v1/config` shows all settings.
+#[test]
+fn secrets_are_masked() {
+    let dump = check("[cluster]\ntoken = \"hunter2\"\n", &[], &[]).unwrap().dump();
+    let secrets = dump
+        .iter()
+        .filter(|line| ["token", "secret", "password"].iter().any(|word| line.key.contains(word)));
+    let values: Vec<_> = secrets.map(|line| (line.key, line.value.as_str())).collect();
+    assert!(values.contains(&("cluster.token", "********")), "{values:?}");
+    assert!(values.iter().all(|(_, value)| ["", "********"].contains(value)), "{values:?}");
+}
+
+#[test]
+fn every_error_is_reported_with_its_location_and_a_hint() {
+    let file = "[listne]\napi = \"x\"\n[listen]\napu = \"127.0.0.1:1\"\n[timeouts]\nelection = \"soon\"\nread = 5\n";
+    let errors = check(file, &[("QUORATE_NODE__IDD", "1")], &[("node.id", "x")]).unwrap_err();
+    let expected = [
+        ("file:2:1: unknown key `listne.api`", "did you mean `listen.api`?"),
+        ("file:4:1: unknown key `listen.apu`", "did you mean `listen.api`?"),
+        ("file:6:12: timeouts.election: invalid duration", "500ms"),
+        ("file:7:8: timeouts.read: invalid duration", "500ms"),
+        ("QUORATE_NODE__IDD: unknown key `node.idd`", "did you mean `node.id`?"),
+        ("--node-id: node.id: invalid value: string \"x\"", "expected an integer"),
+    ];
+    assert_eq!(errors.len(), expected.len(), "{errors:#?}");
+    for ((begin, hint), error) in expected.into_iter().zip(&errors) {
+        assert!(
+            error.starts_with(begin) && error.contains(hint),
+            "{begin} … {hint} in {errors:#?}"
+        );
+    }
+}
+
+#[test]
+fn a_malformed_or_missing_file_is_reported() {
+    let errors = check("[listen\n", &[], &[]).unwrap_err();
+    assert!(errors[0].starts_with("file:1:"), "{errors:?}");
+    let errors = check("id = 1\n", &[], &[]).unwrap_err();
+    assert!(errors[0].starts_with("file:1:1: unknown key `id`"), "{errors:?}");
+    let missing =
+        ServerConfig::load(Some("/nonexistent/quorate.toml".as_ref()), [], &[]).unwrap_err();
+    assert!(missing.to_string().contains("/nonexistent/quorate.toml"), "{missing}");
+}
+
+#[test]
+fn invalid_and_inconsistent_settings_are_rejected() {
+    let member =
+        |id: u64, peer: &str| format!("[[cluster.members]]\nid = {id}\npeer = \"{peer}\"\n");
+    for (file, word) in [
+        (member(2, "127.0.0.1:1"), "node.id: this node (1) is not among cluster.members (2)"),
+        (member(1, "127.0.0.1:1") + &member(1, "127.0.0.1:2"), "node 1 is listed twice"),
+        (member(1, "127.0.0.1:1") + &member(2, "127.0.0.1:1"), "the peer address of two members"),
+        ("[[cluster.members]]\nid = 1\n".to_owned(), "missing field `peer`"),
+        (
+            "[[cluster.members]]\nid = 1\npear = \"x\"\n".to_owned(),
+            "unknown field `pear`, expected one of `id`, `peer`, `api`",
+        ),
+        ("[node]\nid = 0\n".to_owned(), "0 is not a valid node id"),
+        ("[listen]\napi = \"0.0.0.0:7480\"\n".to_owned(), "listen.insecure"),
+        ("[timeouts]\nheartbeat = \"5s\"\n".to_owned(), "timeouts.election"),
+        ("[limits]\nmax_body_bytes = \"1GiB\"\n".to_owned(), "limits.max_http_bytes"),
+        ("[limits]\nmax_body_bytes = \"99999999999GiB\"\n".to_owned(), "invalid size"),
+        ("[limits]\nmax_connections = 0\n".to_owned(), "at least 1"),
+        ("[cluster]\ntoken = \"\"\n".to_owned(), "cluster.token: must not be empty"),
+        ("[reads]\nmode = \"leases\"\n".to_owned(), "expected `read_index` or `lease`"),
+        ("[traces]\nendpoint = \"collector:4318\"\n".to_owned(), "traces.endpoint: invalid URL"),
+        ("[log]\nlevel = \"inof\"\n".to_owned(), "invalid level `inof`"),
+        ("[log]\nlevel = \"quorate=debg,info\"\n".to_owned(), "did you mean `debug`?"),
+    ] {
+        let errors = check(&file, &[], &[]).unwrap_err();
+        assert!(errors.iter().any(|error| error.contains(word)), "{word} in {errors:#?}");
+    }
+    let open = "[listen]\napi = \"0.0.0.0:7480\"\ninsecure = true\n";
+    assert!(check(open, &[], &[]).unwrap().listen.insecure);
+}
+
+/// The `config` crate alone would accept all of these, and would round 1.6 to 2.
+#[test]
+fn values_in_the_file_must_have_the_right_type() {
+    let cases = [
+        ("[node]\nid = \"1\"\n", "file:2:6: node.id: invalid type: string"),
+        ("[node]\nid = 1.6\n", "file:2:6: node.id: invalid type: floating point"),
+        ("[node]\nid = true\n", "file:2:6: node.id: invalid type: boolean"),
+        ("[listen]\ninsecure = \"true\"\n", "file:2:12: listen.insecure: invalid type: string"),
+        (
+            "[cluster]\nmembers = [{ id = \"1\", peer = \"127.0.0.1:1\" }]\n",
+            "file:2:19: cluster.members: invalid type: string",
+        ),
+    ];
+    for (file, expected) in cases {
+        let errors = check(file, &[], &[]).unwrap_err();
+        assert!(errors.len() == 1 && errors[0].starts_with(expected), "{errors:?}");
+    }
+    check("[node]\ndata_dir = \"7\"\n[limits]\nmax_body_bytes = \"65536\"\n", &[], &[]).unwrap();
+}
+
+#[test]
+fn variables_replace_lists_clear_options_and_keep_numeric_strings() {
+    let file = "[listen]\nhosts = [\"a\", \"b\", \"c\"]\n[advertise]\napi = \"a:1\"\n";
+    assert_eq!(check(file, &[], &[]).unwrap().listen.hosts, ["a", "b", "c"]);
+    let variables = [
+        ("QUORATE_LISTEN__HOSTS", "x, y"),
+        ("QUORATE_ADVERTISE__API", ""),
+        ("QUORATE_CLUSTER__TOKEN", "007"),
+    ];
+    let config = check(file, &variables, &[]).unwrap();
+    assert_eq!(config.listen.hosts, ["x", "y"]);
+    assert_eq!((config.advertise.api, config.cluster.token.as_str()), (None, "007"));
+    let errors = check("", &[("QUORATE_LOG__FORMAT", "xml")], &[]).unwrap_err();
+    assert_eq!(
+        errors,
+        ["QUORATE_LOG__FORMAT: log.format: unknown variant `xml`, expected `text` or `json`"]
+    );
+}
+
+#[test]
+fn the_default_settings_give_the_default_node() {
+    let server = ServerConfig::default().node_config();
+    let mut library = quorate::Config::default();
+    // Only the checkpoints are tuned for declared machines.
+    library.min_snapshot_entries = 250_000;
+    library.max_unsaved_bytes = 96 << 20;
+    assert_eq!(format!("{server:?}"), format!("{library:?}"));
+}

@@ -1,0 +1,69 @@
+//! The storage settings, the quota, and the state after a restart.
+
+use crate::Server;
+use serde_json::{Value, json};
+
+use crate::tests::support::{Cluster, post, put_toml, settings};
+
+const INSTANCES: &str = "/v1/machines/lifecycle/instances";
+
+async fn set(cluster: &Cluster, change: Value) -> (u16, Value) {
+    cluster.check(post("/v1/storage", &change.to_string()).method("PUT")).await
+}
+
+#[tokio::test]
+async fn at_the_quota_new_work_is_rejected_and_existing_work_goes_on() {
+    let cluster = Cluster::one().await;
+    let defaults = json!({ "quota_bytes": 100_u64 << 30, "feed_max_age_ms": 604_800_000, "feed_max_bytes": 4_u64 << 30 });
+    assert_eq!(cluster.get("/v1/storage").await.1["settings"], defaults);
+    for id in 0..40 {
+        assert_eq!(cluster.post(INSTANCES, &format!(r#"{{"id":"{id}"}}"#)).await.0, 201);
+    }
+    let used = cluster.get("/v1/storage").await.1["used_bytes"].clone();
+    let (status, usage) = set(&cluster, json!({ "quota_bytes": used })).await;
+    assert_eq!((status, &usage["settings"]["quota_bytes"]), (200, &used));
+    assert_eq!(usage["settings"]["feed_max_bytes"], defaults["feed_max_bytes"]);
+    assert_eq!(cluster.get("/v1/cluster?timeout=30s").await.1["storage"], usage);
+
+    let door = "format=1\nmachine='door'\nversion=1\ninitial='A'\n[states.A]\n";
+    let new_work = [post(INSTANCES, r#"{"id":"new"}"#), put_toml("/v1/machines/door", door)];
+    for request in new_work.clone() {
+        let (status, refusal) = cluster.check(request).await;
+        assert_eq!((status, &refusal["code"]), (409, &json!("quota_exceeded")), "{refusal}");
+    }
+    assert_eq!(
+        cluster.post(&format!("{INSTANCES}/0/proposals"), r#"{"event":"start"}"#).await.0,
+        200
+    );
+
+    assert_eq!(set(&cluster, json!({ "quota_bytes": 0 })).await.0, 400);
+    assert_eq!(
+        set(&cluster, json!({ "quota_bytes": u64::MAX, "feed_max_age_ms": u64::MAX })).await.0,
+        200
+    );
+    for request in new_work {
+        assert_eq!(cluster.check(request).await.0, 201);
+    }
+}
+
+#[tokio::test]
+async fn a_long_history_survives_checkpoints_and_a_restart() {
+    let cluster = Cluster::one_with(|config| config.storage.max_unsaved_bytes = 64 << 10).await;
+    assert_eq!(cluster.post(INSTANCES, r#"{"id":"a"}"#).await.0, 201);
+    let cycle = ["start", "stop", "reset"]
+        .map(|event| json!({ "machine": "lifecycle", "id": "a", "event": event }));
+    let steps = json!({ "steps": cycle.iter().cycle().take(120).collect::<Vec<_>>() }).to_string();
+    let mut revision = 1;
+    while revision < 1_200 || cluster.servers[0].node().status().snapshot_index == 0 {
+        assert_eq!(cluster.post("/v1/transactions", &steps).await.0, 200);
+        revision += 120;
+    }
+    let before = cluster.get(&format!("{INSTANCES}/a/history?limit=1000")).await.1;
+    assert_eq!((&before["records"][0]["revision"], &before["next"]), (&json!(1), &json!(1_001)));
+
+    let directory = cluster.stop().await;
+    let server = Server::start(settings(&directory.path().join("1"))).await.unwrap();
+    let cluster = Cluster { servers: vec![server], directory };
+    assert_eq!(cluster.get(&format!("{INSTANCES}/a")).await.1["revision"], revision);
+    assert_eq!(cluster.get(&format!("{INSTANCES}/a/history?limit=1000")).await.1, before);
+}

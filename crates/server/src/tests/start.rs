@@ -1,0 +1,165 @@
+//! Server start and shutdown: each failure has a message, and acknowledged writes survive a
+//! restart.
+
+use std::net::TcpListener;
+use std::path::Path;
+
+use crate::{MemberSettings, Server, ServerConfig, StartError};
+use serde_json::json;
+
+use crate::tests::support::{Cluster, settings};
+
+/// The error of a server that does not start, and its message.
+async fn check(config: ServerConfig) -> (StartError, String) {
+    match Server::start(config).await {
+        Ok(_) => panic!("the server started"),
+        Err(error) => {
+            let text = error.to_string();
+            (error, text)
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_port_in_use_is_named_with_the_setting_that_changes_it() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = settings(&directory.path().join("data"));
+    config.listen.api = address.clone();
+    let (error, text) = check(config.clone()).await;
+    assert!(matches!(error, StartError::Listen { side: "clients", .. }), "{error:?}");
+    for word in [address.as_str(), "the port is in use", "listen.api", "QUORATE_LISTEN__API"] {
+        assert!(text.contains(word), "{word} in: {text}");
+    }
+    assert!(!directory.path().join("data").exists(), "nothing was written");
+    config.listen.peer = config.listen.api.clone();
+    config.listen.api = "127.0.0.1:0".to_owned();
+    let (error, text) = check(config).await;
+    assert!(matches!(error, StartError::Listen { side: "peers", .. }), "{error:?}");
+    assert!(text.contains("listen.peer"), "{text}");
+}
+
+#[tokio::test]
+async fn a_data_directory_in_use_is_refused() {
+    let cluster = Cluster::one().await;
+    let (error, text) = check(settings(&cluster.directory.path().join("1"))).await;
+    assert!(matches!(error, StartError::Node(_)), "{error:?}");
+    assert!(text.contains("in use"), "{text}");
+    assert_eq!(cluster.get("/livez").await.0, 200, "the first one goes on");
+}
+
+#[tokio::test]
+async fn a_data_directory_that_cannot_be_created_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("file");
+    std::fs::write(&file, "x").unwrap();
+    let (error, text) = check(settings(&file.join("data"))).await;
+    assert!(matches!(error, StartError::Node(_)), "{error:?}");
+    assert!(text.contains(&file.display().to_string()), "{text}");
+}
+
+#[tokio::test]
+async fn invalid_settings_are_refused_before_anything_is_bound() {
+    let own = |change: fn(&mut ServerConfig)| {
+        let mut config = settings(Path::new("/nonexistent"));
+        change(&mut config);
+        config
+    };
+    let (_, text) = check(own(|config| config.listen.api = "0.0.0.0:7480".to_owned())).await;
+    assert!(text.contains("--insecure") && text.contains("listen.api"), "{text}");
+    let (_, text) = check(own(|config| {
+        config.cluster.members =
+            vec![MemberSettings { id: 2, peer: "127.0.0.1:1".to_owned(), api: None }];
+    }))
+    .await;
+    assert!(text.contains("node.id") && text.contains("cluster.members"), "{text}");
+    let (_, text) = check(own(|config| config.listen.peer = "nonsense".to_owned())).await;
+    assert!(text.contains("host:port"), "{text}");
+}
+
+/// In a container, or if a node listens on all addresses, its advertised address differs from the
+/// listen address.
+#[tokio::test]
+async fn advertised_addresses_may_differ_from_listen_addresses() {
+    let cluster = Cluster::one_with(|config| {
+        config.advertise.api = Some("node.example:80".to_owned());
+        config.advertise.peer = Some("node.example:0".to_owned());
+    })
+    .await;
+    let port = cluster.servers[0].peer_address().port();
+    let response = cluster.get_until("/v1/cluster", |status, _| status == 200).await;
+    let member = &response["members"][0];
+    assert_eq!(
+        (&member["api"], &member["peer"]),
+        (&json!("node.example:80"), &json!(format!("node.example:{port}")))
+    );
+    for (address, words) in [
+        ("0.0.0.0:7481", "other hosts cannot connect to"),
+        ("[::]:7481", "other hosts cannot connect to"),
+        ("node.example", "host:port"),
+        (":7481", "host:port"),
+        ("node.example:high", "host:port"),
+    ] {
+        let mut config = settings(Path::new("/nonexistent"));
+        config.advertise.peer = Some(address.to_owned());
+        let (_, text) = check(config).await;
+        assert!(text.contains("advertise.peer") && text.contains(words), "{address}: {text}");
+    }
+    let mut listed = settings(Path::new("/nonexistent"));
+    listed.cluster.members = vec![MemberSettings {
+        id: 1,
+        peer: "127.0.0.1:1".to_owned(),
+        api: Some("127.0.0.1:2".to_owned()),
+    }];
+    listed.advertise.peer = Some("127.0.0.1:3".to_owned());
+    listed.advertise.api = Some("127.0.0.1:4".to_owned());
+    let (_, text) = check(listed).await;
+    assert!(
+        text.contains("advertise.peer: cluster.members")
+            && text.contains("advertise.api: cluster.members"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
+async fn acknowledged_writes_survive_a_restart() {
+    let cluster = Cluster::one().await;
+    let instances = "/v1/machines/lifecycle/instances";
+    cluster.post(instances, r#"{"id":"a"}"#).await;
+    let (_, outcome) =
+        cluster.post(&format!("{instances}/a/proposals"), r#"{"event":"start"}"#).await;
+    let directory = cluster.stop().await;
+    let server = Server::start(settings(&directory.path().join("1"))).await.unwrap();
+    server.node().ready().await.unwrap();
+    let cluster = Cluster { servers: vec![server], directory };
+    let (status, shown) = cluster.get(&format!("{instances}/a")).await;
+    assert_eq!(
+        (status, &shown["state"], &shown["revision"]),
+        (200, &outcome["to"], &outcome["revision"])
+    );
+}
+
+#[tokio::test]
+async fn the_server_stops_when_its_node_stops() {
+    let cluster = Cluster::one().await;
+    let server = &cluster.servers[0];
+    server.node().stop().await.unwrap();
+    let cause = server.failed().await;
+    assert!(matches!(cause, quorate::NodeError::Stopped), "{cause}");
+    // After its node has stopped, the server must close its listening socket. Wait until
+    // connections are refused.
+    while tokio::net::TcpStream::connect(server.api_address()).await.is_ok() {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Regression test: the server panicked.
+#[tokio::test]
+async fn a_node_id_that_is_too_large_is_a_configuration_error() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = crate::tests::support::settings(directory.path());
+    config.node.id = (1 << 53) + 1;
+    let error = crate::Server::start(config).await.unwrap_err().to_string();
+    assert!(error.contains("node.id") && error.contains("2^53"), "{error}");
+}

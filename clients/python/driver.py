@@ -54,7 +54,8 @@ class Driver:
         self.resumed: dict[str, int] = {}
 
     def begin(self, call: str, a: dict[str, Any]) -> Any:
-        client, machine = self.client, a.get("machine")
+        client = self.client
+        machine = a.get("machine")
         match call:
             case "connect":
                 self.client = self.client_type(

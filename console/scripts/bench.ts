@@ -147,7 +147,8 @@ try {
   const options = { viewport: { width: 1440, height: 900 } };
   const times = [];
   for (const [name, view] of Object.entries(VIEWS)) {
-    const [first, later]: [number[], number[]] = [[], []];
+    const first: number[] = [];
+    const later: number[] = [];
     while (first.length < ROUNDS) {
       // Each page has a cache of its own.
       const page = await browser.newPage(options);

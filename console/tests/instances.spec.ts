@@ -72,7 +72,9 @@ test("proposals show their outcome, their steps and the timeline", async ({ page
 });
 
 test("the timeline of an imported instance uses the original times", async ({ page, cluster }) => {
-  const [machine, start, { client }] = [await orders(cluster), Date.UTC(2020, 0, 1), cluster];
+  const machine = await orders(cluster);
+  const start = Date.UTC(2020, 0, 1);
+  const { client } = cluster;
   await client.create(machine, { id: "old", context: { customer: "c" }, original_time_ms: start });
   await client.propose(machine, "old", "cancel", { original_time_ms: start + 3 * 86_400_000 });
   await page.goto(cluster.url(routes.instance(machine, "old")));
@@ -187,10 +189,8 @@ test("another search under an open dialog replaces the form", async ({ page, clu
 });
 
 test("a bulk action changes only what its dry run has counted", async ({ page, cluster }) => {
-  const [machine, { client }] = [
-    await orders(cluster, ...numbered("a", 20), ...numbered("b", 5)),
-    cluster,
-  ];
+  const machine = await orders(cluster, ...numbered("a", 20), ...numbered("b", 5));
+  const { client } = cluster;
   await client.propose(machine, "a001", "pay", { data: { cents: 500 } });
   await page.goto(cluster.url(routes.instances(machine, { prefix: "a" })));
   await button(page, "Bulk action…").click();

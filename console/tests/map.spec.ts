@@ -151,7 +151,8 @@ test("a dense map shows the figures of an imported log", async ({ page, cluster 
   await cluster.run("import", file, "--machine=dense");
 
   await page.goto(cluster.url(routes.machine("dense")));
-  const [main, shortcut] = [`${names[1]}>${names[2]}`, `${names[1]}>${names[4]}`];
+  const main = `${names[1]}>${names[2]}`;
+  const shortcut = `${names[1]}>${names[4]}`;
   await expect(shape(page, shortcut)).toHaveAccessibleName(/count: 5, median: 12 min$/);
   await expect(shape(page, shortcut).locator("b, span span")).toHaveText(["5", "12 min"]);
   await expect(shape(page, main).locator("b")).toHaveText("20");
@@ -204,10 +205,8 @@ test("the timers of its own version decide whether an instance is stuck", async 
 }) => {
   const machine = "retimed";
   const header = { format: 1, machine, initial: "A" };
-  const [plain, timed] = [
-    (go: string) => ({ on: { go } }),
-    (to: string) => ({ on: { go: to }, timeout: "9h", onTimeout: to }),
-  ];
+  const plain = (go: string) => ({ on: { go } });
+  const timed = (to: string) => ({ on: { go: to }, timeout: "9h", onTimeout: to });
   await client.apply(machine, { ...header, version: 1, states: { A: plain("B"), B: timed("A") } });
   for (const id of ["a", "b"]) await client.create(machine, { id });
   await client.propose(machine, "b", "go");
@@ -219,7 +218,8 @@ test("the timers of its own version decide whether an instance is stuck", async 
 });
 
 test("one late exit does not make a long wait usual", async ({ page, cluster }) => {
-  const [machine, { client }] = ["repaired", cluster];
+  const machine = "repaired";
+  const { client } = cluster;
   await define(cluster, machine, ["A", "B", "C"], (i) => (i ? [] : [1, 2]));
   const ids = numbered("i", 12);
   await client.proposeAll(ids.map((id) => ({ machine, id })));
@@ -263,7 +263,8 @@ test("child states of an older version are counted once", async ({
   }
   const box = (id: string) =>
     page.locator(`.react-flow__node[data-id="${id}"]`).evaluate((it) => it.getBoundingClientRect());
-  const [outer, inner] = [await box("B"), await box("B.Old")];
+  const outer = await box("B");
+  const inner = await box("B.Old");
   for (const [start, size] of [
     ["x", "width"],
     ["y", "height"],

@@ -55,7 +55,8 @@ test("300 machines are searched a few at a time, and a failure is reported", asy
     const machines = numbered("m", 300);
     await Promise.all(machines.map((it) => cluster.client.apply(it, orderDefinition(it))));
     await cluster.client.create("m299", { id: "needle", context: { customer: "ann" } });
-    let [open, peak] = [0, 0];
+    let open = 0;
+    let peak = 0;
     await page.route("**/instances?*", async (route) => {
       peak = Math.max(peak, ++open);
       const response = await route.fetch();

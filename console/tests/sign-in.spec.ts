@@ -83,7 +83,8 @@ async function start() {
     return { status, body };
   }
 
-  const [key, port] = [newKey(), await freePort()];
+  const key = newKey();
+  const port = await freePort();
   const serve = (keys: Key[]) =>
     provider.serve(keys, [`${endpoint}/ui/`, `http://127.0.0.1:${port}/callback`]);
   expect((await call("/v1/sign-in")).status).toBe("503");

@@ -122,7 +122,8 @@ def expect(name, found, expected):
 
 def check_safe_settings(values):
     original = export(values)
-    [polars_csv], [duckdb_csv] = documented("Polars"), documented("DuckDB")
+    [polars_csv] = documented("Polars")
+    [duckdb_csv] = documented("DuckDB")
     pandas_csv, pandas_jsonl = documented("pandas")
 
     exec(polars_csv, {})

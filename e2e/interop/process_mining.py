@@ -20,14 +20,16 @@ import tomllib
 
 import pm4py
 
-quorate, log = sys.argv[1], pathlib.Path(sys.argv[2])
+quorate = sys.argv[1]
+log = pathlib.Path(sys.argv[2])
 definition = pathlib.Path(__file__).parent / "../data/incident.toml"
 
 
 def replay():
     """The seconds that each step has taken, computed without Quorate."""
     states = tomllib.loads(definition.read_text())["states"]
-    instances, seconds = {}, collections.defaultdict(list)
+    instances = {}
+    seconds = collections.defaultdict(list)
     for row in csv.DictReader(log.open()):
         time = datetime.datetime.fromisoformat(row["time"]).timestamp()
         state, since = instances.setdefault(row["id"], ("New", time))
@@ -68,7 +70,8 @@ expected = log.with_name(log.stem + "-expected.json")
 if expected.exists():
     assert counts.items() <= json.loads(expected.read_text()).items(), f"the counts differ from {expected}"
 
-frame, seconds = example["log"], replay()
+frame = example["log"]
+seconds = replay()
 assert example["waiting_times"].keys() == seconds.keys()
 # As in docs/guides/import-export.md, and then as in pm4py's tutorials.
 named = {"case_id_key": "id", "activity_key": "to", "timestamp_key": "time"}

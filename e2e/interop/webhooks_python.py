@@ -64,7 +64,9 @@ assert not verifies(old, body + b" ", headers)
 
 create("poison")
 create("next")
-first, second, following = receive(), receive(), receive()
+first = receive()
+second = receive()
+following = receive()
 assert Webhook(old).verify(*following)["data"]["id"] == "next"
 is_fixed.set()
 call("POST", "webhooks/mail/parked/redeliver", id=first[1]["webhook-id"])

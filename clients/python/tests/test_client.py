@@ -279,7 +279,8 @@ def test_many_threads_share_a_client(client: Client, queue: str) -> None:
 
 NO_THREADS = """
 import sys, threading, quorate
-client, queue = quorate.Client(sys.argv[1]), sys.argv[2]
+client = quorate.Client(sys.argv[1])
+queue = sys.argv[2]
 watch = client.watch(queue)
 client.create(queue, "a")
 print(next(watch)["id"], threading.active_count())
@@ -321,7 +322,8 @@ def test_a_blocking_client_works_within_an_event_loop(client: Client, queue: str
 
 FORK = """
 import gc, os, sys, quorate
-client, queue = quorate.Client(sys.argv[1]), sys.argv[2]
+client = quorate.Client(sys.argv[1])
+queue = sys.argv[2]
 watch = client.watch(queue)
 client.create(queue, "before")
 if (child := os.fork()) == 0:
@@ -378,7 +380,8 @@ def test_each_process_has_its_own_connections_and_keys(
 CTRL_C = """
 import signal, sys, quorate
 signal.signal(signal.SIGINT, signal.default_int_handler)
-client, queue = quorate.Client(sys.argv[1]), sys.argv[2]
+client = quorate.Client(sys.argv[1])
+queue = sys.argv[2]
 watch = client.watch(queue)
 try:
     print("waiting")

@@ -76,7 +76,8 @@ async def main(client: quorate.Client, other: quorate.AsyncClient) -> None:
 def test_mypy_accepts_the_readme_and_finds_misspelt_names(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    readme, mistakes = tmp_path / "readme.py", tmp_path / "mistakes.py"
+    readme = tmp_path / "readme.py"
+    mistakes = tmp_path / "mistakes.py"
     readme.write_text("\n".join(code for kind, code in BLOCKS if kind == "python"))
     mistakes.write_text(MISTAKES)
     monkeypatch.chdir(ROOT)

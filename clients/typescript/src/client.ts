@@ -492,7 +492,9 @@ export class Client {
     const { transport } = this.#api;
     const { call, fields } = split(rest);
     // The first request only fetches a position: until then, a retry could miss a change.
-    for (let [ms, from] = [1, options.from]; ; ) {
+    let ms = 1;
+    let from = options.from;
+    for (;;) {
       const state = states?.join(",") || undefined;
       const outcome = await transport.json<Schemas["WaitOutcome"]>(transport.begin(call, ms), {
         method: "GET",
@@ -501,7 +503,8 @@ export class Client {
       });
       const left = Math.ceil(until - performance.now());
       if (outcome.outcome !== "timed_out" || left <= 0) return outcome as WaitOutcome<T>;
-      [ms, from] = [Math.min(left, WAIT_POLL_MS), outcome.position];
+      ms = Math.min(left, WAIT_POLL_MS);
+      from = outcome.position;
     }
   }
 

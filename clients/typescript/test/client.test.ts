@@ -134,7 +134,8 @@ test("a creation with a key and no id is replayed, or refused before it is sent"
 });
 
 test("an id may be any text", async () => {
-  const [id, actor] = ["a/b?c#d %2e é😀", "ann"];
+  const id = "a/b?c#d %2e é😀";
+  const actor = "ann";
   await client.create("lifecycle", { id, actor });
   const [record] = await collect(client.history("lifecycle", id));
   assert.equal(record?.actor, actor);
@@ -201,9 +202,11 @@ test("a watch resumes from its position, and ends when it is closed or aborted",
   }
   const abort = new AbortController();
   const options = { machine: "lifecycle", from: first.position, signal: abort.signal };
-  const [second, third] = [await client.watch(options), await client.watch()];
+  const second = await client.watch(options);
+  const third = await client.watch();
   assert.equal((await second.next()).value.id, "w2");
-  const [aborted, closed] = [second.next(), third.next()];
+  const aborted = second.next();
+  const closed = third.next();
   abort.abort(new Error("enough"));
   third.close();
   await assert.rejects(aborted, /enough/);

@@ -47,7 +47,8 @@ export function useLiveEvents(
     const abort = new AbortController();
     const { signal } = abort;
     async function follow() {
-      let [position, afterGap] = [from, false];
+      let position = from;
+      let afterGap = false;
       let calm: number | undefined;
       setStatus("connecting");
       while (!signal.aborted) {
@@ -55,15 +56,21 @@ export function useLiveEvents(
           const watch = await client.watch({ machine, id, state, from: position, signal });
           if (afterGap) calm = window.setTimeout(() => signal.aborted || setStatus("live"), 3000);
           else setStatus("live");
-          let [second, count] = [performance.now(), 0];
+          let second = performance.now();
+          let count = 0;
           for await (const event of watch) {
             deliver(event, afterGap);
-            [position, afterGap] = [event.position, false];
-            if (performance.now() - second > 1000) [second, count] = [performance.now(), 0];
+            position = event.position;
+            afterGap = false;
+            if (performance.now() - second > 1000) {
+              second = performance.now();
+              count = 0;
+            }
             if (++count >= MAX_EVENTS_PER_SECOND) break;
           }
           clearTimeout(calm);
-          [position, afterGap] = [undefined, true];
+          position = undefined;
+          afterGap = true;
           setStatus("sampling");
         } catch (error) {
           clearTimeout(calm);

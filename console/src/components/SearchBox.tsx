@@ -48,7 +48,9 @@ function useShortcut() {
 }
 
 export function SearchBox() {
-  const [input, listId, navigate] = [useShortcut(), useId(), useNavigate()];
+  const input = useShortcut();
+  const listId = useId();
+  const navigate = useNavigate();
   const [value, setValue] = useState("");
   const [hasFocus, setFocus] = useState(false);
   // The route of the option that the user has moved to, which stays put as more matches arrive.

@@ -157,7 +157,8 @@ function fit(
   minZoom: number,
   focus?: Box,
 ) {
-  const [width, height] = [size.width - 2 * MARGIN, size.height - 2 * MARGIN];
+  const width = size.width - 2 * MARGIN;
+  const height = size.height - 2 * MARGIN;
   const whole = Math.min(width / layout.width, height / layout.height, MAX_FIT_ZOOM);
   // Slightly smaller text is better than a map without its last row.
   const zoom = whole >= 0.8 * minZoom ? whole : minZoom;

@@ -62,7 +62,8 @@ export const TIP = 7;
 /** Larger graphs get only the quickest layout. */
 const MAX_SMALL_ARROWS = 80;
 /** The limits of the grid layout. Beyond them, a map would not be readable as a whole anyway. */
-const [MAX_GRID_LEAVES, MAX_GRID_ARROWS] = [28, 56];
+const MAX_GRID_LEAVES = 28;
+const MAX_GRID_ARROWS = 56;
 /** On a phone, one column that scrolls is easier to read than a grid. */
 const MIN_GRID_WIDTH = 480;
 const CORNER_RADIUS = 14;
@@ -366,9 +367,11 @@ function orient(arrows: Arrow[], parents: Map<string, string>) {
     node === ROOT ? [] : [...chain(parents.get(node) ?? ROOT), node];
   // An arrow orders the two siblings that contain its ends.
   const links = arrows.flatMap((arrow) => {
-    const [a, b] = [chain(arrow.from), chain(arrow.to)];
+    const a = chain(arrow.from);
+    const b = chain(arrow.to);
     const level = a.findIndex((node, index) => node !== b[index]);
-    const [from, to] = [a[level], b[level]];
+    const from = a[level];
+    const to = b[level];
     return from && to ? [{ arrow, from, to }] : [];
   });
   const depths = new Map(links.filter((it) => isStart(it.from)).map((it) => [it.from, 0]));
@@ -413,7 +416,8 @@ function edgeRoute(edge: ElkExtendedEdge, backward: boolean) {
     it.endPoint,
   ]);
   if (backward) points.reverse();
-  const [first, end] = [points[0], points.pop()];
+  const first = points[0];
+  const end = points.pop();
   if (!first || !end) throw new Error(`ELK did not route ${edge.id}`);
   // The last stretch is left to the arrowhead.
   const near = (point: Point) => Math.hypot(point.x - end.x, point.y - end.y) <= TIP;
@@ -439,7 +443,9 @@ function edgeRoute(edge: ElkExtendedEdge, backward: boolean) {
 
 /** A line through `points` with rounded corners. Its last stretch is left to the arrowhead. */
 function roundedRoute(points: Point[]) {
-  const [first, before, end] = [points[0], points.at(-2), points.at(-1)];
+  const first = points[0];
+  const before = points.at(-2);
+  const end = points.at(-1);
   if (!first || !before || !end) throw new Error("an arrow has no route");
   const distance = (a: Point, b: Point) => Math.hypot(b.x - a.x, b.y - a.y);
   const towards = (a: Point, b: Point, by: number) => {
@@ -448,7 +454,8 @@ function roundedRoute(points: Point[]) {
   };
   const last = towards(end, before, TIP);
   const corners = points.slice(1, -1).map((corner, index, all) => {
-    const [from, to] = [all[index - 1] ?? first, all[index + 1] ?? last];
+    const from = all[index - 1] ?? first;
+    const to = all[index + 1] ?? last;
     const radius = Math.min(CORNER_RADIUS, distance(corner, from) / 2, distance(corner, to) / 2);
     return `L${at(towards(corner, from, radius))}Q${at(corner)} ${at(towards(corner, to, radius))}`;
   });

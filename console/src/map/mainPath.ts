@@ -33,7 +33,8 @@ export function mainPath({ states, arrows }: Graph) {
         endsHere(a) - endsHere(b),
     );
     // An optional step, such as a review, stands in line, and the usual arrow goes around it.
-    const [parent, after] = [byPath.get(here)?.parent, next?.to ?? ROOT];
+    const parent = byPath.get(here)?.parent;
+    const after = next?.to ?? ROOT;
     const isSibling = (id: string) => byPath.get(id)?.leaf && byPath.get(id)?.parent === parent;
     const optional = exits.find(
       (exit) =>

@@ -159,7 +159,8 @@ function queueProblems({ queues, time_ms }: Schemas["TaskQueueList"]): Problem[]
 function blockedParents(status?: Schemas["ClusterStatus"]): Problem[] {
   const problems = new Map<string, Problem>();
   for (const { machine, id, problem } of status?.blocked_fan_outs ?? []) {
-    const [subject, to] = [`${machine}/${id}`, routes.instance(machine, id)];
+    const subject = `${machine}/${id}`;
+    const to = routes.instance(machine, id);
     problems.set(subject, { kind: "blocked", tone: "danger", subject, detail: problem, to });
   }
   return [...problems.values()];

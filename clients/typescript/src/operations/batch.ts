@@ -160,7 +160,8 @@ async function exchange(transport: Transport, call: Call, lines: readonly BatchL
 
 /** Cancels the retries that could reorder the lines of an instance. */
 function keepOrder(lines: readonly BatchLine[]): void {
-  const [decidedLater, givenUp] = [new Set<string>(), new Set<string>()];
+  const decidedLater = new Set<string>();
+  const givenUp = new Set<string>();
   for (const line of lines.toReversed()) {
     line.pending &&= !decidedLater.has(line.instance);
     if (line.result?.outcome) decidedLater.add(line.instance);

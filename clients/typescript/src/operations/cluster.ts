@@ -87,7 +87,8 @@ export class Cluster {
 
   /** Removes a node permanently. The call is not retried after an unknown outcome. */
   async removeMember(node: number, options: CallOptions = {}) {
-    const [url, waitMs] = [path`/v1/cluster/members/${node}`, this.#timeoutMs(options)];
+    const url = path`/v1/cluster/members/${node}`;
+    const waitMs = this.#timeoutMs(options);
     const request = { method: "DELETE", path: url, waitMs, once: true } as const;
     return this.#api.send<Schemas["MemberChanged"]>(request, options);
   }
@@ -168,7 +169,8 @@ export class Cluster {
   /** A change may take as long as the call does, so it is not hedged. */
   #change<R>(url: string, options: CallOptions, once: boolean) {
     const { call, fields } = split(options);
-    const [body, waitMs] = [JSON.stringify(fields), this.#timeoutMs(options)];
+    const body = JSON.stringify(fields);
+    const waitMs = this.#timeoutMs(options);
     return this.#api.send<R>({ method: "POST", path: url, body, waitMs, once }, call);
   }
 

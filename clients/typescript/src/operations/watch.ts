@@ -42,7 +42,8 @@ export async function watch<T extends MachineTypes>(
       const path = `/v1/watch${query({ ...filter, from: position })}`;
       const attempt = await transport.send(call, { method: "GET", path, response: "stream" });
       const unlisten = onAbort(signal, () => attempt.cancel());
-      let [wasServed, end]: [boolean, ErrorFields | undefined] = [false, undefined];
+      let wasServed = false;
+      let end: ErrorFields | undefined;
       let reason = "the stream has ended";
       try {
         signal.throwIfAborted();

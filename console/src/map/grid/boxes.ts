@@ -36,7 +36,8 @@ function measure(problem: Problem, spans: Map<string, Span>, axis: "x" | "y", sl
     const starting = problem.shapes.filter((it) => spanOf(it)[first] === index);
     const ending = problem.shapes.filter((it) => spanOf(it)[last] === index);
     const labels = problem.links.flatMap(({ from, to, label }) => {
-      const [a, b] = [spans.get(from), spans.get(to)];
+      const a = spans.get(from);
+      const b = spans.get(to);
       if (!a || !b || !label) return [];
       const isInLine = a[across.first] <= b[across.last] && b[across.first] <= a[across.last];
       const isHere = (one: Span, other: Span) =>
@@ -78,17 +79,16 @@ function measure(problem: Problem, spans: Map<string, Span>, axis: "x" | "y", sl
 /** The box of each shape. `slack` widens all gaps, for arrows that have found no way. */
 export function toBoxes(problem: Problem, spans: Map<string, Span>, slack: number) {
   const { width, height } = problem.room;
-  const [columns, rows] = [
-    measure(problem, spans, "x", slack),
-    measure(problem, spans, "y", slack),
-  ];
+  const columns = measure(problem, spans, "x", slack);
+  const rows = measure(problem, spans, "y", slack);
   // Spare room goes to the gaps, where arrows need it. Some is kept for the start dot.
   const scale = Math.max(1, columns.least / width, rows.least / height);
   const horizontal = columns.place(scale * width);
   const vertical = rows.place(Math.max(rows.least, scale * height - 90));
   return new Map(
     problem.shapes.map((shape): [string, Box] => {
-      const [[x, width], [y, height]] = [horizontal(shape), vertical(shape)];
+      const [x, width] = horizontal(shape);
+      const [y, height] = vertical(shape);
       return [shape.id, { x, y, width, height }];
     }),
   );

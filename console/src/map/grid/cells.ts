@@ -22,7 +22,8 @@ export interface Attempt {
 const ROUNDS = 30;
 /** A main path with given cells keeps them until this round, when it is too cold to undo them. */
 const PINNED_ROUNDS = 26;
-const [HOT, COLD] = [6, 0.2];
+const HOT = 6;
+const COLD = 0.2;
 
 /** The costs of a placement. One is that of making an ordinary arrow longer by one cell. */
 const COST = {
@@ -100,7 +101,8 @@ export function assignCells(problem: Problem, { columns, rows, mainCells, seed }
       ),
     }));
   const links = problem.links.flatMap(({ from, to, label, isMain }) => {
-    const [source, target] = [byId.get(from), byId.get(to)];
+    const source = byId.get(from);
+    const target = byId.get(to);
     // A wide label between two neighbors moves their whole columns apart.
     const widening = Math.max(0, (label?.width ?? 0) - 100) / 25;
     if (!source || !target || source === target) return [];

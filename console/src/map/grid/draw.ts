@@ -9,7 +9,8 @@ import { route } from "./router";
 import type { Drawing, Problem } from "./types";
 
 /** How many sizes of the grid are tried, and how many free placements on each. */
-const [GRIDS, SEEDS] = [3, 2];
+const GRIDS = 3;
+const SEEDS = 2;
 /** The best placements get their arrows routed, until this many arrows have been. */
 const ARROW_BUDGET = 150;
 /** Bounds the time that is lost on a machine for which no placement can be routed. */
@@ -36,7 +37,8 @@ function gridSizes({ shapes, room }: Problem) {
   const leaves = shapes.filter((it) => !it.isParent);
   const mean = (size: "width" | "height") =>
     leaves.reduce((sum, it) => sum + it[size], 0) / leaves.length;
-  const [width, height] = [mean("width") + 115, mean("height") + 85];
+  const width = mean("width") + 115;
+  const height = mean("height") + 85;
   const sizes = [2, 3, 4, 5, 6, 7, 8].map((columns) => {
     const widest = Math.min(GOOD_ZOOM, (room.width + 100) / (columns * width));
     const needed = Math.ceil((CELLS_PER_LEAF * leaves.length) / columns);
@@ -52,12 +54,17 @@ function gridSizes({ shapes, room }: Problem) {
  */
 function serpentine({ shapes, mainPath }: Problem, top: number, length: number, drop: number) {
   const groups = mainPath.map((id) => shapes.find((it) => it.id === id)?.ancestors[0] ?? id);
-  let [column, row, direction] = [-1, top, 1];
+  let column = -1;
+  let row = top;
+  let direction = 1;
   return groups.map((group, index) => {
     const size = group === groups[index - 1] ? 1 : groups.filter((it) => it === group).length;
     const end = column + direction * (size <= length ? size : 1);
     if (end >= 0 && end < length) column += direction;
-    else [row, direction] = [row + drop, column < length / 2 ? 1 : -1];
+    else {
+      row = row + drop;
+      direction = column < length / 2 ? 1 : -1;
+    }
     return { column, row };
   });
 }

@@ -35,7 +35,11 @@ const dy = (heading: number) => (heading % 2 ? 2 - heading : 0);
 const opposite = (heading: number) => (heading + 2) % 4;
 
 /** What is at a point of the lattice. */
-const [HORIZONTAL, VERTICAL, BLOCKED, BORDER, CROWDED] = [1, 2, 4, 8, 16];
+const HORIZONTAL = 1;
+const VERTICAL = 2;
+const BLOCKED = 4;
+const BORDER = 8;
+const CROWDED = 16;
 const LINE = HORIZONTAL | VERTICAL;
 const lineOf = (heading: number) => (heading % 2 ? VERTICAL : HORIZONTAL);
 
@@ -67,7 +71,8 @@ const contains = (outer: Box, inner: Box) =>
   Math.min(inner.y - outer.y, outer.y + outer.height - inner.y - inner.height) >= 0;
 
 function union(boxes: Box[]): Box {
-  const [x, y] = [Math.min(...boxes.map((it) => it.x)), Math.min(...boxes.map((it) => it.y))];
+  const x = Math.min(...boxes.map((it) => it.x));
+  const y = Math.min(...boxes.map((it) => it.y));
   const width = Math.max(...boxes.map((it) => it.x + it.width)) - x;
   return { x, y, width, height: Math.max(...boxes.map((it) => it.y + it.height)) - y };
 }
@@ -108,7 +113,8 @@ class Lattice {
   });
 
   cellsIn({ x, y, width, height }: Box): number[] {
-    const [left, top] = [(x - this.#origin.x) / PITCH, (y - this.#origin.y) / PITCH];
+    const left = (x - this.#origin.x) / PITCH;
+    const top = (y - this.#origin.y) / PITCH;
     const cells = [];
     for (let row = Math.ceil(top); row <= top + height / PITCH + 1e-6; row++) {
       for (let column = Math.ceil(left); column <= left + width / PITCH + 1e-6; column++) {
@@ -149,7 +155,8 @@ class Lattice {
           : (["y", box.width, box.height] as const);
       const center = advance(middle, side, depth / 2);
       // A strip that is one pitch thick holds one line of the lattice.
-      const [long, thick] = [length - 20, PITCH - 0.01];
+      const long = length - 20;
+      const thick = PITCH - 0.01;
       const strip = side % 2 ? { width: long, height: thick } : { width: thick, height: long };
       const cells = this.cellsIn(
         around(advance(center, heading, CLEARANCE + 0.1 + PITCH / 2), strip),
@@ -242,7 +249,8 @@ const segments = (points: Point[]) =>
 /** Removes the points at which a line does not turn. */
 const straighten = (points: Point[]) =>
   points.filter((_, index) => {
-    const [before, after] = [points[index - 1], points[index + 1]];
+    const before = points[index - 1];
+    const after = points[index + 1];
     return !before || !after || (before.x !== after.x && before.y !== after.y);
   });
 
@@ -300,7 +308,8 @@ export function route({ shapes, links }: Problem, placed: Map<string, Box>) {
       );
       if (!end) return [];
       const depth = CLEARANCE + 5 + (heading % 2 ? label.height : label.width) / 2;
-      const [out, back] = [advance(point, heading, depth), advance(end.point, heading, depth)];
+      const out = advance(point, heading, depth);
+      const back = advance(end.point, heading, depth);
       const box = around({ x: (out.x + back.x) / 2, y: (out.y + back.y) / 2 }, label);
       if (!lattice.isFree(box) || lattice.count(grow(box, 2), LINE) > 0) return [];
       const cost = (heading % 2 ? 0 : 10) + Math.abs(offset + PITCH) / PITCH;

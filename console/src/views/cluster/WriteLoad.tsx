@@ -23,9 +23,12 @@ interface Check {
 
 /** Changes one instance in a loop, and compares its revision with the acknowledged changes. */
 async function* writeLoad(client: Client): AsyncGenerator<Check> {
-  const [id, options] = [`console-${randomKey().slice(0, 6)}`, { timeoutMs: PATIENCE_MS }];
+  const id = `console-${randomKey().slice(0, 6)}`;
+  const options = { timeoutMs: PATIENCE_MS };
   await client.create(MACHINE, { id, ...options });
-  for (let [acknowledged, slowestMs] = [0, 0]; ; ) {
+  let acknowledged = 0;
+  let slowestMs = 0;
+  for (;;) {
     const started = performance.now();
     await client.propose(MACHINE, id, EVENTS[acknowledged % EVENTS.length] as string, options);
     slowestMs = Math.max(slowestMs, performance.now() - started);

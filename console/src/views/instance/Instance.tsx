@@ -40,7 +40,8 @@ const REVISIONS = 100;
 const POLL_MS = 1500;
 
 export function Instance() {
-  const [machine, [{ id = "" }]] = [useMachineName(), useUrlState()];
+  const machine = useMachineName();
+  const [{ id = "" }] = useUrlState();
   return <InstanceView key={id} machine={machine} id={id} />;
 }
 
@@ -203,7 +204,8 @@ function Events(props: { instance: Current; definition: JsonObject; mayWrite: bo
 /** `instance` is as the user saw it. If it has changed since, the deletion is rejected. */
 function DeleteDialog({ instance, onClose }: { instance: Current; onClose: () => void }) {
   const { machine, id, etag, state, final } = instance;
-  const [client, navigate] = [useClient(), useNavigate()];
+  const client = useClient();
+  const navigate = useNavigate();
   const isOperator = useRole("operator", machine);
   const remove = useWrite(["delete", machine, id, etag], (force: string | undefined, identity) =>
     client.delete(machine, id, { force, etag, ...identity }),

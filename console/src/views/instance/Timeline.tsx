@@ -90,7 +90,8 @@ function Lanes({ stays }: { stays: Stay[] }) {
 }
 
 function ContextChanges({ before, after }: { before: JsonObject; after: JsonObject }) {
-  const [old, current] = [new Map(Object.entries(before)), new Map(Object.entries(after))];
+  const old = new Map(Object.entries(before));
+  const current = new Map(Object.entries(after));
   const changed = [...new Set([...old.keys(), ...current.keys()])].filter(
     (name) => JSON.stringify(old.get(name)) !== JSON.stringify(current.get(name)),
   );
@@ -128,7 +129,8 @@ export function Timeline(props: { instance: Current; records: HistoryRecord[]; n
   // Unknown before the first record, unless that is the creation.
   let context: JsonObject | undefined = records[0]?.outcome === "created" ? {} : undefined;
   const items = records.map((record, index) => {
-    const [before, stay] = [context, stayAfter.get(record)];
+    const before = context;
+    const stay = stayAfter.get(record);
     context = record.context ?? context;
     return (
       <li key={index} className={record.outcome}>

@@ -15,7 +15,8 @@ import { describeFilter, type Filter } from "./filter";
 
 const MAX_REJECTIONS = 10;
 /** These cannot be event names. */
-const [FORCE, DELETE] = [":force", ":delete"];
+const FORCE = ":force";
+const DELETE = ":delete";
 
 /** A dry run or a run, as far as it has come. */
 interface Run {

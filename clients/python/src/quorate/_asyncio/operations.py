@@ -43,7 +43,8 @@ _PAGE = 1000
 #: The seconds before a transaction that completes a task is sent again.
 _COMPLETION_PAUSE = 0.5
 #: The seconds of the first and of the longest poll. Polls grow, so that waiting costs little.
-_FIRST_POLL, _MAX_POLL = 0.8, 20.0
+_FIRST_POLL = 0.8
+_MAX_POLL = 20.0
 #: A node writes its state to disk before it sends the first byte of a backup.
 _BACKUP_WAIT = 600.0
 _JSON = {"Content-Type": "application/json"}
@@ -250,7 +251,8 @@ class AsyncOperations:
             ConflictError: Its state is not final, and `force` does not give an operator's reason.
                 Or it has changed since it had `etag`.
         """
-        route, forced = _machine(machine, "instances", id), None if force is None else True
+        route = _machine(machine, "instances", id)
+        forced = None if force is None else True
         result = await self._write(
             "DELETE", route, None, key, force=forced, reason=force, etag=etag, purge=purge or None
         )
@@ -387,11 +389,13 @@ class AsyncOperations:
         route = _machine(machine, "instances", id, "wait")
         until = monotonic() + (math.inf if wait is None else wait)
         # The first request only fetches a position: until then, a retry could miss a change.
-        poll, longest = 0.001, _FIRST_POLL
+        poll = 0.001
+        longest = _FIRST_POLL
         while True:
             query = {"state": names or None, "wait": duration(poll), "from": position}
             result = await self._json(Request("GET", route, query, wait=poll))
-            poll, longest = min(until - monotonic(), longest), min(2 * longest, _MAX_POLL)
+            poll = min(until - monotonic(), longest)
+            longest = min(2 * longest, _MAX_POLL)
             if result["outcome"] != "timed_out" or poll < 0.001:
                 return cast("types.WaitOutcome[StateT, ContextT]", result)
             position = result["position"]
@@ -709,14 +713,16 @@ class AsyncOperations:
         self, name: str, id: str | None = None, *, all: bool = False
     ) -> types.ParkedChanged:
         """Schedules the redelivery of one parked event, or of all."""
-        route, body = path("webhooks", name, "parked", "redeliver"), present(id=id, all=all)
+        route = path("webhooks", name, "parked", "redeliver")
+        body = present(id=id, all=all)
         return cast(types.ParkedChanged, await self._write("POST", route, body))
 
     async def discard_parked(
         self, name: str, id: str | None = None, *, all: bool = False
     ) -> types.ParkedChanged:
         """Discards one parked event, or all."""
-        route, body = path("webhooks", name, "parked", "discard"), present(id=id, all=all)
+        route = path("webhooks", name, "parked", "discard")
+        body = present(id=id, all=all)
         return cast(types.ParkedChanged, await self._write("POST", route, body))
 
     # Access
@@ -755,7 +761,8 @@ class AsyncOperations:
 
     async def add_key(self, name: str, public_key: bytes) -> types.PrincipalChanged:
         """Sets the Ed25519 key (32 bytes) with which a principal signs proposals."""
-        route, body = path("principals", name, "key"), {"public_key": public_key.hex()}
+        route = path("principals", name, "key")
+        body = {"public_key": public_key.hex()}
         return cast(types.PrincipalChanged, await self._write("PUT", route, body))
 
     async def revoke_key(self, name: str) -> types.PrincipalChanged:
@@ -811,7 +818,8 @@ class AsyncOperations:
 
     async def add_member(self, member: types.AddMember) -> types.MemberAdded:
         """Adds a node. Without an `id`, an unknown outcome is not retried."""
-        route, has_id = path("cluster", "members"), member.get("id") is not None
+        route = path("cluster", "members")
+        has_id = member.get("id") is not None
         return cast(types.MemberAdded, await self._admin("POST", route, member, idempotent=has_id))
 
     async def promote_member(self, node: int) -> types.MemberChanged:

@@ -18,7 +18,9 @@ class Pager(AsyncIterator[_T]):
         items: str,
         cursor: str = "cursor",
     ) -> None:
-        self._fetch, self._items_field, self._cursor_field = fetch, items, cursor
+        self._fetch = fetch
+        self._items_field = items
+        self._cursor_field = cursor
         self._cursor: object = None
         self._ended = False
         self._items: deque[_T] = deque()

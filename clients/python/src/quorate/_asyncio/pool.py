@@ -26,7 +26,9 @@ class Connection:
     """
 
     def __init__(self, index: int, url: httpx.URL, tls: ssl.SSLContext) -> None:
-        self.index, self.url, self.tls = index, url, tls
+        self.index = index
+        self.url = url
+        self.tls = tls
         self._transport = httpx.AsyncHTTPTransport(verify=tls, limits=_LIMITS)
 
     async def send(
@@ -64,7 +66,8 @@ class Pool:
     """The connections of a client."""
 
     def __init__(self, endpoints: Sequence[httpx.URL], certificates: Certificates | None) -> None:
-        self.endpoints, self._certificates = endpoints, certificates
+        self.endpoints = endpoints
+        self._certificates = certificates
         self.closed = False
         self._reset(None)
 
@@ -85,7 +88,8 @@ class Pool:
 
     async def acquire(self, index: int) -> Connection:
         self.check_open()
-        url, idle = self.endpoints[index], self._idle[index]
+        url = self.endpoints[index]
+        idle = self._idle[index]
         tls = self._certificates.context() if self._certificates else default_context(url.scheme)
         while idle and idle[-1].tls is not tls:
             await idle.pop().close()

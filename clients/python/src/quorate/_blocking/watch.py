@@ -32,7 +32,8 @@ class _Stream:
 
     def next(self) -> tuple[bytes, dict[str, Any]]:
         """Returns the name and the data of the next event."""
-        name, data = b"message", b""
+        name = b"message"
+        data = b""
         while (line := self._line()) or not data:
             field, _, value = line.partition(b":")
             if field == b"event" or not line:
@@ -70,7 +71,9 @@ class Watch(Generic[StateT, ContextT]):
     def __init__(
         self, transport: Transport, query: Mapping[str, Any], position: str | None, timeout: float
     ) -> None:
-        self._transport, self._query, self._timeout = transport, query, timeout
+        self._transport = transport
+        self._query = query
+        self._timeout = timeout
         self._position = position
         self._stream: _Stream | None = None
         self._closed = False

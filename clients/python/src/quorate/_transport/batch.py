@@ -21,7 +21,9 @@ class Line:
         self.json = encode(fields) + b"\n"
         self.instance = (str(fields.get("machine")), str(fields.get("id")))
         self.first_sent: float | None = None
-        self.pending, self.unknown, self.has_response = True, False, False
+        self.pending = True
+        self.unknown = False
+        self.has_response = False
         self.last: Mapping[str, Any] | None = None
 
     def record(self, result: Mapping[str, Any]) -> None:
@@ -55,7 +57,8 @@ def split(lines: Sequence[Line]) -> Iterator[list[Line]]:
     for line in lines:
         if part and (len(part) == _MAX_LINES or size + len(line.json) > _MAX_BYTES):
             yield part
-            part, size = [], 0
+            part = []
+            size = 0
         part.append(line)
         size += len(line.json)
     if part:
@@ -91,7 +94,8 @@ def parse_results(
 
 def keep_order(lines: Sequence[Line]) -> None:
     """Cancels the retries that could reorder the lines of an instance."""
-    decided_later, given_up = set(), set()
+    decided_later = set()
+    given_up = set()
     for line in reversed(lines):
         line.pending &= line.instance not in decided_later
         if line.last and line.last.get("outcome", "error") != "error":

@@ -32,7 +32,8 @@ class Call:
 
     def __init__(self, timeout: float, *, begin: float | None = None) -> None:
         now = monotonic()
-        self.timeout, self.deadline = timeout, now + timeout
+        self.timeout = timeout
+        self.deadline = now + timeout
         #: When the idempotency key was first sent.
         self.begin = now if begin is None else begin
         #: Whether an attempt may have been applied.

@@ -76,14 +76,20 @@ const withoutNulls = (object) => Object.fromEntries(Object.entries(object).filte
 // Returns the first difference that is not documented.
 function compare({ config, steps, seen }) {
   prepare(config);
-  let [microsteps, isUnhandled, loops, retriedAlways] = [0, false, false, false];
+  let microsteps = 0;
+  let isUnhandled = false;
+  let loops = false;
+  let retriedAlways = false;
   let previous;
   let onlyRestartsTask = false;
   // Only steps that were compared count.
   const taken = [];
   const inspect = ({ type, actorRef, snapshot, _transitions: [transition] = [] }) => {
     if (actorRef.logic === task) return;
-    if (type === "@xstate.event") [microsteps, isUnhandled] = [0, false];
+    if (type === "@xstate.event") {
+      microsteps = 0;
+      isUnhandled = false;
+    }
     if (type !== "@xstate.microstep") return;
     // `{}` is Quorate's "ignore".
     const isIgnored = ({ target, actions, delay }) => !target && !actions.length && delay === undefined;

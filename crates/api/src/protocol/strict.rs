@@ -171,7 +171,7 @@ fn path(open: &[Level<'_>]) -> String {
 mod tests {
     use super::{check_json, json_error_message};
 
-    /// Regression test: a user saw "expected struct Propose", the name of a Rust type (Q21).
+    /// Regression test: a user saw "expected struct Propose", the name of a Rust type.
     #[test]
     fn parser_messages_name_no_rust_type() {
         #[derive(Debug, serde::Deserialize)]

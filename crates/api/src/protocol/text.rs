@@ -69,8 +69,7 @@ fn escaped(text: &str, write_escape: impl Fn(&mut String, char)) -> Cow<'_, str>
 mod tests {
     use super::{escape, escape_json, escape_lines, is_hidden};
 
-    /// Regression test: escape sequences in texts from users reached the terminal of an operator
-    /// (Q17).
+    /// Regression test: escape sequences in texts from users reached the terminal of an operator.
     #[test]
     fn hidden_characters_are_escaped_and_all_others_stay() {
         let table = [

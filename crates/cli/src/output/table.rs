@@ -128,7 +128,7 @@ mod tests {
         lines.join("\n")
     }
 
-    /// Regression test: tables wider than the terminal were broken in the middle of a word (Q21).
+    /// Regression test: tables wider than the terminal were broken in the middle of a word.
     #[test]
     fn tables_fit_the_terminal_without_breaking_words() {
         let head = ["NODE", "ROLE", "TERM", "ADDRESS"];

@@ -263,7 +263,7 @@ fn the_templates_have_no_warnings_and_their_commands_work() {
 }
 
 /// Every command in docs/guides/lost-quorum.md must work, because an operator first uses that
-/// document in an emergency. Known bug T22.
+/// document in an emergency.
 #[test]
 fn the_lost_quorum_guide_works() {
     let dir = tempfile::tempdir().expect("a directory");

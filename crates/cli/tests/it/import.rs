@@ -36,8 +36,8 @@ fn with_incident(nodes: u64, dir: &Path) -> Dev {
 fn import(dev: &Dev, file: &str, machine: &str) -> Value {
     let begin = Instant::now();
     let run = dev.run(&["import", file, "--machine", machine, "-o", "json"]);
-    // Regression test: a successful import wrongly printed a "no response" message (Q18).
-    // Such messages are right once a response has taken a second, as it can on a busy host.
+    // Regression test: a successful import wrongly printed a "no response" message. Such messages
+    // are right once a response has taken a second, as it can on a busy host.
     let reports_stall = run.stderr.contains("waiting") || run.stderr.contains("no response");
     assert!(!reports_stall || begin.elapsed() >= Duration::from_secs(1), "{run:#?}");
     run.check(0, &[]).json()
@@ -105,7 +105,7 @@ fn importing_the_sample_twice_is_idempotent() {
     let second = import(&dev, &file, "incident");
     assert_eq!(counts(&second), counts(&first));
     // Regression test: a repeated import counted instances as created, although the first import
-    // had created them (Q18).
+    // had created them.
     assert_eq!([&first["existed"], &second["created"]], [&json!(0), &json!(0)]);
     assert_eq!(second["existed"], first["created"], "{second:#}");
     assert_eq!(

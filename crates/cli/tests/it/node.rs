@@ -186,7 +186,7 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
 }
 
 /// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a
-/// node (Q12).
+/// node.
 #[test]
 fn requests_without_their_bodies_block_no_write() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -269,7 +269,7 @@ fn a_watch_that_cannot_reconnect_says_so_and_how_to_continue() {
     );
 }
 
-/// Regression test: without a quorum a command needed a minute to fail, and gave no reason (Q13).
+/// Regression test: without a quorum a command needed a minute to fail, and gave no reason.
 #[test]
 fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -417,7 +417,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"])
         .check(3, &["err:never reused", "err:5"]);
     // Regression test: `cluster add` accepted a node id so large that the log could not be opened
-    // again (Q08).
+    // again.
     for (id, exit) in
         [("18446744073709551615", 2), ("9007199254740993", 2), ("9007199254740992", 3)]
     {
@@ -519,8 +519,6 @@ fn start_until(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
 /// - The cluster adds the node, but the node dies before it has any data. Running the same command
 ///   again must finish the join.
 /// - After the join, the node must be able to restart without `--join`.
-///
-/// Known bugs Q15 and Q19.
 #[test]
 fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -557,7 +555,7 @@ fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
 }
 
 /// A node that crashed while it was joining a cluster must refuse to start without `--join`.
-/// Otherwise it would create a separate cluster and accept writes there. Known bug Q15.
+/// Otherwise it would create a separate cluster and accept writes there.
 #[test]
 fn an_interrupted_join_does_not_bootstrap_a_new_cluster() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -210,7 +210,7 @@ fn a_list_that_times_out_sends_no_further_request() {
     assert!(requests.iter().all(is_expected), "{requests:#?}");
 }
 
-/// Regression test: a command waited a minute for a response without printing the reason (Q13).
+/// Regression test: a command waited a minute for a response without printing the reason.
 #[test]
 fn a_stalled_command_explains_the_wait_and_times_out() {
     // A node that hangs: it accepts connections and never responds.
@@ -253,7 +253,7 @@ fn colours_are_for_terminals_only() {
     assert!(!run.stderr.contains('\u{1b}'), "{run:#?}");
 }
 
-/// Regression test: there was no warning if every user could change the data directory (Q21).
+/// Regression test: there was no warning if every user could change the data directory.
 #[cfg(unix)]
 #[test]
 fn a_world_writable_data_directory_gets_a_warning() {

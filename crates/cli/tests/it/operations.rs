@@ -150,7 +150,6 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
 }
 
 /// Regression test: the node formed a new, empty cluster if no member had called it within 1.2 s.
-/// Known bug Q37.
 #[test]
 fn the_first_node_of_a_grown_cluster_waits_for_the_others_after_it_loses_its_disk() {
     let dir = tempfile::tempdir().expect("a directory");

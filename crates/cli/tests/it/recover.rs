@@ -1,5 +1,5 @@
-//! A cluster loses two of its three nodes forever, and the last node becomes a new cluster (T22).
-//! If the old nodes return, the new cluster refuses them (T21, T23).
+//! A cluster loses two of its three nodes forever, and the last node becomes a new cluster. If the
+//! old nodes return, the new cluster refuses them.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

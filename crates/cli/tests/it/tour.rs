@@ -232,7 +232,7 @@ fn ids_may_hold_anything_but_control_characters() {
     dev.run(&["list", "lifecycle", "--limit", "2"]).check(0, &["err:raise --limit"]);
 }
 
-/// Regression test: escape sequences in texts from users reached the terminal of an operator (Q17).
+/// Regression test: escape sequences in texts from users reached the terminal of an operator.
 #[test]
 fn control_characters_are_escaped() {
     let dir = tempfile::tempdir().expect("a directory");

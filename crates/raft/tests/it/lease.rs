@@ -115,7 +115,7 @@ fn s6_4_1_lease_allows_for_clock_drift() {
 }
 
 /// A leader does not know the newest commit index until it has committed an entry of its own term,
-/// so until then it serves no read, even with a valid lease. Known bug T54.
+/// so until then it serves no read, even with a valid lease.
 #[test]
 fn s6_4_1_a_new_leader_reads_nothing_before_its_no_op_is_committed() {
     let mut cluster = led_by_one();
@@ -219,8 +219,6 @@ fn s6_4_1_restarted_node_waits_out_a_promise() {
 
 /// The leader's lease ends when the leader asks another node to take over. Lease promises from
 /// before that request do not restore the lease.
-///
-/// See bug R36 in docs/internals/known-bugs.md.
 #[test]
 fn s6_4_1_transfer_revokes_the_lease_until_a_later_round() {
     let mut cluster = led_by_one();

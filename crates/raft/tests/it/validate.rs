@@ -1,6 +1,6 @@
 //! Tests for messages that a hostile member may send. The receiver drops and reports each message.
 //! It does not panic, does not adopt a huge term that would block future elections, and commits
-//! nothing. Known bug Q07.
+//! nothing.
 
 use std::sync::Arc;
 

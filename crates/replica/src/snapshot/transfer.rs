@@ -48,7 +48,7 @@ pub(crate) struct SnapshotFetch {
 
 impl SnapshotFetcher {
     /// Starts fetching an offered snapshot, and returns whether it did. A transfer in progress is
-    /// never replaced, or frequent snapshots could restart it forever (known bug T26).
+    /// never replaced, or frequent snapshots could restart it forever.
     pub(crate) fn on_offer(&mut self, source: NodeId, last: EntryId, tick: u64) -> bool {
         if self.fetch.is_some() || tick < self.not_before {
             return false;

@@ -38,7 +38,7 @@ fn the_time_of_a_read_passes_while_the_log_is_idle() {
 }
 
 /// A follower ignores a read index for an outdated read request, or that comes from a node that it
-/// did not ask. Known bug R40.
+/// did not ask.
 #[test]
 fn only_the_response_to_a_pending_request_serves_a_read() {
     let mut driver = SingleNode::follower(|_| {});

@@ -168,7 +168,7 @@ fn opened() -> ProposeResult {
 }
 
 /// If the log contains the same request twice, the request is applied once, and both copies get the
-/// first response (known bugs R67 and R69).
+/// first response.
 #[test]
 fn a_retry_gets_the_cached_reply_and_changes_nothing() {
     Script::check(
@@ -348,7 +348,7 @@ fn a_full_session_evicts_its_lowest_sequence() {
 }
 
 /// If a client never acknowledges its replies, they are evicted at the byte limits. The replies of
-/// other clients are kept. Known bug Q04.
+/// other clients are kept.
 #[test]
 fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
     let one = 104;
@@ -385,7 +385,7 @@ fn replies_are_bounded_in_bytes_in_each_session_and_in_all() {
 }
 
 /// If a client retries a request after its stored response was evicted, the request is not applied
-/// again. Known bug Q02.
+/// again.
 #[test]
 fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() {
     let one = 106;
@@ -422,7 +422,7 @@ fn a_request_with_a_key_that_may_have_been_evicted_is_refused_and_not_applied() 
 }
 
 /// The age of request keys is measured by the monotonic cluster uptime. Wall-clock timestamps may
-/// jump by years or stand still. Known bug Q06.
+/// jump by years or stand still.
 #[test]
 fn wall_clock_jumps_do_not_affect_key_eviction() {
     let year_ms = 365 * 24 * 60 * 60 * 1_000;

@@ -44,8 +44,7 @@ fn taken(driver: &SingleNode, bytes: u64) -> Input {
 }
 
 /// Only one snapshot is written at a time; a snapshot that becomes due meanwhile is taken later.
-/// The larger the last snapshot is, the more the log must grow before the next snapshot. Known bugs
-/// R53, T63.
+/// The larger the last snapshot is, the more the log must grow before the next snapshot.
 #[test]
 fn a_snapshot_is_due_in_proportion_to_the_last_one_and_one_at_a_time() {
     let mut driver = SingleNode::leader(often);
@@ -180,7 +179,7 @@ fn kept(driver: &mut SingleNode) -> Vec<u64> {
 
 /// Neither the offer of a newer snapshot nor a leader change interrupts a snapshot transfer. Only
 /// lost chunks are requested again, and at most `snapshot_window_len` chunks are in memory. After
-/// the installation, the node continues from the snapshot's last index. Known bugs T26, R51, R52.
+/// the installation, the node continues from the snapshot's last index.
 #[test]
 fn a_fetch_runs_to_completion_and_replaces_the_log() {
     let mut driver = SingleNode::follower(often);

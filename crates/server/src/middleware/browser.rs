@@ -129,7 +129,7 @@ mod tests {
 
     use super::{AllowedHosts, Request, ServerConfig};
 
-    /// Regression test: any host was accepted, which allowed DNS rebinding (Q16).
+    /// Regression test: any host was accepted, which allowed DNS rebinding.
     #[test]
     fn only_ip_addresses_and_configured_names_are_allowed() {
         let mut config = ServerConfig::default();

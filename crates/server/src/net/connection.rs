@@ -314,7 +314,7 @@ mod tests {
     use super::{Access, Activity, ClientId, Connection, PRIVATE_BYTES, Quota};
 
     /// Regression test: a few connections used up the shared memory budget, so writes on all other
-    /// connections failed (Q12).
+    /// connections failed.
     #[test]
     fn a_small_request_gets_memory_whatever_others_hold() {
         let budget = Quota::new(1 << 20);

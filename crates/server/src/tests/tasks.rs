@@ -126,7 +126,6 @@ impl Queue {
     }
 }
 
-/// Regression test for Q33.
 #[tokio::test]
 async fn waiting_writes_nothing_and_tasks_wake_only_the_first_polls_that_they_fill() {
     let queue = Queue::start().await;

@@ -1,5 +1,5 @@
-//! Forged messages (Q07): an attacker forges messages in the name of one member, whose own process
-//! works correctly.
+//! Forged messages: an attacker forges messages in the name of one member, whose own process works
+//! correctly.
 //!
 //! Each forged message is either detectably false or does no lasting harm. Plausible votes,
 //! acknowledgements and entries are not forged, because Raft does not tolerate Byzantine faults.

@@ -81,8 +81,7 @@ fn a_lease_attack_probes_the_old_leader_after_a_new_write() {
 }
 
 /// An attacker sends messages that a correct node would never send. These messages must not stop a
-/// node or change committed entries. The cluster must still serve requests afterwards. Known bug
-/// Q07.
+/// node or change committed entries. The cluster must still serve requests afterwards.
 #[test]
 fn forged_messages_stop_no_node() {
     let mut sum = quorate_sim::world::Report::default();
@@ -175,7 +174,7 @@ fn wiped_disks_lose_nothing() {
 
 /// Nodes restart on older copies of their disks, or a second process starts on such a copy. Power
 /// losses and link failures happen too. No acknowledged write may be lost. If a peer tells a node
-/// that its disk is outdated, the node must not vote until it has caught up. Known bug Q01.
+/// that its disk is outdated, the node must not vote until it has caught up.
 #[test]
 fn rolled_back_disks_lose_nothing() {
     let mut sum = quorate_sim::world::Report::default();

@@ -684,7 +684,7 @@ mod tests {
 
     /// Regression test: the inbox's memory budget counted only the bytes of each frame, not the
     /// memory of the decoded message. So a budget of 32 MiB admitted 1.6 million small messages,
-    /// which used 160 MiB. Known bug Q09.
+    /// which used 160 MiB.
     #[test]
     fn small_messages_count_their_overhead_against_the_budget() {
         let frames = vec![Frame { kind: 1, body: Bytes::new() }; 1_000];

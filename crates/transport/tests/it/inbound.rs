@@ -26,8 +26,7 @@ async fn check_refused(hello: Hello, code: RejectionCode) {
         panic!("{hello:?} was accepted");
     };
     assert_eq!(rejection.code, code, "{}", rejection.text);
-    // Regression test: a refusal revealed the correct cluster id and incarnation to the caller
-    // (Q07).
+    // Regression test: a refusal revealed the correct cluster id and incarnation to the caller.
     for secret in [
         CLUSTER.to_string(),
         format!("{:x}", identity(1).incarnation),
@@ -309,7 +308,7 @@ async fn a_silent_caller_is_closed() {
 }
 
 /// Regression test: 64 connections that sent nothing blocked the handshakes of all peers for three
-/// seconds, repeatably (Q09).
+/// seconds, repeatably.
 #[tokio::test]
 async fn silent_callers_do_not_keep_a_peer_out() {
     let two = Node::new(identity(2), TransportConfig { handshake_timeout_ms: 600_000, ..config() });
@@ -343,7 +342,7 @@ async fn non_members_get_few_connections_and_displace_no_member() {
 }
 
 /// Regression test: a joining node knows no members yet and treats each caller as a member. So
-/// callers with many different ids could use unbounded memory (Q09).
+/// callers with many different ids could use unbounded memory.
 #[tokio::test]
 async fn all_connections_together_are_bounded() {
     let two = Node::new(identity(2), TransportConfig { max_connections: 2, ..config() });

@@ -249,7 +249,7 @@ async fn a_link_ends_with_its_handle_and_with_its_node() {
 }
 
 /// A peer that hangs must not delay messages to other peers. For this reason, the link to each peer
-/// has its own task and queue. Known bugs R09 and R33.
+/// has its own task and queue.
 #[tokio::test]
 async fn a_peer_that_hangs_holds_up_no_other() {
     // The hanging connection must outlast the test, even on a slow host.
@@ -277,7 +277,7 @@ async fn a_peer_that_hangs_holds_up_no_other() {
 
 /// When the inbox is full, a link to a peer must wait to report an event, such as a lost
 /// connection. No event may be lost. The wait cannot deadlock, because the reader of the inbox
-/// never waits for a link. Known bug R34.
+/// never waits for a link.
 #[tokio::test]
 async fn an_event_waits_for_a_full_inbox() {
     let mut one = Node::new(identity(1), config());

@@ -1,6 +1,6 @@
 //! Tests the recovery from a lost quorum, which copies the log from an old data directory into the
 //! directory of a new cluster. A crash at any point leaves the old directory unchanged. A node can
-//! start on the new directory only if the copy is complete. Known bug T22.
+//! start on the new directory only if the copy is complete.
 
 use std::sync::Arc;
 
@@ -107,7 +107,7 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
         let (source, mut stored) = look(&old).unwrap();
         assert!(stored.last.index.0 >= 60, "what was acknowledged is there");
         // Simulate a hostile member that raised the term of the old cluster to a huge value. The
-        // new cluster must not inherit that term. Known bug Q07.
+        // new cluster must not inherit that term.
         stored.snapshot = stored.snapshot.map(|meta| SnapshotMeta { term: Term(1 << 61), ..meta });
         let new = SimDisk::new(Rng::new(8));
         bootstrap_from_log(&source, &stored, &new, &plan(&stored)).unwrap();
@@ -135,7 +135,7 @@ fn new_log_has_the_old_entries_and_then_the_new_membership() {
             assert_eq!(copied.id, held.id);
             // The new cluster copies the old cluster's log, but every membership entry in the copy
             // must list the new cluster's members. Otherwise a joining node would see an invalid
-            // membership change and refuse the log. Known bug Q25.
+            // membership change and refuse the log.
             match &copied.payload {
                 Payload::Membership(named) => assert_eq!(named, members),
                 Payload::Noop { .. } | Payload::Command(_) => assert_eq!(copied, held),

@@ -24,8 +24,8 @@ fn peak_memory_mib(cluster: &Cluster) -> u64 {
     (0..2).map(|node| peak_kib(node).unwrap()).sum::<u64>() / 1024
 }
 
-/// Regression test: one hostile message could stop every node, or make elections impossible forever
-/// (Q07).
+/// Regression test: one hostile message could stop every node, or make elections impossible
+/// forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hostile_member_cannot_stop_the_cluster() {
     let seconds = env_number("QUORATE_HOSTILE_SECONDS", 3);
@@ -74,7 +74,7 @@ async fn a_hostile_member_cannot_stop_the_cluster() {
 }
 
 /// Regression test: handshakes, checksums and decoding ran on the thread of the main loop, so heavy
-/// peer traffic delayed heartbeats (Q09).
+/// peer traffic delayed heartbeats.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_traffic_is_not_decoded_on_the_event_loop() {

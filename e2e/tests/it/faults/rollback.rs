@@ -21,7 +21,7 @@ const WITHOUT_LEADER: Duration = Duration::from_secs(3);
 /// Restoring an older copy of a data directory must not lose an acknowledged write. Only the leader
 /// and one follower store the latest writes. That follower then restarts on an older copy of its
 /// data directory, and the leader stops. The follower must not vote: its vote could elect the third
-/// node, which lacks those writes. Known bug Q01.
+/// node, which lacks those writes.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run under load"]
 async fn a_rolled_back_data_directory_loses_no_acknowledged_write() {

@@ -32,8 +32,7 @@ async fn create_wide(client: &Client, events: usize) {
     create(client, "wide", "one").await;
 }
 
-/// The clocks of all nodes jump by more than a day, and the client repeats its request. Known bug
-/// Q06.
+/// The clocks of all nodes jump by more than a day, and the client repeats its request.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs libfaketime"]
 async fn a_retry_is_deduplicated_after_all_clocks_jump() {
@@ -66,8 +65,7 @@ async fn a_retry_is_deduplicated_after_all_clocks_jump() {
 }
 
 /// A client sends thousands of requests that are rejected. Each rejection is large, because it
-/// lists 1,000 allowed events. Other requests with idempotency keys must still succeed. Known bug
-/// Q04.
+/// lists 1,000 allowed events. Other requests with idempotency keys must still succeed.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs up to a minute for 150 MB of rejections"]
 async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
@@ -94,7 +92,7 @@ async fn rejections_of_one_client_do_not_block_the_keys_of_others() {
 
 /// A client retries a request whose response was evicted from the table of idempotency keys. The
 /// request must not be applied again. The error must report an unknown outcome, because `no` would
-/// make the client resend the request with a new key. Known bugs Q02, Q03.
+/// make the client resend the request with a new key.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs up to a minute for 128 MiB of replies"]
 async fn a_request_whose_key_was_evicted_is_not_applied_again() {

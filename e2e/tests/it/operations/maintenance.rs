@@ -128,8 +128,8 @@ async fn a_node_joins_by_snapshot_and_another_is_removed() {
     verify(&cluster, load).await;
 }
 
-/// Checks that a removed node refuses a request at once and reports its removal, and that
-/// `cluster status` then tries the next endpoint. Known bug Q11.
+/// Checks that a removed node refuses a request at once and reports its removal, and that `cluster
+/// status` then tries the next endpoint.
 async fn assert_rejects_requests(cluster: &Cluster, removed: usize) {
     let start = Instant::now();
     let response = http::get(cluster.api(removed), "/v1/machines").unwrap();

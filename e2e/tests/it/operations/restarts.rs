@@ -87,8 +87,7 @@ fn term(cluster: &Cluster, node: usize) -> u64 {
 /// leader must not change.
 ///
 /// With `E2E_RETURNS=10`, the test does ten restarts, each after 10 s of downtime. It then also
-/// checks latency: for at least nine of the restarts, every write must finish within 500 ms. Known
-/// bug Q10.
+/// checks latency: for at least nine of the restarts, every write must finish within 500 ms.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run under load"]
 async fn a_restarted_follower_causes_no_election() {
@@ -138,7 +137,7 @@ async fn a_restarted_follower_causes_no_election() {
 /// No leadership transfer may fail in a rolling restart with read leases. With leases, a node must
 /// not vote during the first election timeout after its start. So each leader must wait until it
 /// can transfer leadership to a node that may vote. `E2E_ROLLS=N` repeats the rolling restart N
-/// times. Known bug Q14.
+/// times.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a long run under load"]
 async fn a_rolling_restart_with_leases_always_finds_a_successor() {
@@ -178,7 +177,7 @@ async fn a_rolling_restart_with_leases_always_finds_a_successor() {
 }
 
 /// A node is removed while it is down. After its restart, the peers refuse its connections, and the
-/// node tells its callers that it was removed. Known bug Q11.
+/// node tells its callers that it was removed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_removed_while_down_finds_out_on_restart() {
     let mut cluster = Cluster::start(3).unwrap();

@@ -152,7 +152,7 @@ fn a_fixed_timeout_outside_its_range_is_refused_with_the_range() {
 }
 
 /// Regression test: `null` passed the type check of a timeout, and the first instance to enter the
-/// state made `apply` panic on every node (Q32).
+/// state made `apply` panic on every node.
 #[test]
 fn null_is_not_a_timeout() {
     let source = PLAN.replace("GUARD", "true").replace("ctx.wait * 60000", "null");

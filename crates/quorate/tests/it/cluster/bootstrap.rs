@@ -54,7 +54,7 @@ async fn wipe(cluster: &Cluster, node: &Node<Words>) {
 }
 
 /// Two of three initial members used to form a cluster. After one of them lost its disk, it formed
-/// a second one with the third. Known bug Q31.
+/// a second one with the third.
 #[tokio::test]
 async fn cluster_forms_only_when_all_initial_members_run() {
     let mut cluster = new_cluster(3);

@@ -1,5 +1,5 @@
 //! Tests with an attacker that has stolen the identity of a cluster member. The attacker sends
-//! messages of every kind, with boundary values and random changes. Known bugs Q07 and Q09.
+//! messages of every kind, with boundary values and random changes.
 //!
 //! `QUORATE_HOSTILE_SECONDS` sets the duration of the attack (default: 3). `QUORATE_HOSTILE_SEED`
 //! sets the random seed.
@@ -111,7 +111,7 @@ async fn member_cannot_impersonate_another() {
 }
 
 /// Regression test: handshakes, checksums and decoding ran on the loop's thread, so heavy traffic
-/// from a peer delayed the node's heartbeats (Q09).
+/// from a peer delayed the node's heartbeats.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn peer_traffic_is_decoded_off_the_event_loop() {
@@ -146,7 +146,7 @@ async fn peer_traffic_is_decoded_off_the_event_loop() {
 }
 
 /// Regression test: a process connected with an id that the cluster had not given to a node yet.
-/// Each member stored the incarnation of that process and refused the real node forever (Q07).
+/// Each member stored the incarnation of that process and refused the real node forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn impostor_cannot_block_a_future_node_id() {
     let mut cluster = new_cluster(3);
@@ -170,7 +170,7 @@ async fn impostor_cannot_block_a_future_node_id() {
 }
 
 /// Regression test: an attacker told the members that node 4 was at the attacker's address. The
-/// members connected, stored the attacker's incarnation, and refused the real node 4 forever (Q07).
+/// members connected, stored the attacker's incarnation, and refused the real node 4 forever.
 #[tokio::test(flavor = "multi_thread")]
 async fn false_address_cannot_block_a_future_node_id() {
     let mut cluster = new_cluster(3);

@@ -40,8 +40,7 @@ async fn at_level(nodes: &[Node<Words>], level: u16) {
 
 /// `apply` must behave the same on all members during an upgrade. The cluster keeps its feature
 /// level, and a downgrade stays possible, until every member reports a higher level. Then the level
-/// rises automatically, and an older binary stops before it applies a newer command. Known bugs
-/// T60, R47.
+/// rises automatically, and an older binary stops before it applies a newer command.
 #[tokio::test(flavor = "multi_thread")]
 async fn feature_level_rises_once_all_members_support_it() {
     let mut cluster = new_cluster(3);
@@ -98,7 +97,7 @@ async fn one_at_level_two() -> (Cluster, Node<Words>) {
 }
 
 /// Regression test: for a snapshot that was too new, the older binary reported a damaged data
-/// directory and advised to replace the node (Q05).
+/// directory and advised to replace the node.
 #[tokio::test(flavor = "multi_thread")]
 async fn older_binary_rejects_a_newer_local_snapshot() {
     let (mut cluster, node) = one_at_level_two().await;
@@ -121,7 +120,7 @@ async fn older_binary_rejects_a_newer_local_snapshot() {
 }
 
 /// Regression test: the older binary fetched a snapshot that was too new, replaced its log with it,
-/// and reported a failed disk (Q05).
+/// and reported a failed disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn older_binary_does_not_fetch_a_newer_snapshot() {
     let (cluster, node) = one_at_level_two().await;

@@ -14,8 +14,7 @@ use crate::support::{
     BOUND, Words, all_connected, bounded, failure, n, new_cluster, start, start_all, stop,
 };
 
-/// A panic in the state machine stops the node, and all waiting callers receive an error. Known
-/// bugs R66 and T38.
+/// A panic in the state machine stops the node, and all waiting callers receive an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     let mut cluster = new_cluster(1);
@@ -100,7 +99,7 @@ async fn data_directory_is_locked_and_bound_to_its_cluster() {
 }
 
 /// Regression test: two of three nodes were started with empty directories, one after the other.
-/// They elected a leader and served an empty state, without the node that had the data (Q22).
+/// They elected a leader and served an empty state, without the node that had the data.
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
     let mut cluster = new_cluster(3);
@@ -280,7 +279,7 @@ fn entry_to_skip(cause: &NodeError) -> String {
 }
 
 /// Regression test: one command that panicked in `apply` stopped all nodes at every start, and only
-/// a new binary helped (Q20).
+/// a new binary helped.
 #[tokio::test(flavor = "multi_thread")]
 async fn skip_entry_gets_a_cluster_past_a_panicking_command() {
     let mut cluster = new_cluster(3);
@@ -362,7 +361,7 @@ impl StateMachine for Checked {
 }
 
 /// A node calls `StateMachine::check` before it appends a command to the log. So an application can
-/// refuse a command that would panic in `apply` (bug Q20).
+/// refuse a command that would panic in `apply`.
 #[tokio::test(flavor = "multi_thread")]
 async fn command_that_fails_the_check_never_enters_the_log() {
     let dir = tempfile::tempdir().expect("a temporary directory");

@@ -42,7 +42,7 @@ fn keyed(key: &str, reply_bytes: u64, age: Duration) -> Proposal<u64> {
 
 /// A client retries a request whose reply was evicted from the table of idempotency keys. The
 /// request must not be applied again. The error must report an unknown outcome, because "not
-/// accepted" would make the client resend the request with a new key. Known bugs Q02, Q03.
+/// accepted" would make the client resend the request with a new key.
 #[tokio::test(flavor = "multi_thread")]
 async fn request_with_an_evicted_key_is_not_applied_again() {
     let cluster = new_cluster(1);

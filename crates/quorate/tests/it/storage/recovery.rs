@@ -1,6 +1,6 @@
-//! The recovery of a cluster that has lost its quorum (T22), interrupted after each step: a
-//! repeated call has the same result as an uninterrupted one. `crates/wal/tests/it/bootstrap.rs`
-//! tests a crash at each single write.
+//! The recovery of a cluster that has lost its quorum, interrupted after each step: a repeated call
+//! has the same result as an uninterrupted one. `crates/wal/tests/it/bootstrap.rs` tests a crash at
+//! each single write.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -199,7 +199,7 @@ async fn recovery_can_be_abandoned_before_the_first_tombstone() {
 }
 
 /// Regression test: a hostile member had raised the term to the limit of 2^62. The recovered
-/// cluster began one term later, so its log could not be read (Q07).
+/// cluster began one term later, so its log could not be read.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovered_term_follows_the_last_entry() {
     let origin = tempfile::tempdir().expect("a directory");

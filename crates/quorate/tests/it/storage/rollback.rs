@@ -1,5 +1,5 @@
 //! A voter starts from an older copy of its data directory, as after the restore of a file system
-//! or of a virtual machine. Known bug Q01.
+//! or of a virtual machine.
 
 use std::path::Path;
 use std::time::Duration;

@@ -19,8 +19,7 @@ fn constrain(cluster: &mut Cluster) {
 }
 
 /// Only node 2 is connected to a majority, but it lacks committed entries. The nodes that hold
-/// these entries cannot reach each other. Node 2 must get the entries and win the election. Known
-/// bug T10.
+/// these entries cannot reach each other. Node 2 must get the entries and win the election.
 #[test]
 fn s3_6_1_outdated_candidate_catches_up_and_wins() {
     let mut cluster = Cluster::new(5).with_vote_catch_up();

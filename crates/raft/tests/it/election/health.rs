@@ -63,7 +63,7 @@ fn stepped_down(cluster: &Cluster, number: u64) -> Vec<&'static str> {
 
 /// A leader transfers leadership if its disk works but is far slower than the disks of the
 /// followers. Otherwise clients would wait for the slow disk, even for entries that are already
-/// committed. Known bug T82.
+/// committed.
 #[test]
 fn s6_2_leader_with_slow_disk_yields() {
     let mut cluster = led_by_one();
@@ -125,7 +125,7 @@ fn s6_2_leader_stays_if_all_disks_are_slow() {
     assert!(yield_reasons(&cluster, 1).is_empty());
 }
 
-/// A leader must keep leadership if its disk is slow only for a short time. Known bug T93.
+/// A leader must keep leadership if its disk is slow only for a short time.
 #[test]
 fn s6_2_occasional_slow_writes_are_tolerated() {
     let mut cluster = led_by_one();
@@ -165,7 +165,7 @@ fn s6_2_a_leader_that_commits_stays_although_one_follower_receives_no_entries() 
 }
 
 /// Entries from node 1 are lost, but heartbeats and probes arrive. A failure detector that relies
-/// on heartbeats alone would not notice. Known bug T90.
+/// on heartbeats alone would not notice.
 #[test]
 fn s6_2_leader_steps_down_if_appends_are_lost() {
     let mut cluster = led_by_one();
@@ -252,8 +252,8 @@ fn s3_10_no_priority_transfer_during_a_membership_change() {
     assert_eq!(cluster.leaders(), [3]);
 }
 
-/// A node with priority 0 does not become the leader as long as another node can be elected. Known
-/// bug T19 (NuRaft #436).
+/// A node with priority 0 does not become the leader as long as another node can be elected.
+/// Compare NuRaft #436.
 #[test]
 fn s3_4_a_node_of_priority_zero_is_not_elected_while_another_can_be() {
     let mut cluster = with_priorities([100, 0, 100]);

@@ -43,7 +43,7 @@ fn s3_10_transfer_to_an_up_to_date_node_is_immediate() {
 
 /// In a leadership transfer, the leader sends `TimeoutNow` only after the target node has all
 /// entries. Meanwhile the leader appends no new entries. A target with missing entries would lose
-/// the election and leave the cluster without a leader. Known bug T12.
+/// the election and leave the cluster without a leader.
 #[test]
 fn s3_10_successor_catches_up_before_timeout_now() {
     let mut cluster = led_by_one();
@@ -89,7 +89,7 @@ fn s3_10_transfer_times_out() {
 }
 
 /// A request for an impossible leadership transfer is refused immediately, and the refusal gives
-/// the reason. Known bug T12.
+/// the reason.
 #[test]
 fn s3_10_invalid_transfers_are_refused() {
     let refused = |cluster: &mut Cluster, from: u64, to: Option<u64>| {

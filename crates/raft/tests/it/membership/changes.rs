@@ -64,7 +64,7 @@ fn led_by_one(size: u64) -> Cluster {
 }
 
 /// A leader accepts messages from all members, even from the newest learner, but not from unknown
-/// nodes. Known bug Q07.
+/// nodes.
 #[test]
 fn unknown_senders_are_ignored_while_the_leader_is_alive() {
     let mut cluster = led_by_one(3);
@@ -146,8 +146,8 @@ fn s4_3_a_node_is_replaced_in_one_request() {
     assert_eq!(voters(&cluster, 4), [1, 2, 4]);
 }
 
-/// A removed leader commits its removal, steps down and hands over to a successor. Known bugs T5,
-/// T18 (etcd #3699, #10563; openraft #1796).
+/// A removed leader commits its removal, steps down and hands over to a successor. Compare etcd
+/// #3699, #10563; openraft #1796.
 #[test]
 fn s4_2_2_removed_leader_commits_its_removal_and_transfers() {
     let mut cluster = led_by_one(3);
@@ -165,7 +165,7 @@ fn s4_2_2_removed_leader_commits_its_removal_and_transfers() {
 /// A cluster of two voters still commits entries after one voter is removed, whether that voter is
 /// the leader or the follower.
 ///
-/// Regression test for bug T5 (etcd #11038) in docs/internals/known-bugs.md.
+/// Compare etcd #11038.
 #[test]
 fn s4_2_2_two_voters_shrink_to_one() {
     for gone in [1, 2] {
@@ -281,7 +281,7 @@ fn reserved_ids_join_in_any_order_and_only_once() {
 }
 
 /// Regression test: a node id that the log cannot decode was accepted, and the node could not start
-/// again (Q08).
+/// again.
 #[test]
 fn s4_out_of_range_id_is_refused() {
     assert!(std::panic::catch_unwind(|| id((1 << 62) + 1)).is_err(), "there is no such id");
@@ -427,7 +427,7 @@ fn s4_1_change_waits_for_the_no_op() {
 }
 
 /// A node votes according to its term and its log, even if it does not know that it is a voter.
-/// Known bug T6 (etcd `campaign_learner_must_vote`).
+/// Compare etcd `campaign_learner_must_vote`.
 #[test]
 fn s4_node_without_a_membership_votes() {
     let mut cluster = Cluster::new(3);

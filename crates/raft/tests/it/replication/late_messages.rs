@@ -32,8 +32,7 @@ fn matched_and_next(cluster: &Cluster, peer: NodeId) -> (u64, u64) {
 
 /// A late acknowledgement or a late rejection of an append does not lower the match index.
 ///
-/// Regression test for bugs in docs/internals/known-bugs.md: T33 (CCF #2803 and others), R18 and
-/// R19 (openraft).
+/// Compare CCF #2803.
 #[test]
 fn late_response_never_lowers_progress() {
     let mut cluster = settled_leader();
@@ -61,8 +60,7 @@ fn late_heartbeat_response_does_not_repeat_a_probe() {
     assert_eq!(cluster.raft(2).last(), cluster.raft(1).last());
 }
 
-/// A rejected append never lowers the next index to the match index or below. Known bug R24
-/// (raft-rs #557).
+/// A rejected append never lowers the next index to the match index or below. Compare raft-rs #557.
 #[test]
 fn rejection_never_probes_below_the_match_index() {
     let mut cluster = settled_leader();
@@ -87,7 +85,7 @@ fn ack_of_unsent_entries_is_dropped() {
 
 /// A late append request neither adds nor removes entries.
 ///
-/// See bug R23 (async-raft 9540c90) in docs/internals/known-bugs.md.
+/// Compare async-raft 9540c90.
 #[test]
 fn a_late_request_never_shortens_the_log() {
     let mut cluster = settled_leader();
@@ -110,8 +108,6 @@ fn a_late_request_never_shortens_the_log() {
 
 /// A follower refuses an append that conflicts with committed entries, and does not truncate its
 /// log.
-///
-/// See bug Q07 in docs/internals/known-bugs.md.
 #[test]
 fn conflict_with_committed_entries_is_refused() {
     let mut cluster = settled_leader();
@@ -124,8 +120,8 @@ fn conflict_with_committed_entries_is_refused() {
     assert_eq!(cluster.raft(3).last(), EntryId::new(1, 10));
 }
 
-/// A follower commits only entries that the request proves to be equal to the leader's. Known bugs
-/// R27 (raft-rs #209, tikv #7353), T33.
+/// A follower commits only entries that the request proves to be equal to the leader's. Compare
+/// raft-rs #209, tikv #7353.
 #[test]
 fn a_follower_commits_no_more_than_the_request_covers() {
     // Only n3 holds entries of term 2. The leader of term 3 has other entries at those indices, and
@@ -142,7 +138,7 @@ fn a_follower_commits_no_more_than_the_request_covers() {
 }
 
 /// A heartbeat has no log consistency check, so it must not commit entries that the follower has
-/// not acknowledged. Known bug T25 (hashicorp/raft #695).
+/// not acknowledged. Compare hashicorp/raft #695.
 #[test]
 fn a_heartbeat_never_commits_a_suffix_of_a_deposed_leader() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1, 2, 2, 2, 2]]);
@@ -211,7 +207,7 @@ fn a_heartbeat_that_commits_beyond_the_log_commits_nothing() {
 }
 
 /// Index 3 is written in term 2, replaced in term 3 and written again. The completion of the first
-/// write does not make the new entry durable. Known bug T27 (etcd/raft, the append ABA race).
+/// write does not make the new entry durable. Compare etcd/raft, the append ABA race.
 #[test]
 fn superseded_write_does_not_persist_its_replacement() {
     let mut cluster = Cluster::from_terms(&[&[1], &[1], &[1]]);
@@ -380,8 +376,8 @@ fn leader_steps_down_if_a_fetch_hangs() {
     assert_eq!(cluster.node(1).fetches.len(), 1, "it was asked for once and never completed");
 }
 
-/// Entries read from disk are sent only if the peer still needs them next. Known bugs R17
-/// (openraft #1795), R28, R30 (raft-rs #465).
+/// Entries read from disk are sent only if the peer still needs them next. Compare openraft #1795;
+/// raft-rs #465.
 #[test]
 fn fetched_entries_are_checked_against_the_current_log() {
     let fetched = |entries: Vec<Entry>| Input::Fetched { peer: id(3), entries };

@@ -143,7 +143,7 @@ fn the_window_in_memory_is_bounded() {
     assert!(cluster.raft(1).status().window_bytes <= 2 * limit + 2_200);
 }
 
-/// Known bug Q36: entries were evicted only after an apply or a write, and this node had neither.
+/// Regression test: entries were evicted only after an apply or a write, and this node had neither.
 #[test]
 fn a_node_that_restarts_with_a_full_window_of_applied_entries_takes_new_ones() {
     let mut cluster = cluster_with(|config| config.max_window_bytes = 200);

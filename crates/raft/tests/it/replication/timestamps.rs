@@ -168,7 +168,7 @@ fn vote_carries_the_voters_clock() {
 }
 
 /// Regression test: after an entry with the timestamp `u64::MAX`, each leader panicked with an
-/// overflow, even after a restart. Known bug Q30.
+/// overflow, even after a restart.
 #[test]
 fn maximum_timestamp_does_not_stop_the_leader() {
     let mut cluster = Cluster::new(1);

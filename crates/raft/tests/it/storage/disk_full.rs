@@ -6,7 +6,7 @@ use quorate_raft::types::message::Message;
 
 use crate::support::cluster::{Cluster, id, small_config};
 
-/// Known bug Q35: the write of that turn was cut short like a retry on a full log, but the
+/// Regression test: the write of that turn was cut short like a retry on a full log, but the
 /// acknowledgements were not.
 #[test]
 fn a_node_that_pauses_within_a_turn_acknowledges_only_what_it_writes() {

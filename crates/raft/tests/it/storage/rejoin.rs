@@ -74,7 +74,6 @@ fn a_wiped_voter_does_not_help_the_leader_that_it_has_deposed() {
     assert_eq!(cluster.raft(1).commit_index(), committed);
 }
 
-/// Known bug Q22.
 #[test]
 fn two_wiped_voters_elect_nobody() {
     let mut cluster = led(3);

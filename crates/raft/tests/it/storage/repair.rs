@@ -1,8 +1,6 @@
 //! Tests for entries that a disk has lost. A node gets such entries back from its peers, or they
 //! stay missing. It never guesses their content. See the paper "Protocol-Aware Recovery" (FAST
 //! 2018).
-//!
-//! Related: known bug T79.
 
 use bytes::Bytes;
 use quorate_raft::config::Config;
@@ -309,7 +307,7 @@ fn lost_snapshot_report_does_not_commit_with_a_rolled_back_node() {
 
 /// Repair requests must not use up the bandwidth that replication needs. If a node with damaged
 /// entries gets no responses, it sends its requests less and less often. Each request goes to one
-/// peer and asks for a limited number of entries. Known bug T91.
+/// peer and asks for a limited number of entries.
 #[test]
 fn repair_requests_back_off() {
     let mut cluster = three(&[1; 600]);

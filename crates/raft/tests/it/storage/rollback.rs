@@ -1,5 +1,5 @@
 //! A voter whose data directory is an older copy holds less than it acknowledged. It neither votes
-//! nor counts until it has caught up. Known bug Q01.
+//! nor counts until it has caught up.
 
 use quorate_raft::mac::mac;
 use quorate_raft::message::{CampaignReason, Envelope, Message, Rollback};
@@ -358,7 +358,7 @@ fn peer_can_report_a_rollback() {
 
 /// A heartbeat can claim that a node has lost acknowledged entries. The node believes the claim
 /// only if the heartbeat also returns a MAC that the node sent to the leader earlier. Without this
-/// check, a hostile member could forge such claims and stop all nodes from voting. Known bug Q07.
+/// check, a hostile member could forge such claims and stop all nodes from voting.
 #[test]
 fn rollback_evidence_needs_this_nodes_mac() {
     let mut cluster = Cluster::new(3);
@@ -421,7 +421,7 @@ fn rejoin_needs_the_matching_rollback_id() {
     assert!(!cluster.raft(2).is_rolled_back());
     // The node has caught up, but its status must show `rolled_back` until the cleared flag is on
     // disk. An operator who restores several nodes from backups checks this status before restoring
-    // the next node. Known bug Q24.
+    // the next node.
     assert!(
         cluster.raft(2).status().rolled_back,
         "after a crash now, the node would still be rolled back"

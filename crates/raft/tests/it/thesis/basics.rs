@@ -195,7 +195,7 @@ fn s3_4_a_candidate_that_a_majority_refused_gives_up() {
 }
 
 /// A candidate follows a leader of its term, even if the logs do not agree and it rejects the
-/// append. Known bug R08 (d-engine #340).
+/// append. Compare d-engine #340.
 #[test]
 fn s3_4_a_candidate_yields_to_a_leader_of_its_own_term() {
     for message in [
@@ -236,7 +236,7 @@ fn s3_4_a_split_vote_ends_in_a_later_term() {
 /// A follower ignores a second node that claims to lead the same term. Such a claim means a broken
 /// election or a forged message. Following both leaders could mix two different logs.
 ///
-/// Regression test for bugs in docs/internals/known-bugs.md: T20 (NuRaft #531) and Q07.
+/// Compare NuRaft #531.
 #[test]
 fn s3_4_a_second_leader_of_a_term_is_not_followed() {
     let mut cluster = Cluster::new(3);
@@ -357,8 +357,7 @@ fn s3_5_figure_7_all_followers_end_with_the_leaders_log() {
 }
 
 /// To find where a follower's log matches its own, the leader needs one attempt for each
-/// conflicting term, not one for each conflicting entry (thesis 3.5). Known bug R26 (async-raft
-/// 6d53aa1).
+/// conflicting term, not one for each conflicting entry (thesis 3.5). Compare async-raft 6d53aa1.
 #[test]
 fn s3_5_rejection_skips_a_whole_conflicting_term() {
     let leader: Vec<u64> = [vec![1; 10], vec![3; 300]].concat();
@@ -376,8 +375,7 @@ fn s3_5_rejection_skips_a_whole_conflicting_term() {
 
 #[test]
 fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
-    // The voter's last entry is 3:4. Terms are compared first, then lengths (R15, async-raft
-    // a48a328).
+    // The voter's last entry is 3:4. Terms are compared first, then lengths (async-raft a48a328).
     for (term, index, granted) in
         [(3, 4, true), (3, 5, true), (4, 2, true), (3, 3, false), (2, 9, false), (0, 1, false)]
     {
@@ -405,8 +403,7 @@ fn s3_6_1_a_vote_goes_only_to_a_log_that_is_at_least_as_new() {
 }
 
 /// An entry of an older term can be stored on a majority and still be replaced (figure 3.7 of the
-/// thesis, figure 8 of the paper). Known bug T32 (CCF
-/// #4472).
+/// thesis, figure 8 of the paper). Compare CCF #4472.
 #[test]
 fn s3_6_2_figure_8_an_entry_of_an_older_term_is_not_committed_by_counting() {
     // Figure 3.7 (a), (b): n1 led term 2 and replicated 2:3 to n2; n5 led term 3 and holds 3:3.
@@ -496,7 +493,7 @@ fn s3_7_a_follower_that_was_down_is_brought_up_to_date() {
 }
 
 /// A node sends a vote only after the vote is on disk, and acknowledges an entry only after the
-/// entry is on disk. Known bug R57.
+/// entry is on disk.
 #[test]
 fn s3_8_a_vote_and_an_acknowledgement_wait_for_the_disk() {
     let mut cluster = Cluster::new(3);
@@ -589,8 +586,8 @@ fn s3_8_commit_index_is_relearned_after_a_restart() {
 }
 
 /// The only voter of a cluster becomes the leader only after its own vote is on disk. It commits an
-/// entry only after the entry is on disk. A slow disk does not make it raise the term again. Known
-/// bug R10 (openraft 558e1b9).
+/// entry only after the entry is on disk. A slow disk does not make it raise the term again.
+/// Compare openraft 558e1b9.
 #[test]
 fn s3_8_a_single_voter_leads_and_commits_with_its_own_disk() {
     let mut cluster = Cluster::new(1);

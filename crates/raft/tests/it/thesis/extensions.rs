@@ -11,7 +11,6 @@ use crate::support::cluster::{Cluster, entries_of, heartbeat_response, id};
 
 /// A leader steps down if its messages reach all nodes but it receives no responses.
 ///
-/// See bug R05 (openraft, one-way isolation) in docs/internals/known-bugs.md.
 #[test]
 fn s6_2_leader_without_a_quorum_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -67,7 +66,7 @@ fn s6_2_leader_with_a_hanging_disk_steps_down_if_the_others_are_a_quorum() {
 }
 
 /// A leader reaches only one of four followers. It steps down, so that the followers can elect
-/// another leader. Known bug R04 (openraft #2080).
+/// another leader. Compare openraft #2080.
 #[test]
 fn s6_2_a_leader_without_quorum_does_not_keep_a_bridge_node_from_electing_another() {
     let mut cluster = Cluster::new(5);
@@ -136,7 +135,7 @@ fn s6_2_forced_election_overrides_a_live_leader() {
 }
 
 /// A leader knows which entries of earlier terms are committed only after it has committed an entry
-/// of its own term. Known bugs T47 and R39.
+/// of its own term.
 #[test]
 fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     let mut cluster = Cluster::new(3);
@@ -162,8 +161,7 @@ fn s6_4_a_read_waits_for_the_no_op_of_the_term() {
     assert_eq!(cluster.node(1).reads, [(7, Index(2))]);
 }
 
-/// An isolated leader cannot confirm a read with a quorum, so it must not serve the read. Known
-/// bug R35.
+/// An isolated leader cannot confirm a read with a quorum, so it must not serve the read.
 #[test]
 fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_down() {
     let mut cluster = Cluster::new(3);
@@ -179,7 +177,7 @@ fn s6_4_a_leader_that_is_cut_off_serves_no_read_and_refuses_it_when_it_steps_dow
 /// Only a heartbeat round that began after a read can confirm that read. A late response to an
 /// earlier round does not count.
 ///
-/// Regression test for bugs in docs/internals/known-bugs.md: R38 and T48 (etcd #20418).
+/// Compare etcd #20418.
 #[test]
 fn s6_4_only_a_round_that_began_after_the_read_confirms_it() {
     let mut cluster = Cluster::new(3);
@@ -279,8 +277,8 @@ fn s9_6_a_pre_vote_changes_nothing_at_the_voter() {
     );
 }
 
-/// Nodes with a lower term learn the higher one from refusals. Known bug R02 (openraft #1796,
-/// etcd #8243, canonical/raft #142).
+/// Nodes with a lower term learn the higher one from refusals. Compare openraft #1796, etcd #8243,
+/// canonical/raft #142.
 #[test]
 fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
     // Only n1 has term 9, with an old log. n2 and n3 have newer logs and term 2.
@@ -299,8 +297,6 @@ fn s9_6_nodes_of_a_lower_term_are_never_stuck_below_a_higher_one() {
 
 /// An isolated node raises its term above the leader's term. After the node reconnects, all nodes
 /// agree on one leader again.
-///
-/// Regression test for bugs T2 and T11 in docs/internals/known-bugs.md.
 #[test]
 fn s9_6_leader_and_node_with_a_higher_term_converge() {
     let mut cluster = Cluster::new(3);
@@ -321,8 +317,7 @@ fn s9_6_leader_and_node_with_a_higher_term_converge() {
     );
 }
 
-/// A granted pre-vote that arrives late does not start a second election. Known bug R03 (openraft
-/// 511f33c).
+/// A granted pre-vote that arrives late does not start a second election. Compare openraft 511f33c.
 #[test]
 fn s9_6_late_pre_vote_is_ignored() {
     let mut cluster = Cluster::new(3);
@@ -355,8 +350,7 @@ fn s10_2_1_a_leader_sends_before_its_own_disk_is_done_and_followers_alone_can_co
 /// The leader counts itself in the quorum for an entry only after the entry is durable on its own
 /// disk.
 ///
-/// Regression test for bugs in docs/internals/known-bugs.md: R22 (openraft #2118) and T29 (etcd
-/// #14370).
+/// Compare openraft #2118; etcd #14370.
 #[test]
 fn s10_2_1_a_leader_counts_itself_only_once_its_own_write_is_durable() {
     let mut cluster = Cluster::new(3);

@@ -121,7 +121,7 @@ fn an_invalid_feature_level_is_rejected() {
 }
 
 /// The applier must stop at a feature level that it does not understand, or members could apply a
-/// command differently during an upgrade. Known bug T60.
+/// command differently during an upgrade.
 #[test]
 fn applying_stops_at_an_unsupported_feature_level() {
     for (newer, understood) in [(level(1, 2), level(2, 1)), (level(2, 1), level(1, 2))] {

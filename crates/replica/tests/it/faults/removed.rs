@@ -32,8 +32,7 @@ fn turn(replica: &mut Replica, inputs: Vec<Input>) -> Vec<String> {
 }
 
 /// When a node learns that it was removed, it refuses waiting callers and later ones at once. If
-/// the removal was never committed and is taken back, callers wait for a leader again. Known bug
-/// Q11.
+/// the removal was never committed and is taken back, callers wait for a leader again.
 #[test]
 fn a_removed_node_refuses_its_callers_at_once() {
     let stored = Stored::bootstrap(Membership::from_voters((1..=3).map(NodeId::new)));

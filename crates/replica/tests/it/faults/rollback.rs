@@ -1,5 +1,5 @@
 //! How a node reacts when a peer refuses the connection because the peer has seen a newer start of
-//! the node. Known bug Q01.
+//! the node.
 
 use quorate_raft::message::{Message, Rollback};
 use quorate_raft::types::{EntryId, Index, NodeId};

@@ -38,7 +38,7 @@ fn without_faults_every_request_succeeds() {
     assert!(counts["proposals succeeded"] >= 2_000);
 }
 
-/// Lost messages are sent again, and duplicate messages change nothing. Known bugs R32 and R67.
+/// Lost messages are sent again, and duplicate messages change nothing.
 #[test]
 fn lost_and_duplicated_messages_preserve_exactly_once() {
     let faults =
@@ -46,8 +46,7 @@ fn lost_and_duplicated_messages_preserve_exactly_once() {
     check(0..6, &faults, 80, &["proposals succeeded", "reads served"]);
 }
 
-/// Proposals and reads stay linearizable when a leader is isolated and loses its leadership. Known
-/// bugs R40, R41 and T49.
+/// Proposals and reads stay linearizable when a leader is isolated and loses its leadership.
 #[test]
 fn leader_changes_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
@@ -63,7 +62,7 @@ fn leader_changes_preserve_exactly_once_and_linearizability() {
 }
 
 /// Proposals and reads stay linearizable when nodes crash and restart from their disks, with an
-/// empty state machine. Known bugs R42, R65, R69 and T55.
+/// empty state machine.
 #[test]
 fn restarts_preserve_exactly_once_and_linearizability() {
     let faults = Faults {
@@ -167,7 +166,7 @@ fn responses(message: &PeerMessage, is_wanted: fn(&ForwardResponse) -> bool) -> 
 }
 
 /// A follower forwards a proposal or a read to the leader. If the request or its response is lost,
-/// the follower sends the request again. Known bug R32.
+/// the follower sends the request again.
 #[test]
 fn lost_forwards_and_responses_are_retransmitted() {
     for lose in [
@@ -201,8 +200,7 @@ fn lost_forwards_and_responses_are_retransmitted() {
 }
 
 /// A new leader overwrites the uncommitted entries of the old leader. The proposals in these
-/// entries are retried with the same request ids, and are complete before they time out. Known bugs
-/// R67 and T49.
+/// entries are retried with the same request ids, and are complete before they time out.
 #[test]
 fn proposals_whose_entries_were_overwritten_are_retried() {
     for seed in 0..5 {
@@ -228,7 +226,7 @@ fn proposals_whose_entries_were_overwritten_are_retried() {
         assert_eq!(
             cluster.clients.counted("reads served"),
             0,
-            "an isolated node serves no read (R35)"
+            "an isolated node serves no read"
         );
         cluster.run(400, 0);
         assert_eq!(cluster.clients.counted("proposals succeeded"), 30, "all complete, seed {seed}");

@@ -88,7 +88,7 @@ fn a_proposal_waits_for_a_leader_and_goes_to_it_once_it_is_known() {
 }
 
 /// Each time the leader refuses a forwarded proposal, the follower sends the proposal again
-/// unchanged, with the same request id. Known bugs R32 and R67.
+/// unchanged, with the same request id.
 #[test]
 fn a_proposal_is_resent_unchanged_until_it_completes() {
     let mut driver = SingleNode::follower(|_| {});

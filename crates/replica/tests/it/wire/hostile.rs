@@ -1,5 +1,5 @@
 //! Tests with forged or invalid messages from a hostile peer, such as invalid forwarded commands
-//! and forged responses. The node must ignore these messages. Known bug Q07.
+//! and forged responses. The node must ignore these messages.
 
 use bytes::Bytes;
 use quorate_raft::message::{Envelope, Message};

@@ -138,7 +138,7 @@ async fn begin_body(cluster: &Cluster, length: usize) -> TcpStream {
 }
 
 /// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a
-/// node (Q12).
+/// node.
 #[tokio::test]
 async fn announced_bodies_take_no_memory_and_block_no_write() {
     let cluster = Cluster::one().await;

@@ -169,7 +169,7 @@ async fn without_a_quorum_nothing_is_acknowledged() {
 }
 
 /// The leader responds to a request and then shuts down. A retry on another node must get the same
-/// response and must not apply the command again. Known bugs R67 and R69.
+/// response and must not apply the command again.
 #[tokio::test]
 async fn a_retry_after_failover_gets_the_original_response() {
     let mut cluster = Cluster::three().await;

@@ -19,7 +19,7 @@ on.poke = "ignore"
 type = "final"
 "#;
 
-/// Regression test: the list of machines had no pages and could become very large (Q12).
+/// Regression test: the list of machines had no pages and could become very large.
 #[tokio::test]
 async fn machines_are_paginated() {
     let cluster = Cluster::one().await;

@@ -48,8 +48,7 @@ async fn open_connections(cluster: &Cluster) -> u64 {
     line.unwrap().parse().unwrap()
 }
 
-/// Regression test: if a client did not read its responses, the server kept them in memory forever
-/// (Q12).
+/// Regression test: if a client did not read its responses, the server kept them in memory forever.
 #[tokio::test]
 async fn a_client_that_does_not_read_its_responses_is_disconnected() {
     let cluster =
@@ -70,7 +69,7 @@ async fn a_client_that_does_not_read_its_responses_is_disconnected() {
 }
 
 /// Regression test: an HTTP/2 connection that responds to pings but sends no requests stayed open
-/// forever (Q12).
+/// forever.
 #[tokio::test]
 async fn an_idle_http2_connection_is_closed() {
     let cluster = Cluster::one_with(|config| config.timeouts.header = Duration::from_secs(3)).await;

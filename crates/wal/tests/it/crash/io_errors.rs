@@ -17,7 +17,7 @@ fn sim() -> SimDisk {
 }
 
 /// After a failed sync, the kernel may mark unwritten pages as clean, and a retry would falsely
-/// succeed. So the log must never retry. Known bugs R59, T78.
+/// succeed. So the log must never retry.
 #[test]
 fn a_failed_sync_or_write_poisons_the_log_for_good() {
     for fault in [Fault::SyncError, Fault::WriteError] {
@@ -37,7 +37,7 @@ fn a_failed_sync_or_write_poisons_the_log_for_good() {
 }
 
 /// The switch to a new segment needs several fsyncs. If any of them fails, the log refuses all
-/// further calls. Known bugs R58 and T30.
+/// further calls.
 #[test]
 fn a_failed_sync_within_a_rotation_poisons_the_log() {
     let mut poisoned = 0;
@@ -97,7 +97,7 @@ fn full_disk_is_not_fatal_and_votes_still_fit() {
 }
 
 /// `sync` returns the number of the last durable write. A log index would be ambiguous, because a
-/// truncated index is written again. Known bug T27.
+/// truncated index is written again.
 #[test]
 fn several_writes_become_one_batch_and_the_last_number_is_attested() {
     let disk = sim();
@@ -169,8 +169,7 @@ fn recovery_keeps_the_newest_entries_that_fit_and_at_least_one() {
 }
 
 /// A reader thread gets the entries of its `ReadPlan` even while the writer truncates and replaces
-/// these entries. Each read names its file offset, so the two threads share no file cursor. Known
-/// bug R63.
+/// these entries. Each read names its file offset, so the two threads share no file cursor.
 #[test]
 fn read_plan_works_while_the_log_is_written() {
     let dir = tempfile::tempdir().unwrap();
@@ -211,7 +210,7 @@ fn reads_verify_checksums() {
 }
 
 /// If a peer loses its data directory and creates a new one, the peer has a new incarnation. This
-/// node refuses that peer with the error `OtherIncarnation`. Known bug T87.
+/// node refuses that peer with the error `OtherIncarnation`.
 #[test]
 fn wrong_node_cluster_or_incarnation_is_refused() {
     let disk = sim();
@@ -258,8 +257,7 @@ fn peers_are_remembered_up_to_a_bound() {
 }
 
 /// A temporary read error while the log is opened is reported as an I/O error, never as damage. The
-/// test includes the read of a segment that an interrupted snapshot install left behind. Known bug
-/// Q23.
+/// test includes the read of a segment that an interrupted snapshot install left behind.
 #[test]
 fn read_error_at_startup_is_not_reported_as_damage() {
     let disk = sim();

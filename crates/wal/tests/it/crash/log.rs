@@ -1,6 +1,6 @@
 //! Simulates a power failure after each change and each sync of the disk, and compares the reopened
 //! log with a model. The log must hold all synced writes. It must hold no partial write, and no
-//! data that was never written. Known bugs R57, R58, R60, R62, R64, T29, T30, T81 and T89.
+//! data that was never written.
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::stored::Stored;
@@ -164,8 +164,8 @@ fn a_crash_within_recovery_loses_nothing() {
 }
 
 /// Recovers one log from many failures in a row. After a failed sync, the page cache may hold data
-/// that is not on the disk (R59, T78). If only the process restarts, the log that it recovers must
-/// still survive the next power failure.
+/// that is not on the disk. If only the process restarts, the log that it recovers must still
+/// survive the next power failure.
 #[test]
 fn recovery_survives_repeated_crashes() {
     for seed in 0..40 {

@@ -3,7 +3,7 @@
 //! sync, and then reopen the log.
 //!
 //! The log and the snapshot must still fit together. The newest finished snapshot and the durable
-//! entries after it must survive. Known bugs T31, T36, T61, T88, R54 and R55.
+//! entries after it must survive.
 
 use quorate_raft::entry::{Entry, HardState};
 use quorate_raft::snapshot::SnapshotMeta;

@@ -1,5 +1,5 @@
 //! Tests that damage is never hidden: after its bytes were changed, a log either refuses to open or
-//! has exactly its old content (T79, T80, T83, T84, R60). The tests produce each case of damage in
+//! has exactly its old content. The tests produce each case of damage in
 //! docs/internals/log-format.md.
 
 use quorate_raft::entry::Entry;
@@ -165,7 +165,7 @@ fn missing_sectors_that_were_durable_are_damage() {
     check_damage(hole, &segment(3), SECTOR as u64, "it was durable");
 }
 
-/// Case D12 (T83): the disk wrote the last batch to a wrong offset of the segment.
+/// Case D12: the disk wrote the last batch to a wrong offset of the segment.
 #[test]
 fn a_misplaced_batch_is_damage() {
     let (disk, _) = sound();
@@ -239,7 +239,7 @@ fn missing_swapped_empty_or_older_segment_is_damage() {
 
 /// A node that has connected to peers and then lost its log must not start with a new, empty log.
 /// The node still has its identity, so its peers would accept it, and it could vote twice in the
-/// same term. Known bug R49.
+/// same term.
 #[test]
 fn lost_log_is_not_recreated_once_peers_are_known() {
     let (disk, _) = sound();

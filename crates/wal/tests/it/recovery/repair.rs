@@ -1,5 +1,5 @@
 //! Limited damage: the log lists the entries whose bytes are lost, serves all others, and takes new
-//! copies of the lost ones. It never guesses (T79, T80, Protocol-Aware Recovery).
+//! copies of the lost ones. It never guesses (Protocol-Aware Recovery).
 
 use std::collections::BTreeMap;
 
@@ -197,7 +197,7 @@ fn data_after_a_cleanly_closed_log_is_ignored() {
 }
 
 /// The disk writes the last batch to a wrong offset, perhaps over older batches. The loss must not
-/// go unnoticed. Known bug T83.
+/// go unnoticed.
 #[test]
 fn misdirected_write_is_never_lost_silently() {
     let mut ended = BTreeMap::new();
@@ -281,7 +281,7 @@ fn a_repaired_entry_is_served_and_stays_repaired_and_its_record_may_be_damaged_a
 }
 
 /// A damaged batch that was once durable must never be removed as a torn tail (an unfinished last
-/// write), even after several restarts. Known bug Q26.
+/// write), even after several restarts.
 ///
 /// Only a later batch or `CLOSED` proves that the damaged batch was durable. Both proofs can
 /// disappear: a restart removes the later batch if that batch is torn, and the first write after a

@@ -96,8 +96,7 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
 }
 
 /// A node receives a snapshot in chunks. It ignores a chunk that is out of order, repeated, damaged
-/// or part of another snapshot. After a restart, the node needs only the missing chunks. Known bugs
-/// R54 and R56.
+/// or part of another snapshot. After a restart, the node needs only the missing chunks.
 #[test]
 fn a_snapshot_arrives_in_chunks_that_are_checked_and_resumed_and_never_mixed() {
     let disk = sim();
@@ -197,7 +196,7 @@ fn compaction_keeps_needed_entries_and_reports_the_rest() {
 
 /// The log can be reopened after a truncation and a compaction. Because of the truncation, a later
 /// segment repeats indices of an earlier segment. Compaction must choose the new base so that all
-/// entries in the remaining segments have higher indices. Known bug T36.
+/// entries in the remaining segments have higher indices.
 #[test]
 fn compaction_keeps_segments_needed_after_a_truncation() {
     let disk = sim();

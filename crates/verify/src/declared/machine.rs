@@ -12,8 +12,8 @@ use quorate_sim::rng::Rng;
 use quorate_sim::runner::tuning::{draw_limit, draw_table};
 use quorate_sim::workload::extension::ExtensionMachine;
 
-use super::generated::{Observer, time_zones};
 use super::lifecycle;
+use super::random::{Observer, time_zones};
 
 /// The limits that affect the replicated state, and that all nodes of a run therefore share.
 #[derive(Clone, Debug)]

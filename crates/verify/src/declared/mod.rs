@@ -6,9 +6,9 @@
 //! - two machines whose definitions are drawn from the seed. They are redefined and migrated during
 //!   the run, and are compared with a reference model.
 
-mod generated;
 mod lifecycle;
 mod machine;
+mod random;
 mod statistics;
 
 use std::any::Any;
@@ -30,10 +30,10 @@ use quorate_sim::workload::request::ClientId;
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
 
-pub use self::generated::COUNTERS;
-use self::generated::Generated;
 use self::lifecycle::LIFECYCLE;
 use self::machine::{ObservedRegistry, Settings};
+pub use self::random::COUNTERS;
+use self::random::Generated;
 
 /// An upper bound on the size of a command that defines a machine.
 const DEFINITION_BYTES: usize = 64 << 10;
@@ -61,7 +61,7 @@ struct ClientState {
     has_lifecycle: bool,
     /// The last revision that the client has seen of the shared `lifecycle` instance.
     shared_revision: u64,
-    generated: generated::Client,
+    generated: random::Client,
 }
 
 impl DeclaredMachines {
@@ -103,7 +103,7 @@ impl Extension for DeclaredMachines {
         let state = ClientState {
             has_lifecycle: rng.chance(400),
             shared_revision: 0,
-            generated: generated::Client::new(Rng::stream(
+            generated: random::Client::new(Rng::stream(
                 self.seed,
                 &format!("commands of {client}"),
             )),
@@ -241,7 +241,7 @@ fn format_command(bytes: &Bytes) -> String {
 }
 
 fn format_reply(bytes: &Bytes) -> String {
-    generated::reply_text(&decode(bytes))
+    random::reply_text(&decode(bytes))
 }
 
 #[cfg(test)]
@@ -251,7 +251,7 @@ mod tests {
     /// Applies random commands to one registry, and returns the coverage counters.
     fn run_without_cluster(seed: u64) -> Result<BTreeMap<&'static str, u64>, Violation> {
         let rng = &mut Rng::new(seed);
-        let mut client = generated::Client::new(Rng::stream(seed, "commands"));
+        let mut client = random::Client::new(Rng::stream(seed, "commands"));
         let mut machines = DeclaredMachines::new(seed);
         let mut machine = machines.new_machine();
         machine.tune(rng);

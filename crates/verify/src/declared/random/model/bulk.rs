@@ -5,9 +5,9 @@ use quorate_machine::{BulkAction, BulkCommand, RejectionCode, Reply, Trigger};
 use super::coverage::{BULK_RESUMED, BULK_SKIPPED};
 use super::text::{self, BulkCounts};
 use super::{Instance, Model, Outcome};
-use crate::declared::generated::Key;
-use crate::declared::generated::chart::is_within;
-use crate::declared::generated::data::Guard;
+use crate::declared::random::Key;
+use crate::declared::random::chart::is_within;
+use crate::declared::random::data::Guard;
 
 /// How far an operation has come.
 #[derive(Copy, Clone, Debug)]

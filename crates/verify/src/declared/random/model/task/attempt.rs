@@ -5,13 +5,13 @@ use quorate_machine::RejectionCode;
 use quorate_machine::task::{Action, Output, Renewal, Report, Resolution};
 
 use super::{Effect, Grant, Phase, Task};
-use crate::declared::generated::chart::Transition;
-use crate::declared::generated::data::DECLINED;
-use crate::declared::generated::model::coverage::{
+use crate::declared::random::chart::Transition;
+use crate::declared::random::data::DECLINED;
+use crate::declared::random::model::coverage::{
     ATTEMPT_TIMED_OUT, LATE_OUTCOME, LEASE_EXPIRED, LEASE_RENEWED, STALE_LEASE, TASK_COMPLETED,
     TASK_HANDLED, TASK_IN_TRANSACTION, TASK_RETRIED, TASK_SUCCESS_KEPT,
 };
-use crate::declared::generated::model::{Model, Outcome, text};
+use crate::declared::random::model::{Model, Outcome, text};
 
 /// Why an attempt has failed, and what its handler wants to happen next.
 #[derive(Copy, Clone)]
@@ -91,7 +91,7 @@ impl Model {
     }
 
     /// Completes a task as a step of a transaction.
-    pub(in crate::declared::generated::model) fn complete_step(
+    pub(in crate::declared::random::model) fn complete_step(
         &mut self,
         machine: &str,
         lease: Lease,

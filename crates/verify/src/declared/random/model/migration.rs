@@ -10,7 +10,7 @@ use super::coverage::{
 };
 use super::macrostep::Macrostep;
 use super::{Instance, Model, Outcome, RunningTimer, text};
-use crate::declared::generated::chart::{Chart, RETAIN, Schedule, Timer, lineage};
+use crate::declared::random::chart::{Chart, RETAIN, Schedule, Timer, lineage};
 
 /// Where a migration continues: after the instance of this version with this `entered`.
 pub(super) type MigrationCursor = (u64, u64);

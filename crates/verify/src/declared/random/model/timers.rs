@@ -6,8 +6,8 @@ use super::coverage::{
 };
 use super::macrostep::Macrostep;
 use super::{Instance, Model};
-use crate::declared::generated::Key;
-use crate::declared::generated::chart::{RETAIN, Schedule, TIMEOUT, Timer, Transition};
+use crate::declared::random::Key;
+use crate::declared::random::chart::{RETAIN, Schedule, TIMEOUT, Timer, Transition};
 
 /// A timer that has neither fired nor been stopped.
 #[derive(Clone, Debug)]
@@ -66,13 +66,13 @@ impl Instance {
 
 impl Model {
     /// When the next timer of any instance is due.
-    pub(in crate::declared::generated) fn due_ms(&self) -> Option<u64> {
+    pub(in crate::declared::random) fn due_ms(&self) -> Option<u64> {
         self.instances.values().filter_map(Instance::due_ms).min()
     }
 
     /// Fires the timers of as many instances as one entry may. The machines take turns by name, and
     /// each fires its most overdue instances, up to an equal part of what is left.
-    pub(in crate::declared::generated) fn fire_all_timers(&mut self) {
+    pub(in crate::declared::random) fn fire_all_timers(&mut self) {
         let due = self.instances.values().filter_map(|it| Some((it.due_ms()?, it.entered, it.key)));
         let mut due: Vec<_> = due.filter(|(due_ms, ..)| *due_ms <= self.now_ms).collect();
         due.sort();

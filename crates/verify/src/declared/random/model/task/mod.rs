@@ -19,8 +19,8 @@ use self::flow::Queue;
 pub(super) use self::invoke::Stopping;
 use super::coverage::{REPORT_UNPROCESSED, TASK_RESOLVED};
 use super::{Model, Outcome, text};
-use crate::declared::generated::Key;
-use crate::declared::generated::observe::{Step, TaskSummary};
+use crate::declared::random::Key;
+use crate::declared::random::observe::{Step, TaskSummary};
 
 const NOTHING_STARVES: &str = "no task is starved";
 
@@ -36,9 +36,9 @@ pub(super) struct Tasks {
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(in crate::declared::generated) struct QueueName {
-    pub(in crate::declared::generated) machine: &'static str,
-    pub(in crate::declared::generated) task: &'static str,
+pub(in crate::declared::random) struct QueueName {
+    pub(in crate::declared::random) machine: &'static str,
+    pub(in crate::declared::random) task: &'static str,
 }
 
 #[derive(Clone, Debug)]
@@ -83,7 +83,7 @@ struct Grant {
 }
 
 /// The most that the attempts of a task may have done. The numbers are those of
-/// [`Assignment::CountStop`](crate::declared::generated::data::Assignment::CountStop).
+/// [`Assignment::CountStop`](crate::declared::random::data::Assignment::CountStop).
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Effect {
     NotStarted = 1,
@@ -151,7 +151,7 @@ impl Tasks {
 /// # What clients and checks see
 impl Model {
     /// All open tasks, in the order of their creation.
-    pub(in crate::declared::generated) fn task_summaries(&self) -> Vec<TaskSummary> {
+    pub(in crate::declared::random) fn task_summaries(&self) -> Vec<TaskSummary> {
         let summary = |task: &Task| TaskSummary {
             id: task.id,
             instance: task.instance,
@@ -170,12 +170,12 @@ impl Model {
         self.tasks.open.values().map(summary).collect()
     }
 
-    pub(in crate::declared::generated) fn queues(&self) -> impl Iterator<Item = QueueName> {
+    pub(in crate::declared::random) fn queues(&self) -> impl Iterator<Item = QueueName> {
         self.tasks.queues.keys().copied()
     }
 
     /// When the next delay or lease ends.
-    pub(in crate::declared::generated) fn task_due_ms(&self) -> Option<u64> {
+    pub(in crate::declared::random) fn task_due_ms(&self) -> Option<u64> {
         self.tasks.open.values().filter_map(Task::due_ms).min()
     }
 }
@@ -276,7 +276,7 @@ impl Model {
     }
 
     /// Follows the steps of the entry that its command has not accounted for.
-    pub(in crate::declared::generated) fn follow_remaining_steps(&mut self) {
+    pub(in crate::declared::random) fn follow_remaining_steps(&mut self) {
         while let Some(step) = self.steps.pop_front() {
             self.follow_background_step(step);
         }

@@ -7,13 +7,13 @@ use quorate_machine::Limits;
 use quorate_machine::task::{FlowLimits, LeaseRequest};
 
 use super::{Grant, NOTHING_STARVES, Phase, QueueName, Task};
-use crate::declared::generated::chart::{Chart, TaskSettings};
-use crate::declared::generated::model::Model;
-use crate::declared::generated::model::coverage::{
+use crate::declared::random::chart::{Chart, TaskSettings};
+use crate::declared::random::model::Model;
+use crate::declared::random::model::coverage::{
     HELD_BY_CONCURRENCY, HELD_BY_ORDER, HELD_BY_PAUSE, HELD_BY_RATE, KEYS_TOOK_TURNS,
     PLACE_YIELDED, PRIORITY_DECIDED,
 };
-use crate::declared::generated::observe::Step;
+use crate::declared::random::observe::Step;
 
 /// The most tasks that a poll may still start, for the queues in which that is limited.
 pub(super) type Allowances = BTreeMap<QueueName, usize>;
@@ -90,7 +90,7 @@ fn is_full(keys: &[&str], key: &str, max: Option<u32>, per_key: Option<u32>) -> 
 
 /// # Settings
 impl Model {
-    pub(in crate::declared::generated::model) fn define_queues(&mut self, chart: &Chart) {
+    pub(in crate::declared::random::model) fn define_queues(&mut self, chart: &Chart) {
         for (&task, &settings) in chart.invoked_tasks() {
             let name = QueueName { machine: chart.machine, task };
             self.tasks.queues.entry(name).or_insert(Queue {
@@ -316,7 +316,7 @@ impl Model {
 
     /// Checks what the registry tells the polls that wait. They sleep until it has something
     /// `startable`, so it must say so, or ask for another timer entry at once.
-    pub(in crate::declared::generated) fn check_startable(&mut self, startable: &[QueueName]) {
+    pub(in crate::declared::random) fn check_startable(&mut self, startable: &[QueueName]) {
         for name in self.queues().collect::<Vec<_>>() {
             if startable.contains(&name) {
                 let obstacles: Option<Vec<Obstacle>> =
@@ -338,7 +338,7 @@ impl Model {
     ///
     /// A step first fires those timers of its instance that the entry has left over. They may cancel
     /// a task after the cancelling ones have had their turn. The next entry ends that task's lease.
-    pub(in crate::declared::generated) fn follow_expiries(&mut self) {
+    pub(in crate::declared::random) fn follow_expiries(&mut self) {
         let active = self.tasks.open.values().filter(|task| !task.is_cancelled);
         let was_active: BTreeSet<u64> = active.map(|task| task.id.number).collect();
         self.follow_remaining_steps();

@@ -6,22 +6,22 @@ use quorate_api::task::{TaskId, error_code};
 use quorate_machine::RejectionCode;
 
 use super::{Effect, Phase, QueueName, Task};
-use crate::declared::generated::Key;
-use crate::declared::generated::chart::{STOPPED, Transition, is_within, lineage};
-use crate::declared::generated::data::Field;
-use crate::declared::generated::model::coverage::{
+use crate::declared::random::Key;
+use crate::declared::random::chart::{STOPPED, Transition, is_within, lineage};
+use crate::declared::random::data::Field;
+use crate::declared::random::model::coverage::{
     INPUT_INVALID, STOPPED_DELIVERED, STOPPED_WAITED, TASK_MIGRATED,
 };
-use crate::declared::generated::model::macrostep::Macrostep;
-use crate::declared::generated::model::{Instance, Model};
+use crate::declared::random::model::macrostep::Macrostep;
+use crate::declared::random::model::{Instance, Model};
 
 /// What an instance remembers for `invoke.stopped`.
 #[derive(Clone, Debug, Default)]
-pub(in crate::declared::generated::model) struct Stopping {
+pub(in crate::declared::random::model) struct Stopping {
     /// Those of the cancelled tasks that have ended since the last event.
     outcomes: Vec<Effect>,
     is_owed: bool,
-    pub(in crate::declared::generated::model) due_ms: Option<u64>,
+    pub(in crate::declared::random::model) due_ms: Option<u64>,
 }
 
 impl Instance {
@@ -75,7 +75,7 @@ fn continued<'a>(old: &'a Instance, new: &'a Instance) -> BTreeMap<&'a str, &'a 
 
 impl Model {
     /// Cancels and creates tasks after a macrostep that has `entered` these states.
-    pub(in crate::declared::generated::model) fn update_tasks(
+    pub(in crate::declared::random::model) fn update_tasks(
         &mut self,
         old: Option<&Instance>,
         new: &Instance,
@@ -104,7 +104,7 @@ impl Model {
         self.plan_stopped(new, stopping)
     }
 
-    pub(in crate::declared::generated::model) fn cancel_all(&mut self, instance: &Instance) {
+    pub(in crate::declared::random::model) fn cancel_all(&mut self, instance: &Instance) {
         for task in self.invoked_by(instance) {
             self.cancel(task);
         }
@@ -179,7 +179,7 @@ impl Model {
         stopping
     }
 
-    pub(in crate::declared::generated::model) fn deliver_stopped(&mut self, key: Key) {
+    pub(in crate::declared::random::model) fn deliver_stopped(&mut self, key: Key) {
         let mut instance = self.instances[&key].clone();
         let payload = instance.stopping.outcomes.iter().map(|effect| *effect as u64).sum();
         let handlers = instance.chart.handlers(&instance.leaf, STOPPED);

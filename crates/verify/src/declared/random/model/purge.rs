@@ -4,18 +4,18 @@ use quorate_machine::RejectionCode;
 
 use super::coverage::{COMPACTED, PURGED, PURGED_AGAIN, TASK_PURGED};
 use super::{Model, Outcome, text};
-use crate::declared::generated::Key;
-use crate::declared::generated::observe::Change;
+use crate::declared::random::Key;
+use crate::declared::random::observe::Change;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 impl Model {
-    pub(in crate::declared::generated) fn has_purged(&self) -> bool {
+    pub(in crate::declared::random) fn has_purged(&self) -> bool {
         self.counters.contains_key(PURGED)
     }
 
     /// Whether the registry may wake at this time, to compact or to forget a purge.
-    pub(in crate::declared::generated) fn is_purge_deadline(&self, time_ms: u64) -> bool {
+    pub(in crate::declared::random) fn is_purge_deadline(&self, time_ms: u64) -> bool {
         self.purge_deadlines_ms.contains(&time_ms)
     }
 

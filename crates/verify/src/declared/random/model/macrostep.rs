@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quorate_machine::RejectionCode;
 
 use super::{Instance, RunningTimer};
-use crate::declared::generated::chart::{ROOT, Transition, is_within, lineage, parent};
-use crate::declared::generated::data::Assignment;
+use crate::declared::random::chart::{ROOT, Transition, is_within, lineage, parent};
+use crate::declared::random::data::Assignment;
 
 /// The most `always` and `onDone` transitions in a row.
 const MAX_MICROSTEPS: usize = 100;

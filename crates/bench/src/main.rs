@@ -5,7 +5,7 @@
 //! is replication without consensus, measured in the same run.
 
 mod capacity;
-mod faults;
+mod failover;
 mod harness;
 mod queue;
 mod report;
@@ -16,8 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 
-use crate::capacity::{orders, replies, scaling, soak, timers};
-use crate::faults::{failover, overload, paused_leader, resets, slow_clients, slow_follower};
+use crate::capacity::{orders, replies, scaling, timers};
 use crate::harness::{embedded, node, server};
 use crate::throughput::{children, compare, connector, floor, live, reads};
 
@@ -43,21 +42,15 @@ const EXAMPLES: &str = "Examples:
   quorate-bench embedded --window 1000 --bytes 256 --seconds 5
   quorate-bench embedded --sweep
   quorate-bench server --window 64 --json
-  quorate-bench paused-leader --rounds 10
   quorate-bench server --window 1024 --batch 64
-  quorate-bench slow-follower --window 64 --seconds 2
   quorate-bench server --window 64 --production
   quorate-bench reads --seconds 3
   quorate-bench failover --rounds 10
-  quorate-bench resets --window 64 --seconds 300
   quorate-bench orders --orders 2000000 --join --backup
   quorate-bench timers --nodes 1 --instances 20000000
   quorate-bench live --quorate path/to/older/quorate
   quorate-bench scaling --workload batches --nodes 5
-  quorate-bench queue --batches 10
-  quorate-bench workers --idle-workers 300
-  quorate-bench day --window 1000 --bytes 100 --seconds 60
-  quorate-bench overload --window 1000 --bytes 1000000 --seconds 10";
+  quorate-bench queue --batches 10";
 
 #[derive(Subcommand)]
 enum Benchmark {
@@ -67,20 +60,6 @@ enum Benchmark {
     ///
     /// CPU time includes the load generator.
     Server(Load),
-    /// Throughput with one follower at half speed, stopped, or behind a slow link
-    SlowFollower(Load),
-    /// Throughput with 1,000 clients that send one byte per second and 200 unfinished TLS
-    /// handshakes
-    SlowClients(Load),
-    /// Throughput with 1,000 change feed readers
-    Watchers(Load),
-    /// How long the Rust, Python and TypeScript clients stall when the leader gets SIGSTOP (needs
-    /// `python3` and `node`)
-    PausedLeader(paused_leader::PausedLeaderArgs),
-    /// How many proposals an overloaded cluster rejects, how quickly, and how much memory it uses
-    Overload(Load),
-    /// Compress a day's proposals into seconds; fail if memory keeps growing or a restart is slow
-    Day(Load),
     /// Each kind of read compared with proposals, for 1, 64 and 1,000 callers
     Reads(Load),
     /// The snapshot pause of a node that caches a million replies
@@ -101,12 +80,8 @@ enum Benchmark {
     Compare(compare::CompareArgs),
     /// Jobs per second through a queue, compared with PostgreSQL (needs it)
     Queue(queue::throughput::QueueArgs),
-    /// What idle workers cost, and how soon a handler is cancelled
-    Workers(queue::workers::WorkersArgs),
     /// The write gap after the leader gets SIGKILL, compared with etcd (needs `etcd`)
     Failover(failover::FailoverArgs),
-    /// Reset random peer connections under load; fail if that causes an election
-    Resets(resets::ResetsArgs),
     /// The baseline of this host: replication with fsync, but without consensus
     Floor(Load),
     #[command(hide = true)]
@@ -171,20 +146,6 @@ fn main() -> Result<()> {
         Benchmark::Floor(load) => measure(&load, "floor", |load, window, dir| {
             floor::run(window, load.bytes, load.seconds, dir)
         }),
-        Benchmark::SlowFollower(load) => {
-            in_temp_dir(&load.dir, |dir| slow_follower::measure(&load, dir))
-        }
-        Benchmark::SlowClients(load) => {
-            in_temp_dir(&load.dir, |dir| slow_clients::measure(&load, dir))
-        }
-        Benchmark::Watchers(load) => {
-            in_temp_dir(&load.dir, |dir| slow_clients::measure_watchers(&load, dir))
-        }
-        Benchmark::PausedLeader(args) => {
-            in_temp_dir(&args.dir, |dir| paused_leader::measure(&args, dir))
-        }
-        Benchmark::Overload(load) => in_temp_dir(&load.dir, |dir| overload::measure(&load, dir)),
-        Benchmark::Day(load) => in_temp_dir(&load.dir, |dir| soak::measure(&load, dir)),
         Benchmark::Reads(load) => in_temp_dir(&load.dir, |dir| reads::measure(&load, dir)),
         Benchmark::Replies(load) => in_temp_dir(&load.dir, |dir| replies::measure(&load, dir)),
         Benchmark::Orders(args) => {
@@ -207,11 +168,7 @@ fn main() -> Result<()> {
         Benchmark::Queue(args) => {
             in_temp_dir(&args.cluster.dir, |dir| queue::throughput::measure(&args, dir))
         }
-        Benchmark::Workers(args) => {
-            in_temp_dir(&args.cluster.dir, |dir| queue::workers::measure(&args, dir))
-        }
         Benchmark::Failover(args) => in_temp_dir(&args.dir, |dir| failover::measure(&args, dir)),
-        Benchmark::Resets(args) => in_temp_dir(&args.load.dir, |dir| resets::measure(&args, dir)),
         Benchmark::Node(args) => node::run(args),
         Benchmark::FloorFollower { leader, path } => floor::follower(&leader, &path),
     }

@@ -1,9 +1,8 @@
-//! The limits of one cluster: memory use and pauses with a large state or a long log, and scaling.
+//! The limits of one cluster: memory use and pauses with a large state, and scaling.
 
 pub(crate) mod orders;
 pub(crate) mod replies;
 pub(crate) mod scaling;
-pub(crate) mod soak;
 pub(crate) mod timers;
 
 use anyhow::Result;

@@ -1,6 +1,5 @@
 //! Three processes that each embed a node. The leader's process generates the load.
 
-use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
 
@@ -9,7 +8,6 @@ use anyhow::{Context, Result};
 use crate::Load;
 use crate::harness::process::{Process, free_addresses};
 use crate::harness::production;
-use crate::harness::slow_link::SlowLink;
 use crate::report::Measurement;
 
 /// Limits how much one node writes in a run, so that a long run cannot fill a small disk between
@@ -25,9 +23,9 @@ pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurem
     let mut cluster = if load.production {
         let certificates = dir.join("certs");
         production::certificates(&certificates)?;
-        EmbeddedCluster::start_with(dir, &["--production", &certificates.to_string_lossy()])?
+        EmbeddedCluster::start(dir, &["--production", &certificates.to_string_lossy()])?
     } else {
-        EmbeddedCluster::start(dir)?
+        EmbeddedCluster::start(dir, &[])?
     };
     let before = cluster.totals()?;
     let response = cluster.leader_request(&format!("run {window} {} {seconds}", load.bytes))?;
@@ -40,57 +38,25 @@ pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurem
 }
 
 pub(crate) struct EmbeddedCluster {
-    pub(crate) nodes: Vec<Process>,
+    nodes: Vec<Process>,
     pub(crate) leader: usize,
-    /// The command line of each node, for restarts.
-    arguments: Vec<Vec<OsString>>,
 }
 
 impl EmbeddedCluster {
-    /// Starts three nodes with their data in `dir`, and warms the leader up.
-    pub(crate) fn start(dir: &Path) -> Result<EmbeddedCluster> {
-        EmbeddedCluster::start_with(dir, &[])
-    }
-
-    /// Like `start`, with extra command-line arguments for every node.
-    pub(crate) fn start_with(dir: &Path, arguments: &[&str]) -> Result<EmbeddedCluster> {
-        let peers = free_addresses(3)?;
-        EmbeddedCluster::start_at(dir, &peers, |_| arguments.to_vec())
-    }
-
-    /// Like `start`, but the last node never leads and is behind a link that can be throttled.
-    pub(crate) fn start_with_slow_link(dir: &Path) -> Result<(EmbeddedCluster, SlowLink)> {
-        let mut peers = free_addresses(3)?;
-        let listen_address = peers.pop().context("three addresses")?;
-        let link = SlowLink::start(listen_address.clone())?;
-        peers.push(link.address().to_owned());
-        let last_node_arguments = ["--listen", &listen_address, "--priority", "0"];
-        let cluster = EmbeddedCluster::start_at(dir, &peers, |id| {
-            if id == 3 { last_node_arguments.to_vec() } else { Vec::new() }
-        })?;
-        Ok((cluster, link))
-    }
-
-    fn start_at<'a>(
-        dir: &Path,
-        peers: &[String],
-        extra: impl Fn(u64) -> Vec<&'a str>,
-    ) -> Result<EmbeddedCluster> {
-        let peers = peers.join(",");
-        let arguments_of = |id: u64| {
-            let own = ["node", "--id", &id.to_string(), "--peers", &peers].map(OsString::from);
-            let data = ["--dir".into(), dir.join(format!("n{id}")).into_os_string()];
-            own.into_iter()
-                .chain(extra(id).into_iter().map(OsString::from))
-                .chain(data)
-                .collect::<Vec<_>>()
+    /// Starts three nodes with their data in `dir`, and warms the leader up. Each node gets the
+    /// extra `arguments`.
+    pub(crate) fn start(dir: &Path, arguments: &[&str]) -> Result<EmbeddedCluster> {
+        let peers = free_addresses(3)?.join(",");
+        let start = |id: u64| {
+            let mut command = Command::new(std::env::current_exe()?);
+            command.args(["node", "--id", &id.to_string(), "--peers", &peers]).args(arguments);
+            Process::start(command.arg("--dir").arg(dir.join(format!("n{id}"))))
         };
-        let arguments: Vec<Vec<OsString>> = (1..=3).map(arguments_of).collect();
-        let mut nodes = arguments.iter().map(|own| start(own)).collect::<Result<Vec<_>>>()?;
+        let mut nodes = (1..=3).map(start).collect::<Result<Vec<_>>>()?;
         let roles = nodes.iter_mut().map(Process::line).collect::<Result<Vec<_>>>()?;
         let leader =
             roles.iter().position(|role| role == "leader").context("no leader was elected")?;
-        let mut cluster = EmbeddedCluster { nodes, leader, arguments };
+        let mut cluster = EmbeddedCluster { nodes, leader };
         cluster.leader_request("run 1 256 0.2")?;
         Ok(cluster)
     }
@@ -117,23 +83,6 @@ impl EmbeddedCluster {
         (0..self.nodes.len()).filter(move |index| *index != leader)
     }
 
-    /// Waits until the followers have all entries of the leader.
-    pub(crate) fn wait_for_followers(&mut self) -> Result<()> {
-        self.leader_request("settle").map(|_| ())
-    }
-
-    /// Returns the peak resident memory of each node, in KiB.
-    pub(crate) fn max_resident_kib(&self) -> Result<Vec<u64>> {
-        self.nodes.iter().map(Process::max_resident_kib).collect()
-    }
-
-    /// Stops a node gracefully, starts it again, and returns when it knows a leader.
-    pub(crate) fn restart(&mut self, index: usize) -> Result<()> {
-        self.nodes[index].request("stop")?;
-        self.nodes[index] = start(&self.arguments[index])?;
-        self.nodes[index].line().map(|_| ())
-    }
-
     pub(crate) fn stop(mut self) -> Result<()> {
         self.nodes.iter_mut().try_for_each(|node| node.request("stop").map(|_| ()))
     }
@@ -151,8 +100,4 @@ impl EmbeddedCluster {
         }
         Ok(totals)
     }
-}
-
-fn start(arguments: &[OsString]) -> Result<Process> {
-    Process::start(Command::new(std::env::current_exe()?).args(arguments))
 }

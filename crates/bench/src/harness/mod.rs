@@ -10,7 +10,6 @@ pub(crate) mod postgres;
 pub(crate) mod process;
 pub(crate) mod production;
 pub(crate) mod server;
-pub(crate) mod slow_link;
 
 use std::io;
 use std::time::Duration;

@@ -6,14 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
-use quorate::{
-    Config, Context, Node, NodeId, Proposal, ProposeError, ReadMode, Snapshot, StateMachine,
-};
+use anyhow::{Result, bail};
+use quorate::{Config, Context, Node, NodeId, Proposal, ReadMode, Snapshot, StateMachine};
 use quorate_tls::Tls;
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::faults::overload::OverloadReport;
 use crate::harness::production::{TRACED_ONE_IN, TRACEPARENT};
 use crate::harness::{collect_latencies, micros, runtime};
 use crate::report::Measurement;
@@ -27,12 +24,6 @@ pub(crate) struct NodeArgs {
     /// The peer addresses of nodes 1, 2, 3.
     #[arg(long, value_delimiter = ',')]
     peers: Vec<String>,
-    /// The address on which this node listens, if it differs from its address in `--peers`.
-    #[arg(long)]
-    listen: Option<String>,
-    /// The priority of this node for becoming the leader.
-    #[arg(long, default_value_t = 100)]
-    priority: u8,
     /// How reads are confirmed: `round` or `lease`.
     #[arg(long, default_value = "round")]
     reads: String,
@@ -79,10 +70,6 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
         let members = (1..).map(NodeId::new).zip(args.peers);
         let builder =
             Node::builder(args.dir).id(NodeId::new(args.id)).cluster_token("bench").peers(members);
-        let builder = match args.listen {
-            Some(address) => builder.listen(address),
-            None => builder,
-        };
         let builder = match &args.production {
             Some(directory) => {
                 builder.tls(Tls::open(&directory.join(format!("node-{}", args.id)))?)
@@ -90,7 +77,6 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
             None => builder,
         };
         let mut config = Config::default();
-        config.priority = args.priority;
         config.read_mode =
             if args.reads == "lease" { ReadMode::Lease } else { ReadMode::ReadIndex };
         let node = builder.config(config).start(CommandCounter::default()).await?;
@@ -123,21 +109,6 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
                         read_loop(&node, stale, window.parse()?, seconds.parse()?).await?;
                     println!("{}", serde_json::to_string(&measurement)?);
                 }
-                ["overload", callers, bytes, seconds] => {
-                    let report =
-                        overload(&node, callers.parse()?, bytes.parse()?, seconds.parse()?).await?;
-                    println!("{}", serde_json::to_string(&report)?);
-                }
-                ["settle"] => {
-                    node.wait(|status| {
-                        status
-                            .peers
-                            .iter()
-                            .all(|peer| peer.connected && peer.lag_entries.unwrap_or(0) == 0)
-                    })
-                    .await?;
-                    println!("settled");
-                }
                 ["counters"] => {
                     let metrics = node.metrics();
                     println!("{} {}", metrics.fsync.count(), metrics.log_written_bytes);
@@ -153,48 +124,6 @@ pub(crate) fn run(args: NodeArgs) -> Result<()> {
         Ok(())
     })
 }
-
-/// Proposes from `callers` tasks for `seconds`, and records the latency of each rejection.
-async fn overload(
-    node: &Node<CommandCounter>,
-    callers: usize,
-    bytes: usize,
-    seconds: f64,
-) -> Result<OverloadReport> {
-    let end = Instant::now() + Duration::from_secs_f64(seconds);
-    let tasks: Vec<_> = (0..callers)
-        .map(|_| {
-            let node = node.clone();
-            tokio::spawn(async move {
-                let mut applied = 0;
-                let mut rejections = Vec::new();
-                while Instant::now() < end {
-                    let since = Instant::now();
-                    match node.propose(vec![7_u8; bytes]).await {
-                        Ok(_) => applied += 1,
-                        Err(ProposeError::Overloaded) => {
-                            rejections.push(micros(since.elapsed()));
-                            tokio::time::sleep(OVERLOAD_BACKOFF).await;
-                        }
-                        Err(error) => return Err(error),
-                    }
-                }
-                Ok((applied, rejections))
-            })
-        })
-        .collect();
-    let mut applied = 0_u64;
-    let mut rejections = Vec::new();
-    for task in tasks {
-        let (count, rejected) = task.await.context("a caller panicked")??;
-        applied += count;
-        rejections.extend(rejected);
-    }
-    Ok(OverloadReport::new(applied, rejections))
-}
-
-/// How long a caller backs off after `Overloaded`.
-const OVERLOAD_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Keeps `window` proposals in flight for `seconds`.
 async fn closed_loop(

@@ -39,23 +39,9 @@ impl Process {
         self.line()
     }
 
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
     /// Returns the user and system CPU time so far, in microseconds.
     pub(crate) fn cpu_us(&self) -> Result<u64> {
         cpu_us(self.child.id())
-    }
-
-    /// Returns the peak resident memory so far, in KiB.
-    pub(crate) fn max_resident_kib(&self) -> Result<u64> {
-        status_kib(self.pid(), "VmHWM:")
-    }
-
-    /// Returns the current resident memory, in KiB.
-    pub(crate) fn resident_kib(&self) -> Result<u64> {
-        status_kib(self.pid(), "VmRSS:")
     }
 }
 

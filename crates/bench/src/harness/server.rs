@@ -234,15 +234,6 @@ impl ServerCluster {
         }
     }
 
-    /// The highest Raft term among the servers. Used to detect elections.
-    pub(crate) async fn term(&self) -> Result<u64> {
-        let mut term = 0;
-        for server in &self.servers {
-            term = term.max(metric(&server.client.metrics().await?, "quorate_term")?);
-        }
-        Ok(term)
-    }
-
     /// Returns the CPU time in microseconds (including this process), the fsyncs and the bytes
     /// written, summed over the servers.
     async fn totals(&self) -> Result<[u64; 3]> {

@@ -1,7 +1,6 @@
-//! Job queues: their throughput compared with PostgreSQL, and what waiting workers cost.
+//! Job queues: their throughput compared with PostgreSQL.
 
 pub(crate) mod throughput;
-pub(crate) mod workers;
 
 use std::io::Write;
 

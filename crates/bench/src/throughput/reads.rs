@@ -50,8 +50,8 @@ pub(crate) fn measure(load: &Load, dir: &Path) -> Result<()> {
         "{:>6} {:>16} {:>10} {:>8} {:>8} {:>8} {:>11} {:>9}",
         "window", "request", "per s", "p50 us", "p99 us", "cpu us", "x proposals", "x stale"
     );
-    let mut rounds = EmbeddedCluster::start_with(&dir.join("round"), &["--reads", "round"])?;
-    let mut leases = EmbeddedCluster::start_with(&dir.join("lease"), &["--reads", "lease"])?;
+    let mut rounds = EmbeddedCluster::start(&dir.join("round"), &["--reads", "round"])?;
+    let mut leases = EmbeddedCluster::start(&dir.join("lease"), &["--reads", "lease"])?;
     for window in if load.sweep { crate::SWEEP.to_vec() } else { WINDOWS.to_vec() } {
         let mut runs_by_kind = KINDS.map(|_| Vec::new());
         for run in 0..=RUNS {

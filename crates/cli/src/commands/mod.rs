@@ -16,7 +16,6 @@ mod reference;
 mod storage;
 mod task;
 mod time_zones;
-mod top;
 mod watch;
 mod webhook;
 
@@ -165,7 +164,7 @@ pub(crate) enum Command {
     /// Export instances or their histories as CSV or JSON Lines
     Export(export::ExportArgs),
     /// Show a live view of the cluster
-    Top(top::TopArgs),
+    Top(cluster::watch::TopArgs),
     /// Diagnose cluster problems
     Doctor,
     /// Show cluster status and change membership
@@ -239,7 +238,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Webhook(command) => webhook::run(&mut context()?, command).await,
         Command::Import(args) => import::run(&mut context()?, global, args).await,
         Command::Export(args) => export::run(&mut context()?, args).await,
-        Command::Top(args) => top::run(output, global, &args).await,
+        Command::Top(args) => cluster::watch::run(output, global, &args).await,
         Command::Doctor => doctor::run(output, global).await,
         Command::Cluster(command) => cluster::run(&mut context()?, command).await,
         Command::TimeZones(command) => time_zones::run(&mut context()?, command).await,

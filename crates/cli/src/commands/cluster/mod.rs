@@ -1,5 +1,7 @@
 //! `quorate cluster`: initialization, status, membership changes, leadership transfer and the time.
 
+pub(crate) mod watch;
+
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
 use quorate_api::status_codes::Exit;

@@ -1,6 +1,6 @@
 //! `quorate codegen`. The directory `machines` has definitions, and `generated` their code.
 
-mod checkers;
+mod interop;
 mod rust;
 
 use std::fs;

@@ -1,8 +1,8 @@
-//! The status of a node, as plain data. [`wire`] encodes it for peers.
+//! The status of a node, as plain data. [`codec`] encodes it for peers.
 
+mod codec;
 mod elections;
 mod storage;
-mod wire;
 
 use std::time::{Duration, SystemTime};
 

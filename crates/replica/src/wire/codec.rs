@@ -1,9 +1,12 @@
 //! Converts a message to and from a frame's kind and body.
 
 use bytes::{Bytes, BytesMut};
+use quorate_raft::level::Level;
+use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::message::Envelope;
 use quorate_raft::snapshot::SnapshotId;
 
+use crate::admin::{AdminRequest, ClusterError};
 use crate::apply::divergence::StateChecksum;
 use crate::effect::ProposalResponse;
 use crate::error::{CommandError, ProposeError, ReplyError};
@@ -165,6 +168,51 @@ wire! { enum ReplyError {
 } }
 
 wire! { struct DecodeError { message } }
+wire! { struct Level { engine, machine } }
+
+wire! { extensible enum AdminRequest {
+    0 => Transfer { to },
+    1 => Change(change),
+    2 => Join { change, max_level },
+    3 => ConfirmTime { time_ms },
+} }
+
+wire! { extensible enum Change {
+    0 => Add { node, address, voter, replaces },
+    1 => Promote { node },
+    2 => Remove { node },
+} }
+
+wire! { extensible enum ClusterError {
+    0 => NoLeader { leader },
+    1 => Removed,
+    2 => Overloaded,
+    3 => Refused(refusal),
+    4 => ImplicitInit,
+    5 => TimedOut,
+    6 => Stopped { sent },
+} }
+
+wire! { extensible enum AdminRefusal {
+    0 => NotLeader { leader },
+    1 => LeaderNotReady,
+    2 => ChangeInProgress,
+    3 => InvalidId,
+    4 => IdUsed { node, next },
+    5 => AlreadyMember(node),
+    6 => AddressUsed { by },
+    7 => InvalidAddress,
+    8 => NotMember(node),
+    9 => LastVoter,
+    10 => TooManyMembers,
+    11 => NoQuorum { silent },
+    12 => LevelTooLow { level, max_level },
+    13 => NotVoter(node),
+    14 => TransferInProgress { to },
+    15 => NoSuccessor,
+    16 => TransferTimedOut { to },
+    17 => TimeMismatch { ahead_ms },
+} }
 
 /// The initial capacity of the encoding buffer, in bytes. It is enough for most messages.
 const TYPICAL_BODY_BYTES: usize = 192;

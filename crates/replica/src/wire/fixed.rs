@@ -1,32 +1,46 @@
 //! The fixed-layout encoding. Numbers are little-endian `u64`s. Strings, lists and byte strings
 //! have a length prefix; options and enums start with a one-byte tag.
 
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_raft::status::Role;
 use quorate_raft::types::{EntryId, Index, NodeId, Term};
 
 use crate::input::Ticket;
 use crate::state_machine::DecodeError;
 
+/// The largest extensible value that is decoded, in bytes. It fits the largest status of a node.
+const MAX_EXTENSIBLE_BYTES: usize = 512 << 10;
+
 /// A type that can be encoded into, and decoded from, a message between nodes.
-pub(crate) trait Wire: Sized {
+pub trait Wire: Sized {
     /// Encodes `self` and appends the bytes to the message in `out`.
     fn put(&self, out: &mut Writer);
 
     /// Decodes a value. Byte strings share the memory of the message.
     fn take(from: &mut Reader) -> Result<Self, DecodeError>;
+
+    /// Returns the value of a field that the sender's release does not have. Only an `Option` has
+    /// such a value; all other types fail.
+    fn missing() -> Result<Self, DecodeError> {
+        Err(DecodeError::new("missing field"))
+    }
 }
 
 /// The message that is being written.
-pub(crate) struct Writer(pub(crate) BytesMut);
+#[derive(Debug)]
+pub struct Writer(pub BytesMut);
 
 impl Writer {
-    pub(crate) fn put(&mut self, value: &impl Wire) -> &mut Writer {
+    /// Appends a value to the message.
+    pub fn put(&mut self, value: &impl Wire) -> &mut Writer {
         value.put(self);
         self
     }
 
     /// Appends a one-byte enum tag to the message.
-    pub(crate) fn variant(&mut self, number: u8) -> &mut Writer {
+    pub fn variant(&mut self, number: u8) -> &mut Writer {
         self.0.put_u8(number);
         self
     }
@@ -39,15 +53,31 @@ impl Writer {
 }
 
 /// The bytes of a message that are not read yet.
-pub(crate) struct Reader(pub(crate) Bytes);
+#[derive(Debug)]
+pub struct Reader(pub Bytes);
 
 impl Reader {
-    pub(crate) fn take<T: Wire>(&mut self) -> Result<T, DecodeError> {
+    /// Reads a value. Fails if it is truncated or invalid.
+    pub fn take<T: Wire>(&mut self) -> Result<T, DecodeError> {
         T::take(self)
     }
 
+    /// Reads the bytes of an extensible value. Fails if they are truncated or exceed 512 KiB.
+    pub fn extensible(&mut self) -> Result<Reader, DecodeError> {
+        let bytes: Bytes = self.take()?;
+        if bytes.len() > MAX_EXTENSIBLE_BYTES {
+            return Err(DecodeError::new("value too large"));
+        }
+        Ok(Reader(bytes))
+    }
+
+    /// Reads a field of an extensible value, which may be [missing](Wire::missing) at its end.
+    pub fn take_or_missing<T: Wire>(&mut self) -> Result<T, DecodeError> {
+        if self.0.is_empty() { T::missing() } else { self.take() }
+    }
+
     /// Reads the number of an enum variant (one byte).
-    pub(crate) fn variant(&mut self) -> Result<u8, DecodeError> {
+    pub fn variant(&mut self) -> Result<u8, DecodeError> {
         self.0.try_get_u8().map_err(|_| DecodeError::new("truncated message"))
     }
 
@@ -60,49 +90,83 @@ impl Reader {
 /// Implements [`Wire`] from one table, so that the encoder and the decoder cannot disagree (ADR
 /// 35). Fields are encoded in the order of the table. The compiler rejects a table that lacks a
 /// field or a variant.
-macro_rules! wire {
-    (enum $type:ident { $($number:literal => $variant:ident $({ $($field:ident),* })? $(($value:ident))?,)* }) => {
+///
+/// An `extensible` struct or enum is preceded by its length, so that a later release can append
+/// fields of type `Option`. An earlier release skips them, and they are `None` in what it sends.
+///
+/// [`Wire`], [`Reader`], [`Writer`] and [`DecodeError`] must be in scope.
+#[macro_export]
+macro_rules! wire_table {
+    ($kind:ident $type:ident { $($table:tt)* }) => {
         impl Wire for $type {
             fn put(&self, out: &mut Writer) {
-                match self {
-                    $($type::$variant $({ $($field),* })? $(($value))? => {
-                        out.variant($number) $($(.put($field))*)? $(.put($value))?;
-                    })*
-                }
+                $crate::wire_table!(@put self, out, $kind $($table)*);
             }
 
             fn take(from: &mut Reader) -> Result<$type, DecodeError> {
-                match from.variant()? {
-                    $($number => {
-                        $(let $value = from.take()?;)?
-                        Ok($type::$variant $({ $($field: from.take()?),* })? $(($value))?)
-                    })*
-                    other => Err(DecodeError::new(format!("{} has no variant {other}", stringify!($type)))),
-                }
+                $crate::wire_table!(@take from.take, $kind $type $($table)*)
             }
         }
     };
-    (struct $type:ident { $($field:tt),* }) => {
+    (extensible $kind:ident $type:ident { $($table:tt)* }) => {
         impl Wire for $type {
             fn put(&self, out: &mut Writer) {
-                out $(.put(&self.$field))*;
+                let mut fields = Writer(Default::default());
+                $crate::wire_table!(@put self, fields, $kind $($table)*);
+                out.put(&fields.0.freeze());
             }
 
             fn take(from: &mut Reader) -> Result<$type, DecodeError> {
-                Ok($type { $($field: from.take()?),* })
+                let mut fields = from.extensible()?;
+                $crate::wire_table!(@take fields.take_or_missing, $kind $type $($table)*)
             }
+        }
+    };
+    (@put $self:ident, $out:ident, struct $($field:tt),*) => {
+        $out $(.put(&$self.$field))*
+    };
+    (@take $from:ident.$take:ident, struct $type:ident $($field:tt),*) => {
+        Ok($type { $($field: $from.$take()?),* })
+    };
+    (@put $self:ident, $out:ident, enum
+        $($number:literal => $variant:ident $({ $($field:ident),* })? $(($value:ident))?,)*
+    ) => {
+        match $self {
+            $(Self::$variant $({ $($field),* })? $(($value))? => {
+                $out.variant($number) $($(.put($field))*)? $(.put($value))?;
+            })*
+        }
+    };
+    (@take $from:ident.$take:ident, enum $type:ident
+        $($number:literal => $variant:ident $({ $($field:ident),* })? $(($value:ident))?,)*
+    ) => {
+        match $from.variant()? {
+            $($number => {
+                $(let $value = $from.$take()?;)?
+                Ok($type::$variant $({ $($field: $from.$take()?),* })? $(($value))?)
+            })*
+            other => Err(DecodeError::new(format!("{} has no variant {other}", stringify!($type)))),
         }
     };
 }
-pub(crate) use wire;
+pub use wire_table as wire;
 
 wire! { struct Ticket { 0 } }
 wire! { struct Term { 0 } }
 wire! { struct Index { 0 } }
 wire! { struct EntryId { term, index } }
 
+wire! { enum Role {
+    0 => Follower,
+    1 => PreCandidate,
+    2 => Candidate,
+    3 => Leader,
+} }
+
 /// An unsigned integer. It has eight bytes in a message, even if its type is smaller.
 trait Number: Copy + TryFrom<u64> + TryInto<u64> {}
+impl Number for u8 {}
+impl Number for u16 {}
 impl Number for u32 {}
 impl Number for u64 {}
 impl Number for usize {}
@@ -115,6 +179,39 @@ impl<T: Number> Wire for T {
     fn take(from: &mut Reader) -> Result<T, DecodeError> {
         let number = from.0.try_get_u64_le().map_err(|_| DecodeError::new("truncated message"))?;
         T::try_from(number).map_err(|_| DecodeError::new("number out of range"))
+    }
+}
+
+impl Wire for i64 {
+    fn put(&self, out: &mut Writer) {
+        out.put(&self.cast_unsigned());
+    }
+
+    fn take(from: &mut Reader) -> Result<i64, DecodeError> {
+        from.take().map(u64::cast_signed)
+    }
+}
+
+/// Whole microseconds.
+impl Wire for Duration {
+    fn put(&self, out: &mut Writer) {
+        out.put(&u64::try_from(self.as_micros()).unwrap_or(u64::MAX));
+    }
+
+    fn take(from: &mut Reader) -> Result<Duration, DecodeError> {
+        from.take().map(Duration::from_micros)
+    }
+}
+
+/// Whole seconds since the Unix epoch.
+impl Wire for SystemTime {
+    fn put(&self, out: &mut Writer) {
+        out.put(&self.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    }
+
+    fn take(from: &mut Reader) -> Result<SystemTime, DecodeError> {
+        let time = UNIX_EPOCH.checked_add(Duration::from_secs(from.take()?));
+        time.ok_or_else(|| DecodeError::new("time out of range"))
     }
 }
 
@@ -175,6 +272,10 @@ impl<T: Wire> Wire for Option<T> {
 
     fn take(from: &mut Reader) -> Result<Option<T>, DecodeError> {
         if from.take()? { from.take().map(Some) } else { Ok(None) }
+    }
+
+    fn missing() -> Result<Option<T>, DecodeError> {
+        Ok(None)
     }
 }
 

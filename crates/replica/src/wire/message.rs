@@ -41,7 +41,7 @@ pub enum PeerMessage {
     StatusResponse {
         /// The ticket of the request.
         ticket: Ticket,
-        /// The status, as a protobuf message.
+        /// The status, as the runtime has encoded it.
         status: Bytes,
     },
     /// Requests a chunk of a snapshot.

@@ -2,16 +2,14 @@
 //!
 //! - `message`: the message types.
 //! - `codec`: converts a message to and from a frame's kind and body.
-//! - `fixed`: the fixed-layout encoding of forwarded requests and snapshot transfers.
-//! - `admin`: the protobuf encoding of admin requests and results.
+//! - `fixed`: the fixed-layout encoding of the values in all messages except Raft's.
 //! - `command`: the encoding of a command envelope, as stored in the log.
 //! - `group`: the encoding of several commands in one envelope, and of their results.
 //! - `validate`: rejects well-formed messages that no correct peer would send.
 
-mod admin;
 mod codec;
 pub(crate) mod command;
-pub(crate) mod fixed;
+pub mod fixed;
 pub mod group;
 mod message;
 mod validate;

@@ -2,7 +2,7 @@
 //! Invalid input never causes a panic, or an allocation that is out of proportion to the input's
 //! length.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use quorate_raft::level::Level;
 use quorate_raft::membership::{AdminRefusal, Change};
 use quorate_raft::message::Envelope;
@@ -18,6 +18,7 @@ use quorate_replica::state_machine::{Codec, DecodeError};
 use quorate_replica::trace::{Step, StepKind};
 use quorate_replica::wire;
 use quorate_replica::wire::MAX_ENVELOPE_BYTES;
+use quorate_replica::wire::fixed::{Reader, Wire, Writer, wire};
 use quorate_replica::wire::{ForwardResponse, PeerMessage};
 
 use crate::support::rng::Rng;
@@ -169,6 +170,7 @@ fn cluster_messages() -> Vec<PeerMessage> {
         Err(ClusterError::NoLeader { leader: None }),
         Err(ClusterError::NoLeader { leader: Some(node) }),
         Err(ClusterError::Overloaded),
+        Err(ClusterError::ImplicitInit),
         Err(ClusterError::TimedOut),
         Err(ClusterError::Stopped { sent: true }),
         Err(ClusterError::Stopped { sent: false }),
@@ -285,51 +287,45 @@ fn envelope_encodings_match_the_golden_file() {
     assert!(actual == expected, "the encoding is now:\n{actual}");
 }
 
-/// Builds the body of an `AdminRequest` with ticket 5 from protobuf bytes written by hand.
-fn admin_request(protobuf: &[u8]) -> Result<PeerMessage, DecodeError> {
-    let len = protobuf.len() as u64;
-    wire::decode(5, [&5u64.to_le_bytes(), &len.to_le_bytes(), protobuf].concat().into())
-}
-
-/// Likewise for a `ForwardResponses` with one admin result.
-fn admin_result(protobuf: &[u8]) -> Result<PeerMessage, DecodeError> {
-    let len = protobuf.len() as u64;
-    let parts = [&1u64.to_le_bytes()[..], &5u64.to_le_bytes(), &[2], &len.to_le_bytes(), protobuf];
-    wire::decode(3, parts.concat().into())
+/// Encodes `value`, and decodes its bytes as another type.
+fn decode_as<T: Wire>(value: &impl Wire) -> Result<T, DecodeError> {
+    let mut out = Writer(BytesMut::new());
+    out.put(value);
+    Reader(out.0.freeze()).take()
 }
 
 #[test]
-fn admin_messages_skip_unknown_fields() {
-    let ticket = Ticket(5);
+fn a_later_release_can_append_optional_fields_to_an_extensible_value() {
+    #[derive(PartialEq, Debug)]
+    enum LaterChange {
+        Remove { node: NodeId, force: Option<bool> },
+    }
+    wire! { extensible enum LaterChange {
+        2 => Remove { node, force },
+    } }
+
     let node = NodeId::new(3);
-    let unknown_field = [0x78, 1];
-    let request = AdminRequest::Change(Change::Remove { node });
-    let decoded = admin_request(&[[0x20, 3], unknown_field].concat());
-    assert_eq!(decoded, Ok(PeerMessage::AdminRequest { ticket, request }));
-    let responses = vec![(ticket, ForwardResponse::Admin(Ok(Some(node))))];
-    let decoded = admin_result(&[[0x08, 1], [0x10, 3], unknown_field].concat());
-    assert_eq!(decoded, Ok(PeerMessage::ForwardResponses { responses }));
+    // The ticket shows that the value after the change is still found.
+    let earlier = || (Change::Remove { node }, Ticket(5));
+    let later = |force| (LaterChange::Remove { node, force }, Ticket(5));
+    assert_eq!(decode_as(&later(Some(true))), Ok(earlier()));
+    assert_eq!(decode_as(&earlier()), Ok(later(None)));
 }
 
 #[test]
-fn admin_messages_with_missing_or_invalid_values_are_rejected() {
-    let many_nodes = [&[0x08, 19, 0x22, 0x80, 0x40][..], &[1; 8_192]].concat();
-    for (decoded, expected) in [
-        (admin_request(&[]), "unknown admin request"),
-        (admin_request(&[0x20, 0]), "node id out of range"),
-        (
-            admin_request(&[0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f]),
-            "node id out of range",
-        ),
-        (admin_request(&[0x18, 3, 0x2a, 4, 0x08, 0x80, 0x80, 4]), "feature level"),
-        (admin_result(&[]), "result code 0"),
-        (admin_result(&[0x08, 99]), "result code 99"),
-        (admin_result(&[0x08, 16]), "node id out of range"),
-        (admin_result(&[0x08, 20]), "feature level"),
-        (admin_result(&many_nodes), "too large"),
+fn missing_or_invalid_values_are_rejected() {
+    let change = |bytes: &'static [u8]| decode_as::<Change>(&Bytes::from(bytes)).unwrap_err();
+    let many_nodes = AdminRefusal::NoQuorum { silent: vec![NodeId::new(1); 1 << 16] };
+    for (error, expected) in [
+        (change(&[]), "truncated"),
+        (change(&[99]), "no variant 99"),
+        (change(&[2]), "missing field"),
+        (decode_as::<NodeId>(&0_u64).unwrap_err(), "node id out of range"),
+        (decode_as::<NodeId>(&u64::MAX).unwrap_err(), "node id out of range"),
+        (decode_as::<Level>(&(1_u32, 1_u32 << 16)).unwrap_err(), "number out of range"),
+        (decode_as::<AdminRefusal>(&many_nodes).unwrap_err(), "too large"),
     ] {
-        let error = decoded.unwrap_err().to_string();
-        assert!(error.contains(expected), "{error}");
+        assert!(error.to_string().contains(expected), "{error}");
     }
 }
 

@@ -37,4 +37,3 @@ pub mod wire;
 // Utilities.
 mod hash;
 mod pending;
-pub mod shared_map;

@@ -6,15 +6,19 @@
 //! fails with `RequestIdExpired` and is never applied, since it could be a retry.
 //!
 //! A principal that overflows a table evicts its own entries; see `fair_share`.
+//!
+//! No command is applied while the tables are cloned for a snapshot, so their large parts are
+//! persistent collections. Those are ordered, which makes the snapshot the same on every node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use rpds::{QueueSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use crate::error::ProposeError;
 use crate::request::{PrincipalId, RequestId};
 use crate::session::fair_share::{Usage, victim};
 use crate::session::keys::{Keys, Record};
-use crate::shared_map::{SharedMap, SharedQueue};
 
 /// Size limits of the session and key tables. They decide what is evicted, so they must be the same
 /// on all nodes.
@@ -88,10 +92,10 @@ pub struct Sessions {
     pub(crate) uses: u64,
     /// The ids of each principal's closed sessions, the oldest first. None of them is opened again:
     /// its requests may have been applied.
-    pub(crate) closed: BTreeMap<PrincipalId, SharedQueue<u128>>,
+    pub(crate) closed: BTreeMap<PrincipalId, QueueSync<u128>>,
     /// The ids of closed sessions as a set, for fast lookup. Invariant: holds each id of `closed`
     /// once, and no open session.
-    closed_ids: SharedMap<u128, ()>,
+    closed_ids: RedBlackTreeSetSync<u128>,
     /// The total size of the stored replies of all sessions, in bytes.
     bytes: usize,
     pub(crate) keys: Keys,
@@ -109,7 +113,7 @@ pub(crate) struct Session {
     /// acknowledged them, or they were evicted.
     pub(crate) floor: u64,
     /// The replies by sequence. Invariant: all are above `floor`.
-    pub(crate) replies: SharedMap<u64, ReplyRecord>,
+    pub(crate) replies: RedBlackTreeMapSync<u64, ReplyRecord>,
     /// The total size of this session's stored replies, in bytes.
     bytes: usize,
 }
@@ -140,7 +144,7 @@ impl Sessions {
     /// would be applied again.
     #[must_use = "the client must learn that its session has expired"]
     pub fn open(&mut self, id: u128, principal: PrincipalId, uptime_ms: u64) -> bool {
-        if self.closed_ids.contains_key(&id) {
+        if self.closed_ids.contains(&id) {
             return false;
         }
         self.uses += 1;
@@ -221,8 +225,7 @@ impl Sessions {
                 }
                 // A client cannot acknowledge the request that it is still sending.
                 let floor = (*acknowledged).min(sequence.saturating_sub(1));
-                while session.replies.first_key_value().is_some_and(|(lowest, _)| *lowest <= floor)
-                {
+                while session.replies.first().is_some_and(|(lowest, _)| *lowest <= floor) {
                     self.bytes -= session.evict_lowest();
                 }
                 session.floor = session.floor.max(floor);
@@ -299,15 +302,16 @@ impl Sessions {
                 let len = record.len();
                 session.bytes += len;
                 self.bytes += len;
-                let before = session.replies.insert(*sequence, record);
-                assert!(before.is_none(), "a request of a session is applied once");
-                while session.replies.len() > self.limits.max_session_replies_len
-                    || (session.bytes > self.limits.max_session_bytes && session.replies.len() > 1)
+                let before = session.replies.size();
+                session.replies.insert_mut(*sequence, record);
+                assert!(session.replies.size() > before, "a request of a session is applied once");
+                while session.replies.size() > self.limits.max_session_replies_len
+                    || (session.bytes > self.limits.max_session_bytes && session.replies.size() > 1)
                 {
                     self.bytes -= session.evict_lowest();
                 }
                 assert!(
-                    session.replies.len() <= self.limits.max_session_replies_len,
+                    session.replies.size() <= self.limits.max_session_replies_len,
                     "the number of a session's replies is bounded"
                 );
                 while self.bytes > self.limits.max_sessions_bytes && self.shrink_largest(*id) {}
@@ -326,7 +330,7 @@ impl Sessions {
     /// sequence is never evicted. Returns false if there is nothing to evict.
     fn shrink_largest(&mut self, current: u128) -> bool {
         let spared = |id: u128, session: &Session| {
-            let last = session.replies.last_key_value().filter(|_| id == current);
+            let last = session.replies.last().filter(|_| id == current);
             last.map_or(0, |(_, record)| record.len())
         };
         let mut totals: BTreeMap<PrincipalId, usize> = BTreeMap::new();
@@ -348,18 +352,21 @@ impl Sessions {
 
     /// Remembers the id of a closed session. Returns false if it is remembered already.
     pub(crate) fn remember_closed(&mut self, id: u128, principal: PrincipalId) -> bool {
-        let fresh = self.closed_ids.insert(id, ()).is_none();
+        let fresh = !self.closed_ids.contains(&id);
         if fresh {
-            self.closed.entry(principal).or_default().push_back(id);
+            self.closed_ids.insert_mut(id);
+            self.closed.entry(principal).or_default().enqueue_mut(id);
         }
-        if self.closed_ids.len() > self.limits.max_closed_sessions_len {
+        if self.closed_ids.size() > self.limits.max_closed_sessions_len {
             let largest = self.closed.iter_mut().max_by_key(|(_, ids)| ids.len());
             let (&principal, ids) = largest.expect("the table is above its limit");
-            let oldest = ids.pop_front().expect("the longest queue is not empty");
-            if ids.len() == 0 {
+            let oldest = *ids.peek().expect("the longest queue is not empty");
+            ids.dequeue_mut();
+            if ids.is_empty() {
                 self.closed.remove(&principal);
             }
-            self.closed_ids.remove(&oldest).expect("each closed session is in the set");
+            let was_closed = self.closed_ids.remove_mut(&oldest);
+            assert!(was_closed, "each closed session is in the set");
         }
         fresh
     }
@@ -377,7 +384,7 @@ impl Sessions {
                 let new = ReplyRecord { cached: CachedReply::Reply(reply.into()), ..old.clone() };
                 session.bytes = session.bytes - old.len() + new.len();
                 self.bytes = self.bytes - old.len() + new.len();
-                session.replies.insert(*sequence, new);
+                session.replies.insert_mut(*sequence, new);
             }
         }
         self.keys.redact(redact);
@@ -391,9 +398,8 @@ impl Sessions {
     /// Restores a session from a snapshot. Returns false if the session is inconsistent or a
     /// duplicate.
     pub(crate) fn restore_session(&mut self, id: u128, mut session: Session) -> bool {
-        session.bytes = session.replies.iter().map(|(_, record)| record.len()).sum();
-        let above =
-            session.replies.first_key_value().is_none_or(|(lowest, _)| *lowest > session.floor);
+        session.bytes = session.replies.values().map(ReplyRecord::len).sum();
+        let above = session.replies.first().is_none_or(|(lowest, _)| *lowest > session.floor);
         self.bytes += session.bytes;
         let by_use = self.by_use.entry(session.principal).or_default();
         let fresh = session.last_use <= self.uses && by_use.insert(session.last_use, id).is_none();
@@ -408,15 +414,18 @@ impl Session {
         (last_use, last_use_ms): (u64, u64),
         floor: u64,
     ) -> Session {
-        Session { principal, last_use, last_use_ms, floor, replies: SharedMap::default(), bytes: 0 }
+        let replies = RedBlackTreeMapSync::new_sync();
+        Session { principal, last_use, last_use_ms, floor, replies, bytes: 0 }
     }
 
     /// Evicts the reply with the lowest sequence. Returns its length in bytes.
     fn evict_lowest(&mut self) -> usize {
-        let (sequence, record) = self.replies.pop_first().expect("there is a reply to evict");
-        self.bytes -= record.len();
+        let (&sequence, record) = self.replies.first().expect("there is a reply to evict");
+        let len = record.len();
+        self.replies.remove_mut(&sequence);
+        self.bytes -= len;
         self.floor = self.floor.max(sequence);
-        record.len()
+        len
     }
 }
 
@@ -446,7 +455,8 @@ impl ReplyRecord {
     }
 }
 
-/// The estimated cost of a record beyond its reply: table entry, hash and allocation.
+/// The estimated cost of a record beyond its reply. In a session, that is a tree node and its entry
+/// of 40 bytes each, and the reference counts of the reply.
 pub(crate) const RECORD_OVERHEAD_BYTES: usize = 96;
 /// The assumed maximum delay between a client sending a request and the leader appending it, in
 /// milliseconds. It allows for slow networks, paused nodes and the search for a leader. A client

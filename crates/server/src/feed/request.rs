@@ -2,22 +2,19 @@
 
 use std::time::{Duration, SystemTime};
 
-use axum::http::{HeaderMap, Request, StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use quorate_api::webhooks::{Message, MessageId, Secret};
 use quorate_machine::{DeliveryFailure, FailureKind, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Webhook};
 use quorate_tls::ClientTls;
+use reqwest::{Client, RequestBuilder};
 use ring::hmac;
+use url::Url;
 
 use super::decode_event;
 use crate::config::WebhookSettings;
+use crate::net::url::{Route, root_cause};
 
 /// The specification recommends 15 to 30 seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -26,8 +23,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest `Retry-After` that is honored.
 pub(super) const MAX_RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 
-/// The HTTP client of all webhooks. It follows no redirects.
-pub(super) struct WebhookClient(Client<HttpsConnector<HttpConnector>, Full<Bytes>>);
+/// The HTTP client of all webhooks. It never reads the body of a response.
+pub(super) struct WebhookClient {
+    loopback: Client,
+    remote: Client,
+}
 
 #[derive(Debug)]
 pub(super) struct SendError {
@@ -42,12 +42,6 @@ impl SendError {
         error.truncate(end.unwrap_or(0));
         SendError { failure: DeliveryFailure { kind, error }, retry_after: Duration::ZERO }
     }
-
-    /// The outer errors of a chain say only that the request failed.
-    fn caused_by(kind: FailureKind, error: &(dyn std::error::Error + 'static)) -> SendError {
-        let chain = std::iter::successors(Some(error), |error| (*error).source());
-        SendError::new(kind, chain.last().unwrap_or(error).to_string())
-    }
 }
 
 impl WebhookClient {
@@ -56,51 +50,58 @@ impl WebhookClient {
             tracing::debug!(%error, "cannot load webhooks.roots, so HTTPS webhooks will fail");
             ClientTls::default()
         });
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(tls.config())
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(tcp);
-        WebhookClient(Client::builder(TokioExecutor::new()).build(connector))
+        let client = |route: Route| {
+            route
+                .client()
+                .tls_backend_preconfigured(tls.config())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .timeout(REQUEST_TIMEOUT)
+                .build()
+                .expect("reqwest uses the same version of rustls")
+        };
+        WebhookClient { loopback: client(Route::Loopback), remote: client(Route::Remote) }
     }
 
     pub(super) async fn send(&self, webhook: &Webhook, event: &FeedEvent) -> Result<(), SendError> {
-        let request = build_request(webhook, event)
-            .map_err(|error| SendError::caused_by(FailureKind::Failed, &*error))?;
-        match tokio::time::timeout(REQUEST_TIMEOUT, self.0.request(request)).await {
-            Ok(Ok(response)) => check_response(response.status(), response.headers()),
-            Ok(Err(error)) if error.is_connect() => {
-                Err(SendError::caused_by(FailureKind::Unavailable, &error))
+        let failed = |error| SendError::new(FailureKind::Failed, error);
+        let request = self.request(webhook, event).map_err(|error| failed(root_cause(&*error)))?;
+        match request.send().await.map_err(reqwest::Error::without_url) {
+            Ok(response) => check_response(response.status(), response.headers()),
+            Err(error) if error.is_connect() => {
+                Err(SendError::new(FailureKind::Unavailable, root_cause(&error)))
             }
-            Ok(Err(error)) => Err(SendError::caused_by(FailureKind::Failed, &error)),
-            Err(_) => {
-                let error = format!("no response within {REQUEST_TIMEOUT:?}");
-                Err(SendError::new(FailureKind::Failed, error))
+            Err(error) if error.is_timeout() => {
+                Err(failed(format!("no response within {REQUEST_TIMEOUT:?}")))
             }
+            Err(error) => Err(failed(root_cause(&error))),
         }
     }
-}
 
-fn build_request(
-    webhook: &Webhook,
-    event: &FeedEvent,
-) -> Result<Request<Full<Bytes>>, axum::BoxError> {
-    let body = serde_json::to_vec(&Message::from(decode_event(event)?))?;
-    let id = MessageId(event.position).to_string();
-    let now_ms = crate::service::now_ms();
-    let signatures = webhook.secrets(now_ms).map(|secret| sign(secret, &id, now_ms / 1_000, &body));
-    let request = Request::post(&webhook.settings.url)
-        .header(header::CONTENT_TYPE, "application/json")
-        .header(header::USER_AGENT, concat!("quorate/", env!("CARGO_PKG_VERSION")))
-        .header("webhook-id", &id)
-        .header("webhook-timestamp", now_ms / 1_000)
-        .header("webhook-signature", signatures.collect::<Vec<_>>().join(" "));
-    let headers = webhook.headers.expose();
-    let request = headers.fold(request, |request, (name, value)| request.header(name, value));
-    Ok(request.body(Full::new(body.into()))?)
+    fn request(
+        &self,
+        webhook: &Webhook,
+        event: &FeedEvent,
+    ) -> Result<RequestBuilder, axum::BoxError> {
+        let body = serde_json::to_vec(&Message::from(decode_event(event)?))?;
+        let id = MessageId(event.position).to_string();
+        let now_ms = crate::service::now_ms();
+        let signatures =
+            webhook.secrets(now_ms).map(|secret| sign(secret, &id, now_ms / 1_000, &body));
+        let url = Url::parse(&webhook.settings.url)?;
+        let client = match Route::to(&url) {
+            Route::Loopback => &self.loopback,
+            Route::Remote => &self.remote,
+        };
+        let request = client
+            .post(url)
+            .header(header::CONTENT_TYPE, "application/json")
+            .header("webhook-id", &id)
+            .header("webhook-timestamp", now_ms / 1_000)
+            .header("webhook-signature", signatures.collect::<Vec<_>>().join(" "));
+        let headers = webhook.headers.expose();
+        let request = headers.fold(request, |request, (name, value)| request.header(name, value));
+        Ok(request.body(body))
+    }
 }
 
 fn sign(secret: &Secret, id: &str, timestamp_s: u64, body: &[u8]) -> String {
@@ -114,7 +115,9 @@ fn check_response(status: StatusCode, headers: &HeaderMap) -> Result<(), SendErr
     let kind = match status {
         _ if status.is_success() => return Ok(()),
         StatusCode::GONE => FailureKind::Gone,
-        StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => FailureKind::Unavailable,
+        StatusCode::TOO_MANY_REQUESTS
+        | StatusCode::SERVICE_UNAVAILABLE
+        | StatusCode::PROXY_AUTHENTICATION_REQUIRED => FailureKind::Unavailable,
         // This includes 502 and 504, which a proxy also sends if the event crashes or hangs its
         // handler.
         _ => FailureKind::Failed,
@@ -146,7 +149,7 @@ mod tests {
             checked.err().map(|error| error.failure.kind)
         };
         assert_eq!([200, 204, 299].map(kind), [None; 3]);
-        assert_eq!([429, 503].map(kind), [Some(FailureKind::Unavailable); 2]);
+        assert_eq!([407, 429, 503].map(kind), [Some(FailureKind::Unavailable); 3]);
         assert_eq!([301, 400, 404, 500, 502, 504].map(kind), [Some(FailureKind::Failed); 6]);
         assert_eq!(kind(410), Some(FailureKind::Gone));
     }

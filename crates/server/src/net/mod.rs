@@ -4,7 +4,7 @@
 //! - `connection`: the memory and the open requests of one connection
 //! - `connection_limit`: the number of connections, and which one to evict
 //! - `quota`: fair shares of limited resources
-//! - `url`: the URLs to which the server itself sends requests
+//! - `url`: the URLs to which the server itself sends requests, and how it reaches them
 
 pub(crate) mod accept;
 pub(crate) mod connection;

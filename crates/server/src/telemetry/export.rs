@@ -5,27 +5,22 @@
 
 use std::error::Error;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
-use axum::http::uri::Scheme;
-use hyper_rustls::{ConfigBuilderExt, HttpsConnectorBuilder};
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
-use opentelemetry_http::hyper::HyperClient;
 use opentelemetry_otlp::{WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::resource::{EnvResourceDetector, TelemetryResourceDetector};
 use opentelemetry_sdk::trace::{Sampler, SdkTracer, SdkTracerProvider, SpanData, SpanExporter};
 use prometheus_client::metrics::counter::Counter;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, RootCertStore};
+use reqwest::{Certificate, ClientBuilder, Identity};
 use tokio::runtime::{self, Runtime};
 
 use crate::config::ServerConfig;
-use crate::net::url::parse_http_url;
+use crate::net::url::{Route, parse_http_url, root_cause};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -98,41 +93,31 @@ fn resource(node: u64) -> Resource {
 }
 
 fn otlp_exporter(url: &str) -> Result<opentelemetry_otlp::SpanExporter, BoxError> {
-    let uri = parse_http_url(url).map_err(|reason| format!("invalid OTLP endpoint: {reason}"))?;
-    let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(tls_config(uri.scheme() == Some(&Scheme::HTTPS))?)
-        .https_or_http()
-        .enable_http1()
-        .build();
+    let url = parse_http_url(url).map_err(|reason| format!("invalid OTLP endpoint: {reason}"))?;
     let timeout_ms = exporter_variable("TIMEOUT").and_then(|(_, ms)| ms.parse().ok());
     let timeout = Duration::from_millis(timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
-    let client = HyperClient::new(connector, timeout, None);
+    let client = with_tls(Route::to(&url).client(), url.scheme() == "https")?
+        .timeout(timeout)
+        .build()
+        .map_err(|error| format!("cannot set up TLS for traces: {}", root_cause(&error)))?;
     let builder = opentelemetry_otlp::SpanExporter::builder().with_http();
-    Ok(builder.with_http_client(client).with_endpoint(url).build()?)
+    Ok(builder.with_http_client(client).with_endpoint(url.as_str()).build()?)
 }
 
-fn tls_config(is_https: bool) -> Result<ClientConfig, BoxError> {
-    #[expect(deprecated, reason = "ring is the provider that the rest of the workspace uses")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let builder = match read_pem::<CertificateDer>("CERTIFICATE")? {
-        Some(certificates) => {
-            let mut roots = RootCertStore::empty();
-            for certificate in certificates {
-                roots.add(certificate)?;
-            }
-            builder.with_root_certificates(roots)
-        }
-        None if is_https => builder.with_native_roots()?,
+fn with_tls(mut client: ClientBuilder, is_https: bool) -> Result<ClientBuilder, BoxError> {
+    if let Some(roots) = read_pem("CERTIFICATE", "CERTIFICATE")? {
+        client = client.tls_certs_only(Certificate::from_pem_bundle(roots.as_bytes())?);
+    } else if !is_https {
         // Loading the system's CAs fails in a container that has none.
-        None => builder.with_root_certificates(RootCertStore::empty()),
-    };
-    let chain = read_pem::<CertificateDer>("CLIENT_CERTIFICATE")?;
-    let key = read_pem::<PrivateKeyDer>("CLIENT_KEY")?.and_then(|keys| keys.into_iter().next());
+        client = client.tls_certs_only([]);
+    }
+    let chain = read_pem("CLIENT_CERTIFICATE", "CERTIFICATE")?;
+    let key = read_pem("CLIENT_KEY", "PRIVATE KEY")?;
     match (chain, key) {
-        (Some(chain), Some(key)) => Ok(builder.with_client_auth_cert(chain, key)?),
-        (None, None) => Ok(builder.with_no_client_auth()),
+        (Some(chain), Some(key)) => {
+            Ok(client.identity(Identity::from_pem(format!("{chain}\n{key}").as_bytes())?))
+        }
+        (None, None) => Ok(client),
         _ => {
             Err("set both OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY"
                 .into())
@@ -151,16 +136,15 @@ fn exporter_variable(suffix: &str) -> Option<(String, String)> {
     names.into_iter().find_map(|name| variable(&name).map(|value| (name, value)))
 }
 
-/// Reads the certificates or the keys in the file that a variable names. There is at least one.
-fn read_pem<T: PemObject>(suffix: &str) -> Result<Option<Vec<T>>, BoxError> {
+/// Reads the PEM file that a variable names. It has a section whose label ends with `label`.
+fn read_pem(suffix: &str, label: &str) -> Result<Option<String>, BoxError> {
     let Some((name, path)) = exporter_variable(suffix) else { return Ok(None) };
-    let items = T::pem_file_iter(&path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+    let text = std::fs::read_to_string(&path)
         .map_err(|error| format!("{name}: cannot read {path}: {error}"))?;
-    if items.is_empty() {
+    if !text.contains(&format!("{label}-----")) {
         return Err(format!("{name}: {path} has no PEM section of the expected kind").into());
     }
-    Ok(Some(items))
+    Ok(Some(text))
 }
 
 /// Sends batches to the collector. Counts the spans of failed exports, and logs when an outage

@@ -15,9 +15,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
-use url::{Host, Url};
+use url::Url;
 
 use crate::error::{ApiError, Result};
+use crate::net::url::{Route, root_cause};
 
 /// A key that the provider has withdrawn is accepted for at most this long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -120,16 +121,14 @@ async fn fetch(issuer: &str) -> Result<Known, BoxError> {
         keys: Vec<Value>,
     }
 
-    quorate_tls::install_default_provider();
-    let http = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build()?;
     let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-    let metadata: Metadata = get_json(&http, &url).await?;
+    let metadata: Metadata = get_json(&url).await?;
     if metadata.issuer != issuer {
         return Err(
             format!("it calls itself {:?}; set oidc.issuer to that", metadata.issuer).into()
         );
     }
-    let KeySet { keys } = get_json(&http, &metadata.jwks_uri).await?;
+    let KeySet { keys } = get_json(&metadata.jwks_uri).await?;
     // A key of a kind that is unknown here must not spoil the others (RFC 7517, section 5).
     let keys = keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
     let keys = keys.filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption));
@@ -138,8 +137,9 @@ async fn fetch(issuer: &str) -> Result<Known, BoxError> {
     Ok(Known { metadata, keys: keys.collect() })
 }
 
-async fn get_json<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> Result<T, BoxError> {
+async fn get_json<T: DeserializeOwned>(url: &str) -> Result<T, BoxError> {
     check_url(url).map_err(|reason| format!("{url} {reason}"))?;
+    let http = Route::to(&Url::parse(url)?).client().build()?;
     let mut response = http.get(url).send().await?;
     if !response.status().is_success() {
         return Err(format!("{url} responded {}", response.status()).into());
@@ -157,19 +157,8 @@ async fn get_json<T: DeserializeOwned>(http: &reqwest::Client, url: &str) -> Res
 /// Whoever can change the keys on their way can sign in as anyone.
 pub(super) fn check_url(text: &str) -> Result<(), String> {
     let url = Url::parse(text).map_err(|error| format!("is not a URL: {error}"))?;
-    let is_local = match url.host() {
-        Some(Host::Domain(name)) => name == "localhost",
-        Some(Host::Ipv4(address)) => address.is_loopback(),
-        Some(Host::Ipv6(address)) => address.is_loopback(),
-        None => false,
-    };
-    if url.scheme() == "https" || (url.scheme() == "http" && is_local) {
+    if url.scheme() == "https" || (url.scheme() == "http" && Route::to(&url) == Route::Loopback) {
         return Ok(());
     }
     Err("must start with https://".to_owned())
-}
-
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |error| (*error).source());
-    chain.last().unwrap_or(error).to_string()
 }

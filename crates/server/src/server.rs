@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
 use crate::auth::observed_registry;
-use crate::config::{ConfigError, ServerConfig, memory_limit};
+use crate::config::{ConfigError, ServerConfig};
 use crate::feed::WebhookSender;
 use crate::middleware::{AllowedHosts, App};
 use crate::net::accept::Acceptor;
@@ -98,10 +98,10 @@ impl Server {
         mut config: ServerConfig,
         listeners: Listeners,
     ) -> Result<RunningServer, StartError> {
-        config.fit_into(memory_limit());
-        let table_cache = config.storage.cache_size / 3;
-        let store =
-            LsmStore::new(config.storage.cache_size - table_cache).with_tree_per_first_byte();
+        config.limits.detect_memory();
+        let cache = config.limits.cache_bytes();
+        let table_cache = cache / 3;
+        let store = LsmStore::new(cache - table_cache).with_tree_per_first_byte();
         start(config, listeners, Registry::with_store(store, table_cache, Limits::default())).await
     }
 }

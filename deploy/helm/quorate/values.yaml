@@ -1,4 +1,4 @@
-# docs/guides/kubernetes.md explains these values with examples.
+# The default values of the Quorate chart.
 
 image:
   # Build it with deploy/Dockerfile, and push it to your registry.
@@ -14,7 +14,7 @@ nodes: [1, 2, 3]
 # restore, and after you have removed this node.
 founder: 1
 
-# Any of Quorate's settings, by section; see docs/reference/settings.md.
+# Any of Quorate's settings, by section; `quorate config dump` lists them.
 #   oidc: { issuer: https://login.example.com, client_id: quorate, roles: [engineers=reader] }
 settings: {}
 # Further names under which clients reach the cluster, such as that of a load balancer.
@@ -27,7 +27,8 @@ storage:
 
 resources:
   requests: { cpu: 500m, memory: 1Gi }
-  # The caches of a node follow this limit.
+  # The caches and buffers of a node follow this limit up to 1Gi. Above that, also give the node the
+  # setting `limits.memory`.
   limits: { memory: 1Gi }
 
 shutdown:
@@ -77,7 +78,7 @@ serviceMonitor:
   enabled: false
   labels: {}
 
-# The PostgreSQL connector; see docs/guides/postgres.md.
+# The PostgreSQL connector; see `quorate-postgres --help`.
 connector:
   enabled: false
   # One works, and the others wait.

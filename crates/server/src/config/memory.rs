@@ -1,62 +1,93 @@
-//! Fits the default sizes of caches and buffers into the memory limit of a container.
+//! Divides `limits.memory` among the caches and buffers of a node (ADR 97).
 
 use sysinfo::System;
 
-use super::{LimitSettings, ServerConfig, StorageSettings};
+use super::LimitSettings;
 
-/// The memory for which the defaults are meant, in bytes.
+/// The default of `limits.memory` wherever that much is available, in bytes.
 const DEFAULT_MEMORY_BYTES: u64 = 1 << 30;
 /// Below this, the caches are a small part of what the process needs anyway.
-const MIN_MEMORY_BYTES: u64 = 128 << 20;
+const MIN_USEFUL_MEMORY_BYTES: u64 = 128 << 20;
+/// The most that the library accepts for a leader's uncommitted entries.
+const MAX_QUEUE_BYTES: usize = 256 << 20;
 
-/// The memory limit of this process's control group, or else the memory of the host, in bytes.
-pub(crate) fn memory_limit() -> u64 {
-    let mut system = System::new();
-    system.refresh_memory();
-    let limit = system.cgroup_limits().map_or(system.total_memory(), |it| it.total_memory);
-    // Zero means that it is unknown.
-    if limit == 0 { u64::MAX } else { limit }
-}
-
-impl ServerConfig {
-    /// Scales down the sizes that have their defaults, in proportion to a limit below 1 GiB.
-    pub(crate) fn fit_into(&mut self, memory_bytes: u64) {
-        let memory_bytes = memory_bytes.clamp(MIN_MEMORY_BYTES, DEFAULT_MEMORY_BYTES);
-        let scale = |bytes: u64| bytes * memory_bytes / DEFAULT_MEMORY_BYTES;
-        let StorageSettings { cache_size, max_unsaved_bytes, .. } = StorageSettings::default();
-        for (bytes, default) in [
-            (&mut self.storage.cache_size, cache_size),
-            (&mut self.storage.max_unsaved_bytes, max_unsaved_bytes),
-        ] {
-            if *bytes == default {
-                *bytes = scale(default);
+impl LimitSettings {
+    /// Sets `memory`, if it is unset, from the limit of this process's control group or the memory
+    /// of the host.
+    pub(crate) fn detect_memory(&mut self) {
+        let bytes = *self.memory.get_or_insert_with(|| {
+            let mut system = System::new();
+            system.refresh_memory();
+            match system.cgroup_limits().map_or(system.total_memory(), |it| it.total_memory) {
+                // Zero means that it is unknown.
+                0 => DEFAULT_MEMORY_BYTES,
+                bytes => bytes.clamp(MIN_USEFUL_MEMORY_BYTES, DEFAULT_MEMORY_BYTES),
             }
+        });
+        if bytes < MIN_USEFUL_MEMORY_BYTES {
+            tracing::warn!(bytes, "limits.memory is below 128MiB, which is slow and saves little");
         }
-        let limits = &mut self.limits;
-        if limits.max_http_bytes == LimitSettings::default().max_http_bytes {
-            let scaled = usize::try_from(scale(limits.max_http_bytes as u64)).unwrap_or(usize::MAX);
-            let least = limits.max_body_bytes.saturating_mul(4).min(limits.max_http_bytes);
-            limits.max_http_bytes = scaled.max(least);
-        }
+    }
+
+    /// The share for caching instances, indexes and events.
+    pub(crate) fn cache_bytes(&self) -> u64 {
+        self.memory_bytes() / 8
+    }
+
+    /// The share for changes that no checkpoint has saved yet. With half of its default, a
+    /// checkpoint would come before 100,000 busy instances have each changed once, and would write
+    /// every change.
+    pub(crate) fn unsaved_bytes(&self) -> u64 {
+        (self.memory_bytes() / 32 * 3).max(1)
+    }
+
+    /// The share for requests in progress and unread responses. One connection gets about a third
+    /// of it, and the largest body must fit in that.
+    pub(crate) fn http_bytes(&self) -> usize {
+        let share = usize::try_from(self.memory_bytes() / 4).unwrap_or(usize::MAX);
+        share.max(self.max_body_bytes.saturating_mul(4))
+    }
+
+    /// The share of each place where commands wait: the inbox, the pending proposals, the
+    /// uncommitted entries and the window of the log.
+    pub(crate) fn queue_bytes(&self) -> usize {
+        let share = usize::try_from(self.memory_bytes() / 16).unwrap_or(usize::MAX);
+        share.max(self.max_command_bytes.saturating_mul(4)).min(MAX_QUEUE_BYTES)
+    }
+
+    /// Whether the largest body raises the share for requests to no more than its default.
+    pub(super) fn largest_body_fits(&self) -> bool {
+        self.http_bytes() as u64 <= self.memory_bytes().max(DEFAULT_MEMORY_BYTES) / 4
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.memory.unwrap_or(DEFAULT_MEMORY_BYTES)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::ServerConfig;
+    use crate::ServerConfig;
 
     #[test]
-    fn only_default_sizes_follow_a_small_limit() {
-        let sizes = |memory_bytes| {
+    fn any_amount_of_memory_gives_valid_shares() {
+        for (memory_mib, shares_mib) in [
+            (0, [0, 0, 8, 4]),
+            (256, [32, 24, 64, 16]),
+            (1_024, [128, 96, 256, 64]),
+            (16_384, [2_048, 1_536, 4_096, 256]),
+        ] {
             let mut config = ServerConfig::default();
-            config.storage.max_unsaved_bytes = 200 << 20;
-            config.fit_into(memory_bytes);
+            config.limits.memory = Some(memory_mib << 20);
+            config.limits.detect_memory();
             config.validate().unwrap();
-            let ServerConfig { storage, limits, .. } = config;
-            [storage.cache_size, storage.max_unsaved_bytes, limits.max_http_bytes as u64]
-                .map(|bytes| bytes >> 20)
-        };
-        assert_eq!(sizes(256 << 20), [32, 200, 64]);
-        assert_eq!(sizes(u64::MAX), [128, 200, 256]);
+            let shares = [
+                config.limits.cache_bytes(),
+                config.limits.unsaved_bytes(),
+                config.limits.http_bytes() as u64,
+                config.limits.queue_bytes() as u64,
+            ];
+            assert_eq!(shares.map(|bytes| bytes >> 20), shares_mib);
+        }
     }
 }

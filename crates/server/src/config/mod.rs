@@ -5,7 +5,7 @@
 //! - `load`: merges the file, environment variables and flags
 //! - `validate`: range checks, and rules that span several settings
 //! - `reference`: lists the settings, for `quorate config dump` and `docs/reference/settings.md`
-//! - `memory`: scales the default sizes to a container's memory limit
+//! - `memory`: divides `limits.memory` among the caches and buffers
 //! - `identity`: the node's id, certificates and advertised addresses
 //!
 //! To add a setting, add a documented field and its default in `sections`. Everything else is
@@ -29,7 +29,6 @@ use serde::{Deserialize, Serialize};
 pub use self::error::{ConfigError, InvalidSetting};
 pub(crate) use self::identity::host_and_port;
 pub use self::load::{Origin, Override};
-pub(crate) use self::memory::memory_limit;
 pub use self::reference::EffectiveSetting;
 pub use self::sections::{
     AccessSettings, AdvertiseSettings, BackupSettings, ClusterSettings, LimitSettings,
@@ -68,7 +67,7 @@ pub struct ServerConfig {
     pub access: AccessSettings,
     /// Single sign-on.
     pub oidc: OidcSettings,
-    /// The state on disk, and its memory.
+    /// The state on disk.
     pub storage: StorageSettings,
     /// Continuous backups.
     pub backup: BackupSettings,
@@ -103,11 +102,11 @@ impl ServerConfig {
         config.priority = node.priority;
         config.max_command_bytes = limits.max_command_bytes;
         config.max_inbox_len = limits.max_inbox_len;
-        config.max_inbox_bytes = limits.max_inbox_bytes;
-        config.max_pending_bytes = limits.max_pending_bytes;
-        config.max_uncommitted_bytes = limits.max_uncommitted_bytes;
-        config.max_window_bytes = limits.max_window_bytes;
-        config.max_unsaved_bytes = storage.max_unsaved_bytes;
+        config.max_inbox_bytes = limits.queue_bytes();
+        config.max_pending_bytes = limits.queue_bytes();
+        config.max_uncommitted_bytes = limits.queue_bytes();
+        config.max_window_bytes = limits.queue_bytes();
+        config.max_unsaved_bytes = limits.unsaved_bytes();
         config.scrub_bytes_per_second = storage.scrub_rate;
         config.reserved_bytes = storage.reserved_space;
         // Until the node knows what the archive has, the backup may need the whole log.

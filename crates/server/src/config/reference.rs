@@ -67,6 +67,17 @@ impl From<EffectiveSetting> for SettingValue {
     }
 }
 
+/// Sizes that follow from `limits.memory`. The most similar key would be a misleading suggestion.
+const MEMORY_SHARES: [&str; 7] = [
+    "limits.max_http_bytes",
+    "limits.max_inbox_bytes",
+    "limits.max_pending_bytes",
+    "limits.max_uncommitted_bytes",
+    "limits.max_window_bytes",
+    "storage.cache_size",
+    "storage.max_unsaved_bytes",
+];
+
 /// Fails if `key` is not a setting, suggesting a similar one.
 pub(super) fn check_key(key: &str) -> Result<(), InvalidSetting> {
     let keys = SETTINGS.iter().map(|(key, _)| key.as_str());
@@ -74,6 +85,9 @@ pub(super) fn check_key(key: &str) -> Result<(), InvalidSetting> {
         return Ok(());
     }
     Err(InvalidSetting::other(match closest(key, keys) {
+        _ if MEMORY_SHARES.contains(&key) => {
+            format!("unknown key `{key}`; this size is a share of `limits.memory`, so set that")
+        }
         Some(similar) => format!("unknown key `{key}`; did you mean `{similar}`?"),
         None => format!("unknown key `{key}`; `quorate config dump` lists all settings"),
     }))
@@ -118,7 +132,7 @@ mod tests {
         } else {
             assert!(
                 page == expected,
-                "docs/reference/settings.md is out of date; rerun this test with QUORATE_PAGE_UPDATE=1"
+                "docs/reference/settings.md is out of date; run `cargo xtask generate`"
             );
         }
     }

@@ -195,15 +195,6 @@ impl Default for OidcSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct StorageSettings {
-    /// Memory for caching instances, indexes and events. It affects only speed, and may differ
-    /// between nodes. With less than 1 GiB of memory, as in a small container, the default shrinks in
-    /// proportion. So do those of `storage.max_unsaved_bytes` and `limits.max_http_bytes`.
-    #[serde(with = "Size")]
-    pub cache_size: u64,
-    /// Memory for changes that no checkpoint has saved yet. More means fewer disk writes and a
-    /// longer restart.
-    #[serde(with = "Size")]
-    pub max_unsaved_bytes: u64,
     /// How much of the store is read each second in the background, to find damage early.
     #[serde(with = "Size")]
     pub scrub_rate: u64,
@@ -215,14 +206,7 @@ pub struct StorageSettings {
 
 impl Default for StorageSettings {
     fn default() -> Self {
-        Self {
-            cache_size: 128 << 20,
-            // With half as much, a checkpoint would come before 100,000 busy instances have each
-            // changed once, and would write every change.
-            max_unsaved_bytes: 96 << 20,
-            scrub_rate: quorate::Config::default().scrub_bytes_per_second,
-            reserved_space: None,
-        }
+        Self { scrub_rate: quorate::Config::default().scrub_bytes_per_second, reserved_space: None }
     }
 }
 
@@ -259,6 +243,11 @@ impl Default for BackupSettings {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LimitSettings {
+    /// The memory for which the node sizes its caches and buffers. It is not a hard limit, and may
+    /// differ between nodes. If unset, the memory of the container or the host, from 128 MiB up to
+    /// 1 GiB.
+    #[serde(with = "OptionalSize")]
+    pub memory: Option<u64>,
     /// Maximum number of client connections. Lowered automatically to fit the open file limit.
     pub max_connections: usize,
     /// Maximum number of concurrent requests on one HTTP/2 connection.
@@ -266,10 +255,6 @@ pub struct LimitSettings {
     /// Maximum size of a request body. Larger requests get status 413.
     #[serde(with = "Size")]
     pub max_body_bytes: usize,
-    /// Memory for requests in progress and responses that clients have not read yet. When it is
-    /// used up, requests get status 429.
-    #[serde(with = "Size")]
-    pub max_http_bytes: usize,
     /// Maximum number of requests in progress. One client can use at most half.
     pub max_requests: usize,
     /// Maximum number of long-running requests, such as watches, batches and waiting polls. One
@@ -280,18 +265,6 @@ pub struct LimitSettings {
     pub max_command_bytes: usize,
     /// Maximum number of inputs queued for the node's event loop.
     pub max_inbox_len: usize,
-    /// Maximum total size of the commands queued for the node's event loop.
-    #[serde(with = "Size")]
-    pub max_inbox_bytes: usize,
-    /// Maximum total size of the commands on this node that are waiting for a response.
-    #[serde(with = "Size")]
-    pub max_pending_bytes: usize,
-    /// Maximum total size of a leader's uncommitted entries.
-    #[serde(with = "Size")]
-    pub max_uncommitted_bytes: usize,
-    /// Memory for recent log entries. Older entries are read from disk.
-    #[serde(with = "Size")]
-    pub max_window_bytes: usize,
     /// Size of one log segment file.
     #[serde(with = "Size")]
     pub segment_bytes: u64,
@@ -313,18 +286,14 @@ impl Default for LimitSettings {
     fn default() -> Self {
         let node = quorate::Config::default();
         Self {
+            memory: None,
             max_connections: 4_096,
             max_streams: 256,
             max_body_bytes: 2 << 20,
-            max_http_bytes: 256 << 20,
             max_requests: 32_768,
             max_waiting_requests: 16_384,
             max_command_bytes: node.max_command_bytes,
             max_inbox_len: node.max_inbox_len,
-            max_inbox_bytes: node.max_inbox_bytes,
-            max_pending_bytes: node.max_pending_bytes,
-            max_uncommitted_bytes: node.max_uncommitted_bytes,
-            max_window_bytes: node.max_window_bytes,
             segment_bytes: node.segment_bytes,
             min_snapshot_log_bytes: node.min_snapshot_log_bytes,
             snapshot_send_bytes_per_second: node.snapshot_send_bytes_per_second,

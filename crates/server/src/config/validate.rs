@@ -195,12 +195,10 @@ impl ServerConfig {
         ] {
             errors.require(!is_zero, key, "must be at least 1");
         }
-        // One connection gets about a third of `max_http_bytes`, and the largest body must fit in
-        // that.
         errors.require(
-            limits.max_http_bytes / 4 >= limits.max_body_bytes,
-            "limits.max_http_bytes",
-            "must be at least four times limits.max_body_bytes",
+            limits.largest_body_fits(),
+            "limits.max_body_bytes",
+            "above 64MiB, it needs a limits.memory that is 16 times as large",
         );
         if let Err(error) = self.node_config().validate() {
             // The library names its own fields. Use the keys of the file where they differ.

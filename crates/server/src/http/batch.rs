@@ -61,6 +61,7 @@ enum BatchResponseLine {
     ),
     request_body(content = Mutation, content_type = "application/x-ndjson"),
     responses((status = 200, description = "The schema describes one line.", body = BatchResponseLine, content_type = "application/x-ndjson")),
+    extensions(("x-role" = json!("proposer")), ("x-grpc" = json!(["ProposeAll"]))),
 )]
 async fn propose_batch(
     State(service): State<Service>,
@@ -75,7 +76,7 @@ async fn propose_batch(
     require_media_type(&headers, NDJSON)?;
 
     // One connection can get a third of the budget.
-    let max_bytes = service.limits.max_http_bytes / 4;
+    let max_bytes = service.limits.http_bytes() / 4;
     if len > max_bytes as u64 {
         return Err(batch_too_large(max_bytes));
     }

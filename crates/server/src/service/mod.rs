@@ -17,6 +17,7 @@ mod tasks;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate::Node;
 use quorate_api::cluster::SettingValue;
@@ -116,7 +117,7 @@ impl Service {
         task_observer: Arc<TaskObserver>,
         config: &ServerConfig,
     ) -> Service {
-        let memory = Quota::new(config.limits.max_http_bytes);
+        let memory = Quota::new(config.limits.http_bytes());
         let service = Service(Arc::new(ServiceState {
             auth: Authenticator::new(
                 node.clone(),
@@ -141,7 +142,7 @@ impl Service {
             memory,
             requests: Quota::new(config.limits.max_requests),
             waiting_requests: Quota::new(config.limits.max_waiting_requests),
-            pending_proposals: Quota::new(config.limits.max_pending_bytes),
+            pending_proposals: Quota::new(config.limits.queue_bytes()),
             scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
             lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
@@ -168,6 +169,8 @@ impl Service {
 
     /// Runs `task` in the background until the server shuts down.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // With one type for all tasks, tokio's code for a task is compiled once.
+        let task: BoxFuture<'static, ()> = Box::pin(task);
         tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task));
     }
 }

@@ -78,7 +78,8 @@ api = "127.0.0.1:1580"
 [limits]
 max_body_bytes = "1MiB"
 segment_bytes = 33_554_432
-max_http_bytes = 100_000_001
+min_snapshot_log_bytes = 100_000_001
+memory = "2GiB"
 "#;
     let config = check(file, &[], &[]).unwrap();
     assert_eq!(config.node.data_dir, PathBuf::from("/var/lib/quorate"));
@@ -154,7 +155,8 @@ fn invalid_and_inconsistent_settings_are_rejected() {
         ("[node]\nid = 0\n".to_owned(), "0 is not a valid node id"),
         ("[listen]\napi = \"0.0.0.0:7480\"\n".to_owned(), "listen.insecure"),
         ("[timeouts]\nheartbeat = \"5s\"\n".to_owned(), "timeouts.election"),
-        ("[limits]\nmax_body_bytes = \"1GiB\"\n".to_owned(), "limits.max_http_bytes"),
+        ("[limits]\nmax_body_bytes = \"1GiB\"\n".to_owned(), "needs a limits.memory"),
+        ("[limits]\nmax_http_bytes = 1\n".to_owned(), "a share of `limits.memory`"),
         ("[limits]\nmax_body_bytes = \"99999999999GiB\"\n".to_owned(), "invalid size"),
         ("[limits]\nmax_connections = 0\n".to_owned(), "at least 1"),
         ("[cluster]\ntoken = \"\"\n".to_owned(), "cluster.token: must not be empty"),

@@ -7,7 +7,7 @@ use crate::chart::{StateId, Tree};
 use crate::check::draft::{Draft, DraftState};
 use crate::check::fan_out::is_fan_out;
 use crate::check::fields;
-use crate::check::keys::{EVENT_KEYS, MACHINE_KEYS, STATE_KEYS, check_keys};
+use crate::check::keys::{EventTable, MachineTable, StateTable, check_keys};
 use crate::check::members::{find, object, string, type_mismatch};
 use crate::check::outline::{Source, outline};
 use crate::check::transitions::check_event_key;
@@ -42,7 +42,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         type_mismatch(root, "", object_kind(report.format), report);
         return None;
     };
-    check_keys(members, "", &MACHINE_KEYS, report);
+    check_keys(members, "", &MachineTable::KEYS, report);
     format_number(root, members, report);
     let machine = machine_name(root, members, report);
     let version = version(root, members, report);
@@ -128,7 +128,7 @@ fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Fie
             continue;
         }
         let Some(members) = object(&event.item, &path, report) else { continue };
-        check_keys(members, &path, &EVENT_KEYS, report);
+        check_keys(members, &path, &EventTable::KEYS, report);
         if let Some(payload) = find(members, "payload") {
             payloads
                 .insert(event.key.clone(), fields::read(payload, &join(&path, "payload"), report));
@@ -253,7 +253,7 @@ impl StateReader<'_, '_> {
         let members = source.members;
         let path = source.key_path.as_str();
         let node = self.tree.get(id);
-        check_keys(members, path, &STATE_KEYS, self.report);
+        check_keys(members, path, &StateTable::KEYS, self.report);
         let mut draft = DraftState {
             id: Some(id),
             name: node.path.to_string(),

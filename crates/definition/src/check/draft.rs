@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::chart::{Assignments, Limit, Schedule, StateId, TimerKind, Transition, Tree};
+use crate::check::keys::{
+    EventTable, InvokeTable, LimitTable, MachineTable, MigrationTable, StateTable, TimerTable,
+    TransitionTable,
+};
+use crate::check::members::find;
 use crate::check::{fan_out, fields, send, tasks};
 use crate::definition::Migration;
 use crate::diagnostic::Span;
@@ -123,19 +128,14 @@ pub(crate) struct DraftTimer {
 
 impl Migration {
     pub(crate) fn to_value<'a>(&self, name: &impl Fn(usize) -> &'a str) -> Value {
-        let from = i64::try_from(self.from).expect("versions come from 64-bit signed integers");
-        let mut members = vec![member("from", Value::Int(from))];
-        if !self.states.is_empty() {
-            let state = |(old, new): (&String, &String)| member(old, Value::string(new));
-            members.push(member("states", Value::Object(self.states.iter().map(state).collect())));
+        let state = |(old, new): (&String, &String)| member(old, Value::string(new));
+        MigrationTable {
+            from: Some(integer(self.from)),
+            states: Value::Object(self.states.iter().map(state).collect()).non_empty(),
+            context: fields::to_value(&self.context).non_empty(),
+            assign: table(&self.assign, name).non_empty(),
         }
-        if !self.context.is_empty() {
-            members.push(member("context", fields::to_value(&self.context)));
-        }
-        if !self.assign.is_empty() {
-            members.push(member("assign", table(&self.assign, name)));
-        }
-        Value::Object(members)
+        .into_value()
     }
 }
 
@@ -160,169 +160,156 @@ impl Draft {
     /// transition always has the long form `{"target": ...}`. Empty parts and the default `type`
     /// are left out, so that optional keys added by later releases do not change existing hashes.
     pub(crate) fn to_value(&self) -> Value {
-        let name = |field: usize| self.context[field].name.as_str();
-        let version =
-            i64::try_from(self.version).expect("versions come from 64-bit signed integers");
-        let mut members = vec![
-            member("format", Value::Int(1)),
-            member("machine", Value::string(&self.machine)),
-            member("version", Value::Int(version)),
-        ];
-        members.extend(self.state(&self.root));
-        if let Some(limit) = self.history {
-            let limit = i64::try_from(limit).expect("the limit comes from a 64-bit signed integer");
-            members.push(member("history", Value::Int(limit)));
+        let name = |field| self.field_name(field);
+        let indexes = self.indexes.iter().map(|field| self.field_path(*field));
+        let event = |(event, payload): (&String, &Vec<Field>)| {
+            member(event, EventTable { payload: Some(fields::to_value(payload)) }.into_value())
+        };
+        let root = self.state(&self.root);
+        MachineTable {
+            schema: None,
+            format: Some(Value::Int(1)),
+            machine: Some(Value::string(&self.machine)),
+            version: Some(integer(self.version)),
+            initial: root.initial,
+            description: root.description,
+            tags: root.tags,
+            meta: root.meta,
+            history: self.history.map(integer),
+            context: fields::to_value(&self.context).non_empty(),
+            indexes: Value::strings(indexes).non_empty(),
+            events: Value::Object(self.payloads.iter().map(event).collect()).non_empty(),
+            tasks: tasks::to_value(&self.tasks),
+            send_roles: Value::strings(&self.send_roles).non_empty(),
+            on: root.on,
+            after: root.after,
+            always: root.always,
+            entry: root.entry,
+            exit: root.exit,
+            states: root.states,
+            migrate: self.migration.as_ref().map(|migration| migration.to_value(&name)),
         }
-        if !self.context.is_empty() {
-            members.push(member("context", fields::to_value(&self.context)));
-        }
-        let path = |field: usize| Value::String(format!("ctx.{}", name(field)));
-        if !self.indexes.is_empty() {
-            let fields = self.indexes.iter().map(|field| path(*field).into());
-            members.push(member("indexes", Value::Array(fields.collect())));
-        }
-        members.extend(tasks::to_value(&self.tasks).map(|tasks| member("tasks", tasks)));
-        if !self.send_roles.is_empty() {
-            let roles = self.send_roles.iter().map(|role| Value::string(role).into()).collect();
-            members.push(member("sendRoles", Value::Array(roles)));
-        }
-        if !self.payloads.is_empty() {
-            let event = |(event, payload): (&String, &Vec<Field>)| {
-                member(event, Value::Object(vec![member("payload", fields::to_value(payload))]))
-            };
-            members
-                .push(member("events", Value::Object(self.payloads.iter().map(event).collect())));
-        }
-        members.extend(
-            self.migration.as_ref().map(|migration| member("migrate", migration.to_value(&name))),
-        );
-        Value::Object(members)
+        .into_value()
     }
 
     fn field_name(&self, field: usize) -> &str {
         &self.context[field].name
     }
 
-    fn state(&self, state: &DraftState) -> Vec<Member> {
-        let mut members: Vec<_> =
-            annotations(state.description.as_deref(), &state.tags, state.meta.as_ref()).collect();
-        let node = self.tree.node(state.id);
-        if let Some(initial) = node.initial {
-            let child = |child: &StateId| {
-                let members = self.state(&self.states[usize::from(child.0)]);
-                member(self.tree.get(*child).name(), Value::Object(members))
-            };
-            members.push(member("initial", Value::string(self.tree.get(initial).name())));
-            members
-                .push(member("states", Value::Object(node.children.iter().map(child).collect())));
-        }
-        if state.is_final {
-            members.push(member("type", Value::string("final")));
-        }
-        if !state.on.is_empty() {
-            let handler = |(event, handler): &(String, DraftHandler)| {
-                let word = if matches!(handler, DraftHandler::Defer) { "defer" } else { "ignore" };
-                self.transitions(event, handler.transitions())
-                    .unwrap_or_else(|| member(event, Value::string(word)))
-            };
-            members.push(member("on", Value::Object(state.on.iter().map(handler).collect())));
-        }
-        members.extend(self.transitions("always", &state.always));
-        members.extend(self.transitions("onDone", &state.on_done));
-        members.extend(self.tables("entry", &state.entry));
-        members.extend(self.tables("exit", &state.exit));
-        if let Some(limit) = &state.limit {
-            let max =
-                i64::try_from(limit.max).expect("the limit comes from a 64-bit signed integer");
-            let per =
-                |field| member("per", Value::String(format!("ctx.{}", self.field_name(field))));
-            let limit = [member("max", Value::Int(max))].into_iter().chain(limit.per.map(per));
-            members.push(member("limit", Value::Object(limit.collect())));
-        }
-        members.extend(state.invoke.as_ref().map(|invoke| member("invoke", self.invoke(invoke))));
-        if !state.fan_outs.is_empty() {
-            // Always an array, because a table with only a `task` is not a fan-out.
-            let fan_outs = state.fan_outs.iter().map(|it| self.fan_out(it).into());
-            members.push(member("invoke", Value::Array(fan_outs.collect())));
-        }
-        members.extend(state.result.as_ref().map(fan_out::result_member));
-        members.extend(self.timers(&state.timers));
-        members
+    fn field_path(&self, field: usize) -> String {
+        format!("ctx.{}", self.field_name(field))
     }
 
-    fn invoke(&self, invoke: &DraftInvoke) -> Value {
-        let mut members = vec![member("task", Value::string(&invoke.task.name))];
-        members.extend(invoke.input.as_ref().map(|input| member("input", input_value(input))));
-        members.extend(self.transitions("onDone", &invoke.on_done));
-        members.extend(self.transitions("onError", &invoke.on_error));
-        Value::Object(members)
+    fn state(&self, state: &DraftState) -> StateTable {
+        let node = self.tree.node(state.id);
+        let child = |child: &StateId| {
+            let table = self.state(&self.states[usize::from(child.0)]);
+            member(self.tree.get(*child).name(), table.into_value())
+        };
+        let handler = |(event, handler): &(String, DraftHandler)| {
+            let word = if matches!(handler, DraftHandler::Defer) { "defer" } else { "ignore" };
+            let transitions = self.transitions(handler.transitions());
+            member(event, transitions.unwrap_or_else(|| Value::string(word)))
+        };
+        let timers = |kind: TimerKind| state.timers.iter().filter(move |timer| timer.kind == kind);
+        let after = timers(TimerKind::After).filter_map(|timer| self.timer(timer));
+        let duration = |kind| Some(timers(kind).next()?.written.first()?.item.value.clone());
+        StateTable {
+            description: state.description.as_deref().map(Value::string),
+            tags: Value::strings(&state.tags).non_empty(),
+            meta: state.meta.clone(),
+            kind: state.is_final.then(|| Value::string("final")),
+            initial: node.initial.map(|initial| Value::string(self.tree.get(initial).name())),
+            states: node.initial.map(|_| Value::Object(node.children.iter().map(child).collect())),
+            on: Value::Object(state.on.iter().map(handler).collect()).non_empty(),
+            after: Value::Object(after.collect()).non_empty(),
+            always: self.transitions(&state.always),
+            on_done: self.transitions(&state.on_done),
+            entry: self.tables(&state.entry),
+            exit: self.tables(&state.exit),
+            timeout: duration(TimerKind::Timeout),
+            on_timeout: timers(TimerKind::Timeout).find_map(|it| self.transitions(&it.transitions)),
+            retain: duration(TimerKind::Retain),
+            limit: state.limit.as_ref().map(|limit| self.limit(limit)),
+            invoke: self.invoke(state),
+            output: state.result.as_ref().and_then(fan_out::output_value),
+            error: state.result.as_ref().and_then(fan_out::error_value),
+        }
+    }
+
+    fn limit(&self, limit: &Limit) -> Value {
+        let per = limit.per.map(|field| Value::String(self.field_path(field)));
+        LimitTable { max: Some(integer(limit.max)), per }.into_value()
+    }
+
+    fn invoke(&self, state: &DraftState) -> Option<Value> {
+        let Some(invoke) = &state.invoke else {
+            // Always an array, because a table with only a `task` is not a fan-out.
+            let fan_outs = state.fan_outs.iter().map(|it| self.fan_out(it).into());
+            return Value::Array(fan_outs.collect()).non_empty();
+        };
+        let table = InvokeTable {
+            task: Some(Value::string(&invoke.task.name)),
+            input: invoke.input.as_ref().map(input_value),
+            on_done: self.transitions(&invoke.on_done),
+            on_error: self.transitions(&invoke.on_error),
+            ..InvokeTable::default()
+        };
+        Some(table.into_value())
     }
 
     fn fan_out(&self, draft: &DraftFanOut) -> Value {
-        let mut members = fan_out::to_members(&draft.fan_out);
-        members.extend(self.transitions("onDone", &draft.on_done));
-        members.extend(self.transitions("onError", &draft.on_error));
-        Value::Object(members)
+        let on_done = self.transitions(&draft.on_done);
+        let on_error = self.transitions(&draft.on_error);
+        fan_out::to_value(&draft.fan_out, on_done, on_error)
     }
 
-    fn timers(&self, timers: &[DraftTimer]) -> Vec<Member> {
-        let mut members = Vec::new();
-        let mut after = Vec::new();
-        for DraftTimer { kind, name, written, transitions, .. } in timers {
-            match kind {
-                _ if written.is_empty() => after.extend(self.transitions(name, transitions)),
-                TimerKind::After => {
-                    let mut parts = written.clone();
-                    parts.extend(self.transitions("transitions", transitions));
-                    after.push(member(name, Value::Object(parts)));
-                }
-                TimerKind::Timeout | TimerKind::Retain => {
-                    members.extend(written.iter().cloned());
-                    members.extend(self.transitions("onTimeout", transitions));
-                }
-            }
+    /// Returns the entry of a timer under `after`.
+    fn timer(&self, timer: &DraftTimer) -> Option<Member> {
+        let transitions = self.transitions(&timer.transitions);
+        if timer.written.is_empty() {
+            return Some(member(&timer.name, transitions?));
         }
-        if !after.is_empty() {
-            members.push(member("after", Value::Object(after)));
-        }
-        members
+        let written = |key| find(&timer.written, key).map(|found| found.item.value.clone());
+        let table = TimerTable {
+            at: written("at"),
+            delay: written("delay"),
+            every: written("every"),
+            cron: written("cron"),
+            zone: written("zone"),
+            transitions,
+        };
+        Some(member(&timer.name, table.into_value()))
     }
 
-    fn transitions(&self, key: &str, all: &[DraftTransition]) -> Option<Member> {
-        one_or_many(key, all.iter().map(|transition| self.transition(transition)).collect())
+    fn transitions(&self, all: &[DraftTransition]) -> Option<Value> {
+        one_or_many(all.iter().map(|transition| self.transition(transition)).collect())
     }
 
-    fn tables(&self, key: &str, all: &[Assignments]) -> Option<Member> {
+    fn tables(&self, all: &[Assignments]) -> Option<Value> {
         let name = |field| self.field_name(field);
-        one_or_many(key, all.iter().map(|assignments| table(assignments, &name)).collect())
+        one_or_many(all.iter().map(|assignments| table(assignments, &name)).collect())
     }
 
     fn transition(&self, DraftTransition { transition, from, meta }: &DraftTransition) -> Value {
-        let mut members: Vec<_> =
-            annotations(transition.description.as_deref(), &[], meta.as_ref()).collect();
-        if let Some(target) = transition.target {
+        let target = transition.target.map(|target| {
             let path = &self.tree.get(target).path;
             let is_hidden = self.tree.resolve(transition.source, path) != Some(target);
             let prefix = if is_hidden { "#" } else { "" };
-            members.push(member("target", Value::String(format!("{prefix}{path}"))));
+            Value::String(format!("{prefix}{path}"))
+        });
+        TransitionTable {
+            target,
+            from: Value::strings(from.iter().map(|state| &self.tree.get(*state).path)).non_empty(),
+            description: transition.description.as_deref().map(Value::string),
+            meta: meta.clone(),
+            guard: transition.guard.as_ref().map(|guard| Value::string(&guard.text)),
+            assign: self.tables(&transition.assign),
+            send: one_or_many(transition.send.iter().map(send::to_value).collect()),
+            roles: Value::strings(transition.roles.iter()).non_empty(),
+            reenter: transition.reenter.then_some(Value::Bool(true)),
         }
-        if !from.is_empty() {
-            let paths = from.iter().map(|state| Value::string(&self.tree.get(*state).path).into());
-            members.push(member("from", Value::Array(paths.collect())));
-        }
-        if let Some(guard) = &transition.guard {
-            members.push(member("guard", Value::string(&guard.text)));
-        }
-        members.extend(self.tables("assign", &transition.assign));
-        members.extend(one_or_many("send", transition.send.iter().map(send::to_value).collect()));
-        if !transition.roles.is_empty() {
-            let roles = transition.roles.iter().map(|role| Value::string(role).into()).collect();
-            members.push(member("roles", Value::Array(roles)));
-        }
-        if transition.reenter {
-            members.push(member("reenter", Value::Bool(true)));
-        }
-        Value::Object(members)
+        .into_value()
     }
 }
 
@@ -338,23 +325,13 @@ fn table<'a>(assignments: &Assignments, name: &impl Fn(usize) -> &'a str) -> Val
 }
 
 /// A single value stands for itself, and several become an array.
-fn one_or_many(key: &str, mut values: Vec<Value>) -> Option<Member> {
-    let value = match values.len() {
-        0 | 1 => values.pop()?,
-        _ => Value::Array(values.into_iter().map(Item::from).collect()),
-    };
-    Some(member(key, value))
+fn one_or_many(mut values: Vec<Value>) -> Option<Value> {
+    match values.len() {
+        0 | 1 => values.pop(),
+        _ => Some(Value::Array(values.into_iter().map(Item::from).collect())),
+    }
 }
 
-fn annotations<'a>(
-    description: Option<&'a str>,
-    tags: &'a [String],
-    meta: Option<&'a Value>,
-) -> impl Iterator<Item = Member> + use<'a> {
-    let tag_items = tags.iter().map(|tag| Item::from(Value::string(tag))).collect();
-    let tags = (!tags.is_empty()).then_some(Value::Array(tag_items));
-    let description = description.map(Value::string);
-    [("description", description), ("tags", tags), ("meta", meta.cloned())]
-        .into_iter()
-        .filter_map(|(key, value)| Some(member(key, value?)))
+fn integer(number: u64) -> Value {
+    Value::Int(i64::try_from(number).expect("it was read from a 64-bit signed integer"))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::check::document::{StateReader, named};
 use crate::check::draft::{DraftFanOut, DraftState, input_value};
 use crate::check::fields;
-use crate::check::keys::{ERROR_KEYS, INVOKE_KEYS, check_keys};
+use crate::check::keys::{ErrorTable, InvokeTable, check_keys};
 use crate::check::members::{boolean, find, object, string};
 use crate::check::tasks::declared_output;
 use crate::check::wording::{assignment, join};
@@ -18,7 +18,7 @@ use crate::fan_out::{
 };
 use crate::field::Field;
 use crate::names::check_name;
-use crate::syntax::tree::{Item, Member, Value, member};
+use crate::syntax::tree::{Item, Member, Value};
 use crate::task::Input;
 use crate::task::event::ERROR_FIELDS;
 
@@ -63,7 +63,7 @@ impl StateReader<'_, '_> {
 
     /// Reports the keys of an `invoke` that have no effect without another key.
     pub(crate) fn check_invoke_keys(&mut self, parts: &[Member], path: &str) {
-        check_keys(parts, path, &INVOKE_KEYS, self.report);
+        check_keys(parts, path, &InvokeTable::KEYS, self.report);
         for (key, needed) in DEPENDENT_KEYS {
             if let Some(found) = find(parts, key).filter(|_| find(parts, needed).is_none()) {
                 let hint = match key {
@@ -264,13 +264,18 @@ impl StateReader<'_, '_> {
                 message: None,
             });
         };
-        check_keys(parts, &path, &ERROR_KEYS, self.report);
+        check_keys(parts, &path, &ErrorTable::KEYS, self.report);
         let names = Declarations { context: self.context, event: None };
         let message = find(parts, "message").and_then(|it| {
             self.expression(&it.item, &join(&path, "message"), &[Type::String], names)
         });
         let Some(code) = find(parts, "code") else {
-            self.report.error(found.key_span, &path, "missing key `code`", Some(ERROR_KEYS.hint()));
+            self.report.error(
+                found.key_span,
+                &path,
+                "missing key `code`",
+                Some(ErrorTable::KEYS.hint()),
+            );
             return None;
         };
         Some(FinalResult::Error { code: self.error_code(code, &join(&path, "code"))?, message })
@@ -295,36 +300,39 @@ fn item_variables(for_each: &Expression, context: &[Field]) -> [Field; 2] {
     [Field::new("index", Type::Int), item]
 }
 
-/// Returns the canonical form of a fan-out, without its transitions.
-pub(crate) fn to_members(fan_out: &FanOut) -> Vec<Member> {
+/// Returns the canonical form of a fan-out, given that of its transitions.
+pub(crate) fn to_value(fan_out: &FanOut, on_done: Option<Value>, on_error: Option<Value>) -> Value {
     let text = |expression: &Arc<Expression>| Value::string(expression.text());
     let child = fan_out.work.child();
     let cancel_event = child.and_then(|child| child.cancel_event.as_deref());
     let output = child.map(|_| fan_out.output()).filter(|output| !output.is_empty());
-    let entries = [
-        ("task", fan_out.work.task().map(|task| Value::string(&task.name))),
-        ("machine", child.map(|child| Value::string(&child.machine))),
-        ("id", child.and_then(|child| child.id.as_ref()).map(text)),
-        ("cancelEvent", cancel_event.filter(|it| *it != DEFAULT_CANCEL_EVENT).map(Value::string)),
-        ("abandon", (child.is_some() && cancel_event.is_none()).then_some(Value::Bool(true))),
-        ("output", output.map(fields::to_value)),
-        ("forEach", fan_out.for_each.as_ref().map(text)),
-        ("maxConcurrency", fan_out.max_concurrency.map(|max| Value::Int(max.into()))),
-        ("failFast", (!fan_out.fail_fast).then_some(Value::Bool(false))),
-        ("collect", (!fan_out.collect).then_some(Value::Bool(false))),
-        ("input", fan_out.input.as_ref().map(input_value)),
-    ];
-    entries.into_iter().filter_map(|(key, value)| Some(member(key, value?))).collect()
+    InvokeTable {
+        task: fan_out.work.task().map(|task| Value::string(&task.name)),
+        machine: child.map(|child| Value::string(&child.machine)),
+        input: fan_out.input.as_ref().map(input_value),
+        on_done,
+        on_error,
+        for_each: fan_out.for_each.as_ref().map(text),
+        max_concurrency: fan_out.max_concurrency.map(|max| Value::Int(max.into())),
+        fail_fast: (!fan_out.fail_fast).then_some(Value::Bool(false)),
+        collect: (!fan_out.collect).then_some(Value::Bool(false)),
+        id: child.and_then(|child| child.id.as_ref()).map(text),
+        output: output.map(fields::to_value),
+        cancel_event: cancel_event.filter(|it| *it != DEFAULT_CANCEL_EVENT).map(Value::string),
+        abandon: (child.is_some() && cancel_event.is_none()).then_some(Value::Bool(true)),
+    }
+    .into_value()
 }
 
-/// Returns the canonical form of the `output` or the `error` of a final state.
-pub(crate) fn result_member(result: &FinalResult) -> Member {
-    match result {
-        FinalResult::Output(output) => member("output", input_value(output)),
-        FinalResult::Error { code, message } => {
-            let mut parts = vec![member("code", Value::string(code))];
-            parts.extend(message.as_ref().map(|it| member("message", Value::string(it.text()))));
-            member("error", Value::Object(parts))
-        }
-    }
+/// Returns the canonical form of the `output` of a final state.
+pub(crate) fn output_value(result: &FinalResult) -> Option<Value> {
+    let FinalResult::Output(output) = result else { return None };
+    Some(input_value(output))
+}
+
+/// Returns the canonical form of the `error` of a final state.
+pub(crate) fn error_value(result: &FinalResult) -> Option<Value> {
+    let FinalResult::Error { code, message } = result else { return None };
+    let message = message.as_ref().map(|it| Value::string(it.text()));
+    Some(ErrorTable { code: Some(Value::string(code)), message }.into_value())
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::check::document::description;
-use crate::check::keys::{FIELD_KEYS, ITEM_KEYS, check_keys};
+use crate::check::keys::{FieldTable, ITEM_KEYS, check_keys};
 use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::transitions::report_compile_error;
 use crate::check::wording::{assignment, join, quoted};
@@ -43,7 +43,7 @@ const TYPED_KEYS: [(&str, &[&str]); 6] = [
     ("fields", &["object"]),
 ];
 /// The maximum number of `values` of an enum.
-const MAX_VALUES: usize = 256;
+pub(super) const MAX_VALUES: usize = 256;
 /// What the defaults of its members may add to a default, beyond the most that its text could hold.
 /// Otherwise a short definition could describe huge values.
 const MAX_FILLED_BYTES: usize = 4 * 1024;
@@ -52,33 +52,26 @@ impl Field {
     /// The declaration of the field in normalized form.
     fn to_value(&self) -> Value {
         let keyword = if self.values.is_empty() { self.kind.kind().keyword() } else { "enum" };
-        let mut members = vec![member("type", Value::string(keyword))];
-        if let Some(item) = self.item() {
+        let items = self.item().map(|item| {
             let declaration = item.to_value();
             let is_plain = matches!(&declaration, Value::Object(keys) if keys.len() == 1);
-            let short = Value::string(item.kind.kind().keyword());
-            members.push(member("items", if is_plain { short } else { declaration }));
-        } else if let Type::Object(_) = self.kind {
-            members.push(member("fields", to_value(&self.parts)));
+            if is_plain { Value::string(item.kind.kind().keyword()) } else { declaration }
+        });
+        let is_optional = matches!(self.default, Some(Data::Null));
+        FieldTable {
+            kind: Some(Value::string(keyword)),
+            items,
+            fields: matches!(self.kind, Type::Object(_)).then(|| to_value(&self.parts)),
+            values: Value::strings(self.values.iter()).non_empty(),
+            default: self.default.as_ref().filter(|_| !is_optional).map(source_of),
+            default_expr: self.computed_default.as_ref().map(|it| Value::string(it.text())),
+            optional: is_optional.then_some(Value::Bool(true)),
+            min: self.min.as_ref().map(source_of),
+            max: self.max.as_ref().map(source_of),
+            max_length: self.max_length.map(Value::Int),
+            description: self.description.as_deref().map(Value::string),
         }
-        if !self.values.is_empty() {
-            let values = self.values.iter().map(|value| Value::string(value).into());
-            members.push(member("values", Value::Array(values.collect())));
-        }
-        match &self.default {
-            Some(Data::Null) => members.push(member("optional", Value::Bool(true))),
-            Some(default) => members.push(member("default", source_of(default))),
-            None => {}
-        }
-        let computed = self.computed_default.as_ref();
-        members.extend(computed.map(|it| member("defaultExpr", Value::string(it.text()))));
-        for (key, bound) in [("min", &self.min), ("max", &self.max)] {
-            members.extend(bound.as_ref().map(|bound| member(key, source_of(bound))));
-        }
-        members.extend(self.max_length.map(|length| member("maxLength", Value::Int(length))));
-        let description = self.description.as_ref();
-        members.extend(description.map(|text| member("description", Value::string(text))));
-        Value::Object(members)
+        .into_value()
     }
 }
 
@@ -115,7 +108,7 @@ fn field(found: &Member, parent: &str, depth: usize, report: &mut Report) -> Opt
     let path = &join(parent, &found.key);
     check_field_name(found, path, report)?;
     let members = object(&found.item, path, report)?;
-    check_keys(members, path, &FIELD_KEYS, report);
+    check_keys(members, path, &FieldTable::KEYS, report);
     if let Some(found) = find(members, "defaultExpr").filter(|_| parent != "context") {
         let message = "`defaultExpr` applies only to the top-level fields of the context";
         let hint = Some("use `default`, or make the field optional and test it with has()".into());

@@ -8,7 +8,7 @@ use crate::field;
 use crate::syntax::tree::{Member, Value};
 
 /// The maximum number of fields in `indexes`.
-const MAX_INDEXES: usize = 8;
+pub(super) const MAX_INDEXES: usize = 8;
 
 impl StateReader<'_, '_> {
     /// Reads the key `indexes`. Returns the positions of the fields in ascending order.

@@ -1,14 +1,18 @@
 //! The keys that each part of a definition accepts.
+//!
+//! Each declaration in `tables!` yields the [`Keys`] for the checker, a part of `schema.json`, and
+//! a struct with one field for each key. The canonical form is written through these structs, so it
+//! does not compile until it handles a new key.
 
 use crate::check::wording::{join, quoted};
 use crate::diagnostic::{Report, Span};
-use crate::syntax::tree::Member;
+use crate::syntax::tree::{Member, Value, member};
 
 /// The keys of one kind of table.
 pub(crate) struct Keys {
     /// The name of the table in messages, such as "a state".
     what: &'static str,
-    known: &'static [&'static str],
+    pub(super) known: &'static [&'static str],
     /// Keys of XState or of planned features, which get a more specific error.
     unsupported: &'static [&'static str],
 }
@@ -16,228 +20,376 @@ pub(crate) struct Keys {
 impl Keys {
     /// Lists the known keys, as a hint.
     pub(crate) fn hint(&self) -> String {
-        format!("{} accepts {}", self.what, list(self.known))
+        format!("{} accepts {}", self.what, code_list(self.known))
+    }
+
+    /// Takes `values`, which are in the order of the known keys, and builds an object of them.
+    fn object(&self, values: &mut [Option<Value>]) -> Value {
+        let pairs = self.known.iter().zip(values);
+        Value::Object(pairs.filter_map(|(key, value)| Some(member(key, value.take()?))).collect())
     }
 }
 
-/// The keys at the top level of a definition.
-pub(crate) const MACHINE_KEYS: Keys = Keys {
-    what: "a machine",
-    known: &[
-        "$schema",
-        "format",
-        "machine",
-        "version",
-        "initial",
-        "description",
-        "tags",
-        "meta",
-        "history",
-        "context",
-        "indexes",
-        "events",
-        "tasks",
-        "sendRoles",
-        "on",
-        "after",
-        "always",
-        "entry",
-        "exit",
-        "states",
-        "migrate",
-    ],
-    unsupported: &[
-        "actions",
-        "actors",
-        "bind",
-        "delays",
-        "deletable",
-        "effects",
-        "guards",
-        "invariants",
-        "invoke",
-        "limit",
-        "onDone",
-        "onTimeout",
-        "output",
-        "retain",
-        "roles",
-        "schemas",
-        "sequence",
-        "timeout",
-        "timers",
-        "type",
-        "types",
-    ],
-};
+/// Expands to its first argument, which gives an optional part of `tables!` a default.
+macro_rules! first {
+    ($first:expr $(, $rest:expr)*) => {
+        $first
+    };
+}
 
-/// The keys of a state.
-pub(crate) const STATE_KEYS: Keys = Keys {
-    what: "a state",
-    known: &[
-        "description",
-        "tags",
-        "meta",
-        "type",
-        "initial",
-        "states",
-        "on",
-        "after",
-        "always",
-        "onDone",
-        "entry",
-        "exit",
-        "timeout",
-        "onTimeout",
-        "retain",
-        "limit",
-        "invoke",
-        "output",
-        "error",
-    ],
-    unsupported: &[
-        "actions",
-        "activities",
-        "assign",
-        "context",
-        "deletable",
-        "emit",
-        "history",
-        "id",
-        "invariants",
-        "onError",
-        "order",
-        "parallel",
-        "retry",
-        "roles",
-        "spawn",
-        "target",
-    ],
-};
+/// Declares the kinds of tables in a definition.
+///
+/// A key has a description for editors, a field name, its spelling if that differs, and the schema
+/// of its value, built with the functions in `schema.rs`. A key with a `shared` schema may leave
+/// the description to it. `rules` are further JSON Schema keywords for the whole table.
+macro_rules! tables {
+    ($(
+        $(#[doc = $table_doc:literal])+
+        $table:ident($what:literal) {
+            $($(#[doc = $doc:literal])* $field:ident $(as $name:literal)?: $schema:expr,)+
+        }
+        $(rules $rules:tt)?
+        $(unsupported $unsupported:expr;)?
+    )+) => {
+        $(
+            $(#[doc = $table_doc])+
+            #[derive(Default)]
+            pub(crate) struct $table {
+                $($(#[doc = $doc])* pub(crate) $field: Option<Value>,)+
+            }
 
-/// The keys of an event declaration.
-pub(crate) const EVENT_KEYS: Keys =
-    Keys { what: "an event", known: &["payload"], unsupported: &[] };
+            impl $table {
+                pub(crate) const KEYS: Keys = Keys {
+                    what: $what,
+                    known: &[$(first!($($name,)? stringify!($field))),+],
+                    unsupported: first!($($unsupported,)? &[]),
+                };
 
-/// The keys of the `migrate` section.
-pub(crate) const MIGRATION_KEYS: Keys =
-    Keys { what: "a migration", known: &["from", "states", "context", "assign"], unsupported: &[] };
+                /// Builds an object of the keys that have a value.
+                pub(crate) fn into_value(self) -> Value {
+                    Self::KEYS.object(&mut [$(self.$field),+])
+                }
+            }
+        )+
 
-/// The keys of a state's `limit`.
-pub(crate) const LIMIT_KEYS: Keys =
-    Keys { what: "a limit", known: &["max", "per"], unsupported: &[] };
+        /// Returns the type name and the JSON Schema of each table.
+        #[cfg(test)]
+        pub(super) fn schemas() -> Vec<(&'static str, serde_json::Value)> {
+            use crate::check::schema::*;
 
-/// The keys of an entry under `tasks`.
-pub(crate) const TASK_KEYS: Keys = Keys {
-    what: "a task",
-    known: &[
-        "description",
-        "input",
-        "output",
-        "retry",
-        "timeout",
-        "lease",
-        "priority",
-        "key",
-        "concurrency",
-        "rate",
-        "ordered",
-    ],
-    unsupported: &["onError"],
-};
+            vec![$({
+                let values = vec![$(described(concat!($($doc),*), $schema)),+];
+                let rules = first!($(json!($rules),)? json!({}));
+                let schema = table($table::KEYS.known, values, rules);
+                (stringify!($table), described(concat!($($table_doc),+), schema))
+            }),+]
+        }
+    };
+}
 
-/// The keys of a task's `retry`.
-pub(crate) const RETRY_KEYS: Keys =
-    Keys { what: "`retry`", known: &["attempts", "delay", "maxDelay"], unsupported: &[] };
+tables! {
+    /// A replicated state machine. `quorate check` also validates targets and expressions.
+    MachineTable("a machine") {
+        /// The location of this schema, for editors. Quorate ignores it.
+        schema as "$schema": string(),
+        /// The file format; always 1.
+        format: json!({ "const": 1 }),
+        /// The name of the machine.
+        machine: matching(NAME),
+        /// Increase it with every change.
+        version: positive(),
+        /// The state in which instances start.
+        initial: string(),
+        description: shared("description"),
+        tags: shared("tags"),
+        meta: shared("meta"),
+        /// How many of its latest transitions an instance keeps. By default, all.
+        history: positive(),
+        /// The data of each instance.
+        context: shared("fields"),
+        /// The context fields to index, such as `ctx.customer`.
+        indexes: list(context_path(), 0..=MAX_INDEXES),
+        /// The payloads of events.
+        events: map_by(EVENT, shared("event")),
+        /// The settings of the tasks that states invoke, by name.
+        tasks: map_by(NAME, shared("task")),
+        /// The roles with which the messages of this machine are proposed.
+        send_roles as "sendRoles": list(string(), 1..=MAX_ROLES),
+        on: shared("on"),
+        after: shared("after"),
+        /// Transitions without an event, taken as soon as their guard is true.
+        always: shared("transitions"),
+        /// Assignments that run when an instance is created.
+        entry: shared("assignments"),
+        /// Assignments that run when an instance ends.
+        exit: shared("assignments"),
+        states: shared("states"),
+        migrate: shared("migration"),
+    }
+    rules { "required": ["format", "machine", "version", "initial", "states"] }
+    unsupported &[
+        "actions", "actors", "bind", "delays", "deletable", "effects", "guards", "invariants",
+        "invoke", "limit", "onDone", "onTimeout", "output", "retain", "roles", "schemas",
+        "sequence", "timeout", "timers", "type", "types",
+    ];
 
-/// The keys of a task's `concurrency`.
-pub(crate) const CONCURRENCY_KEYS: Keys =
-    Keys { what: "`concurrency`", known: &["max", "perKey"], unsupported: &[] };
+    /// A state. It is a parent if it has `states`.
+    StateTable("a state") {
+        description: shared("description"),
+        tags: shared("tags"),
+        meta: shared("meta"),
+        /// A final state handles no events; at the top level, it ends the instance.
+        kind as "type": json!({ "enum": ["atomic", "compound", "final"] }),
+        /// The child state that is entered first.
+        initial: string(),
+        states: shared("states"),
+        on: shared("on"),
+        after: shared("after"),
+        /// Transitions without an event, taken as soon as their guard is true.
+        always: shared("transitions"),
+        /// Transitions that are taken when a final child is entered.
+        on_done as "onDone": shared("transitions"),
+        /// Assignments that run when the state is entered.
+        entry: shared("assignments"),
+        /// Assignments that run when the state is left.
+        exit: shared("assignments"),
+        /// The maximum time in this state: a duration such as `15m`, or an expression.
+        timeout: string(),
+        /// Transitions that are taken when `timeout` expires. The last cannot have a guard.
+        on_timeout as "onTimeout": shared("transitions"),
+        /// How long instances stay in this final state before they are deleted, such as `90d`.
+        retain: matching(DURATION),
+        limit: shared("limit"),
+        /// A task or a child machine, or a list of them.
+        invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
+        /// For a final state: what the parent of the instance gets.
+        output: shared("expressions"),
+        /// Marks a final state as a failure: a code, or a table with `code` and `message`.
+        error: either([string(), shared("error")]),
+    }
+    rules {
+        "dependencies": { "timeout": ["onTimeout"], "onTimeout": ["timeout"], "initial": ["states"] },
+    }
+    unsupported &[
+        "actions", "activities", "assign", "context", "deletable", "emit", "history", "id",
+        "invariants", "onError", "order", "parallel", "retry", "roles", "spawn", "target",
+    ];
 
-/// The keys of a task's `rate`.
-pub(crate) const RATE_KEYS: Keys =
-    Keys { what: "`rate`", known: &["max", "perKey", "per"], unsupported: &[] };
+    /// An event.
+    EventTable("an event") {
+        /// The fields that its proposals carry.
+        payload: shared("fields"),
+    }
 
-/// The keys of a state's `invoke`. The settings of the task are easily put here by mistake.
-pub(crate) const INVOKE_KEYS: Keys = Keys {
-    what: "`invoke`",
-    known: &[
-        "task",
-        "machine",
-        "input",
-        "onDone",
-        "onError",
-        "forEach",
-        "maxConcurrency",
-        "failFast",
-        "collect",
-        "id",
-        "output",
-        "cancelEvent",
-        "abandon",
-    ],
-    unsupported: TASK_KEYS.known,
-};
+    /// How to convert the instances of an older version.
+    MigrationTable("a migration") {
+        /// The older version.
+        from: positive(),
+        /// The new state for each old one.
+        states: map(string()),
+        /// The fields that only the old version has.
+        context: shared("fields"),
+        /// The values of new fields.
+        assign: shared("assignment"),
+    }
+    rules { "required": ["from"] }
 
-/// The keys of the `error` of a final state.
-pub(crate) const ERROR_KEYS: Keys =
-    Keys { what: "`error`", known: &["code", "message"], unsupported: &[] };
+    /// The maximum number of instances in this state.
+    LimitTable("a limit") {
+        /// The maximum.
+        max: positive(),
+        /// A context field; `max` applies to each of its values.
+        per: context_path(),
+    }
+    rules { "required": ["max"] }
 
-/// The keys of a transition's `send`.
-pub(crate) const SEND_KEYS: Keys =
-    Keys { what: "`send`", known: &["machine", "id", "event", "data", "create"], unsupported: &[] };
+    /// The settings of a task.
+    TaskTable("a task") {
+        description: shared("description"),
+        /// The fields that a handler gets. By default, they follow from `invoke`.
+        input: shared("fields"),
+        /// The fields that a handler returns. Others are ignored.
+        output: shared("fields"),
+        retry: shared("retry"),
+        /// The longest that one attempt may run; `10m` by default.
+        timeout: shared("duration"),
+        /// How long a silent worker keeps the task; `30s` by default.
+        lease: shared("duration"),
+        /// An integer expression. Higher values run first.
+        priority: string(),
+        /// A string or integer expression. Different keys take turns.
+        key: string(),
+        concurrency: shared("concurrency"),
+        rate: shared("rate"),
+        /// Run the tasks of a key one at a time, in the order of their creation.
+        ordered: boolean(),
+    }
+    unsupported &["onError"];
 
-/// The keys of a field declaration in a context or a payload.
-pub(crate) const FIELD_KEYS: Keys = Keys {
-    what: "a field",
-    known: &[
-        "type",
-        "items",
-        "fields",
-        "values",
-        "default",
-        "defaultExpr",
-        "optional",
-        "min",
-        "max",
-        "maxLength",
-        "description",
-    ],
-    unsupported: &["format", "minLength", "pattern"],
-};
+    /// How a failed attempt is repeated.
+    RetryTable("`retry`") {
+        /// The number of attempts, including the first; 5 by default.
+        attempts: shared("count"),
+        /// The first wait, which doubles each time; `1s` by default.
+        delay: shared("duration"),
+        /// The longest wait; `5m` by default.
+        max_delay as "maxDelay": shared("duration"),
+    }
 
-/// The keys of the `items` of a list or a map.
+    /// How many of these tasks may run at once.
+    ConcurrencyTable("`concurrency`") {
+        /// The limit over all keys.
+        max: shared("count"),
+        /// The limit for each key.
+        per_key as "perKey": shared("count"),
+    }
+    rules { "anyOf": [{ "required": ["max"] }, { "required": ["perKey"] }] }
+
+    /// How many of these tasks may start within any period.
+    RateTable("`rate`") {
+        /// The limit over all keys.
+        max: shared("count"),
+        /// The limit for each key.
+        per_key as "perKey": shared("count"),
+        /// The length of the period.
+        per: shared("duration"),
+    }
+    rules { "required": ["per"], "anyOf": [{ "required": ["max"] }, { "required": ["perKey"] }] }
+
+    /// The work that runs while the state is active: a task or a child machine.
+    InvokeTable("`invoke`") {
+        /// The name of the task.
+        task: matching(NAME),
+        /// The machine of the child instance.
+        machine: matching(NAME),
+        /// A CEL expression for each field of the input. By default, the context.
+        input: map(string()),
+        /// Transitions for a completed task. They can read `event.output`.
+        on_done as "onDone": shared("transitions"),
+        /// Transitions after the last attempt has failed. They can read `event.error`.
+        on_error as "onError": shared("transitions"),
+        /// A CEL expression for a list or a count. `input` and `id` can read `item` and `index`.
+        for_each as "forEach": types(["string", "integer"]),
+        /// How many items may run at once.
+        max_concurrency as "maxConcurrency": positive_up_to(MAX_FAN_OUT_ITEMS),
+        /// If false, all items run, and `onDone` gets the outcome of each.
+        fail_fast as "failFast": boolean(),
+        /// If false, `onDone` gets only counts.
+        collect: boolean(),
+        /// A CEL expression for the id of a child. By default, one that never repeats.
+        id: string(),
+        /// The fields that the parent reads from the output of a child.
+        output: shared("fields"),
+        /// The event that cancels a child. The default is `cancel`.
+        cancel_event as "cancelEvent": string(),
+        /// Let children run on, instead of cancelling them.
+        abandon: boolean(),
+    }
+    rules { "oneOf": [{ "required": ["task"] }, { "required": ["machine"] }] }
+    // The settings of the task are easily put here by mistake.
+    unsupported TaskTable::KEYS.known;
+
+    /// The failure that the parent of an instance gets.
+    ErrorTable("`error`") {
+        /// What the parent's guards compare.
+        code: string(),
+        /// A CEL expression for the message.
+        message: string(),
+    }
+    rules { "required": ["code"] }
+
+    /// An event for another instance.
+    MessageTable("`send`") {
+        /// The machine of the receiver.
+        machine: string(),
+        /// A CEL expression for the id of the receiver.
+        id: string(),
+        /// The name of the event.
+        event: string(),
+        data: shared("expressions"),
+        /// Create a missing receiver first: `true`, or its context.
+        create: either([boolean(), shared("expressions")]),
+    }
+    rules { "required": ["machine", "id", "event"] }
+
+    /// A field. It is required unless it has a default or is optional.
+    FieldTable("a field") {
+        kind as "type": shared("type"),
+        /// The items of a list, or the values of a map.
+        items: either([shared("type"), shared("item")]),
+        /// The members of an object.
+        fields: shared("fields"),
+        /// The values of an enum.
+        values: unique(list(string(), 1..=MAX_VALUES)),
+        /// The value to use if the field is omitted.
+        default: json!({}),
+        /// An expression for that value. Only for the top-level fields of the context.
+        default_expr as "defaultExpr": string(),
+        /// The field can be omitted, and is then unset.
+        optional: boolean(),
+        /// The inclusive lower bound of a number, a timestamp or a duration.
+        min: types(["number", "string"]),
+        /// The inclusive upper bound of a number, a timestamp or a duration.
+        max: types(["number", "string"]),
+        /// The maximum number of characters of a string, or of items of a list or a map.
+        max_length as "maxLength": positive_up_to(MAX_CONTEXT_BYTES),
+        description: shared("description"),
+    }
+    rules { "required": ["type"] }
+    unsupported &["format", "minLength", "pattern"];
+
+    /// A named timer, with `transitions` or the keys of one transition.
+    TimerTable("a timer with `transitions`") {
+        /// An expression for the time at which the timer fires.
+        at: string(),
+        /// A duration, a number of milliseconds, or an expression.
+        delay: types(["string", "integer"]),
+        /// Repeat with this period: a duration, a number of milliseconds, or an expression.
+        every: types(["string", "integer"]),
+        /// Repeat on this schedule: `MINUTE HOUR DAY MONTH WEEKDAY`, or an expression.
+        cron: string(),
+        /// The time zone of `cron`: a name such as `Europe/Berlin`, or an expression. The default
+        /// is UTC.
+        zone: string(),
+        /// The transitions that are tried when the timer fires.
+        transitions: shared("transitions"),
+    }
+    rules {
+        "dependencies": { "zone": ["cron"] },
+        "oneOf": SCHEDULE_KEYS.map(|key| json!({ "required": [key] })),
+    }
+
+    /// A transition.
+    TransitionTable("a transition") {
+        /// The state to enter: `Sibling`, `.Child` or `#Full.Path`. Without it, the instance stays
+        /// where it is.
+        target: string(),
+        /// The full paths of the descendants in which the transition applies. Only under `on`.
+        from: either([string(), unique(non_empty_list(string()))]),
+        description: shared("description"),
+        meta: shared("meta"),
+        /// A CEL expression that must be true.
+        guard: string(),
+        /// Updates of the context.
+        assign: shared("assignments"),
+        send: shared("send"),
+        /// The caller must have one of these roles. Only under `on`.
+        roles: list(string(), 1..=MAX_ROLES),
+        /// Leave the state and enter it again, even if the target is the state itself or a
+        /// descendant.
+        reenter: boolean(),
+    }
+    unsupported &[
+        "actions", "context", "delay", "emit", "in", "internal", "limit", "payload", "propose",
+        "spawn", "timeout",
+    ];
+}
+
+/// The keys of a field that the `items` of a list or a map can have too.
 pub(crate) const ITEM_KEYS: Keys = Keys {
     what: "`items`",
     known: &["type", "items", "fields", "values", "min", "max", "maxLength"],
-    unsupported: FIELD_KEYS.unsupported,
-};
-
-/// The keys of a named timer that lists its transitions.
-pub(crate) const TIMER_KEYS: Keys = Keys {
-    what: "a timer with `transitions`",
-    known: &["at", "delay", "every", "cron", "zone", "transitions"],
-    unsupported: &[],
-};
-
-/// The keys of a transition.
-pub(crate) const TRANSITION_KEYS: Keys = Keys {
-    what: "a transition",
-    known: &[
-        "target",
-        "from",
-        "description",
-        "meta",
-        "guard",
-        "assign",
-        "send",
-        "roles",
-        "reenter",
-    ],
-    unsupported: &[
-        "actions", "context", "delay", "emit", "in", "internal", "limit", "payload", "propose",
-        "spawn", "timeout",
-    ],
+    unsupported: FieldTable::KEYS.unsupported,
 };
 
 /// Keys that other state machine tools use, each with the equivalent Quorate key.
@@ -255,7 +407,7 @@ const OTHER_NAMES: [(&str, &str); 8] = [
 /// What to do instead of using an unsupported key.
 fn alternative(key: &str, keys: &Keys) -> &'static str {
     match key {
-        _ if keys.what == INVOKE_KEYS.what || key == "retry" => {
+        _ if keys.what == InvokeTable::KEYS.what || key == "retry" => {
             "this is a setting of the task; move it to `tasks.NAME`"
         }
         "actions" | "activities" | "effects" | "emit" => {
@@ -315,50 +467,6 @@ pub(crate) fn unfinished(span: Span, path: &str, report: &mut Report) {
     report.todo(span, path, "unfinished conversion", hint);
 }
 
-fn list(names: &[&str]) -> String {
+fn code_list(names: &[&str]) -> String {
     names.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn the_json_schema_describes_exactly_the_known_keys() {
-        let schema: serde_json::Value = serde_json::from_str(crate::JSON_SCHEMA).unwrap();
-        let eventless = TRANSITION_KEYS.known.iter().filter(|key| !["from", "roles"].contains(key));
-        let timer: Vec<&str> = TIMER_KEYS.known.iter().chain(eventless).copied().collect();
-        let tables = [
-            ("", MACHINE_KEYS.known),
-            ("state", STATE_KEYS.known),
-            ("event", EVENT_KEYS.known),
-            ("migration", MIGRATION_KEYS.known),
-            ("limit", LIMIT_KEYS.known),
-            ("task", TASK_KEYS.known),
-            ("retry", RETRY_KEYS.known),
-            ("concurrency", CONCURRENCY_KEYS.known),
-            ("rate", RATE_KEYS.known),
-            ("invoke", INVOKE_KEYS.known),
-            ("error", ERROR_KEYS.known),
-            ("message", SEND_KEYS.known),
-            ("field", FIELD_KEYS.known),
-            ("item", ITEM_KEYS.known),
-            ("transition", TRANSITION_KEYS.known),
-            ("timer", &timer),
-        ];
-        for (name, known) in tables {
-            let table = if name.is_empty() { &schema } else { &schema["definitions"][name] };
-            let properties = table["properties"].as_object().unwrap();
-            let described: BTreeSet<&str> = properties.keys().map(String::as_str).collect();
-            assert_eq!(described, known.iter().copied().collect(), "{name} in schema.json");
-            for (key, property) in properties {
-                let shared = property["$ref"].as_str().and_then(|it| schema.pointer(&it[1..]));
-                assert!(shared.unwrap_or(property)["description"].is_string(), "{name}.{key}");
-            }
-        }
-        let types = serde_json::json!(crate::check::fields::TYPES);
-        assert_eq!(schema["definitions"]["type"]["enum"], types);
-    }
 }

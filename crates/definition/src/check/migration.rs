@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::check::document::StateReader;
 use crate::check::fields;
-use crate::check::keys::{MIGRATION_KEYS, check_keys};
+use crate::check::keys::{MigrationTable, check_keys};
 use crate::check::members::{find, object, string};
 use crate::check::wording::join;
 use crate::definition::Migration;
@@ -17,7 +17,7 @@ impl StateReader<'_, '_> {
     /// version.
     pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
         let members = object(&found.item, "migrate", self.report)?;
-        check_keys(members, "migrate", &MIGRATION_KEYS, self.report);
+        check_keys(members, "migrate", &MigrationTable::KEYS, self.report);
         let from = match find(members, "from").map(|from| &from.item.value) {
             Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
             _ => {

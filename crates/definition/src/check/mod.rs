@@ -23,6 +23,8 @@ pub(crate) mod lint;
 pub(crate) mod members;
 pub(crate) mod migration;
 pub(crate) mod outline;
+#[cfg(test)]
+mod schema;
 pub(crate) mod send;
 pub(crate) mod tasks;
 pub(crate) mod timers;

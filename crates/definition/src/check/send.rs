@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::check::document::StateReader;
 use crate::check::draft::input_value;
 use crate::check::fields::check_field_name;
-use crate::check::keys::{SEND_KEYS, check_keys};
+use crate::check::keys::{MessageTable, check_keys};
 use crate::check::members::{find, object, string};
 use crate::check::transitions::one_or_many;
 use crate::check::wording::{assignment, join};
@@ -13,7 +13,7 @@ use crate::expr::{Declarations, Type};
 use crate::field::{Field, MAX_FIELDS};
 use crate::message::{MAX_MESSAGES_PER_TRANSITION, SendAction};
 use crate::names::{check_event, is_built_in_event};
-use crate::syntax::tree::{Item, Member, Value, member};
+use crate::syntax::tree::{Item, Member, Value};
 use crate::task::Input;
 
 impl StateReader<'_, '_> {
@@ -47,7 +47,7 @@ impl StateReader<'_, '_> {
         event: Option<&[Field]>,
     ) -> Option<SendAction> {
         let parts = object(item, path, self.report)?;
-        check_keys(parts, path, &SEND_KEYS, self.report);
+        check_keys(parts, path, &MessageTable::KEYS, self.report);
         let mut require = |key: &str, example: &str| {
             let found = find(parts, key);
             if found.is_none() {
@@ -121,14 +121,12 @@ impl StateReader<'_, '_> {
 }
 
 pub(crate) fn to_value(action: &SendAction) -> Value {
-    let mut members = vec![
-        member("machine", Value::string(&action.machine)),
-        member("id", Value::string(action.id.text())),
-        member("event", Value::string(&action.event)),
-    ];
-    if !action.data.is_empty() {
-        members.push(member("data", input_value(&action.data)));
+    MessageTable {
+        machine: Some(Value::string(&action.machine)),
+        id: Some(Value::string(action.id.text())),
+        event: Some(Value::string(&action.event)),
+        data: input_value(&action.data).non_empty(),
+        create: action.create.as_ref().map(input_value),
     }
-    members.extend(action.create.as_ref().map(|context| member("create", input_value(context))));
-    Value::Object(members)
+    .into_value()
 }

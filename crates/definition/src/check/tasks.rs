@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::check::document::{StateReader, description, named};
 use crate::check::fields;
-use crate::check::keys::{CONCURRENCY_KEYS, Keys, RATE_KEYS, RETRY_KEYS, TASK_KEYS, check_keys};
+use crate::check::keys::{ConcurrencyTable, Keys, RateTable, RetryTable, TaskTable, check_keys};
 use crate::check::members::{boolean, find, object};
 use crate::check::outline::Source;
 use crate::check::transitions::{MAX_TIMEOUT_MS, duration_ms, one_or_many};
@@ -62,7 +62,7 @@ impl StateReader<'_, '_> {
     fn task(&mut self, name: &str, members: &[Member]) -> Task {
         let settings = Settings { members, path: join("tasks", name) };
         let path = &settings.path;
-        check_keys(members, path, &TASK_KEYS, self.report);
+        check_keys(members, path, &TaskTable::KEYS, self.report);
         let priority = self.task_expression(&settings, "priority", &[Type::Int]);
         let key = self.task_expression(&settings, "key", &[Type::String, Type::Int]);
         let report = &mut *self.report;
@@ -189,7 +189,9 @@ impl<'a> Settings<'a> {
     }
 
     fn retry(&self, report: &mut Report) -> Retry {
-        let Some(retry) = self.table("retry", &RETRY_KEYS, report) else { return DEFAULT_RETRY };
+        let Some(retry) = self.table("retry", &RetryTable::KEYS, report) else {
+            return DEFAULT_RETRY;
+        };
         let attempts = retry.count("attempts", report).unwrap_or(DEFAULT_RETRY.attempts);
         let delay_ms = retry.duration("delay", 0, report).unwrap_or(DEFAULT_RETRY.delay_ms);
         let max_delay_ms = retry.duration("maxDelay", 0, report);
@@ -217,14 +219,14 @@ impl<'a> Settings<'a> {
     }
 
     fn concurrency(&self, report: &mut Report) -> Option<Concurrency> {
-        let limits = self.limits("concurrency", &CONCURRENCY_KEYS, report)?;
+        let limits = self.limits("concurrency", &ConcurrencyTable::KEYS, report)?;
         let max = limits.count("max", report);
         let per_key = limits.count("perKey", report);
         Some(Concurrency { max, per_key })
     }
 
     fn rate(&self, report: &mut Report) -> Option<Rate> {
-        let limits = self.limits("rate", &RATE_KEYS, report)?;
+        let limits = self.limits("rate", &RateTable::KEYS, report)?;
         if !limits.has("per") {
             let hint = format!("add the period, as in {}", assignment(report, "per", "\"1s\""));
             self.error("rate", "`rate` requires `per`", hint, report);
@@ -266,41 +268,38 @@ impl<'a> Settings<'a> {
 /// Returns the canonical form of `tasks`. Settings that equal their defaults are left out, and so
 /// are tasks that have no others.
 pub(crate) fn to_value(tasks: &[Arc<Task>]) -> Option<Value> {
-    table(tasks.iter().map(|task| (&*task.name, settings_value(task))))
+    let members = tasks.iter().filter_map(|task| Some(member(&task.name, settings_value(task)?)));
+    Value::Object(members.collect()).non_empty()
 }
 
 fn settings_value(task: &Task) -> Option<Value> {
     let count = |count: Option<u32>| count.map(|count| Value::Int(count.into()));
     let duration = |length_ms| Some(Value::String(format_duration(length_ms)));
     let text = |it: &Option<Arc<Expression>>| it.as_ref().map(|it| Value::string(it.text()));
-    let retry = table([
-        ("attempts", count(Some(task.retry.attempts))),
-        ("delay", duration(task.retry.delay_ms)),
-        ("maxDelay", duration(task.retry.max_delay_ms)),
-    ]);
-    let concurrency =
-        |it: Concurrency| table([("max", count(it.max)), ("perKey", count(it.per_key))]);
-    let rate = |it: Rate| {
-        table([("max", count(it.max)), ("perKey", count(it.per_key)), ("per", duration(it.per_ms))])
+    let retry = RetryTable {
+        attempts: count(Some(task.retry.attempts)),
+        delay: duration(task.retry.delay_ms),
+        max_delay: duration(task.retry.max_delay_ms),
     };
-    table([
-        ("description", task.description.as_deref().map(Value::string)),
-        ("input", task.declared_input.as_deref().map(fields::to_value)),
-        ("output", (!task.output().is_empty()).then(|| fields::to_value(task.output()))),
-        ("retry", retry.filter(|_| task.retry != DEFAULT_RETRY)),
-        ("timeout", duration(task.timeout_ms).filter(|_| task.timeout_ms != DEFAULT_TIMEOUT_MS)),
-        ("lease", duration(task.lease_ms).filter(|_| task.lease_ms != DEFAULT_LEASE_MS)),
-        ("priority", text(&task.priority)),
-        ("key", text(&task.key)),
-        ("concurrency", task.concurrency.and_then(concurrency)),
-        ("rate", task.rate.and_then(rate)),
-        ("ordered", task.ordered.then_some(Value::Bool(true))),
-    ])
-}
-
-/// Builds a table of the values that are present, or `None` if none is.
-fn table<'k>(entries: impl IntoIterator<Item = (&'k str, Option<Value>)>) -> Option<Value> {
-    let members: Vec<Member> =
-        entries.into_iter().filter_map(|(key, value)| Some(member(key, value?))).collect();
-    (!members.is_empty()).then_some(Value::Object(members))
+    let concurrency =
+        |it: Concurrency| ConcurrencyTable { max: count(it.max), per_key: count(it.per_key) };
+    let rate = |it: Rate| RateTable {
+        max: count(it.max),
+        per_key: count(it.per_key),
+        per: duration(it.per_ms),
+    };
+    let table = TaskTable {
+        description: task.description.as_deref().map(Value::string),
+        input: task.declared_input.as_deref().map(fields::to_value),
+        output: fields::to_value(task.output()).non_empty(),
+        retry: (task.retry != DEFAULT_RETRY).then(|| retry.into_value()),
+        timeout: duration(task.timeout_ms).filter(|_| task.timeout_ms != DEFAULT_TIMEOUT_MS),
+        lease: duration(task.lease_ms).filter(|_| task.lease_ms != DEFAULT_LEASE_MS),
+        priority: text(&task.priority),
+        key: text(&task.key),
+        concurrency: task.concurrency.map(|it| concurrency(it).into_value()),
+        rate: task.rate.map(|it| rate(it).into_value()),
+        ordered: task.ordered.then_some(Value::Bool(true)),
+    };
+    table.into_value().non_empty()
 }

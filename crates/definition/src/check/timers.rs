@@ -3,7 +3,7 @@
 use crate::chart::{Repeat, Schedule, Setting, StateId, TimerKind};
 use crate::check::document::StateReader;
 use crate::check::draft::{DraftState, DraftTimer, DraftTransition};
-use crate::check::keys::{TIMER_KEYS, check_keys};
+use crate::check::keys::{TimerTable, check_keys};
 use crate::check::members::{find, object, string};
 use crate::check::transitions::{MAX_TIMEOUT_MS, duration_ms};
 use crate::check::wording::{join, quoted};
@@ -83,7 +83,7 @@ impl StateReader<'_, '_> {
             return None;
         };
         let transitions = if let Some(listed) = find(&rest, "transitions") {
-            check_keys(members, path, &TIMER_KEYS, self.report);
+            check_keys(members, path, &TimerTable::KEYS, self.report);
             self.eventless(listed, &join(path, "transitions"), state)
         } else {
             let item = Item { value: Value::Object(rest), span: item.span };

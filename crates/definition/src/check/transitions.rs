@@ -7,7 +7,7 @@ use crate::chart::{Assignments, Limit, State, StateId, Transition};
 use crate::check::document::{StateReader, description, meta};
 use crate::check::draft::{DraftHandler, DraftState, DraftTransition, Handlers};
 use crate::check::events::with_type;
-use crate::check::keys::{LIMIT_KEYS, TRANSITION_KEYS, check_keys, unfinished};
+use crate::check::keys::{LimitTable, TransitionTable, check_keys, unfinished};
 use crate::check::members::{boolean, find, object, string, type_mismatch};
 use crate::check::wording::{join, quoted};
 use crate::diagnostic::{Report, Span};
@@ -22,11 +22,11 @@ use crate::syntax::tree::{Item, Member, Value};
 use crate::task::STOPPED_EVENT;
 
 /// The maximum number of alternative transitions for one event.
-const MAX_ALTERNATIVES: usize = 16;
+pub(super) const MAX_ALTERNATIVES: usize = 16;
 /// The maximum number of tables in an `assign`, `entry` or `exit`.
-const MAX_TABLES: usize = 16;
+pub(super) const MAX_TABLES: usize = 16;
 /// The maximum number of roles of one transition.
-const MAX_ROLES: usize = 16;
+pub(super) const MAX_ROLES: usize = 16;
 /// The longest timeout: 100 years, in milliseconds.
 pub const MAX_TIMEOUT_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
@@ -183,7 +183,7 @@ impl StateReader<'_, '_> {
             type_mismatch(item, path, "a state name, \"ignore\" or a transition", self.report);
             return None;
         };
-        check_keys(members, path, &TRANSITION_KEYS, self.report);
+        check_keys(members, path, &TransitionTable::KEYS, self.report);
         let description = description(members, path, self.report);
         let meta = meta(members, path, self.report);
         let guard = find(members, "guard");
@@ -450,7 +450,7 @@ impl StateReader<'_, '_> {
         let Some(found) = find(members, "limit") else { return };
         let path = join(path, "limit");
         let Some(parts) = object(&found.item, &path, self.report) else { return };
-        check_keys(parts, &path, &LIMIT_KEYS, self.report);
+        check_keys(parts, &path, &LimitTable::KEYS, self.report);
         let max = find(parts, "max").map(|max| &max.item.value);
         let Some(Value::Int(max @ 1..)) = max else {
             let hint =

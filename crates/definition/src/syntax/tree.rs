@@ -62,6 +62,18 @@ impl Value {
     pub(crate) fn string(text: &str) -> Value {
         Value::String(text.to_owned())
     }
+
+    /// Builds an array of strings.
+    pub(crate) fn strings(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Value {
+        Value::Array(texts.into_iter().map(|text| Value::string(text.as_ref()).into()).collect())
+    }
+
+    /// Returns `None` for an empty array or object.
+    pub(crate) fn non_empty(self) -> Option<Value> {
+        let is_empty = matches!(&self, Value::Array(items) if items.is_empty())
+            || self.members().is_some_and(<[Member]>::is_empty);
+        (!is_empty).then_some(self)
+    }
 }
 
 /// The word for an object in error messages: "a table" in TOML, "an object" in JSON.

@@ -9,7 +9,7 @@ groups:
         annotations:
           summary: "The cluster has no leader. Writes and linearizable reads are blocked."
           cause: "A majority of the voters are down, partitioned, or out of disk space."
-          action: "Run `quorate doctor` to find the nodes, then start them or fix the network. If they are permanently lost, see docs/guides/lost-quorum.md."
+          action: "Run `quorate doctor` to find the nodes, then start them or fix the network. If they are permanently lost, see `quorate recover --help`."
 
       - alert: QuorateVoterMissing
         expr: "(quorate_voters_active > 0) < quorate_voters"
@@ -26,7 +26,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A node's disk is full. The node accepts no writes and cannot lead."
-          cause: "The disk is too small (see docs/reference/limits.md), or other files are filling it."
+          cause: "The disk is too small, or other files are filling it."
           action: "Free up space or grow the disk. The node resumes without a restart."
 
       - alert: QuorateWatermarkReached
@@ -183,7 +183,7 @@ groups:
         annotations:
           summary: "A node or CA certificate expires within 14 days."
           cause: "It has not been renewed, or the node cannot load the new files (see its log)."
-          action: "Renew it with `quorate cert node`, or replace the CA as described in docs/guides/security.md. No restart is needed."
+          action: "Renew it with `quorate cert node`, or replace the CA as `quorate cert --help` describes. No restart is needed."
 
       - alert: QuorateCertificateExpiresNow
         expr: "quorate_certificate_expiry_timestamp_seconds - time() < 2 * 86400"
@@ -191,7 +191,7 @@ groups:
         annotations:
           summary: "A node or CA certificate expires within two days, or has expired. Connections fail once it has."
           cause: "It has not been renewed, or the node cannot load the new files (see its log)."
-          action: "Renew it now with `quorate cert node`, or replace the CA as described in docs/guides/security.md."
+          action: "Renew it now with `quorate cert node`, or replace the CA as `quorate cert --help` describes."
 
       - alert: QuorateWebhookFailing
         expr: "max by (job, webhook) (quorate_webhook_failing) == 1"

@@ -1,6 +1,6 @@
 //! Checks that the Markdown files refer only to code that exists: the source files, functions and
 //! tests that they name in code spans, and the excerpts that they quote. Links are checked by
-//! `cargo xtask docs`.
+//! `cargo xtask docs`. In the other direction, the programs must not refer users to these files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,27 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
             }
         }
     }
+    for file in files.iter().filter(|file| is_shipped_source(file)) {
+        for line in lines_that_name_a_page(&read(&root.join(file))?) {
+            let problem = "users may have only the binary; say what to do, or name a `--help`";
+            problems.push(format!("{}:{line}: {problem}", file.display()));
+        }
+    }
     Ok(problems)
+}
+
+fn is_shipped_source(file: &Path) -> bool {
+    let is_in = |directory: &str| file.iter().any(|part| part == directory);
+    file.starts_with("crates") && is_in("src") && !is_in("tests") && has_extension(file, "rs")
+}
+
+/// Returns the numbers of the lines that name a page in `docs`, outside of comments and tests.
+fn lines_that_name_a_page(source: &str) -> impl Iterator<Item = usize> {
+    let lines = source.lines().take_while(|line| !["#[test]", "mod tests {"].contains(line));
+    lines.zip(1..).filter_map(|(line, number)| {
+        let (before, after) = line.split_once("docs/")?;
+        (!before.contains("//") && after.contains(".md")).then_some(number)
+    })
 }
 
 /// Checks that the first code block in `text` is part of the file `path`, so that it is compiled
@@ -144,6 +164,12 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         super::check(root.path()).unwrap()
+    }
+
+    #[test]
+    fn only_comments_and_tests_may_name_a_page() {
+        let source = "// docs/a.md\nhint(\"see docs/a.md\");\nmod tests {\nread(\"docs/a.md\");";
+        assert!(super::lines_that_name_a_page(source).eq([2]));
     }
 
     #[test]

@@ -20,7 +20,7 @@ pub fn panic_advice(cause: &NodeError, skipped: &[String]) -> Option<String> {
         }
     };
     Some(format!(
-        "to get past this panic (see docs/guides/panics.md):
+        "to get past this panic:
 1. Make sure that no node has ever applied entry {index}, or you could lose an acknowledged write.
    If the panic began with a new binary, go back to the old one instead.
    If `quorate cluster status` shows a node with APPLIED at {index} or more, leave the others as they are:

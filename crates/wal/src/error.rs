@@ -65,8 +65,7 @@ pub enum LogError {
     /// Nothing was changed.
     #[error(
         "{file} was written by an older version of Quorate, in format version {found}; this binary needs version {min}. Nothing is \
-         damaged, and nothing was changed. Keep using the older version, or export the data with it and import it into a new cluster \
-         (see docs/reference/compatibility.md)"
+         damaged, and nothing was changed. Keep using the older version, or export the data with it and import it into a new cluster"
     )]
     OlderFormat {
         /// The file's name within the data directory.

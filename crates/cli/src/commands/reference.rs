@@ -24,7 +24,7 @@ fn the_reference_page_is_up_to_date() {
     } else {
         assert!(
             page == expected,
-            "docs/reference/cli-reference.md is out of date; rerun this test with QUORATE_PAGE_UPDATE=1"
+            "docs/reference/cli-reference.md is out of date; run `cargo xtask generate`"
         );
     }
 }
@@ -34,6 +34,7 @@ fn section(command: &Command, level: &str, page: &mut String) {
     *page += &format!("\n{level} {}\n\n{}\n", full_name(command), escape(&about.to_string()));
     if command.has_subcommands() {
         *page += &subcommands(command);
+        *page += &epilogue(command);
         return command.get_subcommands().for_each(|command| section(command, "###", page));
     }
     let usage = command.clone().render_usage().to_string();
@@ -45,9 +46,13 @@ fn section(command: &Command, level: &str, page: &mut String) {
     if !all.is_empty() {
         *page += &format!("\n{}", arguments(all.into_iter()));
     }
-    if let Some(more) = command.get_after_long_help().or(command.get_after_help()) {
-        *page += &format!("\n```text\n{}\n```\n", more.to_string().trim_end());
-    }
+    *page += &epilogue(command);
+}
+
+fn epilogue(command: &Command) -> String {
+    let text = command.get_after_long_help().or(command.get_after_help());
+    text.map(|text| format!("\n```text\n{}\n```\n", text.to_string().trim_end()))
+        .unwrap_or_default()
 }
 
 fn full_name(command: &Command) -> &str {

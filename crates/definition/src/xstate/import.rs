@@ -62,7 +62,7 @@ pub(super) fn definition(
         let message = "this is the output of `JSON.stringify(machine)`, which loses `always` \
                        and inline guards";
         let hint =
-            Some("export `machine.config` instead, as docs/guides/xstate.md shows".to_owned());
+            Some("export `machine.config` instead, as `quorate convert --help` shows".to_owned());
         report.error(found.key_span, "transitions", message, hint);
         return None;
     } else if let (Some(found), Some(_)) = (find(members, "format"), find(members, "machine")) {
@@ -627,7 +627,7 @@ impl Importer<'_, '_> {
         if is_empty_object(item) {
             let message = "this transition is empty; `JSON.stringify` may have lost its functions";
             let hint =
-                "export the config as docs/guides/xstate.md shows, or write `{\"actions\": []}`";
+                "export the config as `quorate convert --help` shows, or write `{\"actions\": []}`";
             self.report.warning(item.span, place, message, Some(hint.to_owned()));
         }
         for member in members {

@@ -110,7 +110,7 @@ class AsyncClient(AsyncOperations):
         """Returns all instances with their contexts, and a watch that goes on without a gap.
 
         The watch may repeat changes that the list already shows. Apply all of them in order,
-        as upserts, or compare revisions. See "List, then watch" in docs/reference/http.md.
+        as upserts, or compare revisions.
         """
         pages = self._pages(
             path("machines", name_of(machine), "instances"), "instances", context=True

@@ -462,7 +462,7 @@ fn expiring(member: &Member) -> impl Iterator<Item = Finding> {
             member.certificate_expires_in_s,
             "renew it with `quorate cert node`; the node reloads it without a restart. A node with an expired certificate cannot connect",
         ),
-        ("CA certificate", member.ca_expires_in_s, "replace the CA; see docs/guides/security.md"),
+        ("CA certificate", member.ca_expires_in_s, "replace the CA; see `quorate cert --help`"),
     ];
     all.into_iter().filter_map(|(which, left_s, action)| {
         let when = match left_s.filter(|left_s| *left_s < CERTIFICATE_WARNING_S)? {
@@ -616,7 +616,7 @@ fn too_few_with_data(status: &ClusterStatus) -> Option<Finding> {
             "there is no quorum: {} lost data, and only {sound} of {voters} voters are reachable and have theirs: reads and writes need {needed}",
             nodes(&lost)
         );
-        let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is permanently lost, see docs/guides/lost-quorum.md";
+        let action = "start any node that is down, or start the empty nodes on their old data directories. If a majority of the disks is permanently lost, see `quorate recover --help`";
         finding(FindingCode::NoLeader, None, detail, action)
     })
 }
@@ -640,7 +640,7 @@ fn no_leader(status: &ClusterStatus) -> Option<Finding> {
             format!(
                 "{why}, and only {reachable} of {voters} voters are reachable: reads and writes need {needed}"
             ),
-            "start the unreachable nodes, or check their network. If they are permanently lost, see docs/guides/lost-quorum.md",
+            "start the unreachable nodes, or check their network. If they are permanently lost, see `quorate recover --help`",
         )
     } else {
         (
@@ -729,7 +729,7 @@ fn log_time(offset_ms: i64) -> Option<Finding> {
             format!(
                 "log time is {offset} ahead of the clocks: timers for a date fire early, other timers take twice as long, and signatures expire early"
             ),
-            "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`; see docs/guides/clocks.md",
+            "if the clocks are wrong, correct them. Otherwise log time catches up by itself, in twice that time. To reset it now, take a backup and restore it with `quorate backup restore --reset-time`",
         )
     })
 }

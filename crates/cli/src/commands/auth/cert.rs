@@ -11,7 +11,16 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::stderr::note;
 
+const REPLACING_THE_CA: &str = "\
+To replace the CA while the cluster stays available:
+  1. Create a new CA and new certificates in another directory, with --dir.
+  2. Give all nodes and clients a ca.crt that contains both the old and the new CA.
+  3. Replace tls.crt and tls.key on all nodes and clients.
+  4. Remove the old CA from every ca.crt.
+After each step, wait ten seconds for the nodes to load the files, and run `quorate doctor`.";
+
 #[derive(clap::Subcommand, Debug)]
+#[command(after_long_help = REPLACING_THE_CA)]
 pub(crate) enum CertCommand {
     /// Create the cluster's certificate authority (CA)
     Init {

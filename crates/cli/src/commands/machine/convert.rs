@@ -11,7 +11,22 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::stderr::note;
 
+const EXPORTING: &str = r#"A plain JSON.stringify loses guards and actions. Export a chart with this function:
+
+const exportConfig = (machine) =>
+  JSON.stringify(machine.config, (key, value) => {
+    if (typeof value === "function") {
+      const isBuiltIn = "resolve" in value || "check" in value;
+      return `$function ${isBuiltIn ? `${value.name}(...)` : value}`;
+    }
+    // `E: undefined` ignores an event, and would be left out too.
+    if (key !== "on" || value?.constructor !== Object) return value;
+    return Object.fromEntries(Object.entries(value).map(([e, to]) => [e, to ?? { actions: [] }]));
+  }, 2);
+"#;
+
 #[derive(clap::Args, Debug)]
+#[command(after_long_help = EXPORTING)]
 pub(crate) struct ConvertArgs {
     /// An XState config in JSON, or a definition
     file: PathBuf,

@@ -36,7 +36,7 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
         let what =
             "some instances have no target state in the latest version; nothing was migrated";
         return Err(CliError::new(Exit::Error, what)
-            .hint("apply a new version with a `migrate` section for them (see docs/reference/machines.md)"));
+            .hint("apply a new version that maps their states, as in `migrate = { from = 1, states = { Old = \"New\" } }`"));
     }
     if dry_run {
         let is_complete = plan.rows.iter().all(|row| row.error.is_none());

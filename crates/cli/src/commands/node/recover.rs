@@ -19,7 +19,17 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::stderr::{note, warn};
 
+const STEPS: &str = "\
+Nodes that are merely down need no recovery. If a quorum is lost for good:
+  1. Make sure that the lost nodes cannot come back, or clients could write to two clusters.
+  2. Stop the surviving nodes, and copy or mount all their data directories on one host.
+  3. Run `quorate recover DIR...`. It says which writes may be lost, and prints the next command.
+  4. Add your [listen], [tls] and [access] settings to the new recovered.toml, and start the node.
+     Without TLS, it checks no tokens or roles.
+If no disk has survived, use `quorate backup restore`.";
+
 #[derive(clap::Args, Debug)]
+#[command(after_long_help = STEPS)]
 pub(crate) struct RecoverArgs {
     /// The data directories of all surviving nodes, or copies of them; the nodes must be stopped
     #[arg(required = true, value_name = "DIR")]

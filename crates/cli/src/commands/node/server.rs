@@ -154,7 +154,7 @@ pub(crate) fn environment() -> impl Iterator<Item = (String, String)> {
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(crate) fn invalid(error: ConfigError) -> CliError {
     CliError::usage(error.to_string())
-        .hint("docs/reference/settings.md describes every setting and how to set it")
+        .hint("`quorate config dump` lists the settings, and `quorate server --help` shows how to set them")
 }
 
 fn overrides(global: &GlobalArgs, args: &ServerArgs) -> Result<Vec<Override>, CliError> {

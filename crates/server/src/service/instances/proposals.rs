@@ -17,7 +17,7 @@ use crate::error::{ApiError, Result};
 use crate::service::request::write::{WriteOptions, accepted_outcome};
 use crate::service::{RequestContext, Service, parse_json};
 
-const SIGNING_HINT: &str = "sign with `quorate propose --sign KEYFILE`, or see \"Signed proposals\" in docs/reference/http.md";
+const SIGNING_HINT: &str = "sign with `quorate propose --sign KEYFILE`, or see the header `Quorate-Signature` in /openapi.json";
 
 impl Service {
     /// Proposes an event or a target state. With `explain`, the response lists the proposal's steps

@@ -51,7 +51,7 @@ with tempfile.TemporaryDirectory() as directory:
         cli("apply", definition, "-o", "json")
         rejected = directory + "/rejected.csv"
         report = json.loads(cli("import", log, "--machine", "incident", "--rejected", rejected, "-o", "json"))
-        states = json.loads(cli("count", "incident", "-o", "json"))["states"]
+        states = json.loads(cli("list", "incident", "--count", "-o", "json"))["states"]
         history = pathlib.Path(directory, "history.csv")
         history.write_bytes(cli("export", "incident", "--history"))
     finally:

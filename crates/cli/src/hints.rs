@@ -32,7 +32,7 @@ fn for_code(code: HintCode, machine: &str) -> Option<String> {
         HintCode::ListRoutes => "check that the server and this binary have the same version".to_owned(),
         HintCode::ListMachines => LIST_MACHINES.to_owned(),
         HintCode::ListInstances => format!("run `quorate list {machine}` to see its instances"),
-        HintCode::ListStates => format!("run `quorate count {machine}` to see its states"),
+        HintCode::ListStates => format!("run `quorate list {machine} --count` to see its states"),
         HintCode::OmitVersion => "omit --version to get the latest version".to_owned(),
         HintCode::HistoryFrom => "omit --from to start at the oldest retained revision".to_owned(),
         HintCode::ListWebhooks => "run `quorate webhook list` to see all webhooks".to_owned(),

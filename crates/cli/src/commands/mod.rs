@@ -38,6 +38,20 @@ const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
 8 applied, but the response was lost, 10 timed out waiting";
 
+/// The headings in `quorate --help`, each with its first command. A group runs up to the next one,
+/// in the order of [`Command`], so every command is in one.
+const GROUPS: &[(&str, &str)] = &[
+    ("Develop", "dev"),
+    ("Manage machines", "apply"),
+    ("Change instances", "create"),
+    ("Read instances", "get"),
+    ("Connect other programs", "task"),
+    ("Control access", "login"),
+    ("Run a cluster", "server"),
+    ("Troubleshoot", "doctor"),
+    ("Set up your shell", "completions"),
+];
+
 /// Replicated state machines on Raft
 #[derive(Parser, Debug)]
 #[command(name = "quorate", version, before_help = EXAMPLES, after_help = EXIT_CODES)]
@@ -53,6 +67,7 @@ pub(crate) struct Cli {
 /// their help.
 pub(crate) fn command_line() -> clap::Command {
     let all = Cli::command();
+    let template = help_template(&all);
     let hidden = |flags: &[&str]| {
         let hidden = all.get_arguments().filter(|flag| flags.contains(&flag.get_id().as_str()));
         hidden.map(|flag| flag.clone().hide(true)).collect::<Vec<_>>()
@@ -80,17 +95,96 @@ pub(crate) fn command_line() -> clap::Command {
     let all = offline.into_iter().chain(nodes).fold(all.clone(), hide);
     let files = ["list", "verify", "restore"].map(|name| (name, &all_flags));
     all.mut_subcommand("backup", |command| files.into_iter().fold(command, hide))
+        .help_template(template)
+}
+
+/// clap has one heading for all subcommands, so it renders each group as a command of its own.
+fn help_template(root: &clap::Command) -> String {
+    let heading = |command: &clap::Command| {
+        GROUPS.iter().find(|(_, first)| *first == command.get_name()).map(|(heading, _)| *heading)
+    };
+    let commands: Vec<_> = root.get_subcommands().cloned().collect();
+    let mut template = "{before-help}{about}\n\n{usage-heading} {usage}\n\n".to_owned();
+    for group in commands.chunk_by(|_, next| heading(next).is_none()) {
+        let mut list = clap::Command::new("quorate")
+            .subcommands(group)
+            .subcommand_help_heading(heading(&group[0]).unwrap_or("Commands"))
+            .disable_help_flag(true)
+            .disable_help_subcommand(true)
+            .help_template("{all-args}");
+        template += &format!("{}\n", list.render_help().ansi());
+    }
+    let style = root.get_styles().get_header();
+    format!("{template}{style}Options:{style:#}\n{{options}}{{after-help}}")
 }
 
 #[derive(clap::Subcommand, Debug)]
 pub(crate) enum Command {
     /// Run a local cluster for development
     Dev(dev::DevArgs),
-    /// Run a node
-    Server(node::server::ServerArgs),
-    /// Issue certificates for nodes and clients
+    /// Write a commented machine definition to start from
+    Init(machine::init::InitArgs),
+    /// Validate machine definitions without a cluster
+    Check(machine::check::CheckArgs),
+    /// Run scenario files against a definition, without a cluster
+    Test(scenario::TestArgs),
+    /// Draw a machine
+    Diagram(machine::diagram::DiagramArgs),
+    /// Convert an XState chart to a machine definition, or back
+    Convert(machine::convert::ConvertArgs),
+    /// Generate types for a machine, for the Python, TypeScript or Rust client
+    Codegen(codegen::CodegenArgs),
+    /// Print the JSON Schema of definition files, for editors
+    Schema,
+
+    /// Upload machine definitions
+    Apply(machine::apply::ApplyArgs),
+    /// List, show and resume machines
     #[command(subcommand, arg_required_else_help = true)]
-    Cert(auth::cert::CertCommand),
+    Machine(machine::MachineCommand),
+    /// Migrate instances to the latest version of their machine
+    Migrate(machine::migrate::MigrateArgs),
+    /// Show how often each transition of a machine was taken, and after how long
+    Statistics(machine::statistics::StatisticsArgs),
+
+    /// Create an instance
+    Create(instance::create::CreateArgs),
+    /// Propose an event or a target state to an instance
+    Propose(instance::propose::ProposeArgs),
+    /// Apply several creations and proposals atomically
+    Transact(instance::transact::TransactArgs),
+    /// Delete a finished instance, or a machine that has no instances
+    Delete(instance::delete::DeleteArgs),
+    /// Let a child run on without its parent, which takes it as failed (operators only)
+    Abandon(instance::children::AbandonArgs),
+    /// Propose an event to, or delete, all instances that match a filter (resumable)
+    #[command(subcommand, arg_required_else_help = true)]
+    Bulk(instance::bulk::BulkCommand),
+    /// Import instances or an event log from a CSV or JSON Lines file (resumable)
+    Import(import::ImportArgs),
+
+    /// Show an instance
+    Get(instance::get::GetArgs),
+    /// List the instances of a machine, or count them by state
+    List(instance::list::ListArgs),
+    /// Show the transitions and rejections of an instance
+    History(instance::history::HistoryArgs),
+    /// List the children of an instance, with their outcomes, or draw them as a tree
+    Children(instance::children::ChildrenArgs),
+    /// Wait until an instance reaches a state, and show its context
+    Wait(instance::wait::WaitArgs),
+    /// Stream changes as they happen
+    Watch(watch::WatchArgs),
+    /// Export instances or their histories as CSV or JSON Lines
+    Export(export::ExportArgs),
+
+    /// Run, inspect, retry and pause the tasks that states invoke
+    #[command(subcommand, arg_required_else_help = true)]
+    Task(task::TaskCommand),
+    /// Manage webhooks
+    #[command(subcommand, arg_required_else_help = true)]
+    Webhook(webhook::WebhookCommand),
+
     /// Sign in with your browser, through the cluster's OpenID provider
     Login(auth::login::LoginArgs),
     /// Forget the session that `quorate login` has saved
@@ -101,95 +195,39 @@ pub(crate) enum Command {
     /// Manage keys for signing proposals
     #[command(subcommand, arg_required_else_help = true)]
     Key(auth::key::KeyCommand),
-    /// Write a commented machine definition to start from
-    Init(machine::init::InitArgs),
-    /// Validate machine definitions without a cluster
-    Check(machine::check::CheckArgs),
-    /// Run scenario files against a definition, without a cluster
-    Test(scenario::TestArgs),
-    /// Convert an XState chart to a machine definition, or back
-    Convert(machine::convert::ConvertArgs),
-    /// Print the JSON Schema of definition files, for editors
-    Schema,
-    /// Upload machine definitions
-    Apply(machine::apply::ApplyArgs),
-    /// List, show and resume machines
+    /// Issue certificates for nodes and clients
     #[command(subcommand, arg_required_else_help = true)]
-    Machine(machine::MachineCommand),
-    /// Draw a machine
-    Diagram(machine::diagram::DiagramArgs),
-    /// Generate types for a machine, for the Python, TypeScript or Rust client
-    Codegen(codegen::CodegenArgs),
-    /// Migrate instances to the latest version of their machine
-    Migrate(machine::migrate::MigrateArgs),
-    /// Create an instance
-    Create(instance::create::CreateArgs),
-    /// Propose an event or a target state to an instance
-    Propose(instance::propose::ProposeArgs),
-    /// Apply several creations and proposals atomically
-    Transact(instance::transact::TransactArgs),
-    /// Delete a finished instance, or a machine that has no instances
-    Delete(instance::delete::DeleteArgs),
-    /// Propose an event to, or delete, all instances that match a filter (resumable)
+    Cert(auth::cert::CertCommand),
+
+    /// Run a node
+    Server(node::server::ServerArgs),
+    /// Show a node's settings
     #[command(subcommand, arg_required_else_help = true)]
-    Bulk(instance::bulk::BulkCommand),
-    /// Wait until an instance reaches a state, and show its context
-    Wait(instance::wait::WaitArgs),
-    /// Show an instance
-    Get(instance::get::GetArgs),
-    /// List the children of an instance, with their outcomes
-    Children(instance::children::ChildrenArgs),
-    /// Draw an instance with its children and their children
-    Tree(instance::children::TreeArgs),
-    /// Let a child run on without its parent, which takes it as failed (operators only)
-    Abandon(instance::children::AbandonArgs),
-    /// List the instances of a machine
-    List(instance::list::ListArgs),
-    /// Count the instances of a machine by state
-    Count(instance::count::CountArgs),
-    /// Show how often each transition of a machine was taken, and after how long
-    Statistics(machine::statistics::StatisticsArgs),
-    /// Show the transitions and rejections of an instance
-    History(instance::history::HistoryArgs),
-    /// Stream changes as they happen
-    Watch(watch::WatchArgs),
-    /// Run, inspect, retry and pause the tasks that states invoke
-    #[command(subcommand, arg_required_else_help = true)]
-    Task(task::TaskCommand),
-    /// Manage webhooks
-    #[command(subcommand, arg_required_else_help = true)]
-    Webhook(webhook::WebhookCommand),
-    /// Import instances or an event log from a CSV or JSON Lines file (resumable)
-    Import(import::ImportArgs),
-    /// Export instances or their histories as CSV or JSON Lines
-    Export(export::ExportArgs),
-    /// Show a live view of the cluster
-    Top(cluster::watch::TopArgs),
-    /// Diagnose cluster problems
-    Doctor,
-    /// Show cluster status and change membership
+    Config(node::config::ConfigCommand),
+    /// Show or watch cluster status, and change membership
     #[command(subcommand, arg_required_else_help = true)]
     Cluster(cluster::ClusterCommand),
     /// Show and limit what the cluster stores; verify and compact its files
     #[command(subcommand, arg_required_else_help = true)]
     Storage(storage::StorageCommand),
-    /// Show and update the rules of time zones that cron timers follow
-    #[command(subcommand, arg_required_else_help = true)]
-    TimeZones(time_zones::TimeZonesCommand),
     /// Create, list, verify and restore backups
     #[command(subcommand, arg_required_else_help = true)]
     Backup(backup::BackupCommand),
+    /// Show and update the rules of time zones that cron timers follow
+    #[command(subcommand, arg_required_else_help = true)]
+    TimeZones(time_zones::TimeZonesCommand),
+
+    /// Diagnose cluster problems
+    Doctor,
+    /// Collect diagnostics for a bug report
+    #[command(subcommand, arg_required_else_help = true)]
+    Debug(debug::DebugCommand),
     /// Inspect the log of a stopped node
     #[command(subcommand, arg_required_else_help = true)]
     Log(node::log::LogCommand),
     /// Rebuild a cluster that has permanently lost its quorum
     Recover(node::recover::RecoverArgs),
-    /// Show a node's settings
-    #[command(subcommand, arg_required_else_help = true)]
-    Config(node::config::ConfigCommand),
-    /// Collect diagnostics for a bug report
-    #[command(subcommand, arg_required_else_help = true)]
-    Debug(debug::DebugCommand),
+
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
     /// Write a man page for each command
@@ -226,21 +264,18 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Bulk(command) => instance::bulk::run(&mut context()?, command).await,
         Command::Wait(args) => instance::wait::run(&mut context()?, args).await,
         Command::Get(args) => instance::get::run(&mut context()?, args).await,
-        Command::Children(args) => instance::children::list(&mut context()?, args).await,
-        Command::Tree(args) => instance::children::tree(&mut context()?, args).await,
+        Command::Children(args) => instance::children::run(&mut context()?, args).await,
         Command::Abandon(args) => instance::children::abandon(&mut context()?, args).await,
         Command::List(args) => instance::list::run(&mut context()?, args).await,
         Command::Statistics(args) => machine::statistics::run(&mut context()?, args).await,
-        Command::Count(args) => instance::count::run(&mut context()?, args).await,
         Command::History(args) => instance::history::run(&mut context()?, args).await,
         Command::Watch(args) => watch::run(&mut context()?, args).await,
         Command::Task(command) => task::run(global, command).await,
         Command::Webhook(command) => webhook::run(&mut context()?, command).await,
         Command::Import(args) => import::run(&mut context()?, global, args).await,
         Command::Export(args) => export::run(&mut context()?, args).await,
-        Command::Top(args) => cluster::watch::run(output, global, &args).await,
         Command::Doctor => doctor::run(output, global).await,
-        Command::Cluster(command) => cluster::run(&mut context()?, command).await,
+        Command::Cluster(command) => cluster::run(&mut context()?, global, command).await,
         Command::TimeZones(command) => time_zones::run(&mut context()?, command).await,
         Command::Storage(command) => storage::run(output, global, command).await,
         Command::Backup(command) => backup::run(output, global, command).await,

@@ -351,6 +351,9 @@ fn write_settings(
     // When a laptop sleeps, a virtual machine on it (Docker Desktop, WSL) sees the wall clock leap.
     // Nobody should have to confirm that.
     text.push_str("max_clock_leap = \"100years\"\n");
+    // The default watermark is for a disk of the node's own. On a laptop or a CI runner with a few
+    // gigabytes left, it would refuse all work.
+    text.push_str("\n[storage]\nreserved_space = \"64MiB\"\n");
     // No load balancer needs time to notice that a node is stopping.
     text.push_str("\n[timeouts]\ndrain = \"0s\"\n");
     if let Some(certs) = certs {
@@ -576,7 +579,7 @@ fn next_steps(args: &DevArgs, console: &str, endpoints: &str, count: usize) -> S
         "propose lifecycle/job-1 reset           # rejected: not allowed in Running",
         "get lifecycle/job-1",
         "history lifecycle/job-1",
-        "top",
+        "cluster status --watch",
     ]) {
         let _ = write!(text, "\n  {binary_name} {command}");
     }

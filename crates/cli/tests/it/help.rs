@@ -6,31 +6,19 @@ use insta::assert_snapshot;
 
 use crate::support::run::quorate;
 
-/// Appends the help of the command at `path`, and of all its subcommands, to `all`.
-fn collect_help(path: &[&str], all: &mut String) {
-    let run = quorate(&[path, &["-h"]].concat());
-    let help = &run.check(0, &[]).stdout;
-    writeln!(all, "$ {}\n{help}", [&["quorate"], path, &["-h"]].concat().join(" "))
-        .expect("a string accepts writes");
-    let section = help
-        .lines()
-        .skip_while(|line| *line != "Commands:")
-        .skip(1)
-        .take_while(|line| !line.is_empty());
-    for name in section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
-        if !["", "help"].contains(&name) {
-            collect_help(&[path, &[name]].concat(), all);
-        }
-    }
+#[test]
+fn the_overview_of_the_commands_is_up_to_date() {
+    assert_snapshot!("overview", quorate(&["-h"]).check(0, &[]).stdout);
+    quorate(&["help"]).check(0, &["out:Examples:", "out:Troubleshoot:", "out:Exit codes:"]);
+    quorate::<&str>(&[]).check(2, &["err:Usage", "err:\nTroubleshoot:\n"]);
 }
 
 #[test]
-fn help_of_every_command() {
-    let mut all = String::new();
-    collect_help(&[], &mut all);
-    assert_snapshot!(all);
-    quorate(&["help"]).check(0, &["out:Examples:", "out:Exit codes:"]);
-    quorate::<&str>(&[]).check(2, &["err:Usage"]);
+fn only_commands_that_connect_show_the_connection_flags() {
+    let shows_flags =
+        |command| quorate(&["backup", command, "-h"]).check(0, &[]).stdout.contains("--endpoint");
+    assert!(shows_flags("create"));
+    assert!(!shows_flags("verify"));
 }
 
 #[test]
@@ -95,6 +83,9 @@ fn invalid_values_are_usage_errors() {
             &["propose", "a/b", "start", "--key", "größe"],
             "'größe' for '--key <KEY>': may contain only ASCII",
         ),
+        (&["list", "a", "--count", "--state", "B"], "cannot be used with"),
+        (&["children", "a/b", "--depth", "1"], "--tree"),
+        (&["cluster", "status", "--every", "2s"], "--watch"),
         (&["get", "über/b"], "use ASCII letters"),
         (&["server", "--set", "listen.apo=127.0.0.1:0"], "listen.api"),
         (&["config", "dump", "--config", "/does/not/exist.toml"], "/does/not/exist.toml"),

@@ -1,6 +1,6 @@
 //! `quorate cluster`: initialization, status, membership changes, leadership transfer and the time.
 
-pub(crate) mod watch;
+mod watch;
 
 use quorate_api::cluster::{AddMember, ClusterStatus, Member, MemberChanged, NodeId};
 use quorate_api::diagnosis::findings;
@@ -9,6 +9,7 @@ use quorate_client::{ClientError, Endpoint};
 
 use crate::context::Context;
 use crate::error::CliError;
+use crate::options::GlobalArgs;
 use crate::output::stderr::{note, warn};
 use crate::output::{OutputFormat, number, pluralize, timestamp};
 use crate::time::utc_ms;
@@ -17,8 +18,8 @@ use crate::time::utc_ms;
 pub(crate) enum ClusterCommand {
     /// Form a new cluster from running, empty nodes; needed once, and never after a lost disk
     Init,
-    /// Show the status of every node
-    Status,
+    /// Show the status of every node, once or as a live view
+    Status(watch::WatchArgs),
     /// Add a node; it becomes a voter once it has started and caught up
     Add {
         /// The new node's peer address
@@ -58,10 +59,17 @@ pub(crate) enum ClusterCommand {
     },
 }
 
-pub(crate) async fn run(context: &mut Context, command: ClusterCommand) -> Result<Exit, CliError> {
+pub(crate) async fn run(
+    context: &mut Context,
+    global: &GlobalArgs,
+    command: ClusterCommand,
+) -> Result<Exit, CliError> {
     match command {
         ClusterCommand::Init => init(context).await,
-        ClusterCommand::Status => status(context).await,
+        ClusterCommand::Status(args) if args.watch => {
+            watch::run(&mut context.output, global, &args).await
+        }
+        ClusterCommand::Status(_) => status(context).await,
         ClusterCommand::Add { peer, id, learner, replaces } => {
             let max_feature_level = None;
             let max_engine_level = None;

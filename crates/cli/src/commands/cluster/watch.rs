@@ -1,4 +1,4 @@
-//! `quorate top`: a periodically refreshed view of the cluster.
+//! `quorate cluster status --watch`: a periodically refreshed view of the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -16,12 +16,15 @@ use crate::output::{Output, number};
 use crate::status::{fetch_statuses, lookup_time, no_response, statuses};
 
 #[derive(clap::Args, Debug)]
-pub(crate) struct TopArgs {
+pub(crate) struct WatchArgs {
+    /// Show a live view, with the rate of entries, latencies and the number of instances
+    #[arg(long)]
+    pub(super) watch: bool,
     /// Refresh interval
-    #[arg(long, default_value = "1s", value_parser = duration, value_name = "DURATION")]
+    #[arg(long, requires = "watch", default_value = "1s", value_parser = duration, value_name = "DURATION")]
     every: Duration,
     /// Exit after this many updates [default: run until Ctrl-C]
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
+    #[arg(long, requires = "watch", value_parser = clap::value_parser!(u64).range(1..), value_name = "N")]
     updates: Option<u64>,
 }
 
@@ -29,7 +32,7 @@ pub(crate) struct TopArgs {
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum delay before the first update.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
-/// The maximum number of machines that `top` shows.
+/// The maximum number of machines in the view.
 const MAX_MACHINES: u32 = 10;
 
 /// The commit index and the time at which it was read. Two samples give the commits per second.
@@ -41,7 +44,7 @@ struct Sample {
 pub(crate) async fn run(
     output: &mut Output,
     global: &GlobalArgs,
-    args: &TopArgs,
+    args: &WatchArgs,
 ) -> Result<Exit, CliError> {
     let config = global.client()?;
     let timeout = global.timeout(TIMEOUT + lookup_time(&config))?;

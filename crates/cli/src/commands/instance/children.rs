@@ -1,4 +1,4 @@
-//! `quorate children`, `quorate tree` and `quorate abandon`.
+//! `quorate children` and `quorate abandon`.
 
 use quorate_api::instance::Instance;
 use quorate_api::relations::{Abandonment, FanOut, FanOutItem, FanOutItemStatus, FanOutStatus};
@@ -22,18 +22,15 @@ pub(crate) struct ChildrenArgs {
     /// Stop after this many children
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-}
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct TreeArgs {
-    /// The instance at the root
-    #[arg(value_name = "MACHINE/ID")]
-    target: String,
+    /// Draw the instance with its children and their children
+    #[arg(long, conflicts_with = "limit")]
+    tree: bool,
     /// Show at most this many children of each instance
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, requires = "tree", value_name = "N", default_value_t = 10)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     width: u32,
     /// Show at most this many generations of children
-    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(long, requires = "tree", value_name = "N", default_value_t = 3)]
     depth: u32,
 }
 
@@ -44,7 +41,10 @@ pub(crate) struct AbandonArgs {
     target: String,
 }
 
-pub(crate) async fn list(context: &mut Context, args: ChildrenArgs) -> Result<Exit, CliError> {
+pub(crate) async fn run(context: &mut Context, args: ChildrenArgs) -> Result<Exit, CliError> {
+    if args.tree {
+        return tree(context, args).await;
+    }
     let Target { machine, id } = Target::parse(&args.target)?;
     let request = async |context: &Context, page_len, cursor| {
         let list = context.client.children(&machine, &id).page_size(page_len);
@@ -93,7 +93,7 @@ struct Branch {
     tree: Option<Tree>,
 }
 
-pub(crate) async fn tree(context: &mut Context, args: TreeArgs) -> Result<Exit, CliError> {
+async fn tree(context: &mut Context, args: ChildrenArgs) -> Result<Exit, CliError> {
     let Target { machine, id } = Target::parse(&args.target)?;
     let root = context.client.get(&machine, &id).await;
     let root = root.map_err(|error| CliError::from_read(error, &machine))?;

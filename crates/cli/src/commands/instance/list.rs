@@ -1,4 +1,4 @@
-//! `quorate list`: lists the instances of a machine.
+//! `quorate list`: lists or counts the instances of a machine.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::error::CliError;
 use crate::options::duration;
 use crate::output::stderr::note;
-use crate::output::{pages, timestamp};
+use crate::output::{number, pages, timestamp};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ListArgs {
@@ -37,11 +37,19 @@ pub(crate) struct ListArgs {
     /// Maximum number of instances to list
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
+    /// Show only the number of instances in each state; can be combined with --where
+    #[arg(long)]
+    #[arg(conflicts_with_all = ["prefix", "state", "older_than", "order", "with_context", "limit"])]
+    count: bool,
 }
 
 pub(crate) async fn run(context: &mut Context, args: ListArgs) -> Result<Exit, CliError> {
-    let ListArgs { machine, prefix, state, older_than, condition, order, with_context, limit } =
-        args;
+    if args.count {
+        return count(context, &args.machine, args.condition.as_deref()).await;
+    }
+    let ListArgs {
+        machine, prefix, state, older_than, condition, order, with_context, limit, ..
+    } = args;
     let machine = &machine;
     let mut head = vec!["ID", "STATE", "REVISION", "VERSION", "SINCE"];
     head.extend(with_context.then_some("CONTEXT"));
@@ -81,4 +89,29 @@ fn list_row(row: &InstanceSummary) -> Vec<String> {
     ];
     cells.extend(row.context.clone().map(|context| serde_json::Value::Object(context).to_string()));
     cells
+}
+
+async fn count(
+    context: &mut Context,
+    machine: &str,
+    condition: Option<&str>,
+) -> Result<Exit, CliError> {
+    let count = match condition {
+        Some(condition) => context.client.count(machine).filter(condition).await,
+        None => context.client.count(machine).await,
+    };
+    let count = count.map_err(|error| CliError::from_read(error, machine))?;
+    if !context.output.is_table() {
+        context.output.value(&count)?;
+        return Ok(Exit::Ok);
+    }
+    let parents = count.parents.iter().map(|(state, sum)| (state, " (all)", sum));
+    let mut counts: Vec<_> =
+        parents.chain(count.states.iter().map(|it| (it.0, "", it.1))).collect();
+    counts.sort_by(|(one, ..), (other, ..)| one.split('.').cmp(other.split('.')));
+    let row = |(state, suffix, sum): (_, _, &u64)| vec![format!("{state}{suffix}"), number(*sum)];
+    let mut rows: Vec<_> = counts.into_iter().map(row).collect();
+    rows.push(vec!["(all)".to_owned(), number(count.total)]);
+    context.output.table(&["STATE", "INSTANCES"], rows)?;
+    Ok(Exit::Ok)
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod bulk;
 pub(crate) mod children;
-pub(crate) mod count;
 pub(crate) mod create;
 pub(crate) mod delete;
 pub(crate) mod get;

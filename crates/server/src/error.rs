@@ -81,6 +81,16 @@ impl ApiError {
         invalid
     }
 
+    /// The error for a text that is UTF-8 only up to the end of `valid`.
+    pub(crate) fn invalid_utf8(subject: &str, valid: &[u8]) -> Self {
+        let detail = format!("invalid {subject}: it is not UTF-8");
+        let mut invalid = ApiError::invalid_argument(detail, "encode JSON as UTF-8");
+        let lines = (1..).zip(valid.split(|byte| *byte == b'\n'));
+        invalid.0.location =
+            lines.last().map(|(line, text)| Location { line, column: text.len() as u64 + 1 });
+        invalid
+    }
+
     pub(crate) fn with_applied(mut self, applied: WasApplied) -> Self {
         self.0.applied = applied;
         self
@@ -348,6 +358,7 @@ mod tests {
             let debug = format!("{error:?}");
             let name = debug.split([' ', '(']).next().unwrap();
             let sent = if debug.contains("sent: true") { ", sent" } else { "" };
+            let skipped = if debug.contains("Skipped") { ", skipped" } else { "" };
             let error: ApiError = error.into();
             let json = serde_json::json!(error.0);
             let status_codes = error.0.status_codes();
@@ -356,7 +367,7 @@ mod tests {
             assert_eq!(has_retry_after, matches!(status_codes.status, 429 | 503), "{debug}");
             let [applied, code] = ["applied", "code"].map(|field| json[field].as_str().unwrap());
             format!(
-                "| `{name}`{sent} | `{applied}` | {} `{code}` | {} |\n",
+                "| `{name}`{sent}{skipped} | `{applied}` | {} `{code}` | {} |\n",
                 status_codes.status,
                 status_codes.exit.code()
             )
@@ -377,6 +388,7 @@ mod tests {
             ProposeError::Removed,
             ProposeError::TooLarge { bytes: 2, max_bytes: 1 },
             ProposeError::IdempotencyConflict,
+            quorate::CommandError::Check { message: "too long".to_owned() }.into(),
             quorate::CommandError::Skipped.into(),
             ProposeError::Stopped { sent: false },
             ProposeError::TimedOut,

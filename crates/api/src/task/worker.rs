@@ -184,8 +184,8 @@ pub enum ReportStatus {
     Cancelled,
     /// The lease had ended, so the report changed nothing.
     LeaseLost,
-    /// Earlier reports used up the budget of the log entry, or the machine is suspended. Send this
-    /// one again, with a new idempotency key.
+    /// Earlier reports used up the budget of the log entry, the instance is still busy with its
+    /// overdue timers, or the machine is suspended. Send this one again, with a new idempotency key.
     Unprocessed,
 }
 

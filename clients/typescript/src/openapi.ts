@@ -11,7 +11,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List all routes */
+        /**
+         * List all routes
+         * @description The response also has the id and the version of the responding node.
+         */
         get: operations["list_routes"];
         put?: never;
         post?: never;
@@ -48,7 +51,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Get the metrics of this node */
+        /**
+         * Get the metrics of the responding node
+         * @description They are in the OpenMetrics text format.
+         */
         get: operations["get_metrics"];
         put?: never;
         post?: never;
@@ -231,6 +237,8 @@ export interface paths {
          * Confirm the time after a leap of the clocks
          * @description Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
          *     have not leapt, nothing changes.
+         *
+         *     Fails with `refused` if the clocks of the cluster show another time.
          */
         post: operations["confirm_time"];
         delete?: never;
@@ -246,7 +254,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List the recent elections */
+        /** List the recent elections, newest first */
         get: operations["list_elections"];
         put?: never;
         post?: never;
@@ -264,8 +272,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * List the problems of the cluster
-         * @description Applies the rules of `quorate doctor` to the status that this node collects.
+         * List the problems of the cluster, errors first
+         * @description Applies the rules of `quorate doctor` to the status that the responding node collects.
          */
         get: operations["list_findings"];
         put?: never;
@@ -287,7 +295,10 @@ export interface paths {
         put?: never;
         /**
          * Initialize a new cluster
-         * @description Waits until all initial members are running and empty. Fails with 409 if the cluster exists.
+         * @description Waits until all initial members are running and empty. With TLS, it needs the certificate of a
+         *     node, or one that `access.operators` lists.
+         *
+         *     Fails with `refused` if the cluster exists, or `timed_out` if an initial member is missing.
          */
         post: operations["init_cluster"];
         delete?: never;
@@ -305,7 +316,13 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Add a node */
+        /**
+         * Add a node
+         * @description Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+         *
+         *     Fails with `invalid_argument` if the address is malformed. Fails with `refused` if the id or the
+         *     address is in use, the cluster is full, or an earlier change is not complete.
+         */
         post: operations["add_member"];
         delete?: never;
         options?: never;
@@ -323,7 +340,11 @@ export interface paths {
         get?: never;
         put?: never;
         post?: never;
-        /** Remove a node permanently */
+        /**
+         * Remove a node permanently
+         * @description Fails with `refused` if the node is not a member or is the last voter, or if the remaining
+         *     voters would have no quorum.
+         */
         delete: operations["remove_member"];
         options?: never;
         head?: never;
@@ -339,7 +360,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Promote a learner to a voter */
+        /**
+         * Promote a learner to a voter as soon as it has caught up
+         * @description Fails with `refused` if the node is not a member, or the change is not safe now.
+         */
         post: operations["promote_member"];
         delete?: never;
         options?: never;
@@ -354,7 +378,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Get this node's metrics of the last hour */
+        /**
+         * Get the responding node's metrics of the last hour
+         * @description Each node has samples of its own: check `node` before you join two responses.
+         */
         get: operations["get_recent_metrics"];
         put?: never;
         post?: never;
@@ -373,7 +400,12 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Transfer the leadership */
+        /**
+         * Transfer the leadership
+         * @description Check the response: another node may win the election.
+         *
+         *     Fails with `refused` if the node is not a voter, or no voter can take over.
+         */
         post: operations["transfer_leadership"];
         delete?: never;
         options?: never;
@@ -388,7 +420,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Get the settings of this node */
+        /** Get the settings of the responding node, with secrets masked */
         get: operations["get_config"];
         put?: never;
         post?: never;
@@ -426,7 +458,10 @@ export interface paths {
             cookie?: never;
         };
         get?: never;
-        /** Set the log level of this node until it restarts */
+        /**
+         * Set the log level of the responding node until it restarts
+         * @description Fails with `invalid_argument` if `level` cannot be parsed.
+         */
         put: operations["set_log_level"];
         post?: never;
         delete?: never;
@@ -715,6 +750,8 @@ export interface paths {
         /**
          * Resume a machine that was suspended after a panic
          * @description If the cause of the panic is still there, all nodes stop again.
+         *
+         *     Fails with `machine_not_found` if the name is neither suspended nor that of a machine.
          */
         post: operations["resume_machine"];
         delete?: never;
@@ -753,6 +790,8 @@ export interface paths {
         /**
          * Get the statistics of a machine
          * @description Returns the instances in each state, and how often and after how long each transition was taken.
+         *
+         *     Fails with `machine_not_found` if there is no such machine.
          */
         get: operations["get_statistics"];
         put?: never;
@@ -916,7 +955,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List principals */
+        /** List the principals with their roles */
         get: operations["list_principals"];
         put?: never;
         post?: never;
@@ -937,10 +976,19 @@ export interface paths {
         /**
          * Add a principal
          * @description Grants roles to a token or to a client certificate.
+         *
+         *     Fails with `invalid_argument` if a role or the hash is malformed, or with `limit_reached`. Fails
+         *     with `refused` if the name or the token is in use, the node has no certificates, or the change
+         *     would lock the caller out.
          */
         put: operations["add_principal"];
         post?: never;
-        /** Revoke a principal */
+        /**
+         * Revoke a principal
+         * @description Its open requests end within 5 seconds.
+         *
+         *     Fails with `refused` if there is no such principal, or no operator would be left.
+         */
         delete: operations["revoke_principal"];
         options?: never;
         head?: never;
@@ -958,7 +1006,12 @@ export interface paths {
         /** Set a principal's public key for signed proposals */
         put: operations["add_key"];
         post?: never;
-        /** Revoke a principal's public key */
+        /**
+         * Revoke a principal's public key
+         * @description Signatures that are already in histories stay valid.
+         *
+         *     Fails with `refused` if there is no such principal.
+         */
         delete: operations["revoke_key"];
         options?: never;
         head?: never;
@@ -1010,8 +1063,11 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Get the settings for signing in */
-        get: operations["get_sign_in"];
+        /**
+         * Get the settings for signing in
+         * @description Fails with `not_ready` if the node cannot reach the identity provider.
+         */
+        get: operations["get_sign_in_settings"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1029,7 +1085,10 @@ export interface paths {
         };
         /** Get the storage settings and usage */
         get: operations["get_storage"];
-        /** Change the storage quota or the retention of the feed */
+        /**
+         * Change the storage quota or the retention of the feed
+         * @description Fails with `invalid_argument` if a setting is 0.
+         */
         put: operations["set_storage"];
         post?: never;
         delete?: never;
@@ -1087,7 +1146,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List task queues */
+        /**
+         * List task queues with their counts, limits and statistics
+         * @description Fails with `machine_not_found` if there is no such machine.
+         */
         get: operations["list_task_queues"];
         put?: never;
         post?: never;
@@ -1125,8 +1187,9 @@ export interface paths {
         put?: never;
         /**
          * Update the time zone rules
-         * @description The cluster adopts the newest rules that the responding node has, unless its own are as new. It
-         *     is safe to repeat the request.
+         * @description The cluster adopts the newest rules that the responding node has, unless its own are as new.
+         *
+         *     Fails with `internal` if the time zone database of the node's host is damaged.
          */
         post: operations["update_time_zones"];
         delete?: never;
@@ -1198,10 +1261,20 @@ export interface paths {
             cookie?: never;
         };
         get?: never;
-        /** Add, change, pause or resume a webhook */
+        /**
+         * Set a webhook
+         * @description Adds it or replaces its settings, which can pause or resume it. If it is new, the response has
+         *     its `secret`, which cannot be read later.
+         *
+         *     Fails with `invalid_argument` if the URL or the filter is invalid, `machine_not_found`,
+         *     `compacted` if the feed no longer has the events at which it would start, or `limit_reached`.
+         */
         put: operations["set_webhook"];
         post?: never;
-        /** Delete a webhook */
+        /**
+         * Delete a webhook with its parked events
+         * @description Fails with `refused` if there is no such webhook.
+         */
         delete: operations["delete_webhook"];
         options?: never;
         head?: never;
@@ -1234,7 +1307,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Discard one parked event, or all */
+        /**
+         * Discard one parked event, or all
+         * @description Fails with `refused` if there is no such webhook or parked event.
+         */
         post: operations["discard_parked"];
         delete?: never;
         options?: never;
@@ -1251,7 +1327,12 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Redeliver one parked event, or all */
+        /**
+         * Redeliver one parked event, or all
+         * @description Each event gets one more attempt, and stays parked if that fails.
+         *
+         *     Fails with `refused` if there is no such webhook or parked event.
+         */
         post: operations["redeliver_parked"];
         delete?: never;
         options?: never;
@@ -1268,7 +1349,11 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Replace the signing secret of a webhook */
+        /**
+         * Replace the signing secret of a webhook
+         * @description Fails with `refused` if there is no such webhook, or `limit_reached` if too many of its secrets
+         *     still overlap.
+         */
         post: operations["rotate_webhook_secret"];
         delete?: never;
         options?: never;
@@ -1283,7 +1368,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List workers */
+        /** List the workers that any node has heard from recently */
         get: operations["list_workers"];
         put?: never;
         post?: never;
@@ -7726,7 +7811,7 @@ export interface operations {
     get_recent_metrics: {
         parameters: {
             query?: {
-                /** @description Only samples with a greater `time_ms`. */
+                /** @description Only samples after this time, in milliseconds since the Unix epoch. */
                 after_ms?: number;
             };
             header?: never;
@@ -8948,7 +9033,7 @@ export interface operations {
                 "Quorate-Age-Ms"?: number;
                 /** @description The user on whose behalf the request is made. It is recorded in the history. */
                 "Quorate-Actor"?: string;
-                /** @description The Ed25519 signature of the body in hex. The body is then a signed text; see docs/reference/http.md. */
+                /** @description The Ed25519 signature of the body in hex. The body is then an object with `purpose` (always `quorate proposal 1`), `cluster` (its id), `by` (the caller), `machine`, `id`, `proposal` (the usual body), `key` (the idempotency key) and `until_ms` (the expiry, in milliseconds since the Unix epoch). */
                 "Quorate-Signature"?: string;
             };
             path: {
@@ -10313,7 +10398,7 @@ export interface operations {
             };
         };
     };
-    get_sign_in: {
+    get_sign_in_settings: {
         parameters: {
             query?: never;
             header?: never;

@@ -1,5 +1,5 @@
 //! Generates the reference pages for HTTP and for errors from the OpenAPI document, and checks that
-//! the committed pages are up to date. `QUORATE_PAGE_UPDATE=1` rewrites them.
+//! the committed pages are up to date. `cargo xtask generate` rewrites them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use quorate_api::problem::ProblemCode;
 use quorate_api::status_codes::StatusCodes;
 use serde_json::Value;
 
-const UPDATE: &str = "QUORATE_PAGE_UPDATE=1 cargo test -p quorate-api --test it reference";
+const UPDATE: &str = "cargo xtask generate";
 
 /// The tags of the operations with their headings, in the order of the page.
 const SECTIONS: [(&str, &str); 10] = [
@@ -91,6 +91,15 @@ impl<'a> Reference<'a> {
     fn operation(&mut self, route: &str, operation: &'a Value) -> String {
         let mut page = format!("\n### {}\n\n`{route}`\n", text(&operation["summary"]));
         page += &paragraph(&description(operation));
+        let mut access = match operation["x-role"].as_str() {
+            Some(role) => format!("Role: `{role}`."),
+            None => "It needs no credentials.".to_owned(),
+        };
+        let rpcs: Vec<_> = items(&operation["x-grpc"]).map(text).collect();
+        if !rpcs.is_empty() {
+            access += &format!(" In gRPC: `{}`.", rpcs.join("`, `"));
+        }
+        page += &paragraph(&access);
 
         let mut parameters = Vec::new();
         for parameter in items(&operation["parameters"]) {

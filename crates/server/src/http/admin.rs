@@ -37,6 +37,7 @@ struct BackupFile(Vec<u8>);
 #[utoipa::path(
     get, path = "/v1/backup", tag = "node",
     responses((status = 200, description = "The backup file.", body = inline(BackupFile), content_type = "application/octet-stream")),
+    extensions(("x-role" = json!("operator"))),
 )]
 async fn backup(State(service): State<Service>, context: RequestContext) -> Result<Response> {
     let (size, chunks) = service.backup(&context).await?;
@@ -49,10 +50,11 @@ async fn backup(State(service): State<Service>, context: RequestContext) -> Resu
     Ok(response)
 }
 
-/// Get the settings of this node
+/// Get the settings of the responding node, with secrets masked
 #[utoipa::path(
     get, path = "/v1/config", tag = "node",
     responses((status = 200, description = "All settings, with secrets masked.", body = NodeConfig)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("node.config"))),
 )]
 async fn get_config(
     State(service): State<Service>,
@@ -61,10 +63,13 @@ async fn get_config(
     service.get_config(&context).map(Json)
 }
 
-/// Set the log level of this node until it restarts
+/// Set the log level of the responding node until it restarts
+///
+/// Fails with `invalid_argument` if `level` cannot be parsed.
 #[utoipa::path(
     put, path = "/v1/log-level", tag = "node", request_body = LogLevel,
     responses((status = 200, description = "The new and the previous level.", body = LogLevelChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("node.setLogLevel"))),
 )]
 async fn set_log_level(
     State(service): State<Service>,
@@ -74,10 +79,13 @@ async fn set_log_level(
     service.set_log_level(&context, &request).map(Json)
 }
 
-/// Get the metrics of this node
+/// Get the metrics of the responding node
+///
+/// They are in the OpenMetrics text format.
 #[utoipa::path(
     get, path = "/metrics", tag = "node",
     responses((status = 200, description = "The metrics.", body = String, content_type = "application/openmetrics-text")),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("node.metrics"))),
 )]
 async fn get_metrics(State(service): State<Service>, context: RequestContext) -> Result<Response> {
     Ok(([(header::CONTENT_TYPE, OPENMETRICS)], service.metrics(&context).await?).into_response())

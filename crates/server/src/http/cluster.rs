@@ -41,6 +41,7 @@ struct NodePath {
 #[utoipa::path(
     get, path = "/v1/cluster", tag = "cluster", params(Timeout),
     responses((status = 200, description = "The status. Nodes that did not respond are in `failed`.", body = ClusterStatus)),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn get_cluster(
     State(service): State<Service>,
@@ -49,10 +50,14 @@ async fn get_cluster(
     service.get_cluster(&context, context.timeout).await.map(Json)
 }
 
-/// List the recent elections
+/// List the recent elections, newest first
 #[utoipa::path(
     get, path = "/v1/cluster/elections", tag = "cluster", params(Timeout),
     responses((status = 200, description = "The elections, newest first.", body = ElectionList)),
+    extensions(
+        ("x-role" = json!("reader")), ("x-method" = json!("cluster.elections")),
+        ("x-waits-for" = json!("members")),
+    ),
 )]
 async fn list_elections(
     State(service): State<Service>,
@@ -64,14 +69,17 @@ async fn list_elections(
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 struct MetricsParams {
-    /// Only samples with a greater `time_ms`.
+    /// Only samples after this time, in milliseconds since the Unix epoch.
     after_ms: Option<u64>,
 }
 
-/// Get this node's metrics of the last hour
+/// Get the responding node's metrics of the last hour
+///
+/// Each node has samples of its own: check `node` before you join two responses.
 #[utoipa::path(
     get, path = "/v1/cluster/metrics", tag = "cluster", params(MetricsParams),
     responses((status = 200, description = "The samples, oldest first.", body = RecentMetrics)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("cluster.metrics"))),
 )]
 async fn get_recent_metrics(
     State(service): State<Service>,
@@ -81,12 +89,16 @@ async fn get_recent_metrics(
     service.get_recent_metrics(&context, query.after_ms).map(Json)
 }
 
-/// List the problems of the cluster
+/// List the problems of the cluster, errors first
 ///
-/// Applies the rules of `quorate doctor` to the status that this node collects.
+/// Applies the rules of `quorate doctor` to the status that the responding node collects.
 #[utoipa::path(
     get, path = "/v1/cluster/findings", tag = "cluster", params(Timeout),
     responses((status = 200, description = "The problems, errors first.", body = FindingList)),
+    extensions(
+        ("x-role" = json!("reader")), ("x-method" = json!("cluster.findings")),
+        ("x-waits-for" = json!("members")),
+    ),
 )]
 async fn list_findings(
     State(service): State<Service>,
@@ -97,10 +109,14 @@ async fn list_findings(
 
 /// Initialize a new cluster
 ///
-/// Waits until all initial members are running and empty. Fails with 409 if the cluster exists.
+/// Waits until all initial members are running and empty. With TLS, it needs the certificate of a
+/// node, or one that `access.operators` lists.
+///
+/// Fails with `refused` if the cluster exists, or `timed_out` if an initial member is missing.
 #[utoipa::path(
     post, path = "/v1/cluster/init", tag = "cluster", params(Timeout),
     responses((status = 200, description = "The cluster was formed.", body = ClusterInitialized)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("cluster.init"))),
 )]
 async fn init_cluster(
     State(service): State<Service>,
@@ -110,9 +126,17 @@ async fn init_cluster(
 }
 
 /// Transfer the leadership
+///
+/// Check the response: another node may win the election.
+///
+/// Fails with `refused` if the node is not a voter, or no voter can take over.
 #[utoipa::path(
     post, path = "/v1/cluster/transfer", tag = "cluster", params(Timeout), request_body = Transfer,
     responses((status = 200, description = "The new leader.", body = LeadershipTransferred)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.transferLeadership")),
+        ("x-idempotent" = json!("to")), ("x-waits-for" = json!("leader")),
+    ),
 )]
 async fn transfer_leadership(
     State(service): State<Service>,
@@ -129,9 +153,15 @@ async fn transfer_leadership(
 ///
 /// Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
 /// have not leapt, nothing changes.
+///
+/// Fails with `refused` if the clocks of the cluster show another time.
 #[utoipa::path(
     post, path = "/v1/cluster/confirm-time", tag = "cluster", params(Timeout), request_body = ConfirmTime,
     responses((status = 200, description = "Log time follows the clocks.", body = TimeConfirmed)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.confirmTime")),
+        ("x-idempotent" = json!(true)), ("x-waits-for" = json!("leader")),
+    ),
 )]
 async fn confirm_time(
     State(service): State<Service>,
@@ -142,9 +172,18 @@ async fn confirm_time(
 }
 
 /// Add a node
+///
+/// Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+///
+/// Fails with `invalid_argument` if the address is malformed. Fails with `refused` if the id or the
+/// address is in use, the cluster is full, or an earlier change is not complete.
 #[utoipa::path(
     post, path = "/v1/cluster/members", tag = "cluster", params(Timeout), request_body = AddMember,
     responses((status = 200, description = "The identity of the new node.", body = MemberAdded)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.addMember")),
+        ("x-idempotent" = json!("id")), ("x-waits-for" = json!("leader")),
+    ),
 )]
 async fn add_member(
     State(service): State<Service>,
@@ -154,10 +193,16 @@ async fn add_member(
     service.add_member(&context, request).await.map(Json)
 }
 
-/// Promote a learner to a voter
+/// Promote a learner to a voter as soon as it has caught up
+///
+/// Fails with `refused` if the node is not a member, or the change is not safe now.
 #[utoipa::path(
     post, path = "/v1/cluster/members/{node}/promote", tag = "cluster", params(NodePath, Timeout),
     responses((status = 200, description = "The node was promoted.", body = MemberChanged)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.promoteMember")),
+        ("x-idempotent" = json!(true)), ("x-waits-for" = json!("leader")),
+    ),
 )]
 async fn promote_member(
     State(service): State<Service>,
@@ -168,9 +213,16 @@ async fn promote_member(
 }
 
 /// Remove a node permanently
+///
+/// Fails with `refused` if the node is not a member or is the last voter, or if the remaining
+/// voters would have no quorum.
 #[utoipa::path(
     delete, path = "/v1/cluster/members/{node}", tag = "cluster", params(NodePath, Timeout),
     responses((status = 200, description = "The node was removed.", body = MemberChanged)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.removeMember")),
+        ("x-waits-for" = json!("leader")),
+    ),
 )]
 async fn remove_member(
     State(service): State<Service>,

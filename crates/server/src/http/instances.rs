@@ -41,6 +41,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
     post, path = "/v1/machines/{machine}/instances", tag = "instances", params(MachinePath, Timeout, WriteHeaders),
     request_body = CreateInstance,
     responses((status = 201, description = "The outcome is `created`.", body = Outcome), Rejections),
+    extensions(("x-role" = json!("proposer")), ("x-grpc" = json!(["Create"]))),
 )]
 async fn create_instance(
     State(service): State<Service>,
@@ -80,6 +81,7 @@ struct FilterParams {
     get, path = "/v1/machines/{machine}/instances", tag = "instances",
     params(MachinePath, FilterParams, PageParams, ReadParams),
     responses((status = 200, description = "One page of instances.", body = ListPage)),
+    extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["List"]))),
 )]
 async fn list_instances(
     State(service): State<Service>,
@@ -121,6 +123,7 @@ struct CountParams {
     get, path = "/v1/machines/{machine}/count", tag = "instances",
     params(MachinePath, CountParams, ReadParams),
     responses((status = 200, description = "The counts.", body = Count)),
+    extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["Count"]))),
 )]
 async fn count_instances(
     State(service): State<Service>,
@@ -135,6 +138,7 @@ async fn count_instances(
 #[utoipa::path(
     get, path = "/v1/machines/{machine}/instances/{id}", tag = "instances", params(InstancePath, ReadParams),
     responses((status = 200, description = "The instance.", body = Instance)),
+    extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["Get"]))),
 )]
 async fn get_instance(
     State(service): State<Service>,
@@ -167,6 +171,7 @@ struct DeleteParams {
     delete, path = "/v1/machines/{machine}/instances/{id}", tag = "instances",
     params(InstancePath, DeleteParams, Timeout, WriteHeaders),
     responses((status = 200, description = "The instance was deleted.", body = Deletion<Deleted>), Rejections),
+    extensions(("x-role" = json!("proposer")), ("x-grpc" = json!(["Delete"]))),
 )]
 async fn delete_instance(
     State(service): State<Service>,
@@ -196,6 +201,7 @@ struct HistoryParams {
     get, path = "/v1/machines/{machine}/instances/{id}/history", tag = "instances",
     params(InstancePath, HistoryParams, ReadParams),
     responses((status = 200, description = "One page of the history, oldest first.", body = HistoryPage)),
+    extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["History"]))),
 )]
 async fn get_history(
     State(service): State<Service>,
@@ -225,6 +231,7 @@ struct HistoriesParams {
     get, path = "/v1/machines/{machine}/histories", tag = "instances",
     params(MachinePath, HistoriesParams, PageParams, ReadParams),
     responses((status = 200, description = "The histories of some instances.", body = HistoryList)),
+    extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["ListHistories"]))),
 )]
 async fn list_histories(
     State(service): State<Service>,
@@ -244,6 +251,7 @@ async fn list_histories(
     get, path = "/v1/machines/{machine}/instances/{id}/children", tag = "instances",
     params(InstancePath, PageParams, ReadParams),
     responses((status = 200, description = "One page of children and tasks.", body = ChildList)),
+    extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["ListChildren"]))),
 )]
 async fn list_children(
     State(service): State<Service>,
@@ -261,6 +269,7 @@ async fn list_children(
     post, path = "/v1/machines/{machine}/instances/{id}/abandon", tag = "instances",
     params(InstancePath, Timeout, WriteHeaders),
     responses((status = 200, description = "The outcome is `abandoned`.", body = Abandonment), Rejections),
+    extensions(("x-role" = json!("operator"))),
 )]
 async fn abandon(
     State(service): State<Service>,
@@ -287,6 +296,7 @@ struct WaitParams {
     get, path = "/v1/machines/{machine}/instances/{id}/wait", tag = "instances",
     params(InstancePath, WaitParams, Timeout),
     responses((status = 200, description = "The outcome is `reached`, `ended`, `deleted` or `timed_out`.", body = WaitOutcome)),
+    extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["Wait"]))),
 )]
 async fn wait(
     State(service): State<Service>,
@@ -306,6 +316,7 @@ async fn wait(
     post, path = "/v1/machines/{machine}/bulk", tag = "instances", params(MachinePath, Timeout, WriteHeaders),
     request_body = Bulk,
     responses((status = 200, description = "The outcome is `processed`.", body = BulkOutcome), Rejections),
+    extensions(("x-role" = json!("proposer")), ("x-grpc" = json!(["Bulk"]))),
 )]
 async fn bulk(
     State(service): State<Service>,

@@ -39,6 +39,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
 #[utoipa::path(
     get, path = "/v1/machines", tag = "machines", params(PageParams, ReadParams),
     responses((status = 200, description = "One page of machines.", body = MachineList)),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn list_machines(
     State(service): State<Service>,
@@ -66,6 +67,7 @@ struct DefineParams {
         (status = 200, description = "The same definition already exists.", body = DefinitionApplied),
         (status = 201, description = "The version was added.", body = DefinitionApplied),
     ),
+    extensions(("x-role" = json!("definer"))),
 )]
 async fn define_machine(
     State(service): State<Service>,
@@ -95,6 +97,7 @@ struct VersionParams {
 #[utoipa::path(
     get, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, VersionParams, ReadParams),
     responses((status = 200, description = "The definition in canonical form.", body = MachineDefinition)),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn get_machine(
     State(service): State<Service>,
@@ -109,6 +112,7 @@ async fn get_machine(
 #[utoipa::path(
     delete, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
     responses((status = 200, description = "The machine was deleted.", body = Deletion<DeletedMachine>), Rejections),
+    extensions(("x-role" = json!("definer"))),
 )]
 async fn delete_machine(
     State(service): State<Service>,
@@ -122,9 +126,12 @@ async fn delete_machine(
 /// Resume a machine that was suspended after a panic
 ///
 /// If the cause of the panic is still there, all nodes stop again.
+///
+/// Fails with `machine_not_found` if the name is neither suspended nor that of a machine.
 #[utoipa::path(
     post, path = "/v1/machines/{machine}/resume", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
     responses((status = 200, description = "The machine is no longer suspended.", body = MachineResumed)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("machines.resume"))),
 )]
 async fn resume_machine(
     State(service): State<Service>,
@@ -146,6 +153,7 @@ struct DiagramParams {
     get, path = "/v1/machines/{machine}/diagram", tag = "machines",
     params(MachinePath, DiagramParams, VersionParams, ReadParams),
     responses((status = 200, description = "The diagram.", content((String = "text/plain"), (String = "image/svg+xml")))),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn draw_machine(
     State(service): State<Service>,
@@ -168,6 +176,7 @@ async fn draw_machine(
     post, path = "/v1/machines/{machine}/simulate", tag = "machines",
     params(MachinePath, VersionParams, ReadParams), request_body = Simulate,
     responses((status = 200, description = "What happened. Steps may have been rejected.", body = Simulated)),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn simulate(
     State(service): State<Service>,
@@ -182,9 +191,12 @@ async fn simulate(
 /// Get the statistics of a machine
 ///
 /// Returns the instances in each state, and how often and after how long each transition was taken.
+///
+/// Fails with `machine_not_found` if there is no such machine.
 #[utoipa::path(
     get, path = "/v1/machines/{machine}/statistics", tag = "machines", params(MachinePath, ReadParams),
     responses((status = 200, description = "The statistics.", body = Statistics)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("machines.statistics"))),
 )]
 async fn get_statistics(
     State(service): State<Service>,
@@ -202,6 +214,7 @@ async fn get_statistics(
     get, path = "/v1/machines/{machine}/migration", tag = "machines",
     params(MachinePath, MigrateParams, ReadParams),
     responses((status = 200, description = "The plan.", body = MigrationPlan)),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn plan_migration(
     State(service): State<Service>,
@@ -233,6 +246,7 @@ struct TargetParams {
     post, path = "/v1/machines/{machine}/migration", tag = "machines",
     params(MachinePath, MigrateParams, TargetParams, Timeout, WriteHeaders),
     responses((status = 200, description = "The result of this batch.", body = MigrationBatch)),
+    extensions(("x-role" = json!("definer"))),
 )]
 async fn migrate(
     State(service): State<Service>,

@@ -2,7 +2,8 @@
 //! defines both its route and its OpenAPI operation.
 //!
 //! The middleware reads the OpenAPI document too: it refuses query parameters that an operation
-//! does not list, and requires credentials unless the operation has `security(())`.
+//! does not list, and requires credentials unless the operation has `security(())`. "Add an
+//! operation" in CONTRIBUTING.md explains the `extensions`, which tests and generators read.
 //!
 //! - `extract`: extractors and shared parameters
 //! - `response`: how results and errors are encoded

@@ -22,7 +22,7 @@ use crate::service::{RequestContext, Service};
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Quorate", description = "Replicated state machines. docs/reference/http.md explains the concepts."),
+    info(title = "Quorate", description = "Replicated state machines. Upload the definition of a machine, create instances of it, and propose events to them."),
     components(schemas(Problem, Rejected, crate::service::DiagramFormat)),
     security(("token" = []), ()),
 )]
@@ -34,7 +34,7 @@ static ANNOTATED: LazyLock<utoipa::openapi::OpenApi> = LazyLock::new(|| {
 });
 
 /// The document as it is served.
-static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+pub(crate) static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let mut document = json!(&*ANNOTATED);
     document["components"]["securitySchemes"] =
         json!({ "token": { "type": "http", "scheme": "bearer" } });
@@ -72,7 +72,13 @@ struct IndexEntry {
 }
 
 /// List all routes
-#[utoipa::path(get, path = "/", tag = "node", responses((status = 200, description = "The routes.", body = Index)))]
+///
+/// The response also has the id and the version of the responding node.
+#[utoipa::path(
+    get, path = "/", tag = "node",
+    responses((status = 200, description = "The routes.", body = Index)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("node.info"))),
+)]
 async fn list_routes(
     State(service): State<Service>,
     context: RequestContext,
@@ -96,6 +102,7 @@ async fn list_routes(
 #[utoipa::path(
     get, path = "/openapi.json", tag = "node",
     responses((status = 200, description = "This document.", body = BTreeMap<String, Value>)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("node.openapi"))),
 )]
 async fn get_openapi(
     State(service): State<Service>,

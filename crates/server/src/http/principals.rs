@@ -14,7 +14,7 @@ use crate::service::{Read, RequestContext, Service};
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(get_access))
-        .routes(routes!(get_sign_in))
+        .routes(routes!(get_sign_in_settings))
         .routes(routes!(list_principals))
         .routes(routes!(add_principal, revoke_principal))
         .routes(routes!(add_key, revoke_key))
@@ -24,6 +24,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
 #[utoipa::path(
     get, path = "/v1/access", tag = "access",
     responses((status = 200, description = "The caller.", body = Access)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("principals.me"))),
 )]
 async fn get_access(
     State(service): State<Service>,
@@ -33,18 +34,22 @@ async fn get_access(
 }
 
 /// Get the settings for signing in
+///
+/// Fails with `not_ready` if the node cannot reach the identity provider.
 #[utoipa::path(
     get, path = "/v1/sign-in", tag = "access", security(()),
     responses((status = 200, description = "How people sign in.", body = SignIn)),
+    extensions(("x-method" = json!("principals.signInSettings"))),
 )]
-async fn get_sign_in(State(service): State<Service>) -> Result<Json<SignIn>> {
-    service.get_sign_in().await.map(Json)
+async fn get_sign_in_settings(State(service): State<Service>) -> Result<Json<SignIn>> {
+    service.get_sign_in_settings().await.map(Json)
 }
 
-/// List principals
+/// List the principals with their roles
 #[utoipa::path(
     get, path = "/v1/principals", tag = "access", params(ReadParams),
     responses((status = 200, description = "All principals with their roles.", body = PrincipalList)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("principals.list"))),
 )]
 async fn list_principals(
     State(service): State<Service>,
@@ -56,9 +61,14 @@ async fn list_principals(
 /// Add a principal
 ///
 /// Grants roles to a token or to a client certificate.
+///
+/// Fails with `invalid_argument` if a role or the hash is malformed, or with `limit_reached`. Fails
+/// with `refused` if the name or the token is in use, the node has no certificates, or the change
+/// would lock the caller out.
 #[utoipa::path(
     put, path = "/v1/principals/{name}", tag = "access", params(NamePath, Timeout, WriteHeaders), request_body = AddPrincipal,
     responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("principals.add"))),
 )]
 async fn add_principal(
     State(service): State<Service>,
@@ -70,9 +80,14 @@ async fn add_principal(
 }
 
 /// Revoke a principal
+///
+/// Its open requests end within 5 seconds.
+///
+/// Fails with `refused` if there is no such principal, or no operator would be left.
 #[utoipa::path(
     delete, path = "/v1/principals/{name}", tag = "access", params(NamePath, Timeout, WriteHeaders),
     responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("principals.revoke"))),
 )]
 async fn revoke_principal(
     State(service): State<Service>,
@@ -86,6 +101,7 @@ async fn revoke_principal(
 #[utoipa::path(
     put, path = "/v1/principals/{name}/key", tag = "access", params(NamePath, Timeout, WriteHeaders), request_body = AddKey,
     responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+    extensions(("x-role" = json!("operator"))),
 )]
 async fn add_key(
     State(service): State<Service>,
@@ -97,9 +113,14 @@ async fn add_key(
 }
 
 /// Revoke a principal's public key
+///
+/// Signatures that are already in histories stay valid.
+///
+/// Fails with `refused` if there is no such principal.
 #[utoipa::path(
     delete, path = "/v1/principals/{name}/key", tag = "access", params(NamePath, Timeout, WriteHeaders),
     responses((status = 200, description = "The change is in effect on every node.", body = PrincipalChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("principals.revokeKey"))),
 )]
 async fn revoke_key(
     State(service): State<Service>,

@@ -41,10 +41,11 @@ struct ProposeParams {
     params(
         InstancePath, ProposeParams, Timeout, WriteHeaders,
         ("Quorate-Signature" = Option<String>, Header, nullable = false,
-            description = "The Ed25519 signature of the body in hex. The body is then a signed text; see docs/reference/http.md."),
+            description = "The Ed25519 signature of the body in hex. The body is then an object with `purpose` (always `quorate proposal 1`), `cluster` (its id), `by` (the caller), `machine`, `id`, `proposal` (the usual body), `key` (the idempotency key) and `until_ms` (the expiry, in milliseconds since the Unix epoch)."),
     ),
     request_body = Propose,
     responses((status = 200, description = "The outcome is `committed`, `ignored` or `deferred`.", body = ProposalResponse), Rejections),
+    extensions(("x-role" = json!("proposer")), ("x-grpc" = json!(["Propose", "ProposeSigned"]))),
 )]
 async fn propose(
     State(service): State<Service>,
@@ -80,6 +81,7 @@ async fn propose(
 #[utoipa::path(
     post, path = "/v1/transactions", tag = "proposals", params(Timeout, WriteHeaders), request_body = Transaction,
     responses((status = 200, description = "All steps were applied.", body = TransactionOutcome), Rejections),
+    extensions(("x-role" = json!("proposer")), ("x-grpc" = json!(["Transact"]))),
 )]
 async fn transact(
     State(service): State<Service>,
@@ -94,6 +96,7 @@ async fn transact(
 #[utoipa::path(
     post, path = "/v1/sessions", tag = "proposals", params(Timeout), request_body = OpenSession,
     responses((status = 200, description = "The session is open.", body = SessionOpened)),
+    extensions(("x-role" = json!("worker")), ("x-grpc" = json!(["OpenSession"]))),
 )]
 async fn open_session(
     State(service): State<Service>,

@@ -21,6 +21,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
 #[utoipa::path(
     get, path = "/v1/storage", tag = "cluster", params(ReadParams),
     responses((status = 200, description = "The settings and the usage.", body = StorageUsage)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("cluster.storage"))),
 )]
 async fn get_storage(
     State(service): State<Service>,
@@ -30,9 +31,12 @@ async fn get_storage(
 }
 
 /// Change the storage quota or the retention of the feed
+///
+/// Fails with `invalid_argument` if a setting is 0.
 #[utoipa::path(
     put, path = "/v1/storage", tag = "cluster", params(Timeout, WriteHeaders), request_body = StorageChange,
     responses((status = 200, description = "The new settings and the usage.", body = StorageUsage)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("cluster.setStorage"))),
 )]
 async fn set_storage(
     State(service): State<Service>,
@@ -49,6 +53,10 @@ async fn set_storage(
 #[utoipa::path(
     post, path = "/v1/storage/verify", tag = "cluster", params(Timeout),
     responses((status = 200, description = "The nodes have been asked.", body = MaintenanceStarted)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.verifyStorage")),
+        ("x-idempotent" = json!(true)),
+    ),
 )]
 async fn verify_storage(
     State(service): State<Service>,
@@ -64,6 +72,7 @@ async fn verify_storage(
 #[utoipa::path(
     post, path = "/v1/storage/compact", tag = "cluster", params(Timeout, WriteHeaders),
     responses((status = 200, description = "The compaction has started.", body = MaintenanceStarted)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("cluster.compactStorage"))),
 )]
 async fn compact_storage(
     State(service): State<Service>,

@@ -54,6 +54,7 @@ struct WaitParams {
     post, path = "/v1/machines/{machine}/tasks/poll", tag = "tasks",
     params(MachinePath, WaitParams, Timeout, WriteHeaders), request_body = Poll,
     responses((status = 200, description = "The tasks, and the result of each report.", body = TaskResponse<Polled>), Rejections),
+    extensions(("x-role" = json!("worker")), ("x-grpc" = json!(["PollTasks"]))),
 )]
 async fn poll_tasks(
     State(service): State<Service>,
@@ -73,6 +74,7 @@ async fn poll_tasks(
     post, path = "/v1/machines/{machine}/tasks/report", tag = "tasks",
     params(MachinePath, Timeout, WriteHeaders), request_body = ReportTasks,
     responses((status = 200, description = "The result of each report.", body = TaskResponse<Reported>), Rejections),
+    extensions(("x-role" = json!("worker")), ("x-grpc" = json!(["ReportTasks"]))),
 )]
 async fn report_tasks(
     State(service): State<Service>,
@@ -88,6 +90,7 @@ async fn report_tasks(
     post, path = "/v1/machines/{machine}/tasks/renew", tag = "tasks",
     params(MachinePath, Timeout, WriteHeaders), request_body = Renew,
     responses((status = 200, description = "The status of each lease.", body = TaskResponse<Renewed>), Rejections),
+    extensions(("x-role" = json!("worker")), ("x-grpc" = json!(["RenewLeases"]))),
 )]
 async fn renew_leases(
     State(service): State<Service>,
@@ -105,6 +108,7 @@ async fn renew_leases(
     post, path = "/v1/machines/{machine}/tasks/cancellations", tag = "tasks",
     params(MachinePath, WaitParams, Timeout), request_body = WaitForCancellations,
     responses((status = 200, description = "The cancelled leases.", body = TaskResponse<Cancellations>), Rejections),
+    extensions(("x-role" = json!("worker")), ("x-grpc" = json!(["WaitForCancellations"]))),
 )]
 async fn wait_for_cancellations(
     State(service): State<Service>,
@@ -126,6 +130,7 @@ async fn wait_for_cancellations(
     post, path = "/v1/machines/{machine}/tasks/resolve", tag = "tasks",
     params(MachinePath, Timeout, WriteHeaders), request_body = Resolve,
     responses((status = 200, description = "The result of this step.", body = TaskResponse<Resolved>), Rejections),
+    extensions(("x-role" = json!("operator"))),
 )]
 async fn resolve_tasks(
     State(service): State<Service>,
@@ -149,6 +154,7 @@ struct TaskFilter {
 #[utoipa::path(
     get, path = "/v1/machines/{machine}/tasks", tag = "tasks", params(MachinePath, TaskFilter, PageParams, ReadParams),
     responses((status = 200, description = "One page of tasks.", body = TaskList)),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn list_tasks(
     State(service): State<Service>,
@@ -173,6 +179,7 @@ struct TaskPath {
 #[utoipa::path(
     get, path = "/v1/machines/{machine}/tasks/{id}", tag = "tasks", params(TaskPath, ReadParams),
     responses((status = 200, description = "The task, with its input.", body = Task)),
+    extensions(("x-role" = json!("reader"))),
 )]
 async fn get_task(
     State(service): State<Service>,
@@ -189,10 +196,13 @@ struct MachineFilter {
     machine: Option<String>,
 }
 
-/// List task queues
+/// List task queues with their counts, limits and statistics
+///
+/// Fails with `machine_not_found` if there is no such machine.
 #[utoipa::path(
     get, path = "/v1/task-queues", tag = "tasks", params(MachineFilter, ReadParams),
     responses((status = 200, description = "The counts, limits and statistics of each queue.", body = TaskQueueList)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("tasks.queues"))),
 )]
 async fn list_task_queues(
     State(service): State<Service>,
@@ -216,6 +226,7 @@ struct QueuePath {
     patch, path = "/v1/machines/{machine}/task-queues/{task}", tag = "tasks",
     params(QueuePath, Timeout, WriteHeaders), request_body = UpdateTaskQueue,
     responses((status = 200, description = "The change is in effect.", body = TaskResponse<TaskQueueUpdated>), Rejections),
+    extensions(("x-role" = json!("operator"))),
 )]
 async fn update_task_queue(
     State(service): State<Service>,
@@ -229,10 +240,14 @@ async fn update_task_queue(
         .map(|body| respond(&body))
 }
 
-/// List workers
+/// List the workers that any node has heard from recently
 #[utoipa::path(
     get, path = "/v1/workers", tag = "tasks", params(MachineFilter, Timeout),
     responses((status = 200, description = "The workers that any reachable node has heard from within a minute.", body = WorkerList)),
+    extensions(
+        ("x-role" = json!("reader")), ("x-method" = json!("tasks.workers")),
+        ("x-waits-for" = json!("members")),
+    ),
 )]
 async fn list_workers(
     State(service): State<Service>,

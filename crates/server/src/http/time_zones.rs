@@ -18,6 +18,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
 #[utoipa::path(
     get, path = "/v1/time-zones", tag = "cluster", params(ReadParams),
     responses((status = 200, description = "The release in use, and the newest on this node.", body = TimeZoneRules)),
+    extensions(("x-role" = json!("reader")), ("x-method" = json!("cluster.timeZones"))),
 )]
 async fn get_time_zones(
     State(service): State<Service>,
@@ -28,11 +29,16 @@ async fn get_time_zones(
 
 /// Update the time zone rules
 ///
-/// The cluster adopts the newest rules that the responding node has, unless its own are as new. It
-/// is safe to repeat the request.
+/// The cluster adopts the newest rules that the responding node has, unless its own are as new.
+///
+/// Fails with `internal` if the time zone database of the node's host is damaged.
 #[utoipa::path(
     post, path = "/v1/time-zones/update", tag = "cluster", params(Timeout),
     responses((status = 200, description = "The release that is now in use.", body = TimeZoneRules)),
+    extensions(
+        ("x-role" = json!("operator")), ("x-method" = json!("cluster.updateTimeZones")),
+        ("x-idempotent" = json!(true)),
+    ),
 )]
 async fn update_time_zones(
     State(service): State<Service>,

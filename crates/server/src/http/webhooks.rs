@@ -26,6 +26,7 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
 #[utoipa::path(
     get, path = "/v1/webhooks", tag = "feed", params(ReadParams),
     responses((status = 200, description = "All webhooks.", body = WebhookList)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("webhooks.list"))),
 )]
 async fn list_webhooks(
     State(service): State<Service>,
@@ -34,10 +35,17 @@ async fn list_webhooks(
     service.list_webhooks(&context).await
 }
 
-/// Add, change, pause or resume a webhook
+/// Set a webhook
+///
+/// Adds it or replaces its settings, which can pause or resume it. If it is new, the response has
+/// its `secret`, which cannot be read later.
+///
+/// Fails with `invalid_argument` if the URL or the filter is invalid, `machine_not_found`,
+/// `compacted` if the feed no longer has the events at which it would start, or `limit_reached`.
 #[utoipa::path(
     put, path = "/v1/webhooks/{name}", tag = "feed", params(NamePath, Timeout, WriteHeaders), request_body = SetWebhook,
     responses((status = 200, description = "The webhook was set.", body = WebhookChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("webhooks.set"))),
 )]
 async fn set_webhook(
     State(service): State<Service>,
@@ -48,10 +56,13 @@ async fn set_webhook(
     service.set_webhook(&context, path.name, request).await.map(Json)
 }
 
-/// Delete a webhook
+/// Delete a webhook with its parked events
+///
+/// Fails with `refused` if there is no such webhook.
 #[utoipa::path(
     delete, path = "/v1/webhooks/{name}", tag = "feed", params(NamePath, Timeout, WriteHeaders),
     responses((status = 200, description = "The webhook was deleted.", body = WebhookChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("webhooks.delete"))),
 )]
 async fn delete_webhook(
     State(service): State<Service>,
@@ -62,9 +73,13 @@ async fn delete_webhook(
 }
 
 /// Replace the signing secret of a webhook
+///
+/// Fails with `refused` if there is no such webhook, or `limit_reached` if too many of its secrets
+/// still overlap.
 #[utoipa::path(
     post, path = "/v1/webhooks/{name}/rotate", tag = "feed", params(NamePath, Timeout, WriteHeaders), request_body = RotateSecret,
     responses((status = 200, description = "The new secret.", body = WebhookChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("webhooks.rotateSecret"))),
 )]
 async fn rotate_webhook_secret(
     State(service): State<Service>,
@@ -79,6 +94,7 @@ async fn rotate_webhook_secret(
 #[utoipa::path(
     get, path = "/v1/webhooks/{name}/parked", tag = "feed", params(NamePath, PageParams, ReadParams),
     responses((status = 200, description = "One page of parked events.", body = ParkedPage)),
+    extensions(("x-role" = json!("operator"))),
 )]
 async fn list_parked(
     State(service): State<Service>,
@@ -90,9 +106,14 @@ async fn list_parked(
 }
 
 /// Redeliver one parked event, or all
+///
+/// Each event gets one more attempt, and stays parked if that fails.
+///
+/// Fails with `refused` if there is no such webhook or parked event.
 #[utoipa::path(
     post, path = "/v1/webhooks/{name}/parked/redeliver", tag = "feed", params(NamePath, Timeout, WriteHeaders), request_body = SelectParked,
     responses((status = 200, description = "The redelivery was scheduled.", body = ParkedChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("webhooks.redeliver"))),
 )]
 async fn redeliver_parked(
     State(service): State<Service>,
@@ -104,9 +125,12 @@ async fn redeliver_parked(
 }
 
 /// Discard one parked event, or all
+///
+/// Fails with `refused` if there is no such webhook or parked event.
 #[utoipa::path(
     post, path = "/v1/webhooks/{name}/parked/discard", tag = "feed", params(NamePath, Timeout, WriteHeaders), request_body = SelectParked,
     responses((status = 200, description = "The events were discarded.", body = ParkedChanged)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("webhooks.discard"))),
 )]
 async fn discard_parked(
     State(service): State<Service>,

@@ -27,7 +27,7 @@ impl Service {
     }
 
     /// Says how people sign in. Anyone may ask.
-    pub(crate) async fn get_sign_in(&self) -> Result<SignIn> {
+    pub(crate) async fn get_sign_in_settings(&self) -> Result<SignIn> {
         let Some(provider) = &self.auth.oidc else { return Ok(SignIn { oidc: None }) };
         Ok(SignIn { oidc: Some(provider.client().await?) })
     }

@@ -2,6 +2,7 @@
 
 mod crate_graph;
 mod dist;
+mod generate;
 mod module_order;
 mod package;
 mod proto;
@@ -18,11 +19,14 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
-    /// Check the dependencies between crates, the generated gRPC code, and the code that the
+    /// Check the dependencies between crates, the generated code, and the code that the
     /// documentation refers to
     Tidy,
-    /// Generate the gRPC code of the server from its .proto file
-    Proto,
+    /// Rewrite the generated code, the OpenAPI document and the reference pages
+    Generate {
+        /// Run only these steps
+        steps: Vec<generate::Step>,
+    },
     /// Build the web console, which the next build of the server embeds; needs Node.js
     Console,
     /// Build the documentation site in target/site and check all links; needs mdbook and lychee
@@ -56,7 +60,7 @@ fn main() -> Result<()> {
         Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask has no parent directory")?;
     match Task::parse() {
         Task::Tidy => tidy(root),
-        Task::Proto => proto::update(root),
+        Task::Generate { steps } => generate::update(root, &steps),
         Task::Console => xtask_demo::build_console(root),
         Task::Dist(args) => dist::build(root, args),
         Task::Package { quick } => package::check(root, quick),
@@ -92,6 +96,7 @@ fn tidy(root: &Path) -> Result<()> {
     let mut problems = crate_graph::check(root)?;
     problems.extend(module_order::check(root)?);
     problems.extend(proto::check(root)?);
+    problems.extend(generate::check(root)?);
     problems.extend(references::check(root)?);
     for problem in &problems {
         eprintln!("{problem}");

@@ -25,7 +25,7 @@ pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
         let committed = Path::new(GENERATED_DIR).join(entry.file_name());
         if fs::read(root.join(&committed)).ok() != Some(fs::read(entry.path())?) {
             let committed = committed.display();
-            problems.push(format!("{committed} is out of date; run `cargo xtask proto`"));
+            problems.push(format!("{committed} is out of date; run `cargo xtask generate`"));
         }
     }
     Ok(problems)

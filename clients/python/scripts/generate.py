@@ -20,10 +20,12 @@ OPENAPI = ROOT / "../../crates/server/openapi.json"
 #: The schemas whose states and context get the types of a `Machine`.
 GENERIC = "Instance|InstanceSummary|WaitOutcome_(reached|ended)|Event_(?!defined).*"
 #: The modules of `_blocking` that are derived from `_asyncio`.
-BLOCKING = ("batch", "client", "operations", "pager", "watch")
+BLOCKING = ("base", "batch", "client", "generated", "operations", "pager", "watch")
 #: The names that differ there, besides those that unasync knows.
 BLOCKING_NAMES = {
+    "AsyncBase": "Base",
     "AsyncClient": "Client",
+    "AsyncGenerated": "Generated",
     "AsyncOperations": "Operations",
     "AsyncWatch": "Watch",
     "AsyncWorker": "Worker",
@@ -122,7 +124,7 @@ def main() -> None:
         if "--check" not in sys.argv:
             path.write_text(code, encoding="utf-8")
         elif path.read_text(encoding="utf-8") != code:
-            sys.exit(f"{path} is stale: run `clients/python/check --fix`")
+            sys.exit(f"{path} is stale: run `cargo xtask generate`")
 
 
 if __name__ == "__main__":

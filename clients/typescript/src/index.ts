@@ -32,7 +32,7 @@ export type { Node, ProbeOptions } from "./operations/node.js";
 export type { Principals } from "./operations/principals.js";
 export type { PollOptions, Resolution, ResolveOptions, Tasks } from "./operations/tasks.js";
 export type { Watch } from "./operations/watch.js";
-export type { ParkedSelection, Webhooks } from "./operations/webhooks.js";
+export type { Webhooks } from "./operations/webhooks.js";
 export { Outbox, type Queryable } from "./outbox.js";
 export type {
   CallOptions,

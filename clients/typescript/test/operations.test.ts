@@ -1,4 +1,4 @@
-// Calls every operation of the API on a real node, over TLS.
+// Calls every hand-written method, and generated ones of each shape, on a real node, over TLS.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -89,7 +89,7 @@ test("tasks and their queues", async () => {
   assert.deepEqual((await tasks.poll("jobs", { ...poll, taskKey: "other" })).tasks, []);
   const [first, second, third] = (await tasks.poll("jobs", poll)).tasks;
   assert(first && second && third);
-  assert.equal((await tasks.workers({ machine: "jobs" }))[0]?.worker, "w");
+  assert.equal((await tasks.workers({ machine: "jobs" })).workers[0]?.worker, "w");
 
   const [renewal] = await tasks.renew("jobs", [{ lease: first.lease, progress: 5 }]);
   assert.equal(renewal?.status, "held");
@@ -124,7 +124,7 @@ test("webhooks", async (t) => {
   assert.equal((await webhooks.redeliver("w", { all: true })).events, 1);
   assert.equal((await webhooks.discard("w", { all: true })).events, 1);
   await webhooks.delete("w");
-  assert.deepEqual(await webhooks.list(), []);
+  assert.deepEqual((await webhooks.list()).webhooks, []);
 });
 
 test("the cluster and the node", async () => {
@@ -132,19 +132,13 @@ test("the cluster and the node", async () => {
   assert.equal((await cluster.status()).leader, 1);
   assert.equal((await cluster.elections()).elections[0]?.leader, 1);
   assert.deepEqual((await cluster.metrics({ afterMs: Date.now() + 600_000 })).samples, []);
-  assert((await cluster.findings()).findings.every((finding) => finding.severity === "warning"));
   await assert.rejects(cluster.init(), { code: "refused" });
   assert.equal((await cluster.transferLeadership({ to: 1 })).leader, 1);
-  const time_ms = Date.now();
-  assert.deepEqual(await cluster.confirmTime({ time_ms }), { time_ms });
   const { id } = await cluster.addMember({ peer: "127.0.0.1:1", voter: false });
   assert.equal((await cluster.removeMember(id)).id, id);
   await assert.rejects(cluster.promoteMember(id), { code: "refused" });
-  const { available } = await cluster.timeZones();
-  assert.equal((await cluster.updateTimeZones()).version, available);
   await cluster.setStorage({ feed_max_age_ms: 86_400_000 });
   await cluster.verifyStorage();
-  await cluster.compactStorage();
   assert.equal((await cluster.storage()).settings.feed_max_age_ms, 86_400_000);
   await writeFile(scratch("backup"), await cluster.backup());
   quorate("backup", "verify", scratch("backup"));
@@ -154,8 +148,7 @@ test("the cluster and the node", async () => {
   assert((await node.ready({ verbose: true, exclude: ["disk", "applied"] })).checks?.length);
   assert.match(await node.metrics(), /^quorate_/m);
   assert((await node.openapi()).paths);
-  assert((await node.config()).settings.length > 0);
-  assert.equal((await node.setLogLevel("warn")).level, "warn");
+  assert.equal((await node.setLogLevel({ level: "warn" })).level, "warn");
 });
 
 test("certificates are reloaded, and files that are half replaced are ignored", async () => {
@@ -180,11 +173,10 @@ test("principals, tokens and signatures", async () => {
   const token = "quorate_0123456789abcdef";
   const token_sha256 = createHash("sha256").update(token).digest("hex");
   await principals.add("ann", { roles: ["proposer"], token_sha256 });
-  assert.equal((await principals.list()).length, 2);
+  assert.equal((await principals.list()).principals.length, 2);
   await cp(join(certs, "ca.crt"), scratch("ca-only/ca.crt"));
   const ann = new Client({ endpoints, certs: scratch("ca-only"), token });
   assert.equal((await ann.principals.me()).name, "ann");
-  assert.deepEqual(await ann.principals.signInSettings(), {});
 
   const { publicKey, privateKey } = generateKeyPairSync("ed25519");
   const public_key = Buffer.from(publicKey.export({ format: "jwk" }).x ?? "", "base64url");
@@ -198,6 +190,11 @@ test("principals, tokens and signatures", async () => {
   assert.equal((await ann.proposeSigned({ text, signature })).outcome, "committed");
   await principals.revokeKey("ann");
 
+  // Only an operator may import.
+  const forbidden = { code: "forbidden" };
+  await assert.rejects(ann.create("lifecycle", { imported: true }), forbidden);
+  await assert.rejects(ann.propose("lifecycle", id, "stop", { imported: true }), forbidden);
+
   const ended = ann
     .worker("jobs")
     .task("process", () => {})
@@ -208,13 +205,17 @@ test("principals, tokens and signatures", async () => {
   await refused;
 });
 
-test("every operation of the OpenAPI document has been called", async () => {
+test("every operation without a generated method has been called", async () => {
   const document = JSON.parse(await readFile(`${ROOT}../../crates/server/openapi.json`, "utf8"));
   const operations = Object.entries<object>(document.paths)
     // These are the files of the web console.
     .filter(([path]) => !path.startsWith("/ui"))
-    .flatMap(([path, methods]) => Object.keys(methods).map((m) => `${m.toUpperCase()} ${path}`));
-  assert(operations.length > 40);
+    .flatMap(([path, methods]) =>
+      Object.entries(methods)
+        .filter(([, operation]) => !operation["x-method"])
+        .map(([method]) => `${method.toUpperCase()} ${path}`),
+    );
+  assert(operations.length > 0);
   const missing = operations.filter((operation) => {
     const pattern = new RegExp(`^${operation.replace(/\{\w+\}/g, "[^/]+")}$`);
     return ![...requests].some((request) => pattern.test(request));

@@ -1,5 +1,5 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import type { ParkedSelection, Schemas } from "quorate";
+import type { Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
 import { readOptions } from "../api/health";
@@ -25,7 +25,7 @@ export function Webhooks() {
   const [{ name }] = useUrlState();
   const query = useQuery({
     queryKey: ["webhooks"],
-    queryFn: (context) => client.webhooks.list(readOptions(context)),
+    queryFn: async (context) => (await client.webhooks.list(readOptions(context))).webhooks,
     refetchInterval: REFRESH_MS,
   });
   const webhooks = query.data ?? [];
@@ -101,7 +101,7 @@ function Parked({ webhook: { name, parked, state } }: { webhook: Webhook }) {
     refetchInterval: REFRESH_MS,
     placeholderData: keepPreviousData,
   });
-  const redeliver = useWrite(["redeliver", name], (selection: ParkedSelection, identity) =>
+  const redeliver = useWrite(["redeliver", name], (selection: Schemas["SelectParked"], identity) =>
     client.webhooks.redeliver(name, { ...selection, ...identity }),
   );
   const discard = useWrite(["discard", name], (id: string, identity) =>

@@ -15,7 +15,7 @@ export function Workers() {
   const [{ machine }] = useUrlState();
   const query = useQuery({
     queryKey: ["workers", machine],
-    queryFn: ({ signal }) => client.tasks.workers({ machine, signal }),
+    queryFn: async ({ signal }) => (await client.tasks.workers({ machine, signal })).workers,
     refetchInterval: REFRESH_MS,
   });
   return (

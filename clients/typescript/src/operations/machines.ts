@@ -1,18 +1,13 @@
-import { type Api, keyed, path, query } from "../transport/api.js";
+import { keyed, path, query } from "../transport/api.js";
 import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
 import { toJson } from "../util.js";
+import { GeneratedMachines } from "./generated.js";
 
 /** The definitions of a cluster: `client.machines`. To upload one, call `client.apply`. */
-export class Machines {
-  readonly #api: Api;
-
-  constructor(api: Api) {
-    this.#api = api;
-  }
-
+export class Machines extends GeneratedMachines {
   /** Yields all machines that the caller may read. */
   async *list(options: ReadOptions = {}): AsyncGenerator<Schemas["MachineSummary"], void> {
-    for await (const page of this.#api.pages<Schemas["MachineList"]>("/v1/machines", options)) {
+    for await (const page of this.api.pages<Schemas["MachineList"]>("/v1/machines", options)) {
       yield* page.machines;
     }
   }
@@ -22,7 +17,7 @@ export class Machines {
     machine: MachineRef,
     options: ReadOptions & { version?: number } = {},
   ): Promise<Schemas["MachineDefinition"]> {
-    return this.#api.get<Schemas["MachineDefinition"]>(path`/v1/machines/${machine}`, options);
+    return this.api.get<Schemas["MachineDefinition"]>(path`/v1/machines/${machine}`, options);
   }
 
   /** Draws a machine, with the number of instances in each state. */
@@ -30,7 +25,7 @@ export class Machines {
     machine: MachineRef,
     options: ReadOptions & { format?: Schemas["DiagramFormat"]; version?: number } = {},
   ): Promise<string> {
-    return this.#api.text(path`/v1/machines/${machine}/diagram`, options);
+    return this.api.text({ method: "GET", path: path`/v1/machines/${machine}/diagram` }, options);
   }
 
   /**
@@ -47,26 +42,15 @@ export class Machines {
   ): Promise<Schemas["Simulated"]> {
     const url = path`/v1/machines/${machine}/simulate`;
     const request = { method: "POST", path: url, body: toJson(body) } as const;
-    return this.#api.send<Schemas["Simulated"]>(request, options);
-  }
-
-  /** Returns the instances in each state, and the counts and durations of the transitions. */
-  async statistics(machine: MachineRef, options: ReadOptions = {}): Promise<Schemas["Statistics"]> {
-    return this.#api.get<Schemas["Statistics"]>(path`/v1/machines/${machine}/statistics`, options);
+    return this.api.send<Schemas["Simulated"]>(request, options);
   }
 
   /** Deletes a machine. Throws `ConflictError` if it has instances. */
   async delete(machine: MachineRef, options: WriteOptions = {}) {
-    return this.#api.delete<Schemas["Deletion_DeletedMachine"]>(
+    return this.api.delete<Schemas["Deletion_DeletedMachine"]>(
       path`/v1/machines/${machine}`,
       options,
     );
-  }
-
-  /** Resumes a machine that was suspended after a panic. Fix the cause first. */
-  async resume(machine: MachineRef, options: CallOptions = {}): Promise<Schemas["MachineResumed"]> {
-    const request = { method: "POST", path: path`/v1/machines/${machine}/resume` } as const;
-    return this.#api.send<Schemas["MachineResumed"]>(request, keyed(options));
   }
 
   /** Shows where `migrate` would move the instances of each older version and state. */
@@ -75,7 +59,7 @@ export class Machines {
     options: ReadOptions = {},
   ): AsyncGenerator<Schemas["MigrationRow"], void> {
     const url = path`/v1/machines/${machine}/migration`;
-    for await (const page of this.#api.pages<Schemas["MigrationPlan"]>(url, options)) {
+    for await (const page of this.api.pages<Schemas["MigrationPlan"]>(url, options)) {
       yield* page.rows;
     }
   }
@@ -93,7 +77,7 @@ export class Machines {
     const total: Migrated = { version: 0, moved: 0, failed: 0 };
     for (let cursor: string | null | undefined; ; ) {
       const url = path`/v1/machines/${machine}/migration` + query({ cursor, version });
-      const batch = await this.#api.send<Schemas["MigrationBatch"]>(
+      const batch = await this.api.send<Schemas["MigrationBatch"]>(
         { method: "POST", path: url },
         keyed(rest),
       );

@@ -1,4 +1,4 @@
-import { type Api, keyed, path, query, split } from "../transport/api.js";
+import { keyed, path, query, split } from "../transport/api.js";
 import type {
   CallOptions,
   JsonObject,
@@ -7,8 +7,8 @@ import type {
   Schemas,
   WriteOptions,
 } from "../types.js";
-import { nameOf } from "../types.js";
 import { checkDuration, toJson } from "../util.js";
+import { GeneratedTasks } from "./generated.js";
 
 /** The options of `poll`. */
 export interface PollOptions extends WriteOptions, Omit<Schemas["Poll"], "key"> {
@@ -30,13 +30,7 @@ export type Resolution = Omit<Schemas["Resolved"], "cursor">;
  * Tasks and their queues: `client.tasks`. The first four methods are the protocol of a worker; most
  * programs use `client.worker` instead.
  */
-export class Tasks {
-  readonly #api: Api;
-
-  constructor(api: Api) {
-    this.#api = api;
-  }
-
+export class Tasks extends GeneratedTasks {
   /**
    * Applies `reports`, and then leases up to `max` tasks. It may return without a task before
    * `waitMs` has passed. Throws `NotFoundError` if the machine has no task with one of the names.
@@ -47,7 +41,7 @@ export class Tasks {
   async poll(machine: MachineRef, options: PollOptions): Promise<Schemas["Polled"]> {
     const { waitMs = 0, taskKey, ...rest } = options;
     const { call, fields } = split(rest);
-    const { transport } = this.#api;
+    const { transport } = this.api;
     return transport.json<Schemas["Polled"]>(transport.begin(keyed(call), waitMs), {
       method: "POST",
       path: path`/v1/machines/${machine}/tasks/poll` + waitQuery(waitMs),
@@ -66,7 +60,7 @@ export class Tasks {
     options: WriteOptions = {},
   ): Promise<Schemas["ReportResult"][]> {
     const url = path`/v1/machines/${machine}/tasks/report`;
-    return (await this.#api.write<Schemas["Reported"]>("POST", url, options, { reports })).results;
+    return (await this.api.write<Schemas["Reported"]>("POST", url, options, { reports })).results;
   }
 
   /** Renews up to 10,000 leases, records their progress, and returns the status of each. */
@@ -76,7 +70,7 @@ export class Tasks {
     options: WriteOptions = {},
   ): Promise<Schemas["RenewalResult"][]> {
     const url = path`/v1/machines/${machine}/tasks/renew`;
-    return (await this.#api.write<Schemas["Renewed"]>("POST", url, options, { leases })).leases;
+    return (await this.api.write<Schemas["Renewed"]>("POST", url, options, { leases })).leases;
   }
 
   /**
@@ -89,7 +83,7 @@ export class Tasks {
   ): Promise<string[]> {
     const { waitMs = 0, ...rest } = options;
     const { call, fields } = split(rest);
-    const { transport } = this.#api;
+    const { transport } = this.api;
     const response = await transport.json<Schemas["Cancellations"]>(transport.begin(call, waitMs), {
       method: "POST",
       path: path`/v1/machines/${machine}/tasks/cancellations` + waitQuery(waitMs),
@@ -112,13 +106,13 @@ export class Tasks {
     const { pageSize, ...rest } = options;
     const parameters = { ...rest, limit: pageSize };
     const url = path`/v1/machines/${machine}/tasks`;
-    for await (const page of this.#api.pages<Schemas["TaskList"]>(url, parameters))
+    for await (const page of this.api.pages<Schemas["TaskList"]>(url, parameters))
       yield* page.tasks;
   }
 
   /** Reads an open task with its input. Throws `NotFoundError` if it has ended. */
   async get(machine: MachineRef, id: string, options: ReadOptions = {}): Promise<Schemas["Task"]> {
-    return this.#api.get<Schemas["Task"]>(path`/v1/machines/${machine}/tasks/${id}`, options);
+    return this.api.get<Schemas["Task"]>(path`/v1/machines/${machine}/tasks/${id}`, options);
   }
 
   /**
@@ -148,15 +142,7 @@ export class Tasks {
     options: WriteOptions & Schemas["Resolve"],
   ): Promise<Schemas["Resolved"]> {
     const url = path`/v1/machines/${machine}/tasks/resolve`;
-    return this.#api.write<Schemas["Resolved"]>("POST", url, options);
-  }
-
-  /** Returns the counts, limits and statistics of the task queues of one machine, or of all. */
-  async queues(
-    options: ReadOptions & { machine?: MachineRef | undefined } = {},
-  ): Promise<Schemas["TaskQueueList"]> {
-    const machine = options.machine && nameOf(options.machine);
-    return this.#api.get<Schemas["TaskQueueList"]>("/v1/task-queues", options, { machine });
+    return this.api.write<Schemas["Resolved"]>("POST", url, options);
   }
 
   /**
@@ -168,16 +154,7 @@ export class Tasks {
     task: string,
     options: WriteOptions & Schemas["UpdateTaskQueue"],
   ): Promise<void> {
-    await this.#api.write("PATCH", path`/v1/machines/${machine}/task-queues/${task}`, options);
-  }
-
-  /** Returns the workers that any node has heard from recently. */
-  async workers(
-    options: CallOptions & { machine?: MachineRef | undefined } = {},
-  ): Promise<Schemas["WorkerInfo"][]> {
-    const machine = options.machine && nameOf(options.machine);
-    return (await this.#api.get<Schemas["WorkerList"]>("/v1/workers", options, { machine }))
-      .workers;
+    await this.api.write("PATCH", path`/v1/machines/${machine}/task-queues/${task}`, options);
   }
 
   async #resolve(machine: MachineRef, action: Schemas["ResolveAction"], options: CallOptions) {

@@ -49,21 +49,21 @@ export class Api {
     this.transport = transport;
   }
 
-  /** Sends a request. Without a `body`, the fields of `options` go into the query. */
-  send<R>(request: Request, options: CallOptions): Promise<Accepted<R>> {
+  /** Sends a request. The fields of `options` go into the query, as do `parameters`. */
+  send<R>(request: Request, options: CallOptions, parameters = {}): Promise<Accepted<R>> {
     const { call, fields } = split(options);
-    const full = { ...request, path: request.path + query(fields) };
+    const full = { ...request, path: request.path + query({ ...fields, ...parameters }) };
     return this.transport.json<R>(this.transport.begin(call), full);
   }
 
   get<R>(path: string, options: CallOptions & object, parameters: object = {}) {
-    return this.send<R>({ method: "GET", path }, { ...options, ...parameters });
+    return this.send<R>({ method: "GET", path }, options, parameters);
   }
 
-  async text(path: string, options: CallOptions): Promise<string> {
+  async text(request: Request, options: CallOptions, parameters = {}): Promise<string> {
     const { call, fields } = split(options);
-    const request: Request = { method: "GET", path: path + query(fields) };
-    return (await this.transport.send(this.transport.begin(call), request)).text;
+    const full = { ...request, path: request.path + query({ ...fields, ...parameters }) };
+    return (await this.transport.send(this.transport.begin(call), full)).text;
   }
 
   /** Sends a write with an idempotency key. Its body has `extra` and the fields of `options`. */
@@ -90,5 +90,14 @@ export class Api {
       if (!page.cursor) return;
       next = { cursor: page.cursor };
     }
+  }
+}
+
+/** Methods that belong together, such as those of `client.cluster`. */
+export class Group {
+  protected readonly api: Api;
+
+  constructor(api: Api) {
+    this.api = api;
   }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_api::feed::Start;
 use quorate_api::status_codes::Exit;
 use quorate_api::webhooks::{
-    MessageId, ParkedEvent, ParkedPage, RotateSecret, Secret, SecretHeaders, SetWebhook,
-    WebhookChanged, WebhookState, WebhookStatus,
+    MessageId, ParkedEvent, ParkedPage, RotateSecret, Secret, SecretHeaders, SelectParked,
+    SetWebhook, WebhookChanged, WebhookState, WebhookStatus,
 };
 
 use crate::commands::watch::filter;
@@ -134,15 +134,15 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             pages::show::<ParkedPage>(context, None, None, &head, parked_row, request).await?;
             return Ok(Exit::Ok);
         }
-        WebhookCommand::Redeliver(Selection { name, id, .. }) => {
-            let changed = context.client.redeliver_parked(&name, id).await;
+        WebhookCommand::Redeliver(Selection { name, id, all }) => {
+            let changed = context.client.redeliver_parked(&name, &SelectParked { id, all }).await;
             let changed = changed.map_err(CliError::from_write)?;
             let events = pluralize(changed.events, "parked change", "parked changes");
             warn_unless_active(context, &name).await;
             return print_result(context, &format!("redelivering {events}"), &changed);
         }
-        WebhookCommand::Discard(Selection { name, id, .. }) => {
-            let changed = context.client.discard_parked(&name, id).await;
+        WebhookCommand::Discard(Selection { name, id, all }) => {
+            let changed = context.client.discard_parked(&name, &SelectParked { id, all }).await;
             let changed = changed.map_err(CliError::from_write)?;
             let events = pluralize(changed.events, "parked change", "parked changes");
             return print_result(context, &format!("discarded {events}"), &changed);

@@ -81,6 +81,10 @@ impl Operation {
         Operation::new(Method::PUT, segments).idempotent()
     }
 
+    pub(crate) fn patch(segments: &[&str]) -> Operation {
+        Operation::new(Method::PATCH, segments)
+    }
+
     pub(crate) fn delete(segments: &[&str]) -> Operation {
         Operation::new(Method::DELETE, segments)
     }
@@ -135,6 +139,10 @@ impl Operation {
     /// Allows retries after an unknown outcome, and hedging.
     pub(crate) fn idempotent(self) -> Operation {
         Operation { idempotent: true, ..self }
+    }
+
+    pub(crate) fn idempotent_if(self, idempotent: bool) -> Operation {
+        Operation { idempotent, ..self }
     }
 
     /// For a read that uses POST because it needs a body.

@@ -105,6 +105,16 @@ impl Client {
         Ok((all.instances, watch.from(start).await?))
     }
 
+    /// Lists the parked events of a webhook, oldest first.
+    ///
+    /// # Errors
+    ///
+    /// Reading the list is refused with `refused` if there is no such webhook. See also
+    /// [`List::page`]; it needs the role `operator`.
+    pub fn parked_events(&self, name: &str) -> List<ParkedPage> {
+        List::new(Draft::new(self, ""), Operation::get(&["v1", "webhooks", name, "parked"]))
+    }
+
     /// Lists the retained history of an instance, oldest first. Its pages start at revisions.
     ///
     /// # Errors

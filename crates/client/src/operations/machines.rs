@@ -1,10 +1,9 @@
 //! Machine definitions and migrations.
 
-use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList, MachineResumed};
+use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::deletion::DeletedMachine;
 use quorate_api::migration::{MigrationBatch, MigrationPlan};
 use quorate_api::simulation::{Simulate, Simulated};
-use quorate_api::statistics::Statistics;
 
 use super::draft::Draft;
 use super::list::List;
@@ -100,21 +99,6 @@ impl Client {
         Delete::new(self, &["v1", "machines", machine.name()])
     }
 
-    /// Resumes a machine that was suspended after a panic. If the cause is still there, all nodes
-    /// stop again.
-    ///
-    /// # Errors
-    ///
-    /// Refused with `machine_not_found` if the name is neither suspended nor that of a machine. See
-    /// also the [common errors](Client#errors); it needs the role `operator`.
-    pub async fn resume_machine(
-        &self,
-        machine: impl Machine,
-    ) -> Result<MachineResumed, ClientError> {
-        self.call(&Operation::post(&["v1", "machines", machine.name(), "resume"]).random_key()?)
-            .await
-    }
-
     /// Draws a machine, by default its latest version, with the number of instances in each state.
     ///
     /// # Errors
@@ -153,16 +137,6 @@ impl Client {
     ) -> Result<Simulated, ClientError> {
         let operation = Operation::post(&["v1", "machines", machine.name(), "simulate"]);
         self.call(&operation.query("version", version).json(request)?.idempotent()).await
-    }
-
-    /// Returns the instances in each state, and how often and after how long each transition was
-    /// taken.
-    ///
-    /// # Errors
-    ///
-    /// Refused with `machine_not_found`, or a [common error](Client#errors).
-    pub async fn statistics(&self, machine: impl Machine) -> Result<Statistics, ClientError> {
-        self.call(&Operation::get(&["v1", "machines", machine.name(), "statistics"])).await
     }
 
     /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.

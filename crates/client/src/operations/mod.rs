@@ -1,6 +1,6 @@
 //! The methods of [`Client`](crate::Client), one for each operation of the API, grouped by
 //! resource. An operation with options returns a builder, which is defined beside it; `draft` has
-//! what the builders share.
+//! what the builders share. The plain administrative methods are `generated`.
 
 #[macro_use]
 pub(crate) mod draft;
@@ -10,16 +10,14 @@ pub(crate) mod backup;
 pub(crate) mod batch;
 pub(crate) mod bulk;
 mod cluster;
+mod generated;
 pub(crate) mod leases;
 pub(crate) mod list;
 pub(crate) mod machines;
 pub(crate) mod pipeline;
 pub(crate) mod read;
-mod storage;
 pub(crate) mod tasks;
-mod time_zones;
 pub(crate) mod transaction;
 pub(crate) mod wait;
 pub(crate) mod watch;
-mod webhooks;
 pub(crate) mod write;

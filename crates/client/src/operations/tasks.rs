@@ -1,11 +1,10 @@
 //! What operators do with tasks, task queues and workers. `leases` has the calls of a worker.
 
 use futures_util::stream;
-use hyper::Method;
 use quorate_api::header::QUORATE_ACTOR;
 use quorate_api::task::{
-    Resolve, ResolveAction, Resolved, Task, TaskId, TaskList, TaskQueueList, TaskQueueUpdated,
-    TaskResponse, TaskStatus, UpdateTaskQueue, WorkerList,
+    Resolve, ResolveAction, Resolved, Task, TaskId, TaskList, TaskQueueUpdated, TaskResponse,
+    TaskStatus, UpdateTaskQueue,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -79,15 +78,6 @@ impl Client {
         ResolveTasks::new(Draft::new(self, machine.name()), ResolveAction::Complete, tasks, output)
     }
 
-    /// Lists the task queues of one machine or of all, with their counts and limits.
-    ///
-    /// # Errors
-    ///
-    /// Refused with `machine_not_found`. See also the [common errors](Client#errors).
-    pub async fn task_queues(&self, machine: Option<&str>) -> Result<TaskQueueList, ClientError> {
-        self.call(&Operation::get(&["v1", "task-queues"]).query("machine", machine)).await
-    }
-
     /// Pauses or resumes the tasks with one name, or overrides their limits.
     ///
     /// # Errors
@@ -101,18 +91,9 @@ impl Client {
         update: &UpdateTaskQueue,
     ) -> Result<(), ClientError> {
         let path = ["v1", "machines", machine.name(), "task-queues", task];
-        let operation = Operation::new(Method::PATCH, &path).json(update)?.random_key()?;
+        let operation = Operation::patch(&path).json(update)?.random_key()?;
         accepted::<TaskQueueUpdated>(self.call(&operation).await?)?;
         Ok(())
-    }
-
-    /// Lists the workers of one machine or of all that the nodes have heard from recently.
-    ///
-    /// # Errors
-    ///
-    /// The [common errors](Client#errors).
-    pub async fn workers(&self, machine: Option<&str>) -> Result<WorkerList, ClientError> {
-        self.call(&Operation::get(&["v1", "workers"]).query("machine", machine)).await
     }
 }
 

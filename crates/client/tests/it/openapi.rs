@@ -1,9 +1,8 @@
-//! The client has a method for every operation of the API.
+//! The client has a hand-written method for every operation that has no generated one.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_api::cluster::NodeId;
 use quorate_client::{Client, DiagramFormat, SigningKey, TaskSelection, Write};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -17,47 +16,22 @@ fn body<T: DeserializeOwned>(json: Value) -> T {
     serde_json::from_value(json).expect("a valid request")
 }
 
-async fn call_everything(client: &Client) {
+async fn call_hand_written_methods(client: &Client) {
     macro_rules! call {
         ($($call:expr),* $(,)?) => { $(assert!($call.await.is_err(), "{}", stringify!($call));)* };
     }
-    let node: NodeId = body(json!(1));
     let mut key = SigningKey::generate("ann").expect("a key");
     call!(
-        client.routes(),
         client.live(),
         client.ready(),
-        client.metrics(),
-        client.openapi(),
-        client.access(),
-        client.sign_in_settings(),
-        client.config(),
-        client.set_log_level("info"),
         client.cluster(),
-        client.init_cluster(),
-        client.elections(),
-        client.recent_metrics(None),
-        client.findings(),
         client.events(&body(json!({})), 1),
         client.simulate("m", None, &body(json!({}))),
-        client.add_member(&body(json!({ "peer": "a:1" }))),
-        client.remove_member(node),
-        client.promote_member(node),
-        client.transfer_leadership(None),
-        client.confirm_time(1),
-        client.time_zones(),
-        client.update_time_zones(),
-        client.storage(),
-        client.set_storage(&body(json!({}))),
-        client.verify_storage(),
-        client.compact_storage(),
         client.machines().all(),
         client.apply("m", ""),
         client.machine("m"),
         client.diagram("m", None, DiagramFormat::Text),
         client.delete_machine("m"),
-        client.resume_machine("m"),
-        client.statistics("m"),
         client.migration("m"),
         client.migrate("m", None, None),
         client.create("m", ()),
@@ -71,9 +45,7 @@ async fn call_everything(client: &Client) {
         client.list_tasks("m").all(),
         client.get_task("m", body(json!("t-00000000000000ab-9"))),
         client.retry_tasks("m", TaskSelection::Ids(Vec::new())),
-        client.task_queues(None),
         client.update_task_queue("m", "t", &body(json!({}))),
-        client.workers(None),
         client.bulk("m", body(json!({}))).step(),
         client.delete("m", "1"),
         client.open_session(1),
@@ -86,18 +58,8 @@ async fn call_everything(client: &Client) {
         client.abandon("m", "1"),
         client.wait("m", "1"),
         client.watch_all(),
-        client.principals(),
-        client.add_principal("ann", &body(json!({ "roles": [] }))),
-        client.revoke_principal("ann"),
         client.add_key(&mut key),
-        client.revoke_key("ann"),
-        client.webhooks(),
-        client.set_webhook("h", &body(json!({ "url": "http://a/" }))),
-        client.rotate_webhook_secret("h", &body(json!({}))),
         client.parked_events("h").all(),
-        client.redeliver_parked("h", None),
-        client.discard_parked("h", None),
-        client.delete_webhook("h"),
     );
 }
 
@@ -112,7 +74,7 @@ async fn every_operation_has_a_method() {
     let client = client(&[&fake]);
     let refused = client.backup(Duration::MAX).await.expect_err("it is forbidden");
     assert!(refused.problem().is_some(), "{refused}");
-    call_everything(&client).await;
+    call_hand_written_methods(&client).await;
 
     let seen = fake.seen();
     let mut missing = BTreeSet::new();
@@ -130,7 +92,8 @@ async fn every_operation_has_a_method() {
                     && expected.clone().count() == actual.clone().count()
                     && expected.zip(actual).all(|(a, b)| a == b || a.starts_with('{'))
             };
-            if !seen.iter().any(matches) {
+            let is_generated = operation.get("x-method").is_some();
+            if !is_generated && !seen.iter().any(matches) {
                 missing.insert(operation["operationId"].as_str().unwrap());
             }
         }

@@ -39,7 +39,7 @@ use crate::service::Service;
     reason = "generated code"
 )]
 pub mod proto {
-    // `cargo xtask proto` writes these two files.
+    // `cargo xtask generate` writes these two files.
     include!("generated/quorate.v1.rs");
 
     /// The encoded `FileDescriptorSet` of `quorate.proto`.

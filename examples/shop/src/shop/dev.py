@@ -126,7 +126,7 @@ def serve(listener: socket.socket, banner: str) -> None:
     from . import api, workers
 
     for machine in ("checkout", "parcel"):
-        for queue in workers.client.task_queues(machine)["queues"]:
+        for queue in workers.client.list_task_queues(machine)["queues"]:
             if not hasattr(workers, queue["task"]):
                 print(f"warning: workers.py has no handler for the task {queue['task']!r}")
 

@@ -1,4 +1,4 @@
-"""The operations of the API."""
+"""The operations that need more than a generated method."""
 
 import builtins
 import math
@@ -34,12 +34,12 @@ from .._transport.request import (
     random_id,
 )
 from .._transport.retry import Call
+from .base import JSON_HEADERS, PAGE_SIZE
 from .batch import send_lines
+from .generated import AsyncGenerated
 from .pager import Pager
 from .runtime import run_blocking, sleep
-from .transport import Transport
 
-_PAGE = 1000
 #: The seconds before a transaction that completes a task is sent again.
 _COMPLETION_PAUSE = 0.5
 #: The seconds of the first and of the longest poll. Polls grow, so that waiting costs little.
@@ -47,20 +47,14 @@ _FIRST_POLL = 0.8
 _MAX_POLL = 20.0
 #: A node writes its state to disk before it sends the first byte of a backup.
 _BACKUP_WAIT = 600.0
-_JSON = {"Content-Type": "application/json"}
 
 Proposed = (
     types.ProposalResponseCommitted | types.ProposalResponseIgnored | types.ProposalResponseDeferred
 )
 
 
-class AsyncOperations:
+class AsyncOperations(AsyncGenerated):
     """The methods of a client that map to requests."""
-
-    _transport: Transport
-    _timeout: float
-    _headers: dict[str, str]
-    _consistency: str | None
 
     # Instances
 
@@ -163,13 +157,13 @@ class AsyncOperations:
     async def propose_signed(self, text: bytes, signature: bytes) -> Proposed:
         """Sends a signed proposal: its JSON text, and the Ed25519 signature of these bytes.
 
-        "Signed proposals" in docs/reference/http.md describes the text. Raises like `propose`.
+        See `Quorate-Signature` in a node's `/openapi.json` for the text. Raises like `propose`.
         """
         fields = decode(text)
         if "machine" not in fields or "id" not in fields:
             raise ValueError("the signed text must be a JSON object with `machine` and `id`")
         route = _machine(fields["machine"], "instances", fields["id"], "proposals")
-        headers = {**self._headers, **_JSON, "Quorate-Signature": signature.hex()}
+        headers = {**self._headers, **JSON_HEADERS, "Quorate-Signature": signature.hex()}
         result = await self._json(Request("POST", route, body=text, headers=headers))
         return cast(Proposed, result)
 
@@ -310,7 +304,7 @@ class AsyncOperations:
         """
         route = _machine(machine, "instances", id, "history")
         return Pager(
-            lambda next: self._read(route, limit=_PAGE, **{"from": next or from_revision}),
+            lambda next: self._read(route, limit=PAGE_SIZE, **{"from": next or from_revision}),
             "records",
             cursor="next",
         )
@@ -467,7 +461,7 @@ class AsyncOperations:
             NotFoundError: The machine has no task with one of the names.
         """
         body = present(worker=worker, tasks=tasks, max=max, key=task_key, reports=reports or None)
-        headers = {**self._headers, **_JSON, "Idempotency-Key": key_or_random(key)}
+        headers = {**self._headers, **JSON_HEADERS, "Idempotency-Key": key_or_random(key)}
         route = _machine(machine, "tasks", "poll")
         request = Request("POST", route, {"wait": duration(wait)}, encode(body), headers, wait=wait)
         return cast(types.TaskResponsePolledOk, await self._json(request))
@@ -499,7 +493,7 @@ class AsyncOperations:
         route = _machine(machine, "tasks", "cancellations")
         body = encode({"worker": worker, "known": known})
         query = {"wait": duration(wait)}
-        request = Request("POST", route, query, body, _JSON, wait=wait, is_read=True)
+        request = Request("POST", route, query, body, JSON_HEADERS, wait=wait, is_read=True)
         response = await self._json(request)
         return builtins.list(response["leases"])
 
@@ -565,11 +559,6 @@ class AsyncOperations:
             total = step
         return total
 
-    async def task_queues(self, machine: AnyMachine | None = None) -> types.TaskQueueList:
-        """Returns the counts, limits and durations for each task of one machine, or of all."""
-        name = None if machine is None else name_of(machine)
-        return cast(types.TaskQueueList, await self._read(path("task-queues"), machine=name))
-
     async def update_task_queue(
         self,
         machine: AnyMachine,
@@ -581,12 +570,6 @@ class AsyncOperations:
         """Pauses or resumes a task, or replaces the overrides of its limits. `{}` clears them."""
         body = present(paused=paused, overrides=overrides)
         await self._write("PATCH", _machine(machine, "task-queues", task), body)
-
-    async def workers(self, machine: AnyMachine | None = None) -> types.WorkerList:
-        """Returns the workers that have recently polled one machine, or any."""
-        query = {"machine": None if machine is None else name_of(machine)}
-        request = Request("GET", path("workers"), query, wait=1)
-        return cast(types.WorkerList, await self._json(request))
 
     # Machines
 
@@ -641,7 +624,9 @@ class AsyncOperations:
             version: The version of the definition. By default, the latest.
         """
         query = {"version": version, "consistency": self._consistency}
-        request = Request("POST", _machine(machine, "simulate"), query, encode(simulation), _JSON)
+        request = Request(
+            "POST", _machine(machine, "simulate"), query, encode(simulation), JSON_HEADERS
+        )
         return cast(types.Simulated, await self._json(request))
 
     async def delete_machine(self, machine: AnyMachine) -> types.DeletionDeletedMachineDeleted:
@@ -649,18 +634,10 @@ class AsyncOperations:
         result = await self._write("DELETE", _machine(machine))
         return cast(types.DeletionDeletedMachineDeleted, result)
 
-    async def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
-        """Resumes a machine that was suspended after a panic. Fix the cause first."""
-        return cast(types.MachineResumed, await self._write("POST", _machine(machine, "resume")))
-
     def plan_migration(self, machine: AnyMachine) -> AsyncIterator[types.MigrationRow]:
         """Yields what `migrate` would do with the instances of each version and state."""
         route = _machine(machine, "migration")
         return Pager(lambda cursor: self._read(route, cursor=cursor), "rows")
-
-    async def get_statistics(self, machine: AnyMachine) -> types.Statistics:
-        """Returns the instances in each state, and the counts and durations of the transitions."""
-        return cast(types.Statistics, await self._read(_machine(machine, "statistics")))
 
     async def migrate(
         self, machine: AnyMachine, *, version: int | None = None
@@ -685,79 +662,11 @@ class AsyncOperations:
 
     # Webhooks
 
-    async def set_webhook(self, name: str, webhook: types.SetWebhook) -> types.WebhookChanged:
-        """Adds a webhook, or replaces its settings. The result of a new one has its `secret`."""
-        return cast(types.WebhookChanged, await self._write("PUT", path("webhooks", name), webhook))
-
-    def list_webhooks(self) -> AsyncIterator[types.WebhookStatus]:
-        """Yields the webhooks, with their state and lag."""
-        return Pager(lambda _: self._read(path("webhooks")), "webhooks")
-
-    async def delete_webhook(self, name: str) -> types.WebhookChanged:
-        """Deletes a webhook and its parked events."""
-        return cast(types.WebhookChanged, await self._write("DELETE", path("webhooks", name)))
-
-    async def rotate_webhook_secret(
-        self, name: str, *, secret: str | None = None, overlap: float | None = None
-    ) -> types.WebhookChanged:
-        """Replaces the secret of a webhook. For `overlap` seconds, both secrets sign messages."""
-        body = present(secret=secret, overlap_ms=None if overlap is None else round(overlap * 1000))
-        result = await self._write("POST", path("webhooks", name, "rotate"), body)
-        return cast(types.WebhookChanged, result)
-
     def list_parked(self, name: str) -> AsyncIterator[types.ParkedEvent]:
         """Yields the events that a webhook has given up on."""
         return self._pages(path("webhooks", name, "parked"), "parked")
 
-    async def redeliver_parked(
-        self, name: str, id: str | None = None, *, all: bool = False
-    ) -> types.ParkedChanged:
-        """Schedules the redelivery of one parked event, or of all."""
-        route = path("webhooks", name, "parked", "redeliver")
-        body = present(id=id, all=all)
-        return cast(types.ParkedChanged, await self._write("POST", route, body))
-
-    async def discard_parked(
-        self, name: str, id: str | None = None, *, all: bool = False
-    ) -> types.ParkedChanged:
-        """Discards one parked event, or all."""
-        route = path("webhooks", name, "parked", "discard")
-        body = present(id=id, all=all)
-        return cast(types.ParkedChanged, await self._write("POST", route, body))
-
     # Access
-
-    async def get_access(self) -> types.Access:
-        """Returns the name and the roles of the caller."""
-        return cast(types.Access, await self._json(Request("GET", path("access"))))
-
-    async def get_sign_in(self) -> types.SignIn:
-        """Returns how people sign in to the cluster. It needs no credentials."""
-        return cast(types.SignIn, await self._json(Request("GET", path("sign-in"))))
-
-    def list_principals(self) -> AsyncIterator[types.PrincipalRow]:
-        """Yields the principals, with their roles."""
-        return Pager(lambda _: self._read(path("principals")), "principals")
-
-    async def add_principal(
-        self,
-        name: str,
-        roles: Sequence[str],
-        *,
-        token_sha256: str | None = None,
-        expires_ms: int | None = None,
-    ) -> types.PrincipalChanged:
-        """Gives roles to the token with this SHA-256 (in hex), or to the certificate `name`.
-
-        `expires_ms` is the Unix time in milliseconds from which the principal is refused.
-        """
-        body = present(roles=roles, token_sha256=token_sha256, expires_ms=expires_ms)
-        result = await self._write("PUT", path("principals", name), body)
-        return cast(types.PrincipalChanged, result)
-
-    async def revoke_principal(self, name: str) -> types.PrincipalChanged:
-        """Revokes a principal. Its open requests end within 5 seconds."""
-        return cast(types.PrincipalChanged, await self._write("DELETE", path("principals", name)))
 
     async def add_key(self, name: str, public_key: bytes) -> types.PrincipalChanged:
         """Sets the Ed25519 key (32 bytes) with which a principal signs proposals."""
@@ -765,14 +674,9 @@ class AsyncOperations:
         body = {"public_key": public_key.hex()}
         return cast(types.PrincipalChanged, await self._write("PUT", route, body))
 
-    async def revoke_key(self, name: str) -> types.PrincipalChanged:
-        """Revokes the signing key of a principal."""
-        result = await self._write("DELETE", path("principals", name, "key"))
-        return cast(types.PrincipalChanged, result)
-
     async def open_session(self, id: str | None = None) -> types.SessionOpened:
         """Opens a session, for the `request` of batch lines. The id is 32 hex digits, or random."""
-        result = await self._admin("POST", path("sessions"), {"id": id or random_id()})
+        result = await self._call("POST", path("sessions"), body={"id": id or random_id()})
         return cast(types.SessionOpened, result)
 
     # The cluster
@@ -781,80 +685,6 @@ class AsyncOperations:
         """Returns the status of every member, as one node sees it."""
         # The node waits a second for members that do not respond.
         return cast(types.ClusterStatus, await self._json(Request("GET", path("cluster"), wait=1)))
-
-    async def list_elections(self) -> types.ElectionList:
-        """Returns the recent elections, newest first."""
-        request = Request("GET", path("cluster", "elections"), wait=1)
-        return cast(types.ElectionList, await self._json(request))
-
-    async def get_recent_metrics(self, *, after_ms: int | None = None) -> types.RecentMetrics:
-        """Returns what one node has measured in the last hour, or after a Unix time."""
-        request = Request("GET", path("cluster", "metrics"), {"after_ms": after_ms})
-        return cast(types.RecentMetrics, await self._json(request))
-
-    async def list_findings(self) -> types.FindingList:
-        """Returns the problems that `quorate doctor` would report, errors first."""
-        request = Request("GET", path("cluster", "findings"), wait=1)
-        return cast(types.FindingList, await self._json(request))
-
-    async def init_cluster(self) -> types.ClusterInitialized:
-        """Forms a new cluster from the initial members. Refused if the cluster exists already."""
-        result = await self._admin("POST", path("cluster", "init"), idempotent=False)
-        return cast(types.ClusterInitialized, result)
-
-    async def transfer_leadership(self, to: int | None = None) -> types.LeadershipTransferred:
-        """Makes another node the leader. Without `to`, an unknown outcome is not retried."""
-        route = path("cluster", "transfer")
-        result = await self._admin("POST", route, present(to=to), idempotent=to is not None)
-        return cast(types.LeadershipTransferred, result)
-
-    async def confirm_time(self, time_ms: int) -> types.TimeConfirmed:
-        """Lets log time follow the clocks after a leap. All timers up to the new time then fire.
-
-        `time_ms` is the current Unix time in milliseconds, from a clock that you trust.
-        """
-        result = await self._admin("POST", path("cluster", "confirm-time"), {"time_ms": time_ms})
-        return cast(types.TimeConfirmed, result)
-
-    async def add_member(self, member: types.AddMember) -> types.MemberAdded:
-        """Adds a node. Without an `id`, an unknown outcome is not retried."""
-        route = path("cluster", "members")
-        has_id = member.get("id") is not None
-        return cast(types.MemberAdded, await self._admin("POST", route, member, idempotent=has_id))
-
-    async def promote_member(self, node: int) -> types.MemberChanged:
-        """Makes a learner a voter as soon as it has caught up."""
-        result = await self._admin("POST", path("cluster", "members", node, "promote"))
-        return cast(types.MemberChanged, result)
-
-    async def remove_member(self, node: int) -> types.MemberChanged:
-        """Removes a node permanently. An unknown outcome is not retried."""
-        result = await self._admin("DELETE", path("cluster", "members", node), idempotent=False)
-        return cast(types.MemberChanged, result)
-
-    async def get_storage(self) -> types.StorageUsage:
-        """Returns the quota and the retention of the feed, and how much of each is used."""
-        return cast(types.StorageUsage, await self._read(path("storage")))
-
-    async def set_storage(self, change: types.StorageChange) -> types.StorageUsage:
-        """Changes the storage settings that `change` names."""
-        return cast(types.StorageUsage, await self._write("PUT", path("storage"), change))
-
-    async def verify_storage(self) -> types.MaintenanceStarted:
-        """Makes every node read and repair its files. `get_cluster` shows the results."""
-        return cast(types.MaintenanceStarted, await self._admin("POST", path("storage", "verify")))
-
-    async def compact_storage(self) -> types.MaintenanceStarted:
-        """Makes every node remove deleted data from its files. `get_cluster` shows the progress."""
-        return cast(types.MaintenanceStarted, await self._admin("POST", path("storage", "compact")))
-
-    async def time_zones(self) -> types.TimeZoneRules:
-        """Returns the version of the cluster's time zone rules, and the newest that a node has."""
-        return cast(types.TimeZoneRules, await self._read(path("time-zones")))
-
-    async def update_time_zones(self) -> types.TimeZoneRules:
-        """Makes the cluster use the newest time zone rules that the responding node has."""
-        return cast(types.TimeZoneRules, await self._admin("POST", path("time-zones", "update")))
 
     async def backup(self, file: str | os.PathLike[str]) -> int:
         """Saves a backup with every acknowledged write, and returns its size in bytes.
@@ -893,57 +723,6 @@ class AsyncOperations:
         """Runs the readiness checks. Raises `UnavailableError` if no node passes in time."""
         query = {"verbose": True, "exclude": ",".join(exclude) or None}
         return cast(types.Health, await self._json(Request("GET", "/readyz", query)))
-
-    async def get_config(self) -> types.NodeConfig:
-        """Returns the settings of a node, with secrets masked."""
-        return cast(types.NodeConfig, await self._json(Request("GET", path("config"))))
-
-    async def set_log_level(self, level: str) -> types.LogLevelChanged:
-        """Changes the log level of a node until it restarts."""
-        result = await self._admin("PUT", path("log-level"), {"level": level})
-        return cast(types.LogLevelChanged, result)
-
-    async def get_metrics(self) -> str:
-        """Returns the metrics of a node in the OpenMetrics text format."""
-        return await self._text(Request("GET", "/metrics"))
-
-    async def list_routes(self) -> types.Index:
-        """Returns the version of a node, and its routes."""
-        return cast(types.Index, await self._json(Request("GET", "/")))
-
-    async def get_openapi(self) -> dict[str, Any]:
-        """Returns the OpenAPI document of a node."""
-        return cast("dict[str, Any]", await self._json(Request("GET", "/openapi.json")))
-
-    # Helpers
-
-    async def _json(self, request: Request) -> Any:
-        call = Call(self._timeout + request.wait)
-        attempt = await self._transport.send(request, call)
-        return call.parse(request, attempt.body)
-
-    async def _text(self, request: Request) -> str:
-        return (await self._transport.send(request, Call(self._timeout))).body.decode()
-
-    async def _read(self, route: str, **query: Any) -> Any:
-        return await self._json(Request("GET", route, {**query, "consistency": self._consistency}))
-
-    def _pages(self, route: str, items: str, **query: Any) -> Pager[Any]:
-        return Pager(lambda cursor: self._read(route, **query, limit=_PAGE, cursor=cursor), items)
-
-    async def _write(
-        self, method: str, route: str, body: object = None, key: str | None = None, **query: Any
-    ) -> Any:
-        headers = {**self._headers, **_JSON, "Idempotency-Key": key_or_random(key)}
-        text = b"" if body is None else encode(body)
-        return await self._json(Request(method, route, query, text, headers))
-
-    async def _admin(
-        self, method: str, route: str, body: object = None, *, idempotent: bool = True
-    ) -> Any:
-        """Sends a write that cannot have an idempotency key."""
-        text = b"" if body is None else encode(body)
-        return await self._json(Request(method, route, {}, text, _JSON, idempotent=idempotent))
 
 
 def _named(line: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::post;
 use quorate_api::feed::EventFilter;
-use quorate_api::webhooks::SetWebhook;
+use quorate_api::webhooks::{SelectParked, SetWebhook};
 use quorate_client::{Client, ClientError};
 use tokio::net::TcpListener;
 
@@ -58,7 +58,7 @@ pub(super) async fn register(client: &Client, url: &str) -> Result<(), ClientErr
 
 pub(super) async fn discard_oldest_parked(client: &Client) -> Result<(), ClientError> {
     for parked in client.parked_events(NAME).all().await?.iter().rev().skip(MAX_PARKED) {
-        client.discard_parked(NAME, Some(parked.id)).await?;
+        client.discard_parked(NAME, &SelectParked { id: Some(parked.id), all: false }).await?;
     }
     Ok(())
 }

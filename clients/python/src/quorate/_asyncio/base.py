@@ -1,0 +1,61 @@
+"""What the generated and the hand-written methods share."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from .._transport.request import Request, encode, key_or_random
+from .._transport.retry import Call
+from .pager import Pager
+from .transport import Transport
+
+PAGE_SIZE = 1000
+JSON_HEADERS = {"Content-Type": "application/json"}
+
+
+class AsyncBase:
+    """Sends requests with the options of a client."""
+
+    _transport: Transport
+    _timeout: float
+    _headers: dict[str, str]
+    _consistency: str | None
+
+    async def _json(self, request: Request) -> Any:
+        call = Call(self._timeout + request.wait)
+        attempt = await self._transport.send(request, call)
+        return call.parse(request, attempt.body)
+
+    async def _text(self, request: Request) -> str:
+        return (await self._transport.send(request, Call(self._timeout))).body.decode()
+
+    async def _read(self, route: str, **query: Any) -> Any:
+        return await self._call("GET", route, query={**query, "consistency": self._consistency})
+
+    def _pages(self, route: str, items: str, **query: Any) -> Pager[Any]:
+        query["limit"] = PAGE_SIZE
+        return Pager(lambda cursor: self._read(route, **query, cursor=cursor), items)
+
+    async def _write(
+        self, method: str, route: str, body: object = None, key: str | None = None, **query: Any
+    ) -> Any:
+        return await self._call(method, route, query=query, body=body, key=key_or_random(key))
+
+    async def _call(
+        self,
+        method: str,
+        route: str,
+        *,
+        query: Mapping[str, Any] | None = None,
+        body: object = None,
+        key: str | None = None,
+        idempotent: bool = True,
+        wait: float = 0,
+        text: bool = False,
+    ) -> Any:
+        """Sends a `Request`, and returns the JSON of the response, or its `text`."""
+        headers = {} if method == "GET" else JSON_HEADERS
+        if key is not None:
+            headers = {**self._headers, **headers, "Idempotency-Key": key}
+        content = b"" if body is None else encode(body)
+        request = Request(method, route, query or {}, content, headers, wait, idempotent)
+        return await self._text(request) if text else await self._json(request)

@@ -1,0 +1,658 @@
+# Generated from the OpenAPI document by `cargo xtask generate`. Do not edit.
+
+from collections.abc import Mapping, Sequence
+from typing import Any, cast
+
+from .. import types
+from .._machine import AnyMachine, name_of
+from .._transport.request import path, present, random_id
+from .base import AsyncBase
+
+
+class AsyncGenerated(AsyncBase):
+    """The plain administrative methods of a client."""
+
+    async def add_member(
+        self,
+        peer: str,
+        *,
+        id: types.NodeId | None = None,
+        max_engine_level: int | None = None,
+        max_feature_level: int | None = None,
+        replaces: types.NodeId | None = None,
+        voter: bool | None = None,
+    ) -> types.MemberAdded:
+        """Adds a node.
+
+        Adding a learner again with the same id and address succeeds; adding a voter again is
+        refused.
+
+        It needs the role `operator`. Without `id`, it is not retried after an unknown outcome.
+
+        Args:
+            peer: The address at which the other nodes reach the new node.
+            id: The node id. It must be higher than every id that the cluster has ever used. If it
+                is absent, the cluster chooses the next one.
+            max_engine_level: The highest engine level (version of the replication rules) that the
+                new node supports. Absent means 1.
+            max_feature_level: The highest feature level that the new node understands, if known. If
+                it is below the level of the cluster, the cluster refuses the node.
+            replaces: The voter that the new node replaces.
+            voter: Whether the node becomes a voter as soon as it has caught up; otherwise it stays
+                a learner until it is promoted.
+
+        Raises:
+            QuorateError: Fails with `invalid_argument` if the address is malformed. Fails with
+                `refused` if the id or the address is in use, the cluster is full, or an earlier
+                change is not complete.
+        """
+        body = {
+            "id": id,
+            "max_engine_level": max_engine_level,
+            "max_feature_level": max_feature_level,
+            "peer": peer,
+            "replaces": replaces,
+            "voter": voter,
+        }
+        result = await self._call(
+            "POST",
+            path("cluster", "members"),
+            body=present(**body),
+            idempotent=id is not None,
+        )
+        return cast(types.MemberAdded, result)
+
+    async def compact_storage(self) -> types.MaintenanceStarted:
+        """Starts to remove deleted and purged data from the files of all nodes.
+
+        In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when
+        its `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+        """
+        result = await self._call("POST", path("storage", "compact"), key=random_id())
+        return cast(types.MaintenanceStarted, result)
+
+    async def confirm_time(self, time_ms: int) -> types.TimeConfirmed:
+        """Confirms the time after a leap of the clocks.
+
+        Log time then follows the clocks again, and all timers up to the new time fire. If the
+        clocks have not leapt, nothing changes.
+
+        It needs the role `operator`.
+
+        Args:
+            time_ms: The current time, in milliseconds since the Unix epoch. The clocks of the
+                cluster must be within `limits.max_clock_leap` of it.
+
+        Raises:
+            QuorateError: Fails with `refused` if the clocks of the cluster show another time.
+        """
+        body = {"time_ms": time_ms}
+        result = await self._call("POST", path("cluster", "confirm-time"), body=present(**body))
+        return cast(types.TimeConfirmed, result)
+
+    async def list_elections(self) -> types.ElectionList:
+        """Lists the recent elections, newest first.
+
+        It needs the role `reader`.
+        """
+        result = await self._call("GET", path("cluster", "elections"), wait=1)
+        return cast(types.ElectionList, result)
+
+    async def list_findings(self) -> types.FindingList:
+        """Lists the problems of the cluster, errors first.
+
+        Applies the rules of `quorate doctor` to the status that the responding node collects.
+
+        It needs the role `reader`.
+        """
+        result = await self._call("GET", path("cluster", "findings"), wait=1)
+        return cast(types.FindingList, result)
+
+    async def init_cluster(self) -> types.ClusterInitialized:
+        """Initializes a new cluster.
+
+        Waits until all initial members are running and empty. With TLS, it needs the certificate of
+        a node, or one that `access.operators` lists.
+
+        It needs the role `operator`, and is not retried after an unknown outcome.
+
+        Raises:
+            QuorateError: Fails with `refused` if the cluster exists, or `timed_out` if an initial
+                member is missing.
+        """
+        result = await self._call("POST", path("cluster", "init"), idempotent=False)
+        return cast(types.ClusterInitialized, result)
+
+    async def get_recent_metrics(self, *, after_ms: int | None = None) -> types.RecentMetrics:
+        """Returns the responding node's metrics of the last hour.
+
+        Each node has samples of its own: check `node` before you join two responses.
+
+        It needs the role `reader`.
+
+        Args:
+            after_ms: Only samples after this time, in milliseconds since the Unix epoch.
+        """
+        query = {"after_ms": after_ms}
+        result = await self._call("GET", path("cluster", "metrics"), query=query)
+        return cast(types.RecentMetrics, result)
+
+    async def promote_member(self, node: types.NodeId) -> types.MemberChanged:
+        """Promotes a learner to a voter as soon as it has caught up.
+
+        It needs the role `operator`.
+
+        Args:
+            node: The id of the node.
+
+        Raises:
+            QuorateError: Fails with `refused` if the node is not a member, or the change is not
+                safe now.
+        """
+        result = await self._call("POST", path("cluster", "members", node, "promote"))
+        return cast(types.MemberChanged, result)
+
+    async def remove_member(self, node: types.NodeId) -> types.MemberChanged:
+        """Removes a node permanently.
+
+        It needs the role `operator`, and is not retried after an unknown outcome.
+
+        Args:
+            node: The id of the node.
+
+        Raises:
+            QuorateError: Fails with `refused` if the node is not a member or is the last voter, or
+                if the remaining voters would have no quorum.
+        """
+        result = await self._call("DELETE", path("cluster", "members", node), idempotent=False)
+        return cast(types.MemberChanged, result)
+
+    async def set_storage(
+        self,
+        *,
+        feed_max_age_ms: int | None = None,
+        feed_max_bytes: int | None = None,
+        quota_bytes: int | None = None,
+    ) -> types.StorageUsage:
+        """Changes the storage quota or the retention of the feed.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            feed_max_age_ms: How long the feed is to keep an event, in milliseconds.
+            feed_max_bytes: The new maximum size of the feed, in bytes.
+            quota_bytes: The new storage quota, in bytes.
+
+        Raises:
+            QuorateError: Fails with `invalid_argument` if a setting is 0.
+        """
+        body = {
+            "feed_max_age_ms": feed_max_age_ms,
+            "feed_max_bytes": feed_max_bytes,
+            "quota_bytes": quota_bytes,
+        }
+        result = await self._call("PUT", path("storage"), body=present(**body), key=random_id())
+        return cast(types.StorageUsage, result)
+
+    async def get_storage(self) -> types.StorageUsage:
+        """Returns the storage settings and usage.
+
+        It needs the role `reader`.
+        """
+        query = {"consistency": self._consistency}
+        result = await self._call("GET", path("storage"), query=query)
+        return cast(types.StorageUsage, result)
+
+    async def get_time_zones(self) -> types.TimeZoneRules:
+        """Returns the release of the time zone rules.
+
+        It needs the role `reader`.
+        """
+        query = {"consistency": self._consistency}
+        result = await self._call("GET", path("time-zones"), query=query)
+        return cast(types.TimeZoneRules, result)
+
+    async def transfer_leadership(
+        self,
+        *,
+        to: types.NodeId | None = None,
+    ) -> types.LeadershipTransferred:
+        """Transfers the leadership.
+
+        Check the response: another node may win the election.
+
+        It needs the role `operator`. Without `to`, it is not retried after an unknown outcome.
+
+        Args:
+            to: The next leader; if it is absent, the current leader chooses.
+
+        Raises:
+            QuorateError: Fails with `refused` if the node is not a voter, or no voter can take
+                over.
+        """
+        body = {"to": to}
+        result = await self._call(
+            "POST",
+            path("cluster", "transfer"),
+            body=present(**body),
+            idempotent=to is not None,
+        )
+        return cast(types.LeadershipTransferred, result)
+
+    async def update_time_zones(self) -> types.TimeZoneRules:
+        """Updates the time zone rules.
+
+        The cluster adopts the newest rules that the responding node has, unless its own are as new.
+
+        It needs the role `operator`.
+
+        Raises:
+            QuorateError: Fails with `internal` if the time zone database of the node's host is
+                damaged.
+        """
+        result = await self._call("POST", path("time-zones", "update"))
+        return cast(types.TimeZoneRules, result)
+
+    async def verify_storage(self) -> types.MaintenanceStarted:
+        """Starts to verify the files of all nodes.
+
+        Each node reads its whole state at one log index, and repairs any damage from its peers. It
+        is done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached
+        `index`.
+
+        It needs the role `operator`.
+        """
+        result = await self._call("POST", path("storage", "verify"))
+        return cast(types.MaintenanceStarted, result)
+
+    async def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
+        """Resumes a machine that was suspended after a panic.
+
+        If the cause of the panic is still there, all nodes stop again.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            machine: The name of the machine.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` if the name is neither suspended nor that
+                of a machine.
+        """
+        result = await self._call(
+            "POST",
+            path("machines", name_of(machine), "resume"),
+            key=random_id(),
+        )
+        return cast(types.MachineResumed, result)
+
+    async def get_statistics(self, machine: AnyMachine) -> types.Statistics:
+        """Returns the statistics of a machine.
+
+        Returns the instances in each state, and how often and after how long each transition was
+        taken.
+
+        It needs the role `reader`.
+
+        Args:
+            machine: The name of the machine.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` if there is no such machine.
+        """
+        query = {"consistency": self._consistency}
+        result = await self._call(
+            "GET",
+            path("machines", name_of(machine), "statistics"),
+            query=query,
+        )
+        return cast(types.Statistics, result)
+
+    async def get_config(self) -> types.NodeConfig:
+        """Returns the settings of the responding node, with secrets masked.
+
+        It needs the role `operator`.
+        """
+        result = await self._call("GET", path("config"))
+        return cast(types.NodeConfig, result)
+
+    async def list_routes(self) -> types.Index:
+        """Lists all routes.
+
+        The response also has the id and the version of the responding node.
+
+        It needs the role `reader`.
+        """
+        result = await self._call("GET", "/")
+        return cast(types.Index, result)
+
+    async def get_metrics(self) -> str:
+        """Returns the metrics of the responding node.
+
+        They are in the OpenMetrics text format.
+
+        It needs the role `reader`.
+        """
+        result = await self._call("GET", "/metrics", text=True)
+        return cast(str, result)
+
+    async def get_openapi(self) -> Mapping[str, Any]:
+        """Returns the OpenAPI document.
+
+        It needs the role `reader`.
+        """
+        result = await self._call("GET", "/openapi.json")
+        return cast(Mapping[str, Any], result)
+
+    async def set_log_level(self, level: str) -> types.LogLevelChanged:
+        """Sets the log level of the responding node until it restarts.
+
+        It needs the role `operator`.
+
+        Args:
+            level: A log level such as `debug`, or a log filter such as `quorate=debug,info`.
+
+        Raises:
+            QuorateError: Fails with `invalid_argument` if `level` cannot be parsed.
+        """
+        body = {"level": level}
+        result = await self._call("PUT", path("log-level"), body=present(**body))
+        return cast(types.LogLevelChanged, result)
+
+    async def add_principal(
+        self,
+        name: str,
+        roles: Sequence[str],
+        *,
+        expires_ms: int | None = None,
+        token_sha256: str | None = None,
+    ) -> types.PrincipalChanged:
+        """Adds a principal.
+
+        Grants roles to a token or to a client certificate.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+            roles: The roles, each as `ROLE`, `ROLE:MACHINE` or `ROLE:PREFIX*`.
+            expires_ms: When the principal expires, in milliseconds since the Unix epoch. By default
+                never.
+            token_sha256: The SHA-256 of the token as 64 hex digits. If it is absent, the principal
+                authenticates with a client certificate.
+
+        Raises:
+            QuorateError: Fails with `invalid_argument` if a role or the hash is malformed, or with
+                `limit_reached`. Fails with `refused` if the name or the token is in use, the node
+                has no certificates, or the change would lock the caller out.
+        """
+        body = {"expires_ms": expires_ms, "roles": roles, "token_sha256": token_sha256}
+        result = await self._call(
+            "PUT",
+            path("principals", name),
+            body=present(**body),
+            key=random_id(),
+        )
+        return cast(types.PrincipalChanged, result)
+
+    async def list_principals(self) -> types.PrincipalList:
+        """Lists the principals with their roles.
+
+        It needs the role `operator`.
+        """
+        query = {"consistency": self._consistency}
+        result = await self._call("GET", path("principals"), query=query)
+        return cast(types.PrincipalList, result)
+
+    async def get_access(self) -> types.Access:
+        """Returns the caller's name and roles.
+
+        It needs the role `reader`.
+        """
+        result = await self._call("GET", path("access"))
+        return cast(types.Access, result)
+
+    async def revoke_principal(self, name: str) -> types.PrincipalChanged:
+        """Revokes a principal.
+
+        Its open requests end within 5 seconds.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+
+        Raises:
+            QuorateError: Fails with `refused` if there is no such principal, or no operator would
+                be left.
+        """
+        result = await self._call("DELETE", path("principals", name), key=random_id())
+        return cast(types.PrincipalChanged, result)
+
+    async def revoke_key(self, name: str) -> types.PrincipalChanged:
+        """Revokes a principal's public key.
+
+        Signatures that are already in histories stay valid.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+
+        Raises:
+            QuorateError: Fails with `refused` if there is no such principal.
+        """
+        result = await self._call("DELETE", path("principals", name, "key"), key=random_id())
+        return cast(types.PrincipalChanged, result)
+
+    async def get_sign_in_settings(self) -> types.SignIn:
+        """Returns the settings for signing in.
+
+        It needs no credentials.
+
+        Raises:
+            QuorateError: Fails with `not_ready` if the node cannot reach the identity provider.
+        """
+        result = await self._call("GET", path("sign-in"))
+        return cast(types.SignIn, result)
+
+    async def list_task_queues(self, machine: AnyMachine | None = None) -> types.TaskQueueList:
+        """Lists task queues with their counts, limits and statistics.
+
+        It needs the role `reader`.
+
+        Args:
+            machine: Only this machine. By default, all machines that the caller may read.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` if there is no such machine.
+        """
+        query = {
+            "machine": None if machine is None else name_of(machine),
+            "consistency": self._consistency,
+        }
+        result = await self._call("GET", path("task-queues"), query=query)
+        return cast(types.TaskQueueList, result)
+
+    async def list_workers(self, machine: AnyMachine | None = None) -> types.WorkerList:
+        """Lists the workers that any node has heard from recently.
+
+        It needs the role `reader`.
+
+        Args:
+            machine: Only this machine. By default, all machines that the caller may read.
+        """
+        query = {"machine": None if machine is None else name_of(machine)}
+        result = await self._call("GET", path("workers"), query=query, wait=1)
+        return cast(types.WorkerList, result)
+
+    async def delete_webhook(self, name: str) -> types.WebhookChanged:
+        """Deletes a webhook with its parked events.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+
+        Raises:
+            QuorateError: Fails with `refused` if there is no such webhook.
+        """
+        result = await self._call("DELETE", path("webhooks", name), key=random_id())
+        return cast(types.WebhookChanged, result)
+
+    async def discard_parked(
+        self,
+        name: str,
+        *,
+        all: bool | None = None,
+        id: str | None = None,
+    ) -> types.ParkedChanged:
+        """Discards one parked event, or all.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+            all: Selects all parked events.
+            id: Selects the parked event with this id.
+
+        Raises:
+            QuorateError: Fails with `refused` if there is no such webhook or parked event.
+        """
+        body = {"all": all, "id": id}
+        result = await self._call(
+            "POST",
+            path("webhooks", name, "parked", "discard"),
+            body=present(**body),
+            key=random_id(),
+        )
+        return cast(types.ParkedChanged, result)
+
+    async def list_webhooks(self) -> types.WebhookList:
+        """Lists webhooks with their progress and errors.
+
+        It needs the role `operator`.
+        """
+        query = {"consistency": self._consistency}
+        result = await self._call("GET", path("webhooks"), query=query)
+        return cast(types.WebhookList, result)
+
+    async def redeliver_parked(
+        self,
+        name: str,
+        *,
+        all: bool | None = None,
+        id: str | None = None,
+    ) -> types.ParkedChanged:
+        """Redelivers one parked event, or all.
+
+        Each event gets one more attempt, and stays parked if that fails.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+            all: Selects all parked events.
+            id: Selects the parked event with this id.
+
+        Raises:
+            QuorateError: Fails with `refused` if there is no such webhook or parked event.
+        """
+        body = {"all": all, "id": id}
+        result = await self._call(
+            "POST",
+            path("webhooks", name, "parked", "redeliver"),
+            body=present(**body),
+            key=random_id(),
+        )
+        return cast(types.ParkedChanged, result)
+
+    async def rotate_webhook_secret(
+        self,
+        name: str,
+        *,
+        overlap_ms: int | None = None,
+        secret: str | None = None,
+    ) -> types.WebhookChanged:
+        """Replaces the signing secret of a webhook.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+            overlap_ms: For how many milliseconds messages are also signed with the earlier secrets;
+                by default one day.
+            secret: The new secret: `whsec_` and 24 to 64 bytes in base64. By default a random one.
+
+        Raises:
+            QuorateError: Fails with `refused` if there is no such webhook, or `limit_reached` if
+                too many of its secrets still overlap.
+        """
+        body = {"overlap_ms": overlap_ms, "secret": secret}
+        result = await self._call(
+            "POST",
+            path("webhooks", name, "rotate"),
+            body=present(**body),
+            key=random_id(),
+        )
+        return cast(types.WebhookChanged, result)
+
+    async def set_webhook(
+        self,
+        name: str,
+        url: str,
+        *,
+        filter: types.EventFilter | None = None,
+        from_: types.Start | None = None,
+        headers: Mapping[str, str] | None = None,
+        max_attempts: int | None = None,
+        paused: bool | None = None,
+        secret: str | None = None,
+    ) -> types.WebhookChanged:
+        """Sets a webhook.
+
+        Adds it or replaces its settings, which can pause or resume it. If it is new, the response
+        has its `secret`, which cannot be read later.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            name: The name of the principal or webhook.
+            url: The URL to which events are sent: `http://` or `https://`.
+            filter: Selects the events that the webhook receives; by default all events.
+            from_: Where delivery starts: after a position, at `oldest`, or at an RFC 3339 time in
+                UTC. By default an existing webhook keeps its position, and a new webhook gets only
+                future events.
+            headers: Headers to send with each message, such as `Authorization`. No response shows
+                their values. By default an existing webhook keeps its headers, unless its URL
+                changes.
+            max_attempts: The number of failed attempts after which an event is parked; by default
+                10. With 0, no event is ever parked, and later events wait.
+            paused: Whether delivery to the webhook is paused.
+            secret: The signing secret: `whsec_` and 24 to 64 bytes in base64. It replaces all
+                earlier secrets at once. By default an existing webhook keeps its secret, and a new
+                one gets a random one.
+
+        Raises:
+            QuorateError: Fails with `invalid_argument` if the URL or the filter is invalid,
+                `machine_not_found`, `compacted` if the feed no longer has the events at which it
+                would start, or `limit_reached`.
+        """
+        body = {
+            "filter": filter,
+            "from": from_,
+            "headers": headers,
+            "max_attempts": max_attempts,
+            "paused": paused,
+            "secret": secret,
+            "url": url,
+        }
+        result = await self._call(
+            "PUT",
+            path("webhooks", name),
+            body=present(**body),
+            key=random_id(),
+        )
+        return cast(types.WebhookChanged, result)

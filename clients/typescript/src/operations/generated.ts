@@ -1,0 +1,587 @@
+// Generated from the OpenAPI document by `cargo xtask generate`. Do not edit.
+
+import { Group, keyed, path, split } from "../transport/api.js";
+import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
+import { nameOf } from "../types.js";
+import { toJson } from "../util.js";
+
+export class GeneratedCluster extends Group {
+  /**
+   * Adds a node.
+   *
+   * Adding a learner again with the same id and address succeeds; adding a voter again is refused.
+   *
+   * It needs the role `operator`. Without `id`, it is not retried after an unknown outcome.
+   *
+   * @throws {QuorateError} Fails with `invalid_argument` if the address is malformed. Fails with
+   * `refused` if the id or the address is in use, the cluster is full, or an earlier change is not
+   * complete.
+   */
+  async addMember(options: CallOptions & Schemas["AddMember"]): Promise<Schemas["MemberAdded"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: "/v1/cluster/members",
+      body: toJson(fields),
+      once: options.id == null,
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["MemberAdded"]>(request, call);
+  }
+
+  /**
+   * Starts to remove deleted and purged data from the files of all nodes.
+   *
+   * In `GET /v1/cluster`, `storage.compacting` is true at first. After that, a node is done when
+   * its `storage.compacted_index` has reached the cluster's `storage.compaction_index`.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   */
+  async compactStorage(options: WriteOptions = {}): Promise<Schemas["MaintenanceStarted"]> {
+    const request = { method: "POST", path: "/v1/storage/compact" } as const;
+    return this.api.send<Schemas["MaintenanceStarted"]>(request, keyed(options));
+  }
+
+  /**
+   * Confirms the time after a leap of the clocks.
+   *
+   * Log time then follows the clocks again, and all timers up to the new time fire. If the clocks
+   * have not leapt, nothing changes.
+   *
+   * It needs the role `operator`.
+   *
+   * @throws {QuorateError} Fails with `refused` if the clocks of the cluster show another time.
+   */
+  async confirmTime(
+    options: CallOptions & Schemas["ConfirmTime"],
+  ): Promise<Schemas["TimeConfirmed"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: "/v1/cluster/confirm-time",
+      body: toJson(fields),
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["TimeConfirmed"]>(request, call);
+  }
+
+  /**
+   * Lists the recent elections, newest first.
+   *
+   * It needs the role `reader`.
+   */
+  async elections(options: CallOptions = {}): Promise<Schemas["ElectionList"]> {
+    const request = { method: "GET", path: "/v1/cluster/elections", waitMs: 1000 } as const;
+    return this.api.send<Schemas["ElectionList"]>(request, options);
+  }
+
+  /**
+   * Lists the problems of the cluster, errors first.
+   *
+   * Applies the rules of `quorate doctor` to the status that the responding node collects.
+   *
+   * It needs the role `reader`.
+   */
+  async findings(options: CallOptions = {}): Promise<Schemas["FindingList"]> {
+    const request = { method: "GET", path: "/v1/cluster/findings", waitMs: 1000 } as const;
+    return this.api.send<Schemas["FindingList"]>(request, options);
+  }
+
+  /**
+   * Initializes a new cluster.
+   *
+   * Waits until all initial members are running and empty. With TLS, it needs the certificate of a
+   * node, or one that `access.operators` lists.
+   *
+   * It needs the role `operator`, and is not retried after an unknown outcome.
+   *
+   * @throws {QuorateError} Fails with `refused` if the cluster exists, or `timed_out` if an initial
+   * member is missing.
+   */
+  async init(options: CallOptions = {}): Promise<Schemas["ClusterInitialized"]> {
+    const request = {
+      method: "POST",
+      path: "/v1/cluster/init",
+      once: true,
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["ClusterInitialized"]>(request, options);
+  }
+
+  /**
+   * Returns the responding node's metrics of the last hour.
+   *
+   * Each node has samples of its own: check `node` before you join two responses.
+   *
+   * It needs the role `reader`.
+   *
+   * @param options.afterMs Only samples after this time, in milliseconds since the Unix epoch.
+   */
+  async metrics(
+    options: CallOptions & { afterMs?: number | undefined } = {},
+  ): Promise<Schemas["RecentMetrics"]> {
+    const { afterMs, ...rest } = options;
+    const parameters = { after_ms: afterMs };
+    const request = { method: "GET", path: "/v1/cluster/metrics" } as const;
+    return this.api.send<Schemas["RecentMetrics"]>(request, rest, parameters);
+  }
+
+  /**
+   * Promotes a learner to a voter as soon as it has caught up.
+   *
+   * It needs the role `operator`.
+   *
+   * @throws {QuorateError} Fails with `refused` if the node is not a member, or the change is not
+   * safe now.
+   */
+  async promoteMember(
+    node: Schemas["NodeId"],
+    options: CallOptions = {},
+  ): Promise<Schemas["MemberChanged"]> {
+    const request = {
+      method: "POST",
+      path: path`/v1/cluster/members/${node}/promote`,
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["MemberChanged"]>(request, options);
+  }
+
+  /**
+   * Removes a node permanently.
+   *
+   * It needs the role `operator`, and is not retried after an unknown outcome.
+   *
+   * @throws {QuorateError} Fails with `refused` if the node is not a member or is the last voter,
+   * or if the remaining voters would have no quorum.
+   */
+  async removeMember(
+    node: Schemas["NodeId"],
+    options: CallOptions = {},
+  ): Promise<Schemas["MemberChanged"]> {
+    const request = {
+      method: "DELETE",
+      path: path`/v1/cluster/members/${node}`,
+      once: true,
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["MemberChanged"]>(request, options);
+  }
+
+  /**
+   * Changes the storage quota or the retention of the feed.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `invalid_argument` if a setting is 0.
+   */
+  async setStorage(
+    options: WriteOptions & Schemas["StorageChange"] = {},
+  ): Promise<Schemas["StorageUsage"]> {
+    const { call, fields } = split(options);
+    const request = { method: "PUT", path: "/v1/storage", body: toJson(fields) } as const;
+    return this.api.send<Schemas["StorageUsage"]>(request, keyed(call));
+  }
+
+  /**
+   * Returns the storage settings and usage.
+   *
+   * It needs the role `reader`.
+   */
+  async storage(options: ReadOptions = {}): Promise<Schemas["StorageUsage"]> {
+    const request = { method: "GET", path: "/v1/storage" } as const;
+    return this.api.send<Schemas["StorageUsage"]>(request, options);
+  }
+
+  /**
+   * Returns the release of the time zone rules.
+   *
+   * It needs the role `reader`.
+   */
+  async timeZones(options: ReadOptions = {}): Promise<Schemas["TimeZoneRules"]> {
+    const request = { method: "GET", path: "/v1/time-zones" } as const;
+    return this.api.send<Schemas["TimeZoneRules"]>(request, options);
+  }
+
+  /**
+   * Transfers the leadership.
+   *
+   * Check the response: another node may win the election.
+   *
+   * It needs the role `operator`. Without `to`, it is not retried after an unknown outcome.
+   *
+   * @throws {QuorateError} Fails with `refused` if the node is not a voter, or no voter can take
+   * over.
+   */
+  async transferLeadership(
+    options: CallOptions & Schemas["Transfer"] = {},
+  ): Promise<Schemas["LeadershipTransferred"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: "/v1/cluster/transfer",
+      body: toJson(fields),
+      once: options.to == null,
+      waitMs: options.timeoutMs ?? this.api.transport.timeoutMs,
+    } as const;
+    return this.api.send<Schemas["LeadershipTransferred"]>(request, call);
+  }
+
+  /**
+   * Updates the time zone rules.
+   *
+   * The cluster adopts the newest rules that the responding node has, unless its own are as new.
+   *
+   * It needs the role `operator`.
+   *
+   * @throws {QuorateError} Fails with `internal` if the time zone database of the node's host is
+   * damaged.
+   */
+  async updateTimeZones(options: CallOptions = {}): Promise<Schemas["TimeZoneRules"]> {
+    const request = { method: "POST", path: "/v1/time-zones/update" } as const;
+    return this.api.send<Schemas["TimeZoneRules"]>(request, options);
+  }
+
+  /**
+   * Starts to verify the files of all nodes.
+   *
+   * Each node reads its whole state at one log index, and repairs any damage from its peers. It is
+   * done when `storage.verification.index` in its entry of `GET /v1/cluster` has reached `index`.
+   *
+   * It needs the role `operator`.
+   */
+  async verifyStorage(options: CallOptions = {}): Promise<Schemas["MaintenanceStarted"]> {
+    const request = { method: "POST", path: "/v1/storage/verify" } as const;
+    return this.api.send<Schemas["MaintenanceStarted"]>(request, options);
+  }
+}
+
+export class GeneratedMachines extends Group {
+  /**
+   * Resumes a machine that was suspended after a panic.
+   *
+   * If the cause of the panic is still there, all nodes stop again.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `machine_not_found` if the name is neither suspended nor that
+   * of a machine.
+   */
+  async resume(
+    machine: MachineRef,
+    options: WriteOptions = {},
+  ): Promise<Schemas["MachineResumed"]> {
+    const request = { method: "POST", path: path`/v1/machines/${machine}/resume` } as const;
+    return this.api.send<Schemas["MachineResumed"]>(request, keyed(options));
+  }
+
+  /**
+   * Returns the statistics of a machine.
+   *
+   * Returns the instances in each state, and how often and after how long each transition was
+   * taken.
+   *
+   * It needs the role `reader`.
+   *
+   * @throws {QuorateError} Fails with `machine_not_found` if there is no such machine.
+   */
+  async statistics(machine: MachineRef, options: ReadOptions = {}): Promise<Schemas["Statistics"]> {
+    const request = { method: "GET", path: path`/v1/machines/${machine}/statistics` } as const;
+    return this.api.send<Schemas["Statistics"]>(request, options);
+  }
+}
+
+export class GeneratedNode extends Group {
+  /**
+   * Returns the settings of the responding node, with secrets masked.
+   *
+   * It needs the role `operator`.
+   */
+  async config(options: CallOptions = {}): Promise<Schemas["NodeConfig"]> {
+    const request = { method: "GET", path: "/v1/config" } as const;
+    return this.api.send<Schemas["NodeConfig"]>(request, options);
+  }
+
+  /**
+   * Lists all routes.
+   *
+   * The response also has the id and the version of the responding node.
+   *
+   * It needs the role `reader`.
+   */
+  async info(options: CallOptions = {}): Promise<Schemas["Index"]> {
+    const request = { method: "GET", path: "/" } as const;
+    return this.api.send<Schemas["Index"]>(request, options);
+  }
+
+  /**
+   * Returns the metrics of the responding node.
+   *
+   * They are in the OpenMetrics text format.
+   *
+   * It needs the role `reader`.
+   */
+  async metrics(options: CallOptions = {}): Promise<string> {
+    const request = { method: "GET", path: "/metrics" } as const;
+    return this.api.text(request, options);
+  }
+
+  /**
+   * Returns the OpenAPI document.
+   *
+   * It needs the role `reader`.
+   */
+  async openapi(options: CallOptions = {}): Promise<Record<string, unknown>> {
+    const request = { method: "GET", path: "/openapi.json" } as const;
+    return this.api.send<Record<string, unknown>>(request, options);
+  }
+
+  /**
+   * Sets the log level of the responding node until it restarts.
+   *
+   * It needs the role `operator`.
+   *
+   * @throws {QuorateError} Fails with `invalid_argument` if `level` cannot be parsed.
+   */
+  async setLogLevel(
+    options: CallOptions & Schemas["LogLevel"],
+  ): Promise<Schemas["LogLevelChanged"]> {
+    const { call, fields } = split(options);
+    const request = { method: "PUT", path: "/v1/log-level", body: toJson(fields) } as const;
+    return this.api.send<Schemas["LogLevelChanged"]>(request, call);
+  }
+}
+
+export class GeneratedPrincipals extends Group {
+  /**
+   * Adds a principal.
+   *
+   * Grants roles to a token or to a client certificate.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `invalid_argument` if a role or the hash is malformed, or
+   * with `limit_reached`. Fails with `refused` if the name or the token is in use, the node has no
+   * certificates, or the change would lock the caller out.
+   */
+  async add(
+    name: string,
+    options: WriteOptions & Schemas["AddPrincipal"],
+  ): Promise<Schemas["PrincipalChanged"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "PUT",
+      path: path`/v1/principals/${name}`,
+      body: toJson(fields),
+    } as const;
+    return this.api.send<Schemas["PrincipalChanged"]>(request, keyed(call));
+  }
+
+  /**
+   * Lists the principals with their roles.
+   *
+   * It needs the role `operator`.
+   */
+  async list(options: ReadOptions = {}): Promise<Schemas["PrincipalList"]> {
+    const request = { method: "GET", path: "/v1/principals" } as const;
+    return this.api.send<Schemas["PrincipalList"]>(request, options);
+  }
+
+  /**
+   * Returns the caller's name and roles.
+   *
+   * It needs the role `reader`.
+   */
+  async me(options: CallOptions = {}): Promise<Schemas["Access"]> {
+    const request = { method: "GET", path: "/v1/access" } as const;
+    return this.api.send<Schemas["Access"]>(request, options);
+  }
+
+  /**
+   * Revokes a principal.
+   *
+   * Its open requests end within 5 seconds.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `refused` if there is no such principal, or no operator would
+   * be left.
+   */
+  async revoke(name: string, options: WriteOptions = {}): Promise<Schemas["PrincipalChanged"]> {
+    const request = { method: "DELETE", path: path`/v1/principals/${name}` } as const;
+    return this.api.send<Schemas["PrincipalChanged"]>(request, keyed(options));
+  }
+
+  /**
+   * Revokes a principal's public key.
+   *
+   * Signatures that are already in histories stay valid.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `refused` if there is no such principal.
+   */
+  async revokeKey(name: string, options: WriteOptions = {}): Promise<Schemas["PrincipalChanged"]> {
+    const request = { method: "DELETE", path: path`/v1/principals/${name}/key` } as const;
+    return this.api.send<Schemas["PrincipalChanged"]>(request, keyed(options));
+  }
+
+  /**
+   * Returns the settings for signing in.
+   *
+   * It needs no credentials.
+   *
+   * @throws {QuorateError} Fails with `not_ready` if the node cannot reach the identity provider.
+   */
+  async signInSettings(options: CallOptions = {}): Promise<Schemas["SignIn"]> {
+    const request = { method: "GET", path: "/v1/sign-in" } as const;
+    return this.api.send<Schemas["SignIn"]>(request, options);
+  }
+}
+
+export class GeneratedTasks extends Group {
+  /**
+   * Lists task queues with their counts, limits and statistics.
+   *
+   * It needs the role `reader`.
+   *
+   * @param options.machine Only this machine. By default, all machines that the caller may read.
+   *
+   * @throws {QuorateError} Fails with `machine_not_found` if there is no such machine.
+   */
+  async queues(
+    options: ReadOptions & { machine?: MachineRef | undefined } = {},
+  ): Promise<Schemas["TaskQueueList"]> {
+    const { machine, ...rest } = options;
+    const parameters = { machine: machine && nameOf(machine) };
+    const request = { method: "GET", path: "/v1/task-queues" } as const;
+    return this.api.send<Schemas["TaskQueueList"]>(request, rest, parameters);
+  }
+
+  /**
+   * Lists the workers that any node has heard from recently.
+   *
+   * It needs the role `reader`.
+   *
+   * @param options.machine Only this machine. By default, all machines that the caller may read.
+   */
+  async workers(
+    options: CallOptions & { machine?: MachineRef | undefined } = {},
+  ): Promise<Schemas["WorkerList"]> {
+    const { machine, ...rest } = options;
+    const parameters = { machine: machine && nameOf(machine) };
+    const request = { method: "GET", path: "/v1/workers", waitMs: 1000 } as const;
+    return this.api.send<Schemas["WorkerList"]>(request, rest, parameters);
+  }
+}
+
+export class GeneratedWebhooks extends Group {
+  /**
+   * Deletes a webhook with its parked events.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `refused` if there is no such webhook.
+   */
+  async delete(name: string, options: WriteOptions = {}): Promise<Schemas["WebhookChanged"]> {
+    const request = { method: "DELETE", path: path`/v1/webhooks/${name}` } as const;
+    return this.api.send<Schemas["WebhookChanged"]>(request, keyed(options));
+  }
+
+  /**
+   * Discards one parked event, or all.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `refused` if there is no such webhook or parked event.
+   */
+  async discard(
+    name: string,
+    options: WriteOptions & Schemas["SelectParked"] = {},
+  ): Promise<Schemas["ParkedChanged"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: path`/v1/webhooks/${name}/parked/discard`,
+      body: toJson(fields),
+    } as const;
+    return this.api.send<Schemas["ParkedChanged"]>(request, keyed(call));
+  }
+
+  /**
+   * Lists webhooks with their progress and errors.
+   *
+   * It needs the role `operator`.
+   */
+  async list(options: ReadOptions = {}): Promise<Schemas["WebhookList"]> {
+    const request = { method: "GET", path: "/v1/webhooks" } as const;
+    return this.api.send<Schemas["WebhookList"]>(request, options);
+  }
+
+  /**
+   * Redelivers one parked event, or all.
+   *
+   * Each event gets one more attempt, and stays parked if that fails.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `refused` if there is no such webhook or parked event.
+   */
+  async redeliver(
+    name: string,
+    options: WriteOptions & Schemas["SelectParked"] = {},
+  ): Promise<Schemas["ParkedChanged"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: path`/v1/webhooks/${name}/parked/redeliver`,
+      body: toJson(fields),
+    } as const;
+    return this.api.send<Schemas["ParkedChanged"]>(request, keyed(call));
+  }
+
+  /**
+   * Replaces the signing secret of a webhook.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `refused` if there is no such webhook, or `limit_reached` if
+   * too many of its secrets still overlap.
+   */
+  async rotateSecret(
+    name: string,
+    options: WriteOptions & Schemas["RotateSecret"] = {},
+  ): Promise<Schemas["WebhookChanged"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: path`/v1/webhooks/${name}/rotate`,
+      body: toJson(fields),
+    } as const;
+    return this.api.send<Schemas["WebhookChanged"]>(request, keyed(call));
+  }
+
+  /**
+   * Sets a webhook.
+   *
+   * Adds it or replaces its settings, which can pause or resume it. If it is new, the response has
+   * its `secret`, which cannot be read later.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `invalid_argument` if the URL or the filter is invalid,
+   * `machine_not_found`, `compacted` if the feed no longer has the events at which it would start,
+   * or `limit_reached`.
+   */
+  async set(
+    name: string,
+    options: WriteOptions & Schemas["SetWebhook"],
+  ): Promise<Schemas["WebhookChanged"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "PUT",
+      path: path`/v1/webhooks/${name}`,
+      body: toJson(fields),
+    } as const;
+    return this.api.send<Schemas["WebhookChanged"]>(request, keyed(call));
+  }
+}

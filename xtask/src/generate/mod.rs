@@ -1,0 +1,73 @@
+//! `cargo xtask generate`: rewrites the generated files, each before those that are derived from it.
+
+mod clients;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use crate::{cargo, proto, run};
+
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Step {
+    /// The gRPC code of the server
+    Proto,
+    /// openapi.json, and the references for settings and metrics
+    Server,
+    /// The plain methods of the three clients
+    Methods,
+    /// The references for HTTP, errors and the CLI, the help snapshot, and the examples' types
+    Pages,
+    /// The Python types and the blocking client; needs the tools of clients/python/check
+    Python,
+    /// The TypeScript types; needs `npm ci` in clients/typescript
+    Typescript,
+}
+
+/// Runs the given steps, or all of them if there is none.
+pub(crate) fn update(root: &Path, steps: &[Step]) -> Result<()> {
+    for step in if steps.is_empty() { Step::value_variants() } else { steps } {
+        match step {
+            Step::Proto => proto::update(root)?,
+            Step::Server => update_by_tests(root, &["--package=quorate-server"])?,
+            Step::Methods => {
+                for (path, content) in stale_methods(root)? {
+                    fs::write(root.join(path), content)?;
+                }
+            }
+            Step::Pages => {
+                update_by_tests(root, &["--package=quorate-api", "--package=quorate-cli"])?;
+            }
+            Step::Python => run(Command::new(root.join("clients/python/check")).arg("--fix"))?,
+            Step::Typescript => {
+                let directory = root.join("clients/typescript");
+                run(Command::new("npm").args(["run", "generate"]).current_dir(directory))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns one message for each file of client methods that is out of date.
+pub(crate) fn check(root: &Path) -> Result<Vec<String>> {
+    let message = |(path, _)| format!("{path} is out of date; run `cargo xtask generate`");
+    Ok(stale_methods(root)?.map(message).collect())
+}
+
+fn stale_methods(root: &Path) -> Result<impl Iterator<Item = (&'static str, String)>> {
+    let is_current = |path, content: &str| {
+        fs::read_to_string(root.join(path)).is_ok_and(|committed| committed == content)
+    };
+    Ok(clients::files(root)?.into_iter().filter(move |(path, content)| !is_current(*path, content)))
+}
+
+/// A test with `up_to_date` in its name checks a generated file, and these variables make it write
+/// the file first.
+fn update_by_tests(root: &Path, packages: &[&str]) -> Result<()> {
+    let mut test = cargo(root);
+    test.args(["test", "--tests"]).args(packages).arg("up_to_date");
+    run(test.env("QUORATE_PAGE_UPDATE", "1").env("INSTA_UPDATE", "always"))
+}

@@ -114,14 +114,18 @@ def test_certificates_are_verified_and_reloaded(tmp_path: Path) -> None:
         assert client.get_access()["name"] == "dev"
 
         client.add_principal("dev", ["operator"])
-        client.add_principal("ann", ["reader"], token_sha256=hashlib.sha256(b"t").hexdigest())
+        client.add_principal("ann", ["proposer"], token_sha256=hashlib.sha256(b"t").hexdigest())
         for name in "tls.crt", "tls.key":
             (certs / name).unlink()
         with pytest.raises(quorate.UnauthenticatedError):
             client.get_access()
         with Client(server.endpoints, certs=certs, token="t") as ann:
+            ann.create("lifecycle", "a")
+            # Only an operator may import.
             with pytest.raises(quorate.ForbiddenError):
-                ann.create("lifecycle")
+                ann.create("lifecycle", imported=True)
+            with pytest.raises(quorate.ForbiddenError):
+                ann.propose("lifecycle", "a", "start", imported=True)
 
 
 def test_cancelling_a_tls_handshake_closes_the_connection() -> None:

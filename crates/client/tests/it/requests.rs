@@ -12,7 +12,7 @@ use quorate_client::{
 use serde_json::json;
 
 use crate::fake::FakeServer;
-use crate::support::{client, cluster};
+use crate::support::{client, cluster, problem, reply};
 
 const ORDER: &str = r#"
 format = 1
@@ -73,6 +73,19 @@ async fn rejections_are_errors_with_a_kind() {
     let stale = client.delete("order", "1").etag(ignored.etag).await;
     assert_eq!(kind(stale), ErrorKind::Conflict);
     assert_eq!(client.delete("order", "1").await.unwrap().state, "Done");
+}
+
+#[tokio::test]
+async fn an_import_is_marked_alone_and_in_a_transaction() {
+    let fake = FakeServer::start(vec![reply(403, &problem("forbidden", "no")); 3]).await;
+    let client = client(&[&fake]);
+    let create = || client.create("order", ()).imported();
+    let propose = || client.propose("order", "1", "pay").imported();
+    create().await.unwrap_err();
+    propose().await.unwrap_err();
+    client.transact([Write::from(create()), Write::from(propose())]).await.unwrap_err();
+    let marks = |request: &String| request.matches(r#""imported":true"#).count();
+    assert_eq!(fake.seen().iter().map(marks).collect::<Vec<_>>(), [1, 1, 2]);
 }
 
 #[tokio::test]

@@ -18,6 +18,8 @@ from support import ROOT, TIMEOUT, wait_until
 
 from quorate.testing import Server
 
+pytestmark = pytest.mark.interop
+
 GUNICORN = "gunicorn django_site:wsgi --bind fd://{fd} --no-control-socket"
 UWSGI = "pyuwsgi --module django_site:wsgi --http-socket fd://{fd} --master --need-app"
 #: Each can serve two requests at a time.

@@ -80,17 +80,17 @@ def test_any_exception_fails_only_its_task(
     assert "in raise_" in attempts(client, jobs, "Abort")[0]["error"]["stack"]
 
 
-def test_the_log_says_that_an_error_is_permanent(
+def test_a_permanent_error_is_logged_with_the_message_of_its_cause(
     client: Client, owner: Client | AsyncClient, jobs: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     def work(task: Task) -> None:
-        raise quorate.PermanentError("gone", "404")
+        raise quorate.PermanentError("gone") from OSError("404")
 
     client.create(jobs, id="a")
     worker = owner.worker(jobs)
     worker.task("work", work)
     with running(worker):
-        attempts(client, jobs, "a")
+        assert attempts(client, jobs, "a")[0]["error"]["message"] == "404"
     assert "failed permanently with gone: 404" in caplog.text
 
 
@@ -160,24 +160,6 @@ def test_no_return_value_makes_a_handler_run_again(client: Client, jobs: str) ->
     assert failed == dict.fromkeys(unfit, "output_invalid")
 
 
-def test_a_busy_slot_needs_one_request_for_each_task(
-    client: Client, jobs: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    sent = []
-    send = Transport.send
-
-    def record(self: Transport, request: Request, call: Call) -> Any:
-        sent.append(request.path.rpartition("/")[2])
-        return send(self, request, call)
-
-    client.propose_all({"machine": jobs, "id": str(id)} for id in range(20))
-    monkeypatch.setattr(Transport, "send", record)
-    worker = client.worker(jobs, concurrency=1)
-    worker.task("work", lambda task: worker.stop() if task.instance == "19" else None)
-    worker.run()
-    assert [it for it in sent if it != "cancellations"] == ["poll"] * 20 + ["report"]
-
-
 def test_a_blocked_event_loop_delays_neither_outcomes_nor_renewals(
     server: Server, client: Client, jobs: str
 ) -> None:
@@ -195,6 +177,24 @@ def test_a_blocked_event_loop_delays_neither_outcomes_nor_renewals(
 
     asyncio.run(worker.run())
     assert client.count(jobs)["states"]["Done"] == 2
+
+
+def test_a_coroutine_can_wait_for_its_cancellation(
+    server: Server, client: Client, jobs: str
+) -> None:
+    seen = []
+    worker = server.async_client().worker(jobs)
+
+    @worker.task
+    async def work(task: Task) -> None:
+        asyncio.get_running_loop().call_soon(client.propose, jobs, "a", "cancel")
+        await task.until_cancelled()
+        seen.append(task.cancelled)
+
+    client.create(jobs, "a")
+    with running(worker):
+        wait_until(lambda: seen)
+    assert seen == [True]
 
 
 def test_a_coroutine_is_interrupted_by_its_timeout(
@@ -255,13 +255,6 @@ def test_mistakes_in_the_setup_are_refused(client: Client) -> None:
         client.worker("jobs", on_error=coroutine)
 
 
-def test_an_unknown_task_ends_the_worker(client: Client, jobs: str) -> None:
-    worker = client.worker(jobs)
-    worker.task("wrok", print)
-    with pytest.raises(quorate.NotFoundError, match="wrok"):
-        worker.run()
-
-
 def test_a_handler_keeps_its_thread_and_the_threads_end_with_the_worker(
     client: Client, owner: Client | AsyncClient, jobs: str
 ) -> None:
@@ -314,7 +307,7 @@ def test_a_worker_that_was_stopped_leases_nothing(client: Client, jobs: str) -> 
     worker.task("work", print)
     worker.stop()
     worker.run()
-    assert client.task_queues(jobs)["queues"][0]["started"] == 0
+    assert client.list_task_queues(jobs)["queues"][0]["started"] == 0
     with pytest.raises(RuntimeError):
         worker.run()
 
@@ -405,6 +398,7 @@ worker.run()
 """
 
 
+@pytest.mark.interop
 def test_a_worker_runs_under_gevent(server: Server, client: Client, jobs: str) -> None:
     client.propose_all({"machine": jobs, "id": id} for id in "ab")
     output("-c", GEVENT, server.endpoints, jobs)

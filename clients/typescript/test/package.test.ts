@@ -126,12 +126,11 @@ test("the client runs in Chromium", async (t) => {
   });
   await once(site.listen(0, "127.0.0.1"), "listening");
   t.after(() => site.close().closeAllConnections());
-  const flags = ["headless", "no-sandbox", "disable-gpu", "no-first-run", "no-proxy-server"];
-  flags.push("disable-background-networking", "disable-component-update");
+  const flags = ["no-sandbox", "disable-gpu", "no-proxy-server"];
   flags.push("remote-debugging-port=0", `user-data-dir=${join(project, "chromium")}`);
   const page = `http://127.0.0.1:${(site.address() as AddressInfo).port}/`;
   const args = [...flags.map((flag) => `--${flag}`), page];
-  const browser = spawn("chromium", args, { stdio: "ignore", detached: true });
+  const browser = spawn("chromium-headless-shell", args, { stdio: "ignore", detached: true });
   const exited = once(browser, "exit");
   const result = await Promise.race([once(site, "result"), exited]);
   if (browser.pid && browser.exitCode === null) process.kill(-browser.pid, "SIGKILL");

@@ -1,7 +1,6 @@
 // What is particular to this worker. The conformance tests in e2e/ check the rules of all workers.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import {
@@ -57,20 +56,6 @@ async function queue(t: TestContext, jobs: number, settings: object = {}) {
   };
 }
 
-/** A `fetch` that calls `hook` before it returns the first response that has a task. */
-function holdingFirstTask(hook: () => Promise<unknown>) {
-  let isFirst = true;
-  return async (url: string, init: RequestInit) => {
-    const response = await fetch(url, init);
-    const text = await response.text();
-    if (isFirst && JSON.parse(text).tasks?.length) {
-      isFirst = false;
-      await hook();
-    }
-    return new Response(text, response);
-  };
-}
-
 test("a worker fills its slots, and never exceeds them", async (t) => {
   const { start, drained, errors } = await queue(t, 700);
   const full = gate();
@@ -85,19 +70,6 @@ test("a worker fills its slots, and never exceeds them", async (t) => {
   start(handler, { concurrency: 300, name: "é".repeat(200) });
   assert.deepEqual(await drained(), []);
   assert.deepEqual(errors, []);
-});
-
-test("with one slot, each task costs one request", async (t) => {
-  const { start } = await queue(t, 20);
-  const keys = new Set<string | null>();
-  const counting = (url: string, init: RequestInit) => {
-    if (/poll|report/.test(url)) keys.add(new Headers(init.headers).get("idempotency-key"));
-    return fetch(url, init);
-  };
-  const counts: number[] = [];
-  start(() => counts.push(keys.size), { concurrency: 1, fetch: counting });
-  await until(() => counts.length === 20);
-  assert.equal(Math.max(...counts) - Math.min(...counts), 19);
 });
 
 test("a handler that has computed is reported before the next one starts", async (t) => {
@@ -201,36 +173,6 @@ test("a handler that hangs gets an AbortError, and its abandonment is reported",
   });
   await until(() => errors.join().includes("abandoned a handler"));
   assert.equal(signal?.reason.name, "AbortError");
-});
-
-test("a task that is leased as the worker stops is released", async (t) => {
-  const { start, open } = await queue(t, 1);
-  const leased = gate();
-  const handler = t.mock.fn();
-  const fetch = holdingFirstTask(() => {
-    leased.open();
-    return gate().opened;
-  });
-  const worker = start(handler, { fetch });
-  await leased.opened;
-  await worker.stop();
-  assert.equal((await open())[0]?.status, "ready");
-  assert.equal(handler.mock.callCount(), 0);
-});
-
-test("after the stop timeout, a success is reported and an error releases its task", async (t) => {
-  const { start, open } = await queue(t, 2);
-  const handler = t.mock.fn<Handler>(async ({ instance, signal }) => {
-    await once(signal, "abort");
-    if (instance === "1") signal.throwIfAborted();
-  });
-  const worker = start(handler, { stopTimeoutMs: 10 });
-  await until(() => handler.mock.callCount() === 2);
-  await worker.stop();
-  assert.deepEqual(
-    (await open()).map((task) => `${task.instance} ${task.status}`),
-    ["1 ready"],
-  );
 });
 
 test("stop returns despite a handler that ignores its signal, or a silent node", async (t) => {

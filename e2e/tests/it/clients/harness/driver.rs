@@ -102,13 +102,15 @@ impl Driver {
                 let input = Input::Task(rust_driver::start(Arc::clone(&output)));
                 return Driver { name, input, output, calls };
             }
-            "python-sync" => (PYTHON, &["-B", "../clients/python/driver.py", "sync"]),
-            "python-asyncio" => (PYTHON, &["-B", "../clients/python/driver.py", "asyncio"]),
+            "python-sync" => (PYTHON, &["../clients/python/driver.py", "sync"]),
+            "python-asyncio" => (PYTHON, &["../clients/python/driver.py", "asyncio"]),
             "typescript" => ("node", &["../clients/typescript/driver.js"]),
             _ => panic!("there is no client {name}"),
         };
         let mut command = Command::new(program);
+        // The tests start many interpreters, which should not each compile the same modules.
         command.args(args).env("PYTHONPYCACHEPREFIX", "../target/clients/pycache");
+        command.env_remove("PYTHONDONTWRITEBYTECODE");
         let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = spawned
             .unwrap_or_else(|error| panic!("cannot run {program}: {error}; see .ci/install-tools"));

@@ -6,6 +6,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -37,8 +38,10 @@ class Shop:
         foreign = ("QUORATE_", "DATABASE_URL", "VIRTUAL_ENV")
         self.env = {name: text for name, text in os.environ.items() if not name.startswith(foreign)}
         self.env["SHOP_LATENCY"] = "0.05"
-        # The copies of a test run share their packages, which saves compiling them again.
-        self.env["UV_PROJECT_ENVIRONMENT"] = str(root.parent / "venv")
+        # The copy uses the packages of the tests, which saves installing and compiling them again.
+        self.env["UV_PROJECT_ENVIRONMENT"] = sys.prefix
+        self.env["UV_NO_SYNC"] = "true"
+        self.env["PYTHONPATH"] = str(self.directory / "src")
         # The server closes connections that are idle or have had an error, so do not reuse any.
         limits = httpx.Limits(max_keepalive_connections=0)
         self.http = httpx.Client(timeout=TIMEOUT_SECONDS, limits=limits, trust_env=False)
@@ -92,7 +95,7 @@ class Shop:
     def kill(self) -> None:
         self._signal(signal.SIGKILL)
         # The cluster follows a moment later, and only then releases its directory.
-        eventually(self._cluster_has_ended, True)
+        eventually(self.cluster_has_ended, True)
 
     def _signal(self, number: int) -> int:
         assert self._process
@@ -101,7 +104,7 @@ class Shop:
         self._process = None
         return code
 
-    def _cluster_has_ended(self) -> bool:
+    def cluster_has_ended(self) -> bool:
         with (self.directory / "data/cluster/LOCK").open() as lock:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

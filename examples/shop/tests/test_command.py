@@ -4,8 +4,6 @@ import shutil
 import socket
 from pathlib import Path
 
-import httpx
-import pytest
 from quorate.testing import Server
 
 from support import Shop
@@ -25,25 +23,10 @@ def test_it_explains_why_it_cannot_start(new_shop: Shop, tmp_path: Path) -> None
     assert "machines/checkout.toml:" in new_shop.fail_to_start()
 
 
-def test_it_stops_its_own_cluster_and_no_other(new_shop: Shop) -> None:
-    new_shop.start()
-    assert "<h1>The Quorate shop</h1>" in new_shop.http.get("/").text
-    new_shop.stop()
-    with pytest.raises(httpx.ConnectError):
-        new_shop.http.get(f"{new_shop.banner['Cluster']}/livez")
-
-    with Server() as server, server.client() as client:
-        new_shop.start(f"--cluster-port={server.endpoints.rpartition(':')[2]}")
-        new_shop.post("shared", "mug")
-        new_shop.wait("shared", "Completed")
-        new_shop.stop()
-        assert client.get("checkout", "shared")["state"] == "Completed"
-
-
-def test_an_edit_applies_to_new_orders_only(new_shop: Shop) -> None:
+def test_a_running_cluster_is_kept_and_an_edit_applies_to_new_orders_only(new_shop: Shop) -> None:
     path = new_shop.directory / "machines/checkout.toml"
     with Server() as server:
-        new_shop.start(QUORATE_ENDPOINTS=server.endpoints)
+        new_shop.start(f"--cluster-port={server.endpoints.rpartition(':')[2]}")
         new_shop.post("old", "sofa")
         new_shop.wait("old", "Review")
         new_shop.stop()

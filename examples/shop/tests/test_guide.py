@@ -42,6 +42,9 @@ def check_command(shop: Shop, command: str, expected: str) -> None:
 
 def test_the_guide_is_true(new_shop: Shop, database_url: str) -> None:
     shop = new_shop
+    # The order that crashes goes on only when its lease has run out.
+    checkout = shop.directory / "machines/checkout.toml"
+    checkout.write_text(checkout.read_text().replace('lease = "5s"', 'lease = "2s"'))
     for introduction, language, text in BLOCK.findall(GUIDE.read_text()):
         edited = re.search(r"`(examples/shop/\S+)`:$", introduction)
         if language == "console":
@@ -70,3 +73,4 @@ def test_the_guide_is_true(new_shop: Shop, database_url: str) -> None:
             assert language != "sh", f"this test cannot follow: {text}"
     assert shop.banner["Machines"].endswith("checkout version 2"), "the guide has lost its edit"
     shop.stop()
+    assert shop.cluster_has_ended()

@@ -1,4 +1,7 @@
-"""The saga from outside: requests to the API, and what the services have done as a result."""
+"""The saga from outside: requests to the API, and what the services have done as a result.
+
+The tutorial, which test_guide.py follows, has the happy path, the approval and the crash.
+"""
 
 from collections.abc import Iterator
 
@@ -6,8 +9,6 @@ import psycopg
 import pytest
 
 from support import Shop, eventually
-
-SHIPPED_MUG = ["reserved 1 mug", "charged 1500 cents", "dispatched 1 mug"]
 
 
 @pytest.fixture(scope="module")
@@ -17,12 +18,10 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
         yield shop
 
 
-def test_a_repeated_request_orders_once(shop: Shop) -> None:
-    assert [shop.post("twice", "mug"), shop.post("twice", "mug")] == [202, 202]
-    shop.wait("twice", "Completed")
-    assert shop.post("twice", "mug") == 202
-    assert shop.post("twice", "tea") == 422
-    assert shop.ledger("twice") == SHIPPED_MUG
+def test_the_page_is_served_and_lists_the_orders(shop: Shop) -> None:
+    assert "<h1>The Quorate shop</h1>" in shop.http.get("/").text
+    statuses = [shop.post("twice", "mug"), shop.post("twice", "mug"), shop.post("twice", "tea")]
+    assert statuses == [202, 202, 422]
     assert shop.http.get("/orders").json()[0]["id"] == "twice"
 
 
@@ -47,16 +46,6 @@ def test_nothing_is_reserved_if_one_article_is_sold_out(shop: Shop) -> None:
     assert shop.ledger("sold-out") == []
 
 
-def test_a_large_order_is_charged_only_after_its_approval(shop: Shop) -> None:
-    shop.post("approved", "sofa")
-    shop.wait("approved", "Review")
-    assert shop.ledger("approved") == ["reserved 1 sofa"]
-    assert shop.send("approved", "approve") == 204
-    shop.wait("approved", "Completed")
-    assert shop.ledger("approved")[1:] == ["charged 89000 cents", "dispatched 1 sofa"]
-    assert shop.send("approved", "cancel") == 409
-
-
 @pytest.mark.parametrize(("event", "reason"), [("reject", "rejected"), ("cancel", "cancelled")])
 def test_an_order_in_review_can_be_ended(shop: Shop, event: str, reason: str) -> None:
     shop.post(event, "sofa")
@@ -65,6 +54,7 @@ def test_an_order_in_review_can_be_ended(shop: Shop, event: str, reason: str) ->
     shop.wait(event, "Cancelled")
     assert shop.order(event)["reason"] == reason
     assert shop.ledger(event) == ["reserved 1 sofa", "released 1 sofa"]
+    assert shop.send(event, "approve") == 409
 
 
 def test_a_failed_parcel_undoes_everything_in_reverse_order(shop: Shop) -> None:
@@ -74,23 +64,6 @@ def test_a_failed_parcel_undoes_everything_in_reverse_order(shop: Shop) -> None:
         *["reserved 1 mug", "reserved 1 vase", "charged 7500 cents", "dispatched 1 mug"],
         *["recalled 1 mug", "refunded 7500 cents", "released 1 mug", "released 1 vase"],
     ]
-
-
-def test_a_crash_neither_charges_twice_nor_loses_a_refund(shop: Shop) -> None:
-    for id in ("crashed", "regretted"):
-        shop.post(id, "mug", card="tok_slow")
-    eventually(lambda: shop.ledger("crashed") + shop.ledger("regretted"), SHIPPED_MUG[:2] * 2)
-    assert shop.send("regretted", "cancel") == 204
-    assert shop.order("regretted")["state"] == "Stopping"
-    assert shop.order("crashed")["state"] == "Charging"
-
-    shop.kill()
-    shop.start()
-
-    shop.wait("crashed", "Completed")
-    assert shop.ledger("crashed") == SHIPPED_MUG
-    shop.wait("regretted", "Cancelled")
-    assert shop.ledger("regretted")[2:] == ["refunded 1500 cents", "released 1 mug"]
 
 
 def test_the_row_and_the_checkout_are_created_together(new_shop: Shop, database_url: str) -> None:
@@ -105,4 +78,4 @@ def test_the_row_and_the_checkout_are_created_together(new_shop: Shop, database_
         assert db.execute("SELECT instance_id FROM quorate.outbox").fetchall() == [("row",)]
     report = [{"customer": "ann", "state": "Completed", "orders": 1, "cents": 1500}]
     eventually(lambda: shop.http.get("/report").json(), report)
-    assert shop.ledger("row") == SHIPPED_MUG
+    assert shop.ledger("row") == ["reserved 1 mug", "charged 1500 cents", "dispatched 1 mug"]

@@ -1,3 +1,5 @@
+// The tutorial, which has a test of its own, shows the rate limit, the feed and a killed worker.
+
 import assert from "node:assert/strict";
 import * as fs from "node:fs";
 import { join } from "node:path";
@@ -20,7 +22,7 @@ test("a recording with a tiny sample rate is refused", async () => {
 });
 
 describe("the application", () => {
-  const { root, directory } = copyApplication();
+  const { root, directory, edit, hold } = copyApplication();
   let app: ReturnType<typeof launch>;
   let addresses: Awaited<ReturnType<typeof app.ready>>;
   let client: Client;
@@ -38,9 +40,10 @@ describe("the application", () => {
     fetch(`${addresses.url}/episodes/${id}/cancel`, { method: "POST" });
   const filesIn = (path: string) => fs.readdirSync(join(directory, "data", path));
 
+  const { rate, samples } = sampleRecording();
+
   /** Uploads the start of the sample recording. */
   async function submit(title: string, seconds: number) {
-    const { rate, samples } = sampleRecording();
     const wav = await writeWav({ rate, samples: samples.subarray(0, seconds * rate) });
     const body = new FormData();
     body.set("title", title);
@@ -52,14 +55,6 @@ describe("the application", () => {
     type Shown = { id: string; state: string; progress: number };
     return ((await (await get("/episodes")).json()) as Shown[]).find((it) => it.id === id);
   }
-
-  /** Waits until the page shows a part of the encoding as done. */
-  const encodingHasBegun = (id: string) =>
-    eventually("the encoding", async () => {
-      const { state, progress = 0 } = (await shown(id)) ?? {};
-      assert(state !== "Published" && state !== "Failed", `${id} is ${state}`);
-      return state === "Encoding" && progress > 0 && progress < 0.5;
-    });
 
   async function assertPublished(id: string, seconds: number) {
     const result = await client.wait(episode, id);
@@ -76,16 +71,10 @@ describe("the application", () => {
     assert.match(await (await fetch(addresses.console)).text(), /<html/);
   });
 
-  test("encodes all chunks at each bitrate, within the rate limit", async () => {
-    assert.equal(await submit("First", 22), 201);
-    await assertPublished("first", 22);
+  test("encodes all chunks at each bitrate", async () => {
+    assert.equal(await submit("First", 7), 201);
+    await assertPublished("first", 7);
     assert.deepEqual([filesIn("uploads"), filesIn("work")], [[], []]);
-
-    assert.equal(await (await get("/leveler/calls")).text(), "5 accepted, 0 refused\n");
-    const times = [];
-    for await (const record of client.history(episode, "first")) times.push(record.time_ms);
-    const [, split = 0, leveled = 0] = times;
-    assert(leveled - split >= 4 * 500, `five calls took only ${leveled - split} ms`);
   });
 
   test("refuses a title that is taken, and the cancellation of a published episode", async () => {
@@ -110,9 +99,12 @@ describe("the application", () => {
   });
 
   test("stops the handlers of a cancelled episode, and then deletes its files", async () => {
-    shell("quorate task limit episode/level --rate 4 --per 1s", directory, addresses.cluster);
-    await submit("Cancelled", 60);
-    await encodingHasBegun("cancelled");
+    hold("cancelled");
+    await submit("Cancelled", 10);
+    await eventually("the first of two chunks at each bitrate", async () => {
+      const { state, progress } = (await shown("cancelled")) ?? {};
+      return state === "Encoding" && progress === 0.5;
+    });
     assert.deepEqual(filesIn("media"), ["cancelled", "first"]);
     assert.equal((await cancel("cancelled")).status, 202);
     await client.wait(episode, "cancelled");
@@ -125,28 +117,9 @@ describe("the application", () => {
     assert.doesNotMatch(stopped, /"outcome":"completed"/);
   });
 
-  test("finishes an episode after kill -9 of the worker", async () => {
-    await submit("Killed", 40);
-    await encodingHasBegun("killed");
-    shell("kill -9 $(cat data/worker.pid)", directory, addresses.cluster);
-    await eventually("a second attempt", async () => {
-      for await (const task of client.tasks.list(episode)) {
-        if (task.attempt > 1 && task.attempts[0]?.error?.code === "lease_expired") return true;
-      }
-    });
-    await assertPublished("killed", 40);
-  });
-
-  test("adds published episodes to the feed on its schedule", async () => {
-    const feed = await eventually("the feed", async () => {
-      const text = await (await get("/feed.xml")).text();
-      return text.includes("/media/first/96.mp3") ? text : "";
-    });
-    assert.doesNotMatch(feed, /cancelled/i);
-  });
-
   test("uses a running cluster, and reports a port that is taken", async () => {
-    const [PORT, CLUSTER_PORT] = [addresses.url, addresses.cluster].map((it) => new URL(it).port);
+    const PORT = new URL(addresses.url).port;
+    const CLUSTER_PORT = new URL(addresses.cluster).port;
     const runs = [{ CLUSTER_PORT }, { QUORATE_ENDPOINTS: addresses.cluster }];
     for (const { ended } of runs.map((variables) => launch(root, { PORT, ...variables }))) {
       const { code, output } = await ended;
@@ -156,20 +129,19 @@ describe("the application", () => {
   });
 
   test("stops on Ctrl-C, and goes on with an edited definition", async () => {
-    await submit("Interrupted", 10);
+    const resume = hold("interrupted");
+    await submit("Interrupted", 5);
     const earlier = app.output();
     const { output } = await app.pressCtrlC();
     assert.doesNotMatch(output.slice(earlier.length), /failed|has stopped/);
+    resume();
 
-    const file = join(directory, "machines/podcast.toml");
-    const edit = (from: string, to: string) =>
-      fs.writeFileSync(file, fs.readFileSync(file, "utf8").replace(from, to));
-    edit("* * * * *", "0 6 * * *");
+    edit("machines/podcast.toml", "* * * * *", "0 6 * * *");
     assert.match((await launch(root).ended).output, /raise the `version`/);
-    edit("version = 1", "version = 2");
+    edit("machines/podcast.toml", "version = 1", "version = 2");
     await start();
     assert.equal((await client.get("podcast", "main")).version, 2);
-    await assertPublished("interrupted", 10);
+    await assertPublished("interrupted", 5);
   });
 
   test("tells titles apart that have no Latin letters", async () => {

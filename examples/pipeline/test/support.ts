@@ -3,7 +3,15 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, mkdirSync, mkdtempSync, symlinkSync } from "node:fs";
+import {
+  cpSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -22,7 +30,30 @@ export function copyApplication() {
   for (const name of ["machines", "package.json", "public", "scripts", "src"]) {
     cpSync(name, join(directory, name), { recursive: true });
   }
-  return { root, directory };
+
+  function edit(name: string, from: string, to: string) {
+    const file = join(directory, name);
+    const text = readFileSync(file, "utf8");
+    assert(text.includes(from), `${name} lacks ${from}`);
+    writeFileSync(file, text.replace(from, to));
+  }
+
+  // The encoder pauses so that a reader can interrupt it. In the copy, it waits for `hold` instead.
+  edit("src/handlers.ts", "import ", 'import { existsSync } from "node:fs";\nimport ');
+  edit(
+    "src/handlers.ts",
+    "await sleep(500,",
+    'while (existsSync(instance + ".hold")) await sleep(50,',
+  );
+
+  /** Keeps the encoding of an episode at its first chunk, until the returned function is called. */
+  function hold(id: string) {
+    const file = join(directory, `${id}.hold`);
+    writeFileSync(file, "");
+    return () => rmSync(file);
+  }
+
+  return { root, directory, edit, hold };
 }
 
 /** Runs the start command in a process group of its own, as a terminal does. */

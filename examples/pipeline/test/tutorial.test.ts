@@ -17,7 +17,10 @@ function masked(output: string) {
 
 test("the commands of the tutorial print what it shows", async (t) => {
   assert(PAGE.includes(`\n${START}\n`));
-  const { root, directory } = copyApplication();
+  const { root, directory, edit, hold } = copyApplication();
+  edit("machines/episode.toml", '{ max = 4 }\nlease = "10s"', '{ max = 4 }\nlease = "2s"');
+  hold("oops");
+  const resumeCrash = hold("crash");
   const app = launch(root);
   t.after(() => app.pressCtrlC().then(() => rmSync(root, { recursive: true })));
   const { url, cluster } = await app.ready();
@@ -30,5 +33,11 @@ test("the commands of the tutorial print what it shows", async (t) => {
     const output = shell(command.replace("localhost:3000", url), directory, cluster);
     const expected = masked(shown.join("\n"));
     assert.equal(masked(output), expected, `$ ${command}\nprints\n${output}\n${app.output()}`);
+    if (command.includes("kill -9")) resumeCrash();
+    // The rest of the tutorial is not about the rate limit, and need not wait for it.
+    if (command.includes("--reset")) {
+      shell("quorate task limit episode/level --rate 100 --per 1s", directory, cluster);
+    }
   }
+  shell("cmp data/media/pilot/96.mp3 data/media/crash/96.mp3", directory, cluster);
 });

@@ -1,5 +1,5 @@
 import { routes } from "../src/routes";
-import { type Cluster, expect, expectAccessible, test } from "./support";
+import { type Cluster, expect, expectAccessible, skipToRefresh, test } from "./support";
 
 /** Defines a machine `name` that invokes two children of the machine `name-part`. */
 async function define({ client }: Cluster, name: string) {
@@ -32,6 +32,7 @@ test("a parent shows its children, and an operator abandons one", async ({ page,
   await page.goto(cluster.url(routes.instance("batch", "b")));
   await expect(page.getByText("0 of 2 completed, 2 running")).toBeVisible();
   expect(await client.propose("batch", "b", "note")).toMatchObject({ outcome: "deferred" });
+  await skipToRefresh(page);
   await expect(page.getByRole("heading", { name: "Deferred events" })).toBeVisible();
 
   await page.getByRole("link", { name: "batch-part/1" }).click();

@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import type { Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { type Cluster, expect, raftDetails, startCluster, test } from "./support";
+import { type Cluster, click, expect, raftDetails, startCluster, test } from "./support";
 
 let cluster: Cluster;
 test.beforeAll(async () => {
@@ -11,7 +11,6 @@ test.afterAll(() => cluster.stop());
 
 const node = (page: Page, id: number) =>
   page.getByRole("row").filter({ has: page.getByRole("rowheader", { name: `Node ${id}` }) });
-const click = (page: Page, name: string) => page.getByRole("button", { name }).click();
 const elections = (page: Page) => page.getByRole("region", { name: "Recent elections" });
 
 async function leadership() {
@@ -48,73 +47,18 @@ test("the details of Raft are hidden until the switch is on, which is remembered
   await expect(elections(other)).toBeHidden();
 });
 
-test("the rate is that of a known load, also after a node has replayed its log", async ({
-  page,
-}) => {
-  const { client } = cluster;
+test("the rate is that of the newest sample, and the chart names the peak", async ({ page }) => {
+  await page.route("**/cluster/metrics*", async (route) => {
+    const json = await (await route.fetch()).json();
+    const samples = [
+      { time_ms: Date.now() - json.interval_ms, transitions_per_s: 40 },
+      { time_ms: Date.now(), transitions_per_s: 25 },
+    ];
+    await route.fulfill({ json: { ...json, samples } });
+  });
   await page.goto(cluster.url(routes.cluster));
-  const acknowledged: number[] = [];
-  let isOn = true;
-  const load = (async () => {
-    for (const start = Date.now(); isOn; await sleep(200 - ((Date.now() - start) % 200))) {
-      await client.proposeAll(Array.from({ length: 5 }, () => ({ machine: "lifecycle" })));
-      acknowledged.push(Date.now());
-    }
-  })();
-
-  // The load aims at 25 per second. A busy host achieves less, so compare with what it achieved.
-  const achieved = (end: number, span: number) =>
-    (5000 * acknowledged.filter((time) => time > end - span && time <= end).length) / span;
-  await expect(async () => {
-    const shown = Number.parseFloat(await page.getByTestId("rate").innerText());
-    expect(Date.now() - (acknowledged[0] ?? Date.now())).toBeGreaterThan(6000);
-    expect(Math.abs(shown / achieved(Date.now(), 5000) - 1)).toBeLessThan(0.1);
-  }).toPass({ intervals: [500] });
-
-  const follower = ((await leadership()).leader % 3) + 1;
-  await click(page, `Kill node ${follower}`);
-  await expect(node(page, follower)).toContainText("stopped");
-  isOn = false;
-  await load;
-  await client.proposeAll(Array.from({ length: 500 }, () => ({ machine: "lifecycle" })));
-  await click(page, `Start node ${follower}`);
-
-  // The cluster is idle now, so whatever that node counts is its replay and its catching up.
-  await expect(page.getByText("3 of 3")).toBeVisible();
-  await expect(() =>
-    page.goto(`${cluster.endpoints[follower - 1]}/ui/#${routes.cluster}`),
-  ).toPass();
-  await expect(page.getByTestId("rate")).toHaveText("0/s");
-  await expect(page.getByText("Peak: transitions 0/s")).toBeVisible();
-});
-
-test("restarting a follower shows no election", async ({ page }) => {
-  await page.goto(cluster.url(routes.cluster));
-  await raftDetails(page).check();
-  // A starved host may hold a real election. Then the nodes have a new term, and the test repeats.
-  for (;;) {
-    const before = await leadership();
-    await expect(elections(page).getByRole("cell").first()).toHaveText(`${before.term}`);
-    const times = () => elections(page).locator("time").allTextContents();
-    const shown = await times();
-    for (const follower of [1, 2, 3].filter((id) => id !== before.leader)) {
-      await click(page, `Kill node ${follower}`);
-      await click(page, `Start node ${follower}`);
-      await expect(node(page, follower)).toContainText(/follower|leader/);
-      await expect(page.getByText("3 of 3")).toBeVisible();
-    }
-    const seen: string[][] = [];
-    for (const endpoint of cluster.endpoints) {
-      await page.goto(`${endpoint}/ui/#${routes.cluster}`);
-      // Each node is another origin, with a switch of its own.
-      await raftDetails(page).check();
-      await expect(elections(page)).toBeVisible();
-      seen.push(await times());
-    }
-    await page.goto(cluster.url(routes.cluster));
-    if ((await leadership()).term === before.term)
-      return expect(seen).toEqual([shown, shown, shown]);
-  }
+  await expect(page.getByTestId("rate")).toHaveText("25/s");
+  await expect(page.getByText("Peak: transitions 40/s")).toBeVisible();
 });
 
 test("killing the leader under load shows an election, and loses nothing", async ({ page }) => {

@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { routes } from "../src/routes";
-import { expect, ROOT, test } from "./support";
+import { click, expect, ROOT, test } from "./support";
 import { orderDefinition, orders } from "./support/order";
 
 test("two versions are compared, and the instances are migrated", async ({ page, cluster }) => {
@@ -29,29 +29,27 @@ test("two versions are compared, and the instances are migrated", async ({ page,
 
 test("the simulator runs guards and timers, and writes nothing", async ({ page, cluster }) => {
   const machine = await orders(cluster);
-  const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
   await page.goto(cluster.url(routes.simulator(machine)));
-  await click("Start");
-  await click("pay");
+  await click(page, "Start");
+  await click(page, "pay");
   await page.getByLabel("cents").fill("2");
-  await click("Send pay");
+  await click(page, "Send pay");
   await expect(page.getByRole("alert")).toContainText("guard_failed");
-  await click("Skip 2 h to the next timer");
+  await click(page, "Skip 2 h to the next timer");
   await expect(page.getByTestId("state")).toHaveText("Cancelled");
-  await click("Undo");
+  await click(page, "Undo");
   await expect(page.getByTestId("state")).toHaveText("New");
   expect((await cluster.client.count(machine)).total).toBe(0);
 });
 
 test("the simulator sends events as an actor", async ({ page, cluster }) => {
   await cluster.run("apply", join(ROOT, "examples/machines/approval.toml"));
-  const click = (name: string) => page.getByRole("button", { name, exact: true }).click();
   await page.goto(cluster.url(routes.simulator("expense")));
   await page.getByLabel("owner").fill("ann");
-  await click("Start");
+  await click(page, "Start");
   await page.getByLabel("Actor").fill("ann");
-  await click("item.add");
+  await click(page, "item.add");
   await page.getByLabel('"cents": int, "receipt"?: string}').fill('{"category":"meals","cents":9}');
-  await click("Send item.add");
+  await click(page, "Send item.add");
   await expect(page.getByRole("region", { name: "Context" })).toContainText("meals");
 });

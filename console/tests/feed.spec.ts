@@ -3,7 +3,7 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { json } from "node:stream/consumers";
 import { routes } from "../src/routes";
-import { expect, test } from "./support";
+import { expect, skipToRefresh, test } from "./support";
 import { numbered, orders } from "./support/order";
 
 test("the feed shows recent events, then new ones, and marks gaps", async ({ page, cluster }) => {
@@ -25,6 +25,7 @@ test("the feed shows recent events, then new ones, and marks gaps", async ({ pag
   let round = 0;
   await expect(async () => {
     await cluster.client.proposeAll(numbered(`r${round++}-`, 200).map(line));
+    await skipToRefresh(page);
     await expect(page.getByText("Events were skipped").first()).toBeVisible({ timeout: 1500 });
   }).toPass();
 });
@@ -43,7 +44,7 @@ test("a parked event is redelivered", async ({ page, cluster }) => {
   await cluster.client.webhooks.set("billing", { url, filter: { machine }, max_attempts: 1 });
   for (const id of ["a", "b"]) await cluster.client.propose(machine, id, "cancel");
   await cluster.client.webhooks.set("audit", { url, filter: { machine }, paused: true });
-  await expect.poll(async () => (await cluster.client.webhooks.list())[1]?.parked).toBe(2);
+  await expect.poll(async () => (await cluster.client.webhooks.list()).webhooks[1]?.parked).toBe(2);
 
   await page.goto(cluster.url(routes.webhooks));
   const parked = page.getByRole("region", { name: "Parked events", exact: true });

@@ -1,10 +1,9 @@
 import type { Locator, Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { type Cluster, expect, expectAccessible, raftDetails, test } from "./support";
+import { button, type Cluster, expect, expectAccessible, raftDetails, test } from "./support";
 import { numbered, orders } from "./support/order";
 
 const ids = (page: Page) => page.getByRole("region", { name: "Instances" }).locator("td a");
-const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true });
 
 test("a search is kept in the URL, and an instance opens by URL", async ({ page, cluster }) => {
   const machine = await orders(cluster, ...numbered("a", 60), ...numbered("b", 6));
@@ -88,14 +87,22 @@ async function toggle({ client }: Cluster, machine: string) {
   await client.create(machine, { id: "1" });
 }
 
+/** Clicks a button whose request fails, and skips the time for which the page would retry it. */
+async function clickAndTimeOut(page: Page, name: string) {
+  const failed = page.waitForEvent("requestfailed", (request) => request.method() === "POST");
+  await button(page, name).click();
+  await failed;
+  await page.clock.fastForward(10_000);
+}
+
 /** Clicks a button, and drops the responses from `url` until the page gives up. */
 async function loseResponses(page: Page, url: string, name: string) {
   await page.route(url, async (route) => {
     await route.fetch();
     await route.abort();
   });
-  await button(page, name).click();
-  await expect(page.getByRole("alert")).toContainText("may have been applied");
+  await clickAndTimeOut(page, name);
+  await expect(page.getByRole("alert").filter({ hasText: "may have been applied" })).toBeVisible();
   await page.unrouteAll({ behavior: "wait" });
 }
 
@@ -137,7 +144,7 @@ test("a proposal that is sent again while it is in flight keeps its key", async 
   await page.getByRole("link", { name: "Instances", exact: true }).click();
   await ids(page).click();
   await button(page, "add").click();
-  await button(page, "Propose add").click();
+  await clickAndTimeOut(page, "Propose add");
   await expect(page.getByText("This was a retry")).toBeVisible();
   expect([...new Set(keys)]).toEqual([expect.any(String)]);
 });

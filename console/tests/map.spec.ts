@@ -2,7 +2,15 @@ import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { type Cluster, expect, expectAccessible, ROOT, test } from "./support";
+import {
+  type Cluster,
+  expect,
+  expectAccessible,
+  ROOT,
+  skipClusterTime,
+  skipToRefresh,
+  test,
+} from "./support";
 import { numbered, orderDefinition, orders } from "./support/order";
 import { nestedDefinition, sagaDefinition } from "./support/saga";
 
@@ -73,12 +81,7 @@ async function expectReadable(
   expect(await page.locator(".map-canvas").evaluate(looseArrows)).toEqual([]);
 }
 
-/** Makes the page get the statistics of an hour later. */
-const skipHour = (page: Page) =>
-  page.route("**/statistics*", async (route) => {
-    const json = await (await route.fetch()).json();
-    await route.fulfill({ json: { ...json, time_ms: json.time_ms + 3_600_000 } });
-  });
+const skipHour = (page: Page) => skipClusterTime(page, "statistics", 3_600_000);
 
 /** The arrows that pass through a state that has no children. Runs in the page. */
 function strayArrows(canvas: Element) {
@@ -192,7 +195,6 @@ test("instances of an older version can be seen and found", async ({ page, clust
   await expect(shape(page, "New>Paid")).toHaveAccessibleName(/^New to Paid, pay, count: 1/);
   await expect(shape(page, "Paid")).toHaveAccessibleName(/instances: 1, oldest: .*, stuck$/);
   await expect(page.getByRole("list", { name: "Legend" })).toContainText("not in the newest");
-  await page.unrouteAll({ behavior: "wait" });
 
   await page.goto(cluster.url(routes.instances(machine)));
   await page.getByRole("combobox", { name: "State" }).selectOption("Paid");
@@ -214,7 +216,6 @@ test("the timers of its own version decide whether an instance is stuck", async 
   await skipHour(page);
   await page.goto(url(routes.machine(machine)));
   await expect(page.getByRole("button", { name: "Stuck in A" })).toBeVisible();
-  await page.unrouteAll({ behavior: "wait" });
 });
 
 test("one late exit does not make a long wait usual", async ({ page, cluster }) => {
@@ -229,7 +230,6 @@ test("one late exit does not make a long wait usual", async ({ page, cluster }) 
   await skipHour(page);
   await page.goto(cluster.url(routes.machine(machine)));
   await expect(page.getByRole("button", { name: "Stuck in A" })).toBeVisible();
-  await page.unrouteAll({ behavior: "wait" });
 });
 
 test("child states of an older version are counted once", async ({
@@ -288,6 +288,7 @@ test("a machine with 100 states is readable", async ({ page, cluster }) => {
 });
 
 test("transitions animate, and the map works by keyboard", async ({ page, cluster }) => {
+  await page.emulateMedia({ reducedMotion: "no-preference" });
   const machine = await orders(cluster, "a", "b");
   await page.goto(cluster.url(routes.machine(machine)));
   await expect(page.getByText("live", { exact: true })).toBeVisible();
@@ -323,8 +324,10 @@ test("a map whose figures are old does not claim to be live", async ({ page, clu
   const live = page.getByText("live", { exact: true });
   await expect(live).toBeVisible();
   await page.route("**/statistics*", (route) => route.fulfill({ status: 400 }));
+  await skipToRefresh(page);
   await expect(page.getByText("Not updated since")).toBeVisible();
   await expect(live).toBeHidden();
   await page.unrouteAll({ behavior: "wait" });
+  await skipToRefresh(page);
   await expect(live).toBeVisible();
 });

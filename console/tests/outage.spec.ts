@@ -1,25 +1,18 @@
 import { routes } from "../src/routes";
-import { type Cluster, expect, expectAccessible, startCluster, test } from "./support";
+import { type Cluster, expect, expectAccessible, skipToRefresh, test } from "./support";
 import { orders } from "./support/order";
 
-let cluster: Cluster;
-test.beforeEach(async () => {
-  cluster = await startCluster(3);
-});
-test.afterEach(() => cluster.stop());
-
-/** Kills or starts the processes of nodes. */
-async function control(action: "kill" | "start", ...ids: number[]) {
-  for (const id of ids) {
-    const response = await fetch(new URL(`/dev/nodes/${id}/${action}`, cluster.url("/")), {
-      method: "POST",
-      headers: { "content-type": "application/json" },
-    });
-    expect(response.status).toBe(200);
-  }
+/** Kills or starts the process of a node. */
+async function control(cluster: Cluster, action: "kill" | "start", id: number) {
+  const response = await fetch(new URL(`/dev/nodes/${id}/${action}`, cluster.url("/")), {
+    method: "POST",
+    headers: { "content-type": "application/json" },
+  });
+  expect(response.status).toBe(200);
 }
 
-test("every view says that the quorum is lost, until it is back", async ({ page }) => {
+test("every view says that the quorum is lost, until it is back", async ({ page, ownCluster }) => {
+  const cluster = await ownCluster(2);
   const machine = await orders(cluster, "a");
   // The page of a node itself, as in production. That node must have the instance.
   const url = (route: string) => `${cluster.endpoints[0]}/ui/#${route}`;
@@ -30,7 +23,7 @@ test("every view says that the quorum is lost, until it is back", async ({ page 
   await expect(live).toBeVisible();
   await expect(banner).toBeHidden();
 
-  await control("kill", 2, 3);
+  await control(cluster, "kill", 2);
   await expect(banner).toContainText(/lost its quorum.*start 1 more node.*may be out of date/);
   await expect(page.getByText("out of date", { exact: true })).toBeVisible();
   await expectAccessible(page);
@@ -59,19 +52,22 @@ test("every view says that the quorum is lost, until it is back", async ({ page 
   }
 
   await page.goto(url(routes.feed()));
-  await control("start", 2);
+  await control(cluster, "start", 2);
   await expect(banner).toBeHidden();
   await expect(page.getByRole("link", { name: `${machine}/a` })).toBeVisible();
   await expect(live).toBeVisible();
   await expect(page.locator("main.is-stale")).toHaveCount(0);
 });
 
-test("a page whose node has gone says so", async ({ page }) => {
+test("a page whose node has gone says so", async ({ page, ownCluster }) => {
+  const cluster = await ownCluster(1);
   const banner = page.getByRole("region", { name: "Outage" });
   await page.goto(`${cluster.endpoints[0]}/ui/#${routes.machines}`);
   await expect(page.getByRole("heading", { name: "lifecycle" })).toBeVisible();
-  await control("kill", 1);
+  await control(cluster, "kill", 1);
+  await skipToRefresh(page);
   await expect(banner).toContainText("cannot reach the cluster");
-  await control("start", 1);
+  await control(cluster, "start", 1);
+  await skipToRefresh(page);
   await expect(banner).toBeHidden();
 });

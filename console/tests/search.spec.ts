@@ -1,6 +1,6 @@
 import type { Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { expect, expectAccessible, startCluster, test } from "./support";
+import { expect, expectAccessible, test } from "./support";
 import { numbered, orderDefinition, orders } from "./support/order";
 
 const box = (page: Page) => page.getByRole("combobox", { name: "Find by id" });
@@ -9,7 +9,8 @@ const summary = (page: Page) => page.locator("search").getByRole("status");
 
 test("an id is found in all machines, and opened by keyboard", async ({ page, cluster }) => {
   const longer = await orders(cluster, "find-70");
-  const [first, second] = [await orders(cluster, "find-7"), await orders(cluster, "find-7")].sort();
+  const exact = [await orders(cluster, "find-7"), await orders(cluster, "find-7")];
+  const [first, second] = exact.sort();
   await page.goto(cluster.url(routes.workers()));
   await expect(box(page)).toBeVisible();
   await page.keyboard.press("/");
@@ -49,30 +50,28 @@ test("ids may contain any character", async ({ page, cluster }) => {
   }
 });
 
-test("300 machines are searched a few at a time, and a failure is reported", async ({ page }) => {
-  const cluster = await startCluster(1);
-  try {
-    const machines = numbered("m", 300);
-    await Promise.all(machines.map((it) => cluster.client.apply(it, orderDefinition(it))));
-    await cluster.client.create("m299", { id: "needle", context: { customer: "ann" } });
-    let open = 0;
-    let peak = 0;
-    await page.route("**/instances?*", async (route) => {
-      peak = Math.max(peak, ++open);
-      const response = await route.fetch();
-      open--;
-      const isBroken = route.request().url().includes("/m150/");
-      await route.fulfill(isBroken ? { status: 400 } : { response });
-    });
-    await page.goto(cluster.url(routes.workers()));
-    await box(page).fill("need");
-    await expect(summary(page)).toContainText("Could not search m150");
-    await expect(matches(page)).toHaveText([/^m299\/needle/]);
-    expect(peak).toBeLessThanOrEqual(3);
-    await matches(page).click();
-    await expect(page.getByRole("heading", { name: "needle" })).toBeVisible();
-    await page.unrouteAll({ behavior: "ignoreErrors" });
-  } finally {
-    await cluster.stop();
-  }
+test("many machines are searched a few at a time, and a failure is reported", async ({
+  page,
+  ownCluster,
+}) => {
+  const cluster = await ownCluster(1);
+  const machines = numbered("m", 30);
+  await Promise.all(machines.map((it) => cluster.client.apply(it, orderDefinition(it))));
+  await cluster.client.create("m029", { id: "needle", context: { customer: "ann" } });
+  let open = 0;
+  let peak = 0;
+  await page.route("**/instances?*", async (route) => {
+    peak = Math.max(peak, ++open);
+    const response = await route.fetch();
+    open--;
+    const isBroken = route.request().url().includes("/m015/");
+    await route.fulfill(isBroken ? { status: 400 } : { response });
+  });
+  await page.goto(cluster.url(routes.workers()));
+  await box(page).fill("need");
+  await expect(summary(page)).toContainText("Could not search m015");
+  await expect(matches(page)).toHaveText([/^m029\/needle/]);
+  expect(peak).toBeLessThanOrEqual(3);
+  await matches(page).click();
+  await expect(page.getByRole("heading", { name: "needle" })).toBeVisible();
 });

@@ -125,7 +125,7 @@ async function signInAs(page: Page, name: string) {
 
 test("a person signs in to the console, approves, and stays signed in", async ({ page, setup }) => {
   const { provider, cluster } = setup;
-  provider.settings.tokenSeconds = 40;
+  await page.clock.install();
   await page.goto(cluster.url(routes.instance("expense", "1")));
   const button = page.getByRole("button", { name: "Sign in with 127.0.0.1" });
   await expect(button).toBeVisible();
@@ -135,11 +135,15 @@ test("a person signs in to the console, approves, and stays signed in", async ({
 
   await expect(page.getByText("ann@example.com", { exact: true })).toBeVisible();
   expect(page.url()).toBe(cluster.url(routes.instance("expense", "1")));
-  provider.settings.tokenSeconds = 3600;
+  const approve = page.getByRole("button", { name: "approve", exact: true });
+  await expect(approve).toBeVisible();
+  // The first token lasts an hour. The next must also last by the browser's clock, which jumps.
+  provider.settings.tokenSeconds = 7200;
   const token = () => page.evaluate(() => sessionStorage.getItem("quorate-token"));
   const first = await token();
+  await page.clock.fastForward("50:00");
   await expect.poll(token).not.toBe(first);
-  await page.getByRole("button", { name: "approve", exact: true }).click();
+  await approve.click();
   await page.getByRole("button", { name: /^Propose/ }).click();
   await expect(page.getByText(`ann@example.com (${provider.issuer}#ann)`)).toBeVisible();
 
@@ -229,19 +233,25 @@ test("a provider that is down stops only the keys that are not known yet", async
 
 test("watches and polls end when their credential does", async ({ setup }) => {
   const { cluster, key, call, claims } = setup;
-  const create = ["token", "create", "short", "--role=proposer", "--expires-in=15s", "-o", "json"];
-  const own = JSON.parse(await cluster.run(...create)).token;
-  const person = signToken(key, claims({ exp: Date.now() / 1000 + 15 }));
   const poll = { worker: "w", tasks: ["pay"] };
-  const ended = [own, person].map(async (token) => {
+  async function expectEnd(issue: (seconds: number) => Promise<string>, seconds = 2) {
+    const token = await issue(seconds);
     const [watch, stream, polled] = await Promise.all([
       call("/v1/watch", token),
       call("/quorate.v1.Quorate/Watch", token),
       call("/v1/machines/expense/tasks/poll?wait=60s", token, poll),
     ]);
+    // On a busy host, the token may expire before the requests arrive.
+    if (watch.status === "401" && seconds < 30) return expectEnd(issue, 2 * seconds);
     expect([watch.status, stream.status, polled.status], polled.body).toEqual(["200", "16", "401"]);
     expect(watch.body).toMatch(/event: end\n.*has expired/);
     expect((await call("/v1/events", token)).body).toContain("has expired");
-  });
-  await Promise.all(ended);
+  }
+  await Promise.all([
+    expectEnd(async (seconds) => signToken(key, claims({ exp: Date.now() / 1000 + seconds }))),
+    expectEnd(async (seconds) => {
+      const flags = ["--role=proposer", `--expires-in=${seconds}s`, "--output=json"];
+      return JSON.parse(await cluster.run("token", "create", `short${seconds}`, ...flags)).token;
+    }),
+  ]);
 });

@@ -1,11 +1,15 @@
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import type { Locator, Page } from "@playwright/test";
 import { routes } from "../src/routes";
-import { type Cluster, expect, expectAccessible, ROOT, test } from "./support";
-
-const click = (within: Page | Locator, name: string) =>
-  within.getByRole("button", { name, exact: true }).click();
+import {
+  type Cluster,
+  click,
+  expect,
+  expectAccessible,
+  ROOT,
+  skipClusterTime,
+  test,
+} from "./support";
 
 /** Defines a queue with a job for each of `codes`, which is its id and the code that it fails with. */
 async function failedJobs({ client }: Cluster, machine: string, ...codes: string[]) {
@@ -181,6 +185,7 @@ test("the simulator completes, fails and cancels tasks", async ({ page, cluster 
   );
 
   // The simulated worker is not a real one, so the real order still waits.
+  await skipClusterTime(page, "task-queues", 10_000);
   await page.getByRole("link", { name: "Overview" }).click();
   await expect(page.getByRole("listitem").filter({ hasText: "checkout / reserve" })).toContainText(
     "no worker",

@@ -4,7 +4,14 @@
 import { join } from "node:path";
 import { collect } from "../src/api/queries";
 import { routes } from "../src/routes";
-import { type Cluster, expect, expectAccessible, startCluster, test } from "./support";
+import {
+  type Cluster,
+  expect,
+  expectAccessible,
+  skipClusterTime,
+  startCluster,
+  test,
+} from "./support";
 
 const { SCREENSHOTS } = process.env;
 const SCREENS = [
@@ -19,7 +26,7 @@ let cluster: Cluster;
 let views: Record<string, [string, string]>;
 
 test.beforeAll(async () => {
-  cluster = await startCluster(3, "--demo");
+  cluster = await startCluster(1, "--demo");
   const { client } = cluster;
   // The demo applies this version last.
   await expect(() => client.machines.get("support_ticket", { version: 2 })).toPass();
@@ -66,8 +73,9 @@ for (const [width, colorScheme] of SCREENS.slice(0, SCREENSHOTS ? 4 : 2)) {
   });
 }
 
-// This test is the last, because a state is stuck only after 30 seconds.
 test("the demo shows a failed task and a stuck order", async ({ page }) => {
+  // A state is stuck only after 30 seconds.
+  await skipClusterTime(page, "statistics", 30_000);
   await page.goto(cluster.url(routes.overview));
   const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
   await expect(problems.filter({ hasText: "shop_order / charge" })).toContainText("failed");

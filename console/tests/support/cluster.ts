@@ -15,9 +15,14 @@ export const ROOT = resolve(import.meta.dirname, "../../..");
 const TARGET = resolve(ROOT, process.env.CARGO_TARGET_DIR ?? "target");
 export const BINARY = process.env.QUORATE_BIN ?? join(TARGET, "debug/quorate");
 
-/** `$CHROMIUM`, or the Chromium on the `PATH`, or else the one that Playwright has installed. */
+/**
+ * `$CHROMIUM`, or the headless shell on the `PATH`, or else the one that Playwright has installed.
+ * The whole browser works too, but draws a window that nobody sees for each test.
+ */
 export function chromiumPath(): string | undefined {
-  const paths = (process.env.PATH ?? "").split(delimiter).map((dir) => join(dir, "chromium"));
+  const paths = (process.env.PATH ?? "")
+    .split(delimiter)
+    .map((dir) => join(dir, "chromium-headless-shell"));
   return process.env.CHROMIUM ?? paths.find(existsSync);
 }
 

@@ -62,7 +62,7 @@ function serpentine({ shapes, mainPath }: Problem, top: number, length: number, 
     const end = column + direction * (size <= length ? size : 1);
     if (end >= 0 && end < length) column += direction;
     else {
-      row = row + drop;
+      row += drop;
       direction = column < length / 2 ? 1 : -1;
     }
     return { column, row };

@@ -105,6 +105,7 @@ impl<S: StateMachine> TestCluster<S> {
     ) -> Result<TestCluster<S>, TestClusterError> {
         let config = Config {
             segment_bytes: 4 << 20,
+            reserved_bytes: Some(0),
             proposal_timeout: Duration::from_secs(30),
             read_timeout: Duration::from_secs(30),
             ..Config::default()
@@ -199,8 +200,9 @@ impl<S: StateMachine> TestCluster<S> {
 impl<S> TestCluster<S> {
     /// Returns the configuration for nodes that start from now on.
     ///
-    /// It begins as [`Config::default`], but with 4 MiB log segments and 30-second request
-    /// timeouts, so that tests start quickly and survive a busy host.
+    /// It begins as [`Config::default`], but with 4 MiB log segments, 30-second request
+    /// timeouts and no reserve of disk space, so that tests start quickly and survive a busy or
+    /// almost full host.
     pub fn config(&self) -> &Config {
         &self.config
     }
@@ -242,6 +244,18 @@ impl<S> TestCluster<S> {
         self.network.address(id, id)
     }
 
+    /// Binds a new socket for a stopped node, and forwards its [address](Self::peer_address) to that
+    /// socket. Use it to test an application that builds its node itself.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no socket can be bound.
+    pub fn listener(&self, id: NodeId) -> io::Result<TcpListener> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        self.network.route(id, listener.local_addr()?);
+        Ok(listener)
+    }
+
     /// Returns the builder that [`start_node`](Self::start_node) would use, so that you can start a
     /// stopped node with other options or another state machine, for example to test an upgrade.
     ///
@@ -252,9 +266,7 @@ impl<S> TestCluster<S> {
     ///
     /// Fails if no socket can be bound.
     pub fn builder<T: StateMachine>(&self, id: NodeId) -> Result<NodeBuilder<T>, StartError> {
-        let listener =
-            TcpListener::bind("127.0.0.1:0").map_err(StartError::system("bind a socket"))?;
-        self.network.route(id, listener.local_addr().map_err(StartError::system("bind a socket"))?);
+        let listener = self.listener(id).map_err(StartError::system("bind a socket"))?;
         let peers = self.ids().into_iter().map(|peer| (peer, self.network.address(id, peer)));
         Ok(Node::builder(self.data_dir(id))
             .id(id)

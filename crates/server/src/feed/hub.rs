@@ -197,24 +197,20 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
 mod tests {
     use tokio::time::sleep;
 
-    use super::{Arc, BATCH_DELAY, CLEANUP_INTERVAL, Duration, EventFilter, Hub, Instant};
-    use crate::tests::TestServer;
+    use super::{Arc, CLEANUP_INTERVAL, EventFilter, Hub};
+    use crate::tests::support::{Cluster, until};
 
     /// No event arrives, so no failed send tells the hub that the reader is gone.
     #[tokio::test]
     async fn the_hub_stops_after_its_last_idle_reader_is_dropped() {
-        let server = TestServer::start(&[]).await;
-        server.service.feed.current_view().await.unwrap();
+        let cluster = Cluster::one().await;
+        cluster.service().feed.current_view().await.unwrap();
         let hub = Arc::new(Hub::default());
-        let mut reader = hub.subscribe(&server.service.node, &EventFilter::default());
+        let mut reader = hub.subscribe(cluster.node(), &EventFilter::default());
         assert!(reader.recv().await.is_some());
         sleep(2 * CLEANUP_INTERVAL).await;
         assert!(hub.subscribers().is_running);
         drop(reader);
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while hub.subscribers().is_running {
-            assert!(Instant::now() < deadline, "the subscription was never removed");
-            sleep(BATCH_DELAY).await;
-        }
+        until(async || !hub.subscribers().is_running).await;
     }
 }

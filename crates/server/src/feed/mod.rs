@@ -179,7 +179,7 @@ mod tests {
     use tokio::time::{sleep, timeout};
 
     use super::{ClientId, Command, EventFilter, Registry, WebhookChange};
-    use crate::tests::TestServer;
+    use crate::tests::support::Cluster;
 
     /// Webhooks store the number, and would all stop if a newer version computed another.
     #[test]
@@ -190,8 +190,8 @@ mod tests {
     /// Regression test: this command used to remove a webhook that was really called `none`.
     #[tokio::test]
     async fn the_command_that_starts_the_feed_changes_no_webhook() {
-        let server = TestServer::start(&[]).await;
-        let node = &server.service.node;
+        let cluster = Cluster::one().await;
+        let node = cluster.node();
         let settings = WebhookSettings { is_paused: true, ..WebhookSettings::default() };
         let change = WebhookChange::Set {
             settings,
@@ -209,10 +209,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_detects_events_that_were_evicted_before_the_hub_read_them() {
-        let limits = Limits { event_block_bytes: 256, ..Limits::default() };
-        let server = TestServer::with_registry(Registry::with_limits(limits)).await;
-        let node = &server.service.node;
-        let feed = &server.service.feed;
+        let limits = || Limits { event_block_bytes: 256, ..Limits::default() };
+        let cluster =
+            Cluster::new(1).registry(move || Registry::with_limits(limits())).start().await;
+        let node = cluster.node();
+        let feed = &cluster.service().feed;
         let change = StorageChange { feed_max_bytes: Some(1_000), ..StorageChange::default() };
         node.propose(Command::Configure(change)).await.unwrap();
         let mut reader =

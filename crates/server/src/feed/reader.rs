@@ -173,20 +173,16 @@ mod tests {
 
     use futures_util::FutureExt;
     use quorate::ReadError;
-    use quorate_machine::Command;
 
     use super::{ClientId, EventFilter, FeedEvent, Notification, Reader, State, mpsc};
-    use crate::tests::TestServer;
+    use crate::tests::support::Cluster;
 
     /// Returns a reader that has not seen the creations of `old` and `new`, and these two events.
-    async fn behind_two_events(server: &TestServer) -> (Reader, Vec<FeedEvent>) {
-        let node = &server.service.node;
-        let feed = &server.service.feed;
+    async fn behind_two_events(cluster: &Cluster) -> (Reader, Vec<FeedEvent>) {
+        let feed = &cluster.service().feed;
         let reader = feed.open(ClientId::Anonymous, EventFilter::default(), None).await.unwrap();
         for id in ["old", "new"] {
-            let machine = "lifecycle".into();
-            let id = id.into();
-            node.propose(Command::Create { machine, id, context: None }).await.unwrap();
+            cluster.create("lifecycle", id).await;
         }
         let view = feed.current_view().await.unwrap();
         let events = view.feed_after(reader.position.log, &reader.filter, 2).unwrap().events;
@@ -197,9 +193,9 @@ mod tests {
     /// the hub's newer events.
     #[tokio::test]
     async fn a_reader_skips_no_event_while_the_node_refuses_reads() {
-        let server = TestServer::start(&[]).await;
-        let node = &server.service.node;
-        let (mut reader, mut events) = behind_two_events(&server).await;
+        let cluster = Cluster::one().await;
+        let node = cluster.node();
+        let (mut reader, mut events) = behind_two_events(&cluster).await;
         // The reader subscribed between the two events.
         let (hub, live) = mpsc::channel(1);
         hub.try_send(Notification::Event(events.pop().unwrap())).unwrap();
@@ -230,9 +226,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_without_memory_keeps_one_event_and_misses_none() {
-        let server = TestServer::start(&[]).await;
-        let (mut reader, _) = behind_two_events(&server).await;
-        let memory = &server.service.memory;
+        let cluster = Cluster::one().await;
+        let (mut reader, _) = behind_two_events(&cluster).await;
+        let memory = &cluster.service().memory;
         let _all = memory.acquire(ClientId::Anonymous, memory.capacity()).unwrap();
         assert_eq!(&*reader.next().await.unwrap().id, "old");
         assert_eq!(reader.events.len(), 0);
@@ -242,8 +238,8 @@ mod tests {
     /// An event that arrives while the reader catches up is both in a page and in the hub's queue.
     #[tokio::test]
     async fn a_reader_that_has_caught_up_does_not_repeat_its_last_event() {
-        let server = TestServer::start(&[]).await;
-        let (mut reader, events) = behind_two_events(&server).await;
+        let cluster = Cluster::one().await;
+        let (mut reader, events) = behind_two_events(&cluster).await;
         reader.position = events[0].position;
         let (hub, live) = mpsc::channel(2);
         events.into_iter().for_each(|event| hub.try_send(Notification::Event(event)).unwrap());

@@ -4,14 +4,13 @@ use axum::body::Body;
 use axum::extract::Request;
 use prost::Message;
 
-use super::TestServer;
 use crate::grpc::proto as pb;
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
+use crate::tests::support::{Cluster, INSTANCES, text_of};
 
 #[tokio::test]
 async fn every_http_path_of_an_import_needs_an_operator_of_the_machine() {
-    let server = TestServer::start(&["definer", "operator:job", "operator:lifecycle"]).await;
+    let cluster =
+        Cluster::with_principals(&["definer", "operator:job", "operator:lifecycle"]).await;
     let creations = [r#""state":"Running""#, r#""original_time_ms":5"#, r#""imported":true"#];
     let proposal = r#""event":"start","create":true,"original_time_ms":5"#;
     let mut requests = vec![(format!("{INSTANCES}/p/proposals"), format!("{{{proposal}}}"))];
@@ -28,7 +27,7 @@ async fn every_http_path_of_an_import_needs_an_operator_of_the_machine() {
     let send = async |token, path: &str, body: &str| {
         let media =
             if path == "/v1/proposals" { "application/x-ndjson" } else { "application/json" };
-        server
+        cluster
             .send("POST", path, &[("authorization", token), ("content-type", media)], body)
             .await
             .1
@@ -38,7 +37,7 @@ async fn every_http_path_of_an_import_needs_an_operator_of_the_machine() {
         assert!(text.contains("forbidden") && text.contains("operator"), "{path} {body}: {text}");
         assert!(send("Bearer p1", path, body).await.contains("forbidden"), "{path} {body}");
     }
-    assert_eq!(server.service.node.read(|registry| registry.instances()).await.unwrap(), 0);
+    assert_eq!(cluster.node().read(|registry| registry.instances()).await.unwrap(), 0);
     for (path, body) in &requests {
         let text = send("Bearer p2", path, body).await;
         assert!(text.contains(r#""created""#), "{path} {body}: {text}");
@@ -49,7 +48,7 @@ async fn every_http_path_of_an_import_needs_an_operator_of_the_machine() {
 
 #[tokio::test]
 async fn every_grpc_method_of_an_import_needs_an_operator() {
-    let server = TestServer::start(&["definer"]).await;
+    let cluster = Cluster::with_principals(&["definer"]).await;
     let (machine, id) = (|| "lifecycle".to_owned(), || "a".to_owned());
     let (state, event) = (|| Some("Running".to_owned()), || Some("start".to_owned()));
     let create = pb::CreateRequest { machine: machine(), ..Default::default() };
@@ -88,9 +87,9 @@ async fn every_grpc_method_of_an_import_needs_an_operator() {
         let request = Request::post(format!("/quorate.v1.Quorate/{method}"))
             .header("content-type", "application/grpc")
             .header("authorization", "Bearer p0");
-        let response = server.call(request.body(Body::from(body)).unwrap()).await;
-        let text = format!("{:?}", response.headers()) + &super::text_of(response).await;
+        let response = cluster.call(request.body(Body::from(body)).unwrap()).await;
+        let text = format!("{:?}", response.headers()) + &text_of(response).await;
         assert!(text.contains("forbidden") && text.contains("operator"), "{method}: {text}");
     }
-    assert_eq!(server.service.node.read(|registry| registry.instances()).await.unwrap(), 0);
+    assert_eq!(cluster.node().read(|registry| registry.instances()).await.unwrap(), 0);
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::tests::support::{Cluster, DEADLINE, MAIL, get, pause, post, put_toml, send};
+use crate::tests::support::{Cluster, MAIL, delete, post, put, until};
 
 const INTRO: &str = "# Metrics and alerts
 
@@ -27,7 +27,7 @@ Import `deploy/dashboard.json` into Grafana for a dashboard. To diagnose a clust
 Prometheus, run `quorate doctor`.
 
 This page is generated. After changing a metric or an alert, run
-`QUORATE_PAGE_UPDATE=1 cargo test -p quorate-server --lib metrics`.
+`cargo xtask generate`.
 
 ## Machines and queues
 
@@ -72,8 +72,7 @@ async fn metrics() -> BTreeMap<String, (String, String)> {
     let cluster = Cluster::one().await;
     // A metric with labels appears only after its first sample, so send one request.
     cluster.post("/v1/machines/lifecycle/instances", "{}").await;
-    let response = send(cluster.address(), get("/metrics")).await;
-    let page = String::from_utf8(response.body.to_vec()).unwrap();
+    let page = cluster.text("/metrics").await;
     let describes = |word: &str| {
         let lines = page.lines().filter_map(move |line| line.strip_prefix(word)?.split_once(' '));
         lines
@@ -117,7 +116,7 @@ fn expressions(value: &Value, found: &mut Vec<String>) {
 }
 
 #[tokio::test]
-async fn page_is_current_and_alerts_use_only_existing_metrics() {
+async fn the_page_is_up_to_date_and_alerts_use_only_existing_metrics() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let read = |name: &str| std::fs::read_to_string(root.join(name)).unwrap();
     let metrics = metrics().await;
@@ -141,7 +140,7 @@ async fn page_is_current_and_alerts_use_only_existing_metrics() {
     }
     assert!(
         read("docs/reference/metrics.md") == page,
-        "docs/reference/metrics.md is out of date: run this test with QUORATE_PAGE_UPDATE=1"
+        "docs/reference/metrics.md is out of date: run `cargo xtask generate`"
     );
 
     let mut expressions_used: Vec<String> =
@@ -178,11 +177,11 @@ states.Done.type = "final"
 
 async fn with_jobs() -> Cluster {
     let cluster = Cluster::one().await;
-    cluster.check(put_toml("/v1/machines/job", JOB)).await;
+    cluster.define("job", JOB).await;
     for id in ["a", "b"] {
         cluster.post("/v1/machines/job/instances", &format!(r#"{{"id":"{id}"}}"#)).await;
     }
-    cluster.check(put_toml("/v1/machines/mail", MAIL)).await;
+    cluster.define("mail", MAIL).await;
     // The second round gets cached replies.
     for _ in 0..2 {
         let start = post("/v1/machines/job/instances/a/proposals", r#"{"event":"start"}"#);
@@ -192,24 +191,10 @@ async fn with_jobs() -> Cluster {
     cluster
 }
 
-/// Scrapes until the page has `text`, or lacks it. On a busy host, a scrape may have old values.
-pub(crate) async fn page_when(cluster: &Cluster, text: &str, is_present: bool) -> String {
-    let begin = std::time::Instant::now();
-    loop {
-        let page = send(cluster.address(), get("/metrics")).await.body;
-        let page = String::from_utf8(page.to_vec()).unwrap();
-        if page.contains(text) == is_present {
-            return page;
-        }
-        assert!(begin.elapsed() < DEADLINE, "{page}");
-        pause().await;
-    }
-}
-
 #[tokio::test]
 async fn machines_have_series_until_they_are_deleted_and_retries_do_not_count() {
     let cluster = with_jobs().await;
-    let page = page_when(&cluster, "quorate_state_oldest_age_seconds{", true).await;
+    let page = cluster.metrics_with("quorate_state_oldest_age_seconds{").await;
     let lines = page.lines().filter(|line| line.contains(r#"machine="job""#));
     let (ages, mut lines): (Vec<_>, Vec<_>) = lines.partition(|line| line.contains("_age_"));
     lines.sort_unstable();
@@ -225,11 +210,10 @@ async fn machines_have_series_until_they_are_deleted_and_retries_do_not_count() 
     assert!(matches!(ages[..], [age] if age.contains("Queued")), "{ages:?}");
     cluster.post("/v1/machines/job/instances/b/proposals", r#"{"event":"start"}"#).await;
     for path in ["/instances/a", "/instances/b", ""] {
-        let delete = get(&format!("/v1/machines/job{path}")).method("DELETE");
+        let delete = delete(&format!("/v1/machines/job{path}"));
         assert_eq!(cluster.check(delete).await.0, 200);
     }
-    page_when(&cluster, r#"machine="job""#, false).await;
-    cluster.stop().await;
+    until(async || !cluster.text("/metrics").await.contains(r#"machine="job""#)).await;
 }
 
 #[tokio::test]
@@ -238,11 +222,10 @@ async fn a_timer_whose_assignment_fails_is_counted() {
     let job = format!(
         "{JOB}context.n = {{ type = 'int', default = 0 }}\nstates.Queued.after.0.assign.n = '1 / ctx.n'"
     );
-    cluster.check(put_toml("/v1/machines/job", &job)).await;
+    cluster.define("job", &job).await;
     cluster.post("/v1/machines/job/instances", r#"{"id":"a"}"#).await;
     let series = r#"quorate_timer_failures_total{machine="job",state="Queued",timer="0"} 1"#;
-    page_when(&cluster, series, true).await;
-    cluster.stop().await;
+    cluster.metrics_with(series).await;
 }
 
 /// Backfilling is the one command of promtool that parses OpenMetrics, as a scrape does. It needs a
@@ -251,10 +234,10 @@ async fn a_timer_whose_assignment_fails_is_counted() {
 #[ignore = "needs promtool"]
 async fn prometheus_parses_a_page_with_machines_and_webhooks() {
     let cluster = with_jobs().await;
-    cluster.check(post("/v1/webhooks/h", r#"{"url":"http://127.0.0.1:1/"}"#).method("PUT")).await;
+    cluster.check(put("/v1/webhooks/h", r#"{"url":"http://127.0.0.1:1/"}"#)).await;
     cluster.post("/v1/machines/unknown/instances", "{}").await;
-    page_when(&cluster, "quorate_webhook_parked_events{", true).await;
-    let page = page_when(&cluster, r#"machine="(other)""#, true).await;
+    cluster.metrics_with("quorate_webhook_parked_events{").await;
+    let page = cluster.metrics_with(r#"machine="(other)""#).await;
     let with_time =
         |line: &str| format!("{line}{}\n", if line.starts_with('#') { "" } else { " 1" });
     let directory = tempfile::tempdir().unwrap();

@@ -1,7 +1,6 @@
 //! A revoked principal loses its access promptly, whatever it has in progress.
 
 use std::io;
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -10,36 +9,34 @@ use axum::http::{Method, Uri};
 use futures_util::FutureExt;
 use quorate_api::access::Grant;
 use quorate_api::problem::ProblemCode;
-use quorate_machine::{AccessChange, Hash, Principal, Registry};
+use quorate_machine::{AccessChange, Hash, Principal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{TestServer, text_of};
 use crate::auth::Caller;
-use crate::config::{MemberSettings, ServerConfig};
-use crate::server::Listeners;
 use crate::service::RequestContext;
+use crate::tests::support::{Cluster, bounded, text_of, until};
 
 const TOKEN: [(&str, &str); 1] = [("authorization", "Bearer p0")];
 
 #[tokio::test]
 async fn a_change_of_the_principals_is_in_effect_as_soon_as_it_is_applied() {
-    let server = TestServer::start(&["operator"]).await;
+    let cluster = Cluster::with_principals(&["operator"]).await;
     for _ in 0..20 {
-        assert_eq!(server.send("GET", "/v1/access", &TOKEN, "").await.0, 200);
-        server.change_access(AccessChange::Revoke { name: "p0".to_owned() }).await;
-        assert_eq!(server.send("GET", "/v1/access", &TOKEN, "").await.0, 401);
-        server.add_principal("p0", "operator").await;
+        assert_eq!(cluster.send("GET", "/v1/access", &TOKEN, "").await.0, 200);
+        cluster.revoke("p0").await;
+        assert_eq!(cluster.send("GET", "/v1/access", &TOKEN, "").await.0, 401);
+        cluster.add_principal("p0", "operator").await;
     }
 }
 
 #[tokio::test]
 async fn a_recently_confirmed_table_is_read_without_waiting_for_the_node() {
-    let server = TestServer::start(&["operator"]).await;
+    let cluster = Cluster::with_principals(&["operator"]).await;
     // On an overloaded host, a confirmation can expire before the next line runs.
     for _ in 0..60 {
-        server.service.auth.principals().await.unwrap();
-        if let Some(table) = server.service.auth.principals().now_or_never() {
+        cluster.service().auth.principals().await.unwrap();
+        if let Some(table) = cluster.service().auth.principals().now_or_never() {
             return assert_eq!(table.unwrap().len(), 1);
         }
     }
@@ -49,20 +46,17 @@ async fn a_recently_confirmed_table_is_read_without_waiting_for_the_node() {
 /// Regression test: one idle watch caused five linearizable reads per second.
 #[tokio::test]
 async fn a_waiting_request_is_confirmed_once_per_second() {
-    let server = TestServer::start(&[]).await;
-    let context = RequestContext::new(server.connection(), None, Method::GET, Uri::default());
+    let cluster = Cluster::one().await;
+    let context = RequestContext::new(cluster.connection(), None, Method::GET, Uri::default());
     let reads = async || -> u64 {
-        let metrics = server.service.metrics(&context).await.unwrap();
+        let metrics = cluster.service().metrics(&context).await.unwrap();
         let line = metrics.lines().find(|line| line.starts_with("quorate_reads_served_total"));
         line.unwrap().rsplit(' ').next().unwrap().parse().unwrap()
     };
     let before = reads().await;
     let started = Instant::now();
-    let _request = server.service.register_interrupt(&context).unwrap();
-    while reads().await < before + 8 {
-        assert!(started.elapsed() < Duration::from_secs(60), "the confirmations have stopped");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let _request = cluster.service().register_interrupt(&context).unwrap();
+    until(async || reads().await >= before + 8).await;
     // The server has other reads too. A slow host only makes this take longer.
     assert!(started.elapsed() >= Duration::from_secs(3), "{:?}", started.elapsed());
 }
@@ -74,7 +68,7 @@ async fn send_while_revoked(
     media_type: &str,
     chunks: &[&'static str],
 ) -> String {
-    let server = TestServer::start(&["operator", "operator"]).await;
+    let cluster = Cluster::with_principals(&["operator", "operator"]).await;
     let (sender, body) = mpsc::channel::<io::Result<&str>>(1);
     let request = Request::builder().method(method).uri(path).header("authorization", "Bearer p0");
     let request = request
@@ -84,15 +78,16 @@ async fn send_while_revoked(
         // The channel holds one chunk, so the second send completes only once the server reads.
         sender.send(Ok("")).await.unwrap();
         sender.send(Ok("")).await.unwrap();
-        server.change_access(AccessChange::Revoke { name: "p0".to_owned() }).await;
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        cluster.revoke("p0").await;
+        // The server checks the caller again only if the body takes more than 100 ms.
+        tokio::time::sleep(Duration::from_millis(200)).await;
         for chunk in chunks {
             let _ = sender.send(Ok(chunk)).await;
         }
         drop(sender);
     };
     let response = async {
-        let response = server.call(request.unwrap()).await;
+        let response = cluster.call(request.unwrap()).await;
         format!("{:?}\n", response.headers().get("grpc-message")) + &text_of(response).await
     };
     tokio::join!(response, client).0
@@ -126,8 +121,8 @@ async fn a_body_that_arrives_after_the_revocation_is_refused() {
 /// Regression test: a client with a certificate kept its roles in an open stream.
 #[tokio::test]
 async fn a_recheck_fails_once_the_caller_has_lost_its_roles() {
-    let server = TestServer::start(&["operator"]).await;
-    let is_valid = async |caller: &Caller| server.service.auth.recheck(caller).await.is_ok();
+    let cluster = Cluster::with_principals(&["operator"]).await;
+    let is_valid = async |caller: &Caller| cluster.service().auth.recheck(caller).await.is_ok();
     let grants = |role: &str| vec![role.parse::<Grant>().unwrap()];
     for (name, token) in [("by-token", Some(Hash([7; 32]))), ("by-certificate", None)] {
         let add = |role| AccessChange::Add {
@@ -135,11 +130,11 @@ async fn a_recheck_fails_once_the_caller_has_lost_its_roles() {
             principal: Principal { token, grants: grants(role), key: None, expires_ms: None },
         };
         let caller = Caller::new(name, grants("proposer"), token);
-        server.change_access(add("proposer")).await;
+        cluster.change_access(add("proposer")).await;
         assert!(is_valid(&caller).await, "{name} has its role");
-        server.change_access(AccessChange::Revoke { name: name.to_owned() }).await;
+        cluster.revoke(name).await;
         assert!(!is_valid(&caller).await, "{name} is revoked");
-        server.change_access(add("reader")).await;
+        cluster.change_access(add("reader")).await;
         assert!(!is_valid(&caller).await, "{name} has a lower role");
     }
     assert!(
@@ -155,60 +150,28 @@ async fn a_recheck_fails_once_the_caller_has_lost_its_roles() {
 /// Otherwise a partitioned node would accept a revoked token forever.
 #[tokio::test]
 async fn a_node_without_a_leader_soon_accepts_no_token() {
-    let sockets = [1, 2, 3].map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap()));
-    let mut config = ServerConfig::default();
-    for (id, socket) in &sockets {
-        config.cluster.members.push(MemberSettings {
-            id: *id,
-            peer: socket.local_addr().unwrap().to_string(),
-            api: None,
-        });
-    }
-    let mut others = Vec::new();
-    for (id, peer) in sockets {
-        config.node.id = id;
-        others.push(
-            TestServer::launch(
-                config.clone(),
-                Listeners { api: None, peer: Some(peer) },
-                Registry::new(),
-            )
-            .await,
-        );
-    }
-    let server = others.pop().unwrap();
-    server.service.node.init_cluster().await.unwrap();
-    server.service.node.ready().await.unwrap();
-    server.add_principal("p0", "operator").await;
+    let mut cluster = Cluster::new(2).start().await;
+    let other = cluster.servers.pop().unwrap();
+    cluster.add_principal("p0", "operator").await;
     let read_until = async |status| {
-        let start = Instant::now();
-        while server.send("GET", "/v1/machines?consistency=stale", &TOKEN, "").await.0 != status {
-            assert!(start.elapsed() < Duration::from_secs(60), "the status is never {status}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let path = "/v1/machines?consistency=stale";
+        until(async || cluster.send("GET", path, &TOKEN, "").await.0 == status).await;
     };
     read_until(200).await;
-    let watch = server
+    let watch = cluster
         .call(Request::get("/v1/watch").header(TOKEN[0].0, TOKEN[0].1).body(Body::empty()).unwrap())
         .await;
     assert_eq!(watch.status(), 200);
 
     // Keep using the token, because constant use must not extend its life.
-    let stop_others = async {
-        for other in others {
-            other.running.shutdown().await;
-        }
-    };
-    tokio::join!(stop_others, read_until(503));
+    tokio::join!(other.shutdown(), read_until(503));
 
     // The error must be `no_leader`, so that the client retries and keeps its token.
     let caller = Caller::new("p0", vec![Grant::operator()], Some(Hash::of(&[b"p0"])));
     assert_eq!(
-        server.service.auth.recheck(&caller).await.unwrap_err().code(),
+        cluster.service().auth.recheck(&caller).await.unwrap_err().code(),
         ProblemCode::NoLeader
     );
-    let events = tokio::time::timeout(Duration::from_secs(60), text_of(watch))
-        .await
-        .expect("the watch ends");
+    let events = bounded(text_of(watch)).await;
     assert!(events.contains(r#""code":"no_leader""#), "{events}");
 }

@@ -4,7 +4,7 @@ use quorate_api::proposal::Propose;
 use quorate_api::signed::{PURPOSE, SignedText};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
-use super::TestServer;
+use crate::tests::support::Cluster;
 
 /// The body of a request, and its signature.
 fn sign(text: &SignedText, seed: u8) -> (String, String) {
@@ -16,24 +16,22 @@ fn sign(text: &SignedText, seed: u8) -> (String, String) {
 
 #[tokio::test]
 async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_first_response() {
-    let server = TestServer::start(&["proposer", "proposer", "operator"]).await;
+    let cluster = Cluster::with_principals(&["proposer", "proposer", "operator"]).await;
     let token = |name: &str| format!("Bearer {name}");
     let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
     let body = format!(r#"{{"public_key":"{}"}}"#, hex::encode(pair.public_key().as_ref()));
     let operator = [("authorization", &*token("p2"))];
-    let (status, body) = server.send("PUT", "/v1/principals/p0/key", &operator, &body).await;
+    let (status, body) = cluster.send("PUT", "/v1/principals/p0/key", &operator, &body).await;
     assert_eq!(status, 200, "{body}");
-    let cluster = server.service.node.cluster_id().unwrap().to_string();
-    assert!(body.contains(&cluster), "{body}");
+    let cluster_id = cluster.node().cluster_id().unwrap().to_string();
+    assert!(body.contains(&cluster_id), "{body}");
     let instances = "/v1/machines/lifecycle/instances";
     for id in ["a", "b"] {
-        let (status, _) =
-            server.send("POST", instances, &operator, &format!(r#"{{"id":"{id}"}}"#)).await;
-        assert_eq!(status, 201);
+        cluster.create("lifecycle", id).await;
     }
     let good = SignedText {
         purpose: PURPOSE.to_owned(),
-        cluster,
+        cluster: cluster_id,
         by: "p0".to_owned(),
         machine: "lifecycle".to_owned(),
         id: "a".to_owned(),
@@ -48,7 +46,7 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
         let token = token(name);
         let headers =
             [&[("authorization", token.as_str()), ("quorate-signature", signature)], more].concat();
-        server.send("POST", &format!("{instances}/{id}/proposals"), &headers, text).await
+        cluster.send("POST", &format!("{instances}/{id}/proposals"), &headers, text).await
     };
     let with = |change: &dyn Fn(&mut SignedText), seed| {
         let mut text = good.clone();
@@ -91,6 +89,6 @@ async fn only_a_proposal_signed_by_the_caller_is_accepted_and_retries_get_the_fi
     assert_eq!(propose("p0", "a", &signed, &[]).await, first);
     let (status, body) = propose("p0", "a", &with(&|text| text.until_ms = 9, 1), &[]).await;
     assert!(status == 409 && body.contains("idempotency_conflict"), "{body}");
-    let (_, history) = server.send("GET", &format!("{instances}/a/history"), &operator, "").await;
+    let (_, history) = cluster.send("GET", &format!("{instances}/a/history"), &operator, "").await;
     assert!(history.contains(r#""actor":"p0","request_id":"k","signed":{"#), "{history}");
 }

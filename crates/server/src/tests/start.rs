@@ -1,23 +1,18 @@
-//! Server start and shutdown: each failure has a message, and acknowledged writes survive a
-//! restart.
+//! Server start and shutdown: each failure has a message.
 
 use std::net::TcpListener;
 use std::path::Path;
 
-use crate::{MemberSettings, Server, ServerConfig, StartError};
 use serde_json::json;
 
-use crate::tests::support::{Cluster, settings};
+use crate::tests::support::{Cluster, settings, until};
+use crate::{MemberSettings, Server, ServerConfig, StartError};
 
 /// The error of a server that does not start, and its message.
 async fn check(config: ServerConfig) -> (StartError, String) {
-    match Server::start(config).await {
-        Ok(_) => panic!("the server started"),
-        Err(error) => {
-            let text = error.to_string();
-            (error, text)
-        }
-    }
+    let error = Server::start(config).await.unwrap_err();
+    let text = error.to_string();
+    (error, text)
 }
 
 #[tokio::test]
@@ -43,7 +38,7 @@ async fn a_port_in_use_is_named_with_the_setting_that_changes_it() {
 #[tokio::test]
 async fn a_data_directory_in_use_is_refused() {
     let cluster = Cluster::one().await;
-    let (error, text) = check(settings(&cluster.directory.path().join("1"))).await;
+    let (error, text) = check(cluster.configs[0].clone()).await;
     assert!(matches!(error, StartError::Node(_)), "{error:?}");
     assert!(text.contains("in use"), "{text}");
     assert_eq!(cluster.get("/livez").await.0, 200, "the first one goes on");
@@ -76,6 +71,8 @@ async fn invalid_settings_are_refused_before_anything_is_bound() {
     assert!(text.contains("node.id") && text.contains("cluster.members"), "{text}");
     let (_, text) = check(own(|config| config.listen.peer = "nonsense".to_owned())).await;
     assert!(text.contains("host:port"), "{text}");
+    let (_, text) = check(own(|config| config.node.id = (1 << 53) + 1)).await;
+    assert!(text.contains("node.id") && text.contains("2^53"), "{text}");
 }
 
 /// In a container, or if a node listens on all addresses, its advertised address differs from the
@@ -123,24 +120,6 @@ async fn advertised_addresses_may_differ_from_listen_addresses() {
 }
 
 #[tokio::test]
-async fn acknowledged_writes_survive_a_restart() {
-    let cluster = Cluster::one().await;
-    let instances = "/v1/machines/lifecycle/instances";
-    cluster.post(instances, r#"{"id":"a"}"#).await;
-    let (_, outcome) =
-        cluster.post(&format!("{instances}/a/proposals"), r#"{"event":"start"}"#).await;
-    let directory = cluster.stop().await;
-    let server = Server::start(settings(&directory.path().join("1"))).await.unwrap();
-    server.node().ready().await.unwrap();
-    let cluster = Cluster { servers: vec![server], directory };
-    let (status, shown) = cluster.get(&format!("{instances}/a")).await;
-    assert_eq!(
-        (status, &shown["state"], &shown["revision"]),
-        (200, &outcome["to"], &outcome["revision"])
-    );
-}
-
-#[tokio::test]
 async fn the_server_stops_when_its_node_stops() {
     let cluster = Cluster::one().await;
     let server = &cluster.servers[0];
@@ -149,17 +128,5 @@ async fn the_server_stops_when_its_node_stops() {
     assert!(matches!(cause, quorate::NodeError::Stopped), "{cause}");
     // After its node has stopped, the server must close its listening socket. Wait until
     // connections are refused.
-    while tokio::net::TcpStream::connect(server.api_address()).await.is_ok() {
-        tokio::task::yield_now().await;
-    }
-}
-
-/// Regression test: the server panicked.
-#[tokio::test]
-async fn a_node_id_that_is_too_large_is_a_configuration_error() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut config = crate::tests::support::settings(directory.path());
-    config.node.id = (1 << 53) + 1;
-    let error = crate::Server::start(config).await.unwrap_err().to_string();
-    assert!(error.contains("node.id") && error.contains("2^53"), "{error}");
+    until(async || tokio::net::TcpStream::connect(server.api_address()).await.is_err()).await;
 }

@@ -1,56 +1,49 @@
 //! Reads of a store that fails or is slow.
 
 use std::io;
-use std::time::Duration;
 
 use quorate_api::feed::Start;
 use quorate_machine::{Command, Limits, Registry, WebhookChange, WebhookSettings};
 use quorate_store::{MemoryStore, Reader, Slice, Store};
 
-use super::{Listeners, ServerConfig, TestServer};
+use super::http::webhooks::Receiver;
 use crate::query;
+use crate::tests::support::Cluster;
 
 #[tokio::test]
 async fn a_read_that_the_store_fails_gets_503_and_the_node_keeps_running() {
     let instance = "/v1/machines/lifecycle/instances/unknown";
     for path in [instance, &format!("{instance}/history"), "/v1/machines/lifecycle/instances"] {
-        let store = MemoryStore::new();
-        let server =
-            TestServer::with_registry(Registry::with_store(store.clone(), 0, Limits::default()))
-                .await;
-        server.add_principal("ann", "reader").await;
-        let create = Command::Create { machine: "lifecycle".into(), id: "a".into(), context: None };
-        server.service.node.propose(create).await.unwrap();
+        let (cluster, store) = with_saved_instances().await;
         store.fail_reads(Some(io::ErrorKind::Other));
-        let (status, body) = server.send("GET", path, &[("authorization", "Bearer ann")], "").await;
+        let (status, body) =
+            cluster.send("GET", path, &[("authorization", "Bearer ann")], "").await;
         assert!(status == 503 && body.contains("cannot read the data"), "{path}: {status} {body}");
         store.fail_reads(None);
-        let (status, body) = server.send("GET", path, &[("authorization", "Bearer ann")], "").await;
+        let (status, body) =
+            cluster.send("GET", path, &[("authorization", "Bearer ann")], "").await;
         assert!(status == 200 || status == 404, "{path}: {status} {body}");
     }
 }
 
 /// Returns a server whose store holds the instances `a` to `c`, with a block for each event. The
 /// principal `ann` is an operator.
-async fn with_saved_instances() -> (TestServer, MemoryStore) {
+async fn with_saved_instances() -> (Cluster, MemoryStore) {
     let store = MemoryStore::new();
-    let limits = Limits { event_block_bytes: 1, ..Limits::default() };
-    let mut config = ServerConfig::default();
-    config.timeouts.election = Duration::from_millis(50);
-    config.timeouts.heartbeat = Duration::from_millis(10);
-    config.storage.max_unsaved_bytes = 1;
-    let registry = Registry::with_store(store.clone(), 0, limits);
-    let server = TestServer::launch(config, Listeners::default(), registry).await;
-    server.service.node.init_cluster().await.unwrap();
-    server.service.node.ready().await.unwrap();
-    server.add_principal("ann", "operator").await;
+    let shared = store.clone();
+    let limits = || Limits { event_block_bytes: 1, ..Limits::default() };
+    let cluster = Cluster::new(1)
+        .configure(|config| config.limits.memory = Some(0))
+        .registry(move || Registry::with_store(shared.clone(), 0, limits()))
+        .start()
+        .await;
+    cluster.add_principal("ann", "operator").await;
     for id in ["a", "b", "c"] {
-        let create = Command::Create { machine: "lifecycle".into(), id: id.into(), context: None };
-        server.service.node.propose(create).await.unwrap();
+        cluster.create("lifecycle", id).await;
     }
     // A checkpoint runs to its end before the next command is applied.
-    server.add_principal("bob", "reader").await;
-    (server, store)
+    cluster.add_principal("bob", "reader").await;
+    (cluster, store)
 }
 
 /// Returns the first key that starts with `first_byte`: 3 for instances, and 16 for events.
@@ -60,59 +53,57 @@ fn first_key(store: &MemoryStore, first_byte: u8) -> Slice {
 
 #[tokio::test]
 async fn a_broken_invariant_fails_its_query_and_is_not_reported_as_damage() {
-    let (server, store) = with_saved_instances().await;
+    let (cluster, store) = with_saved_instances().await;
     let garbage = Some(Slice::from([0xff; 3]));
     store.commit(&mut [(first_key(&store, 3), garbage)].into_iter()).unwrap();
     for (id, expected) in [("a", 500), ("b", 200)] {
         let path = format!("/v1/machines/lifecycle/instances/{id}");
         let (status, body) =
-            server.send("GET", &path, &[("authorization", "Bearer ann")], "").await;
+            cluster.send("GET", &path, &[("authorization", "Bearer ann")], "").await;
         assert_eq!(status, expected, "{body}");
     }
-    assert!(!server.service.node.status().store_damaged);
+    assert!(!cluster.node().status().store_damaged);
 }
 
 #[tokio::test]
 async fn a_scrape_that_meets_damage_still_reports_it() {
-    let (server, store) = with_saved_instances().await;
+    let (cluster, store) = with_saved_instances().await;
     let scrape =
-        async || server.send("GET", "/metrics", &[("authorization", "Bearer ann")], "").await;
+        async || cluster.send("GET", "/metrics", &[("authorization", "Bearer ann")], "").await;
     assert!(scrape().await.1.contains("quorate_state_instances{"));
     // The age of a state's oldest instance comes from these keys.
     store.set_damaged_key(Some(first_key(&store, 4)));
     assert!(!scrape().await.1.contains("quorate_state_instances{"), "old values would mislead");
-    server.service.node.wait(|status| status.store_damaged).await.unwrap();
+    cluster.node().wait(|status| status.store_damaged).await.unwrap();
     assert!(scrape().await.1.contains("quorate_store_damaged 1"));
 }
 
 #[tokio::test]
 async fn a_webhook_waits_for_an_event_that_the_store_cannot_read() {
-    let (server, store) = with_saved_instances().await;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/", listener.local_addr().unwrap());
-    let (sender, mut received) = tokio::sync::mpsc::unbounded_channel();
-    let receiver =
-        axum::Router::new().fallback(async move |body: String| sender.send(body).unwrap());
-    tokio::spawn(axum::serve(listener, receiver).into_future());
+    let (cluster, store) = with_saved_instances().await;
+    let receiver = Receiver::start(204).await;
+    let url = receiver.url.clone();
 
     store.set_damaged_key(Some(first_key(&store, 16)));
-    let node = &server.service.node;
-    let cluster = server.service.feed.cluster();
-    let settings = WebhookSettings { url, cluster, ..WebhookSettings::default() };
+    let node = cluster.node();
+    let settings = WebhookSettings {
+        url,
+        cluster: cluster.service().feed.cluster(),
+        ..WebhookSettings::default()
+    };
     let from = Some(Start::Oldest);
     let change = WebhookChange::Set { settings, from, secret: Some([1; 32].into()), headers: None };
     node.propose(Command::Webhook { name: "mail".to_owned(), change }).await.unwrap();
     node.wait(|status| status.store_damaged).await.unwrap();
 
     store.set_damaged_key(None);
-    let first = tokio::time::timeout(Duration::from_secs(60), received.recv()).await.unwrap();
-    assert!(first.unwrap().contains(r#""id":"a""#));
+    assert_eq!(receiver.event(0).await["id"], "a");
 }
 
 #[tokio::test]
 async fn a_query_that_waits_for_the_disk_delays_no_write() {
-    let server = TestServer::start(&[]).await;
-    let node = &server.service.node;
+    let cluster = Cluster::one().await;
+    let node = cluster.node();
     let (unblock, blocked) = std::sync::mpsc::channel();
     let view = query::local_view(node).await.unwrap();
     let (started, has_started) = tokio::sync::oneshot::channel();
@@ -123,8 +114,7 @@ async fn a_query_that_waits_for_the_disk_delays_no_write() {
     });
     let write = async {
         has_started.await.unwrap();
-        let create = Command::Create { machine: "lifecycle".into(), id: "a".into(), context: None };
-        node.propose(create).await.unwrap();
+        cluster.create("lifecycle", "a").await;
         unblock.send(()).unwrap();
     };
     assert_eq!(tokio::join!(slow, write).0.unwrap(), 0, "the view is that of the query's start");

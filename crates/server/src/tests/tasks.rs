@@ -1,24 +1,23 @@
 //! Which waiting requests are woken, and what that writes to the log.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::RequestId;
 use quorate_api::access::Grant;
 use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::ProblemCode;
 use quorate_api::task::{LeasedTask, Poll, Polled, TaskResponse};
-use quorate_machine::{AccessChange, Hash};
+use quorate_machine::Hash;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::TestServer;
 use crate::auth::Caller;
 use crate::error::Result;
 use crate::service::RequestContext;
+use crate::tests::support::{Cluster, bounded, until};
 
-const DEADLINE: Duration = Duration::from_secs(120);
 /// Many rounds of the dispatcher, in which a needless write would show.
 const SETTLE: Duration = Duration::from_millis(150);
 const JOB: &str = r#"
@@ -33,7 +32,7 @@ states.Pending.on.cancel = "Done"
 states.Done.type = "final"
 "#;
 
-struct Queue(TestServer);
+struct Queue(Cluster);
 type Polling = JoinHandle<Result<TaskResponse<Polled>>>;
 
 fn poll(max: u32, key: Option<&str>) -> Poll {
@@ -42,7 +41,7 @@ fn poll(max: u32, key: Option<&str>) -> Poll {
 }
 
 async fn ended(polling: Polling) -> Result<TaskResponse<Polled>> {
-    timeout(DEADLINE, polling).await.unwrap().unwrap()
+    bounded(polling).await.unwrap()
 }
 
 async fn tasks(polling: Polling) -> Vec<LeasedTask> {
@@ -59,11 +58,9 @@ async fn instances(polling: Polling) -> Vec<String> {
 impl Queue {
     /// `p0` sets things up, `p1` polls, and `p2` may read only another machine.
     async fn start() -> Queue {
-        let server = TestServer::start(&["operator", "worker:job", "reader:other"]).await;
-        let headers = [("authorization", "Bearer p0"), ("content-type", "application/toml")];
-        let (status, text) = server.send("PUT", "/v1/machines/job", &headers, JOB).await;
-        assert_eq!(status, 201, "{text}");
-        Queue(server)
+        let cluster = Cluster::with_principals(&["operator", "worker:job", "reader:other"]).await;
+        cluster.define("job", JOB).await;
+        Queue(cluster)
     }
 
     async fn send(&self, method: &str, path: &str, body: Value) -> Value {
@@ -99,30 +96,26 @@ impl Queue {
     }
 
     fn spawn(&self, context: RequestContext, poll: Poll) -> Polling {
-        let service = self.0.service.clone();
+        let service = self.0.service().clone();
         tokio::spawn(async move { service.poll_tasks(&context, "job", poll, Some("1h")).await })
     }
 
     /// Starts a poll, and returns when it waits.
     async fn waiter(&self, poll: Poll) -> Polling {
-        let before = self.0.service.tasks.parked();
+        let before = self.0.service().tasks.parked();
         let polling = self.spawn(self.context(), poll);
         self.parked(before + 1).await;
         polling
     }
 
     async fn parked(&self, count: usize) {
-        let begin = Instant::now();
-        while self.0.service.tasks.parked() != count {
-            assert!(begin.elapsed() < DEADLINE, "{} wait", self.0.service.tasks.parked());
-            sleep(Duration::from_millis(2)).await;
-        }
+        until(async || self.0.service().tasks.parked() == count).await;
     }
 
     /// The index of the last entry, once the waiters have had time to react to it.
     async fn index(&self) -> u64 {
         sleep(SETTLE).await;
-        self.0.service.node.read_stale(|_| ()).await.unwrap().applied.index.0
+        self.0.node().read_stale(|_| ()).await.unwrap().applied.index.0
     }
 }
 
@@ -155,7 +148,7 @@ async fn a_poll_that_is_dropped_after_it_was_woken_passes_its_turn_on() {
     let queue = Queue::start().await;
     let context = queue.context();
     let mut first =
-        Box::pin(queue.0.service.poll_tasks(&context, "job", poll(1, None), Some("1h")));
+        Box::pin(queue.0.service().poll_tasks(&context, "job", poll(1, None), Some("1h")));
     tokio::select! {
         response = &mut first => panic!("{response:?}"),
         () = queue.parked(1) => {}
@@ -284,9 +277,9 @@ async fn a_worker_is_woken_only_by_cancellations_that_it_does_not_know() {
             let path = format!("/v1/machines/job/instances/{}/proposals", task.instance);
             queue.send("POST", &path, json!({ "event": "cancel" })).await;
         };
-        let (cancelled, ()) = tokio::join!(timeout(DEADLINE, wait), cancel);
+        let (cancelled, ()) = tokio::join!(bounded(wait), cancel);
         known.push(task.lease);
-        assert_eq!(cancelled.unwrap()["leases"], json!(known));
+        assert_eq!(cancelled["leases"], json!(known));
     }
     assert_eq!(known.len(), 2);
 }
@@ -304,7 +297,7 @@ async fn the_deletion_of_the_machine_ends_its_polls() {
 async fn a_poll_gets_no_task_that_arrives_after_its_revocation() {
     let queue = Queue::start().await;
     let waiter = queue.waiter(poll(1, None)).await;
-    queue.0.change_access(AccessChange::Revoke { name: "p1".to_owned() }).await;
+    queue.0.revoke("p1").await;
     queue.create(&["a1"]).await;
     assert_eq!(ended(waiter).await.unwrap_err().code(), ProblemCode::Unauthenticated);
 }
@@ -321,8 +314,7 @@ async fn tasks_and_workers_are_hidden_from_callers_that_may_not_read_their_machi
     let get = async |token, path| queue.0.send("GET", path, &[("authorization", token)], "").await;
     for path in ["/v1/task-queues", "/v1/workers", "/v1/cluster/findings", "/metrics"] {
         // On a busy host, the findings and the metrics may come without the queues.
-        let shown = async { while !get("Bearer p0", path).await.1.contains("\"job") {} };
-        timeout(DEADLINE, shown).await.expect(path);
+        until(async || get("Bearer p0", path).await.1.contains("\"job")).await;
         let (status, text) = get("Bearer p2", path).await;
         assert!(status == 200 && !text.contains("\"job"), "{text}");
     }
@@ -334,13 +326,12 @@ async fn tasks_and_workers_are_hidden_from_callers_that_may_not_read_their_machi
 #[tokio::test]
 async fn a_lease_is_worthless_in_another_machine() {
     let queue = Queue::start().await;
-    let headers = [("authorization", "Bearer p0"), ("content-type", "application/toml")];
-    queue.0.send("PUT", "/v1/machines/other", &headers, &JOB.replace("job", "other")).await;
+    queue.0.define("other", &JOB.replace("job", "other")).await;
     queue.create(&["a1"]).await;
     let task = tasks(queue.spawn(queue.context(), poll(1, None))).await.remove(0);
     let reports = json!({ "reports": [{ "lease": task.lease, "action": "complete" }] });
     let reported = queue.send("POST", "/v1/machines/other/tasks/report", reports).await;
     assert_eq!(reported["results"][0]["result"], "lease_lost");
     let path = format!("/v1/machines/other/tasks/{}", task.id);
-    assert_eq!(queue.0.send("GET", &path, &headers, "").await.0, 404);
+    assert_eq!(queue.0.get(&path).await.0, 404);
 }

@@ -241,7 +241,10 @@ pub(in crate::service) fn validate(command: &Command) -> Result<Option<Rejection
             Ok(Some(Rejection::new(RejectionCode::TooLarge, error.to_string())))
         }
         Err(CheckError::Malformed { detail }) if matches!(command, Command::Task(_)) => {
-            Err(ApiError::invalid_argument(detail, "see \"Tasks\" in docs/reference/http.md"))
+            Err(ApiError::invalid_argument(
+                detail,
+                "correct this field; /openapi.json describes the request",
+            ))
         }
         Err(CheckError::Malformed { detail }) => Err(ApiError::invalid_argument(
             detail,
@@ -255,18 +258,18 @@ mod tests {
     use quorate::ProposeError;
     use quorate_machine::{Command, Format};
 
-    use crate::tests::TestServer;
+    use crate::tests::support::Cluster;
 
     #[tokio::test]
     async fn failed_proposals_are_counted_by_outcome() {
-        let server = TestServer::start(&[]).await;
+        let cluster = Cluster::one().await;
         for (error, outcome) in [
             (ProposeError::Overloaded, "overloaded"),
             (ProposeError::NoLeader { leader: None }, "unavailable"),
             (ProposeError::TimedOut, "unknown"),
         ] {
-            assert!(server.service.interpret(Err(error)).await.is_err());
-            let page = server.service.telemetry.page(|_| true).unwrap();
+            assert!(cluster.service().interpret(Err(error)).await.is_err());
+            let page = cluster.service().telemetry.page(|_| true).unwrap();
             let line = format!("quorate_outcomes_total{{outcome=\"{outcome}\"}} 1\n");
             assert!(page.contains(&line), "{page}");
         }
@@ -274,13 +277,13 @@ mod tests {
 
     #[tokio::test]
     async fn one_principal_gets_half_of_the_pending_proposals() {
-        let server = TestServer::start(&[]).await;
+        let cluster = Cluster::one().await;
         let submit = |name: &str| {
-            let mut options = server.context_of(name).write_options().unwrap();
+            let mut options = cluster.context_of(name).write_options().unwrap();
             options.bytes = 1 << 20;
             let command =
                 Command::Create { machine: "lifecycle".into(), id: name.into(), context: None };
-            server.service.submit(options, command)
+            cluster.service().submit(options, command)
         };
         let _pending: Vec<_> = (0..32).map(|_| submit("ann").unwrap()).collect();
         assert!(matches!(submit("ann"), Err(ProposeError::Overloaded)));
@@ -289,10 +292,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_principal_whose_expensive_commands_delay_another_is_refused() {
-        let server = TestServer::start(&[]).await;
+        let cluster = Cluster::one().await;
         let submit = |name: &str, command: &Command| {
-            let options = server.context_of(name).write_options().unwrap();
-            server.service.submit(options, command.clone())
+            let options = cluster.context_of(name).write_options().unwrap();
+            cluster.service().submit(options, command.clone())
         };
         let states: String = (0..1_000).map(|state| format!("[states.s{state}]\n")).collect();
         let source = format!("format = 1\nmachine = 'm'\nversion = 1\ninitial = 's0'\n{states}");

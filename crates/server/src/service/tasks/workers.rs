@@ -216,11 +216,11 @@ mod tests {
     use quorate::MAX_METADATA_BYTES;
 
     use super::{Instant, MAX_SILENCE, MAX_WORKERS_PER_MACHINE, Workers, decode, encode};
-    use crate::tests::TestServer;
+    use crate::tests::support::Cluster;
 
     #[tokio::test]
     async fn a_worker_is_forgotten_after_a_silence_but_not_while_it_waits() {
-        let context = TestServer::start(&[]).await.context_of("ann");
+        let context = Cluster::one().await.context_of("ann");
         let workers = Workers::default();
         workers.note(&context, "job", "gone", &[]);
         let presence = workers.enter(&context, "job", "waiting", &[]);
@@ -234,7 +234,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_flood_of_workers_is_bounded_and_hides_no_other_machine() {
-        let context = TestServer::start(&[]).await.context_of("ann");
+        let context = Cluster::one().await.context_of("ann");
         let workers = Workers::default();
         workers.note(&context, "quiet", "only", &[]);
         for number in 0..MAX_WORKERS_PER_MACHINE + 10 {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::tests::support::Cluster;
-use crate::tests::support::h2::{GRPC, H2, JSON, REFLECTION, Secure, bounded, message, prefix};
+use crate::tests::support::h2::{GRPC, H2, JSON, REFLECTION, message, prefix};
+use crate::tests::support::{Cluster, HOUR, bounded};
 
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 const METHODS: [&str; 5] = [
@@ -28,7 +28,7 @@ async fn every_method_rejects_an_unknown_host() {
 
 #[tokio::test]
 async fn a_call_without_credentials_is_refused_before_its_message_arrives() {
-    let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
+    let secure = Cluster::secure(|config| config.timeouts.body = HOUR).await;
     for token in [None, Some("wrong")] {
         let client = secure.connect(token).await;
         for path in METHODS {
@@ -44,7 +44,7 @@ async fn a_call_without_credentials_is_refused_before_its_message_arrives() {
 
 #[tokio::test]
 async fn probes_need_no_credentials_and_accept_only_small_requests() {
-    let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
+    let secure = Cluster::secure(|config| config.timeouts.body = HOUR).await;
     let client = secure.connect(None).await;
     let checked = client.call(HEALTH, &[]).read().await;
     assert!(checked.contains(r#""grpc-status": "0""#), "{checked}");
@@ -66,7 +66,7 @@ async fn probes_need_no_credentials_and_accept_only_small_requests() {
 /// credentials.
 #[tokio::test]
 async fn anonymous_clients_with_too_many_streams_are_disconnected() {
-    let secure = Secure::start(|config| config.timeouts.body = Duration::from_secs(3_600)).await;
+    let secure = Cluster::secure(|config| config.timeouts.body = HOUR).await;
     let mut anonymous_clients = Vec::new();
     let mut calls = JoinSet::new();
     for _ in 0..8 {
@@ -88,8 +88,9 @@ async fn incomplete_messages_count_against_the_memory_budget() {
     for path in [METHODS[0], METHODS[3]] {
         let cluster = Cluster::one_with(|config| {
             config.limits.max_body_bytes = 256 << 10;
-            config.limits.max_http_bytes = 1 << 20;
-            config.timeouts.body = Duration::from_secs(3_600);
+            // Requests get a quarter of the memory.
+            config.limits.memory = Some(4 << 20);
+            config.timeouts.body = HOUR;
         })
         .await;
         let client = H2::plain(&cluster.servers[0]).await;
@@ -132,7 +133,7 @@ async fn a_call_with_a_content_type_that_a_web_page_can_send_is_refused() {
 
 #[tokio::test]
 async fn a_watch_shows_only_the_machines_that_the_caller_may_read() {
-    let secure = Secure::start(|_| ()).await;
+    let secure = Cluster::secure(|_| ()).await;
     let root = secure.connect(Some("root")).await;
     let token = quorate_machine::Hash::of(&[b"cy"]).to_string();
     let principal =
@@ -155,7 +156,7 @@ async fn a_watch_shows_only_the_machines_that_the_caller_may_read() {
 /// Regression test: a stream whose input the server had stopped reading ended with the status OK.
 #[tokio::test]
 async fn a_revocation_ends_busy_streams_with_an_error() {
-    let secure = Secure::start(|_| ()).await;
+    let secure = Cluster::secure(|_| ()).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     let mut batch = ann.open("POST", METHODS[3], GRPC, message(&[(1, "lifecycle"), (2, "a")]));
     let mut watch = ann.call(METHODS[1], &[]);

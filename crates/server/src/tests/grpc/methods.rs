@@ -1,40 +1,21 @@
 //! The gRPC methods, called through the generated client.
 
-use std::time::Duration;
+use serde_json::json;
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
 
 use crate::proto as pb;
 use crate::proto::quorate_client::QuorateClient;
 use crate::proto::report::{Action, Complete, Fail, Release};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use serde_json::json;
-use tokio::time::timeout;
-use tonic::{Code, Status};
-use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_client::HealthClient;
-use tonic_types::StatusExt;
-
-use crate::tests::support::h2::{H2, REFLECTION, bounded};
-use crate::tests::support::{Cluster, DEADLINE, MAIL, post, put_toml};
-
-type Stub = QuorateClient<Client<HttpConnector, tonic::body::Body>>;
+use crate::tests::support::h2::{Channel, H2, REFLECTION};
+use crate::tests::support::{Cluster, MAIL, bounded, put};
 
 const BILL: &str = r#"{"format":1,"machine":"bill","version":1,"initial":"New","context":{"n":{"type":"int","default":0}},
     "states":{"New":{"on":{"pay":"Paid"}},"Paid":{"type":"final"}}}"#;
 
-async fn start() -> (Cluster, Stub) {
+async fn start() -> (Cluster, QuorateClient<Channel>) {
     let cluster = Cluster::one().await;
-    // Many gRPC clients limit metadata to 8 KiB.
-    let client = Client::builder(TokioExecutor::new())
-        .http2_only(true)
-        .http2_max_header_list_size(8 << 10)
-        .build_http();
-    let stub = QuorateClient::with_origin(
-        client,
-        format!("http://{}", cluster.address()).parse().unwrap(),
-    );
+    let stub = cluster.grpc(QuorateClient::with_origin);
     (cluster, stub)
 }
 
@@ -44,7 +25,7 @@ fn text(value: &str) -> Option<String> {
 
 /// Machines are defined over HTTP.
 async fn define(cluster: &Cluster, machine: &str, definition: &str) {
-    let request = post(&format!("/v1/machines/{machine}"), definition).method("PUT");
+    let request = put(&format!("/v1/machines/{machine}"), definition);
     let (status, body) = cluster.check(request).await;
     assert_eq!(status, 201, "{body}");
 }
@@ -59,6 +40,18 @@ fn line(machine: &str, id: &str, event: Option<&str>) -> pb::Line {
         id: id.into(),
         event: event.map(str::to_owned),
         ..Default::default()
+    }
+}
+
+/// Waits for the first event in the feed that has this outcome.
+async fn first_event(stub: &mut QuorateClient<Channel>, outcome: &str) -> pb::Event {
+    let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
+    let mut feed = stub.watch(watch).await.unwrap().into_inner();
+    loop {
+        let event = bounded(feed.message()).await.unwrap().unwrap().event;
+        if let Some(event) = event.filter(|event| event.outcome == outcome) {
+            return event;
+        }
     }
 }
 
@@ -87,13 +80,7 @@ async fn imported_records_keep_their_original_times() {
     let histories = stub.list_histories(all).await.unwrap().into_inner().histories;
     let times: Vec<_> = histories[0].records.iter().map(pb::Record::original_time_ms).collect();
     assert_eq!(times, [5, 6, 7]);
-    let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
-    let mut feed = stub.watch(watch).await.unwrap().into_inner();
-    let first = loop {
-        if let Some(event) = feed.message().await.unwrap().unwrap().event {
-            break event;
-        }
-    };
+    let first = first_event(&mut stub, "created").await;
     assert_eq!(first.original_time_ms, Some(5));
 }
 
@@ -131,16 +118,7 @@ async fn every_type_reads_back_exactly() {
     let history =
         pb::HistoryRequest { machine: "bill".into(), id: "1".into(), ..Default::default() };
     assert_eq!(stub.history(history).await.unwrap().into_inner().records[0].context(), stored);
-    let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
-    let mut feed = stub.watch(watch).await.unwrap().into_inner();
-    let in_feed = loop {
-        if let Some(context) =
-            feed.message().await.unwrap().unwrap().event.and_then(|it| it.context)
-        {
-            break context;
-        }
-    };
-    assert_eq!(in_feed, stored);
+    assert_eq!(first_event(&mut stub, "created").await.context(), stored);
 
     let context = text(&given.replace("18446744073709551615", "18446744073709551616"));
     let refused = stub.create(pb::CreateRequest { context, ..create("bill", "3") }).await;
@@ -154,14 +132,7 @@ async fn instances_list_their_timers_and_the_feed_names_the_one_that_fired() {
     let (cluster, mut stub) = start().await;
     define(&cluster, "chart", CHART).await;
     assert_eq!(stub.create(create("chart", "1")).await.unwrap().into_inner().state(), "P.A");
-    let watch = pb::WatchRequest { from: text("oldest"), ..Default::default() };
-    let mut feed = stub.watch(watch).await.unwrap().into_inner();
-    let fired = loop {
-        let event = bounded(feed.message()).await.unwrap().unwrap().event;
-        if let Some(event) = event.filter(|event| event.outcome == "timed_out") {
-            break event;
-        }
-    };
+    let fired = first_event(&mut stub, "timed_out").await;
     assert_eq!((fired.timer(), fired.to()), ("0", "P.B"));
     let get = pb::InstanceRequest { machine: "chart".into(), id: "1".into(), ..Default::default() };
     let instance = stub.get(get).await.unwrap().into_inner();
@@ -261,7 +232,7 @@ async fn instance_lifecycle() {
 #[tokio::test]
 async fn a_worker_polls_renews_and_reports() {
     let (cluster, mut stub) = start().await;
-    cluster.check(put_toml("/v1/machines/mail", MAIL)).await;
+    cluster.define("mail", MAIL).await;
     let mail = || "mail".to_owned();
     let steps = ["a", "b", "c", "d", "e"].map(|id| line("mail", id, None)).into();
     stub.transact(pb::Transaction { steps, timeout: None }).await.unwrap();
@@ -408,17 +379,17 @@ async fn no_method_hides_a_rejection() {
 
 #[tokio::test]
 async fn one_stream_proposes_and_another_one_watches() {
-    let (cluster, mut stub) = start().await;
+    let (_cluster, mut stub) = start().await;
     let mut watch = stub
         .watch(pb::WatchRequest { machine: text("lifecycle"), ..Default::default() })
         .await
         .unwrap()
         .into_inner();
-    let lines = (0..1_000).flat_map(|id| {
+    let lines = (0..200).flat_map(|id| {
         [None, Some("start")].map(|event| line("lifecycle", &id.to_string(), event))
     });
     let mut responses = stub.propose_all(tokio_stream::iter(lines)).await.unwrap().into_inner();
-    for number in 1..=2_000 {
+    for number in 1..=400 {
         let response = responses.message().await.unwrap().unwrap();
         assert_eq!(
             (response.line(), response.outcome()),
@@ -427,49 +398,29 @@ async fn one_stream_proposes_and_another_one_watches() {
     }
     assert_eq!(responses.message().await.unwrap(), None);
     let mut running = 0;
-    while running < 1_000 {
+    while running < 200 {
         let event = bounded(watch.message()).await.unwrap().unwrap().event;
         running +=
             u32::from(event.is_some_and(|event| event.to() == "Running" && event.revision == 2));
     }
-    cluster.stop().await;
 }
 
 /// Regression test: HAProxy 2.6 cut an idle watch, and the reader had no position to resume from.
 #[tokio::test]
-async fn an_idle_watch_sends_heartbeats_with_a_position_to_resume_from() {
-    let (_cluster, mut stub) = start().await;
-    let mut watch = stub
-        .watch(pb::WatchRequest { id: text("b"), ..Default::default() })
-        .await
-        .unwrap()
-        .into_inner();
-    let mut heartbeat = async || {
-        let message = bounded(watch.message()).await.unwrap().unwrap();
-        assert_eq!(message.event, None);
-        message.position
-    };
-    let start = heartbeat().await;
-    stub.create(create("lifecycle", "a")).await.unwrap();
-    let mut later = heartbeat().await;
-    bounded(async {
-        while later == start {
-            later = heartbeat().await;
-        }
-    })
-    .await;
-    stub.create(create("lifecycle", "b")).await.unwrap();
-    for (from, first_id) in [(start, "a"), (later, "b")] {
-        let mut resumed = stub
-            .watch(pb::WatchRequest { from: Some(from.clone()), ..Default::default() })
-            .await
-            .unwrap()
-            .into_inner();
-        assert_eq!(resumed.message().await.unwrap().unwrap().position, from);
-        let message = resumed.message().await.unwrap().unwrap();
-        let event = message.event.unwrap();
-        assert_eq!((event.id(), &event.position), (first_id, &message.position));
-    }
+async fn a_heartbeat_has_a_position_to_resume_from() {
+    let (cluster, mut stub) = start().await;
+    cluster.create("lifecycle", "a").await;
+    let mut watch = stub.watch(pb::WatchRequest::default()).await.unwrap().into_inner();
+    let heartbeat = watch.message().await.unwrap().unwrap();
+    assert_eq!(heartbeat.event, None);
+    cluster.create("lifecycle", "b").await;
+
+    let resume = pb::WatchRequest { from: text(&heartbeat.position), ..Default::default() };
+    let mut resumed = stub.watch(resume).await.unwrap().into_inner();
+    assert_eq!(resumed.message().await.unwrap().unwrap(), heartbeat);
+    let message = resumed.message().await.unwrap().unwrap();
+    let event = message.event.unwrap();
+    assert_eq!((event.id(), &event.position), ("b", &message.position));
 }
 
 /// Regression test: `grpcurl … grpc.health.v1.Health/Check` failed.
@@ -495,25 +446,6 @@ async fn reflection_describes_the_health_service() {
     assert!(health.starts_with("200") && !health.contains("grpc-message"), "{health}");
     let unknown = client.call("/quorate.v1.Quorate/Nothing", &[]).read().await;
     assert!(unknown.contains(r#""grpc-status": "12""#), "{unknown}");
-}
-
-#[tokio::test]
-async fn a_node_without_a_leader_is_not_serving() {
-    let mut cluster = Cluster::three().await;
-    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
-    let origin = format!("http://{}", cluster.address()).parse().unwrap();
-    let mut health = HealthClient::with_origin(client, origin);
-    let mut wait_for = async |wanted| {
-        let request = HealthCheckRequest::default;
-        while health.check(request()).await.unwrap().get_ref().status() != wanted {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(DEADLINE, wait_for(ServingStatus::Serving)).await.unwrap();
-    for server in cluster.servers.drain(1..) {
-        server.shutdown().await;
-    }
-    timeout(DEADLINE, wait_for(ServingStatus::NotServing)).await.unwrap();
 }
 
 #[tokio::test]

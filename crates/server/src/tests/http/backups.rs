@@ -1,19 +1,18 @@
 //! `GET /v1/backup`, and the location of a continuous backup. The tests of the command line check
 //! what a backup holds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpSocket;
 
-use crate::tests::support::{Cluster, DEADLINE, get, pause, send};
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
+use crate::tests::support::{Cluster, batch, get, send, until};
 
 #[tokio::test]
 async fn a_node_sends_one_backup_at_a_time() {
     let cluster = Cluster::one().await;
-    let other = cluster.servers[0].node().backup().await.unwrap();
+    let other = cluster.node().backup().await.unwrap();
     let response = send(cluster.address(), get("/v1/backup")).await;
     assert_eq!((response.status, &response.headers["retry-after"]), (429, &"1".parse().unwrap()));
     assert!(String::from_utf8_lossy(&response.body).contains("another backup is in progress"));
@@ -31,13 +30,15 @@ async fn a_client_that_does_not_read_its_backup_is_cut_off() {
     let cluster =
         Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(1)).await;
     // Make the backup larger than the buffers of both sockets.
-    let data = "x".repeat(60_000);
+    let data = json!({ "x": "x".repeat(60_000) });
     for id in 0..10 {
-        cluster.post(INSTANCES, &format!(r#"{{"id":"{id}"}}"#)).await;
-        for event in ["start", "stop", "reset"].iter().cycle().take(15) {
-            let propose = format!(r#"{{"event":"{event}","data":{{"x":"{data}"}}}}"#);
-            assert_eq!(cluster.post(&format!("{INSTANCES}/{id}/proposals"), &propose).await.0, 200);
-        }
+        let id = id.to_string();
+        cluster.create("lifecycle", &id).await;
+        let line =
+            |event| json!({ "machine": "lifecycle", "id": id, "event": event, "data": data });
+        let steps: Vec<_> = ["start", "stop", "reset"].repeat(5).into_iter().map(line).collect();
+        let responses = cluster.run_batch(0, batch(&steps)).await;
+        assert_eq!(responses[14]["revision"], 16);
     }
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(4_096).unwrap();
@@ -46,11 +47,7 @@ async fn a_client_that_does_not_read_its_backup_is_cut_off() {
     let mut begin = [0; 15];
     stream.read_exact(&mut begin).await.unwrap();
     assert_eq!(&begin, b"HTTP/1.1 200 OK");
-    let begin = Instant::now();
-    while send(cluster.address(), get("/v1/backup")).await.status != 200 {
-        assert!(begin.elapsed() < DEADLINE, "the connection is still open");
-        pause().await;
-    }
+    until(async || send(cluster.address(), get("/v1/backup")).await.status == 200).await;
     let mut rest = Vec::new();
     let end = stream.read_to_end(&mut rest).await;
     assert!(end.is_err() || rest.len() < 9_000_000, "the client got the whole backup");
@@ -78,11 +75,7 @@ async fn a_continuous_backup_deletes_only_its_own_objects() {
     // Once a second leftover has gone, the expiry that has deleted the first is complete.
     for part in 0..2 {
         let leftover = put(&format!("files/{:032x}-{part}.quorate", 1));
-        let begin = Instant::now();
-        while leftover.exists() {
-            assert!(begin.elapsed() < DEADLINE, "nothing has expired");
-            pause().await;
-        }
+        until(async || !leftover.exists()).await;
     }
     for path in foreign {
         assert!(path.exists(), "{} was deleted", path.display());

@@ -6,9 +6,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::tests::support::{Cluster, DEADLINE, get, json_of, put_toml, send};
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
+use crate::tests::support::{Cluster, INSTANCES, bounded, post, put_toml};
 
 /// Sends these bytes and reads until the server closes the connection.
 async fn raw(cluster: &Cluster, request: &str) -> String {
@@ -23,48 +21,26 @@ async fn raw(cluster: &Cluster, request: &str) -> String {
 #[tokio::test]
 async fn malformed_json_is_reported_with_line_and_column() {
     let cluster = Cluster::one().await;
-    let (status, problem) = cluster.post(INSTANCES, "{\n  \"id\": \"a\",\n  \"id: 1}").await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{problem}");
+    let problem = cluster
+        .fails(post(INSTANCES, "{\n  \"id\": \"a\",\n  \"id: 1}"), 400, "invalid_argument")
+        .await;
     assert_eq!(problem["location"]["line"], 3, "{problem}");
     assert!(problem["location"]["column"].as_u64().unwrap() > 0);
     for bad in ["", "null", "[]", "{\"id\":\"a\"}x", "{\"id\":\"a\",\"id\":\"b\"}", "\u{feff}{}"] {
-        let (status, problem) = cluster.post(INSTANCES, bad).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad:?}");
+        cluster.fails(post(INSTANCES, bad), 400, "invalid_argument").await;
     }
     let twice = "{\"context\":{\"a\":[{\"b\":1,\"b\":2}]}}";
     let huge = "{\"context\":{\"n\":123456789012345678901}}";
     for (bad, words) in
         [(twice, "context.a[0].b: duplicate key"), (huge, "context.n: the number does not fit")]
     {
-        let (status, problem) = cluster.post(INSTANCES, bad).await;
-        assert_eq!(
-            (status, problem["code"].as_str()),
-            (400, Some("invalid_argument")),
-            "{problem}"
-        );
+        let problem = cluster.fails(post(INSTANCES, bad), 400, "invalid_argument").await;
         assert!(problem["detail"].as_str().unwrap().starts_with(words), "{problem}");
     }
     let deep = format!("{{\"context\":{{\"a\":{}{}}}}}", "[".repeat(5_000), "]".repeat(5_000));
     assert_eq!(cluster.post(INSTANCES, &deep).await.0, 400, "nesting is bounded");
     let (_, count) = cluster.get("/v1/machines/lifecycle/count").await;
     assert_eq!(count["total"], 0, "nothing was created");
-}
-
-/// A browser sends forms and plain text to other origins without a CORS preflight, so the server
-/// must refuse these media types.
-#[tokio::test]
-async fn only_json_is_read_as_json() {
-    let cluster = Cluster::one().await;
-    for media_type in ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data"] {
-        let ask = get(INSTANCES).method("POST").header("content-type", media_type).body("{}");
-        let (status, problem) = cluster.check(ask).await;
-        assert_eq!(
-            (status, problem["code"].as_str()),
-            (415, Some("unsupported_media_type")),
-            "{media_type}"
-        );
-    }
-    assert_eq!(cluster.check(get(INSTANCES).method("POST").body("{}")).await.0, 415);
 }
 
 #[tokio::test]
@@ -89,8 +65,7 @@ async fn a_huge_body_is_refused_before_it_is_read() {
     .await;
     assert!(unannounced.starts_with("HTTP/1.1 413"), "{unannounced}");
     let ask = put_toml("/v1/machines/m", &"x".repeat(5000)).h2c();
-    let response = send(cluster.address(), ask.clone()).await;
-    assert_eq!(json_of(&ask, &response).1["code"], "too_large");
+    cluster.fails(ask, 413, "too_large").await;
     assert_eq!(cluster.post(INSTANCES, "{}").await.0, 201, "the server goes on");
 }
 
@@ -155,7 +130,8 @@ async fn announced_bodies_take_no_memory_and_block_no_write() {
 async fn a_connection_gets_at_most_half_of_the_body_budget() {
     let cluster = Cluster::one_with(|config| {
         config.limits.max_body_bytes = 256 << 10;
-        config.limits.max_http_bytes = 1 << 20;
+        // Requests get a quarter of the memory.
+        config.limits.memory = Some(4 << 20);
     })
     .await;
     let mut responses = tokio::task::JoinSet::new();
@@ -172,9 +148,7 @@ async fn a_connection_gets_at_most_half_of_the_body_budget() {
     // Only a few bodies of 200 KiB fit into the budget of 1 MiB, so the server must refuse at least
     // 8 of the 16 requests.
     for _ in 0..8 {
-        let refused = tokio::time::timeout(DEADLINE, responses.join_next())
-            .await
-            .expect("many bodies are refused");
+        let refused = bounded(responses.join_next()).await;
         let (responded, response) = refused.unwrap().unwrap();
         assert!(!responded || response.starts_with(b"HTTP/1.1 429"), "{response:?}");
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, get, put_toml, send};
+use crate::tests::support::{Cluster, batch};
 
 /// The creation of an instance of `lifecycle`, and events that are only valid in this order.
 fn life(id: &str, events: usize) -> impl Iterator<Item = Value> + use<> {
@@ -17,18 +17,6 @@ fn life(id: &str, events: usize) -> impl Iterator<Item = Value> + use<> {
     std::iter::once(create).chain(events)
 }
 
-/// Returns the responses without the end line.
-async fn run(cluster: &Cluster, server: usize, lines: &[Value]) -> Vec<Value> {
-    let body: String = lines.iter().map(|line| format!("{line}\n")).collect();
-    let request =
-        get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
-    let response = send(cluster.servers[server].api_address(), request.body(body)).await;
-    let responses = serde_json::Deserializer::from_slice(&response.body).into_iter();
-    let mut responses: Vec<Value> = responses.map(Result::unwrap).collect();
-    assert_eq!(responses.pop(), Some(json!({ "complete": true, "responses": lines.len() })));
-    responses
-}
-
 #[tokio::test]
 async fn the_lines_of_one_instance_share_log_entries() {
     let cluster = Cluster::one().await;
@@ -37,7 +25,9 @@ async fn the_lines_of_one_instance_share_log_entries() {
         // On a starved host, the node interrupts a batch that is still open after five seconds.
         for attempt in 0..10 {
             let life = |id| life(&format!("{instances}-{attempt}-{id}"), last_revision - 1);
-            responses = run(&cluster, 0, &(0..instances).flat_map(life).collect::<Vec<_>>()).await;
+            responses = cluster
+                .run_batch(0, batch(&(0..instances).flat_map(life).collect::<Vec<_>>()))
+                .await;
             if responses.iter().all(|line| line["code"] != "no_leader") {
                 break;
             }
@@ -63,7 +53,7 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
          context.text = {{ type = 'list', items = 'string', default = ['{}'] }}",
         "x".repeat(200_000)
     );
-    assert_eq!(cluster.check(put_toml("/v1/machines/m", &source)).await.0, 201);
+    cluster.define("m", &source).await;
     // More lines than a group holds, so that some are waiting when others are left out.
     let line = |number: usize| {
         let id = (number % INSTANCES).to_string();
@@ -75,7 +65,7 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
         line
     };
     let lines: Vec<_> = (0..140).map(line).collect();
-    let responses = run(&cluster, 0, &lines).await;
+    let responses = cluster.run_batch(0, batch(&lines)).await;
     for (number, response) in responses.iter().enumerate() {
         assert_eq!(response["revision"], 2 + number / INSTANCES, "{response}");
     }
@@ -83,7 +73,7 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
     assert!(first.count() < 100, "the budget has not ended the first entry");
 
     let retries: Vec<_> = lines.into_iter().step_by(INSTANCES).collect();
-    let replayed = run(&cluster, 0, &retries).await;
+    let replayed = cluster.run_batch(0, batch(&retries)).await;
     for (replayed, first) in replayed.iter().zip(responses.iter().step_by(INSTANCES)) {
         assert_eq!(replayed["etag"], first["etag"]);
     }
@@ -92,7 +82,8 @@ async fn lines_that_do_not_fit_in_one_entry_are_applied_in_order_and_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lines_are_applied_in_order_and_once_while_the_leader_changes() {
     // Small groups, so that many are in flight and instances span several of them.
-    let cluster = Cluster::three_with(|config| config.limits.max_command_bytes = 1_024).await;
+    let cluster =
+        Cluster::new(3).configure(|config| config.limits.max_command_bytes = 1_024).start().await;
     let transfers = std::cell::Cell::new(0);
     let done = std::cell::Cell::new(false);
     let transfer = async {
@@ -105,7 +96,7 @@ async fn lines_are_applied_in_order_and_once_while_the_leader_changes() {
         let mut batches_with_two_terms = 0;
         for round in 0..1_000 {
             let lives = (0..20).flat_map(|id| life(&format!("{round}-{id}"), 49));
-            let responses = run(&cluster, round % 3, &lives.collect::<Vec<_>>()).await;
+            let responses = cluster.run_batch(round % 3, batch(&lives.collect::<Vec<_>>())).await;
             for life in responses.chunks(50) {
                 // A busy host may refuse lines, but then all that follow for the instance.
                 let applied = life.iter().take_while(|line| line.get("outcome").is_some()).count();
@@ -136,13 +127,14 @@ async fn lines_are_applied_in_order_and_once_while_the_leader_changes() {
 async fn no_line_overtakes_one_that_was_refused() {
     let cluster = Cluster::one_with(|config| {
         config.limits.max_command_bytes = 1_024;
-        config.limits.max_pending_bytes = 4_096;
+        // Pending commands get a sixteenth of the memory.
+        config.limits.memory = Some(64 << 10);
     })
     .await;
     // All creations come first, and only a few groups of them are accepted.
     let mut lives: Vec<_> = (0..1_000).map(|id| life(&id.to_string(), 1)).collect();
     let lines: Vec<_> = (0..2_000).map(|line| lives[line % 1_000].next().unwrap()).collect();
-    let responses = run(&cluster, 0, &lines).await;
+    let responses = cluster.run_batch(0, batch(&lines)).await;
     let (creations, events) = responses.split_at(1_000);
     let refused =
         creations.iter().zip(events).filter(|(creation, _)| creation["code"] == "overloaded");

@@ -2,20 +2,20 @@
 
 use serde_json::json;
 
-use crate::tests::support::{Cluster, get, post, send};
+use crate::tests::support::{Cluster, batch, post};
 
 const BULK: &str = "/v1/machines/lifecycle/bulk";
 
 #[tokio::test]
-async fn an_operation_continues_on_any_node_and_a_retried_step_gets_its_reply() {
-    let cluster = Cluster::three().await;
+async fn an_operation_continues_at_its_cursor_and_a_retried_step_gets_its_reply() {
+    let cluster = Cluster::one().await;
     let step = |id: u32| json!({ "machine": "lifecycle", "id": id.to_string() });
     let steps = json!({ "steps": (0..5).map(step).collect::<Vec<_>>() });
     assert_eq!(cluster.post("/v1/transactions", &steps.to_string()).await.0, 200);
     let mut body = json!({ "state": "Init", "event": "start", "limit": 2 });
-    for (node, committed) in [2, 2, 1].into_iter().enumerate() {
-        let request = post(BULK, &body.to_string()).header("Idempotency-Key", &node.to_string());
-        let (status, response) = cluster.check_on(node, request.clone()).await;
+    for (key, committed) in [2, 2, 1].into_iter().enumerate() {
+        let request = post(BULK, &body.to_string()).header("Idempotency-Key", &key.to_string());
+        let (status, response) = cluster.check(request.clone()).await;
         assert_eq!((status, &response["committed"]), (200, &json!(committed)), "{response}");
         assert_eq!(cluster.check(request).await.1, response);
         body["cursor"] = response["cursor"].clone();
@@ -57,13 +57,10 @@ async fn proposals_and_batch_lines_create_missing_instances() {
 
     let line =
         |id, event| json!({ "machine": "lifecycle", "id": id, "event": event, "create": true });
-    let body = format!("{}\n{}\n", line("1", "stop"), line("2", "start"));
-    let batch = get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson");
-    let response = send(cluster.address(), batch.body(body)).await.body;
-    let text = String::from_utf8_lossy(&response);
-    let committed = text.lines().filter(|line| line.contains(r#""outcome":"committed""#));
-    let created: Vec<_> = committed.map(|line| line.contains(r#""created":true"#)).collect();
-    assert_eq!(created, [false, true], "{text}");
+    let responses = cluster.run_batch(0, batch(&[line("1", "stop"), line("2", "start")])).await;
+    let committed = responses.iter().filter(|line| line["outcome"] == "committed");
+    let created: Vec<_> = committed.map(|line| line["created"] == true).collect();
+    assert_eq!(created, [false, true], "{responses:?}");
 }
 
 #[tokio::test]

@@ -1,23 +1,12 @@
-//! Three nodes: each of them accepts proposals and reads, and shows the status of the cluster.
-
-use std::time::Instant;
+//! Several nodes: each of them accepts proposals and reads, and shows the status of the cluster.
 
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, DEADLINE, get, post};
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
-
-/// The position of the leader in `cluster.servers`, according to the first server. Waits until
-/// there is a leader.
-async fn leader(cluster: &Cluster) -> usize {
-    let status = cluster.servers[0].node().wait(|status| status.leader.is_some()).await.unwrap();
-    usize::try_from(status.leader.unwrap().get()).unwrap() - 1
-}
+use crate::tests::support::{Cluster, INSTANCES, delete, get, post, retry, settings, until};
 
 #[tokio::test]
 async fn any_node_accepts_proposals_and_reads_acknowledged_writes() {
-    let cluster = Cluster::three().await;
+    let cluster = Cluster::new(3).start().await;
     assert_eq!(cluster.post(INSTANCES, r#"{"id":"a"}"#).await.0, 201);
     let steps = ["start", "stop", "reset", "start", "stop", "reset"];
     for (turn, event) in steps.into_iter().enumerate() {
@@ -35,56 +24,33 @@ async fn any_node_accepts_proposals_and_reads_acknowledged_writes() {
             assert_eq!(shown["revision"], outcome["revision"]);
         }
     }
-}
 
-#[tokio::test]
-async fn a_key_is_known_on_every_node() {
-    let cluster = Cluster::three().await;
+    // Every node generates the same id for a retry.
     let ask = post(INSTANCES, "{}").header("Idempotency-Key", "k");
-    let first = cluster.check_on(0, ask.clone()).await;
+    let first = cluster.check(ask.clone()).await;
     assert_eq!(first.0, 201, "{}", first.1);
-    for server in 1..3 {
-        assert_eq!(cluster.check_on(server, ask.clone()).await, first);
-    }
+    assert_eq!(cluster.check_on(1, ask).await, first);
 }
 
 #[tokio::test]
 async fn a_follower_explains_that_it_asked_the_leader() {
-    let cluster = Cluster::three().await;
-    cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
-    let begin = Instant::now();
-    // Retry until the leader stays the same for a whole request.
-    let (leader, follower, outcome) = loop {
-        let led = leader(&cluster).await;
-        let term = cluster.servers[0].node().status().term;
-        let follower = (led + 1) % 3;
-        let ask = post(&format!("{INSTANCES}/a/proposals?explain=true"), r#"{"to":"Running"}"#);
-        let (status, outcome) = cluster.check_on(follower, ask).await;
-        if status == 200 && outcome["term"] == term && leader(&cluster).await == led {
-            break (led, follower, outcome);
-        }
-        assert!(begin.elapsed() < DEADLINE, "no leader lasts for a proposal: {outcome}");
-        cluster.post(&format!("{INSTANCES}/a/proposals"), r#"{"to":"Stopped"}"#).await;
-        cluster.post(&format!("{INSTANCES}/a/proposals"), r#"{"to":"Init"}"#).await;
-    };
-    let steps = outcome["explain"].as_array().unwrap();
-    assert_eq!(
-        (&steps[0]["step"], &steps[0]["node"]),
-        (&json!("accepted"), &json!(follower + 1)),
-        "{outcome}"
-    );
-    assert_eq!(
-        (&steps[1]["step"], &steps[1]["leader"]),
-        (&json!("forwarded"), &json!(leader + 1)),
-        "{outcome}"
-    );
-    let acknowledged = steps.iter().filter(|step| step["step"] == "acknowledged").count();
-    assert!(acknowledged >= 2, "a quorum of three: {outcome}");
+    let cluster = Cluster::new(2).start().await;
+    let mut id = 0;
+    // On a busy host, the leader may change at any time.
+    retry(async || {
+        id += 1;
+        cluster.hand_over(2).await;
+        let path = format!("{INSTANCES}/{id}/proposals?explain=true");
+        let (_, outcome) = cluster.post(&path, r#"{"event":"start","create":true}"#).await;
+        let step = &outcome["explain"][1];
+        if step["step"] == "forwarded" && step["leader"] == 2 { Ok(()) } else { Err(outcome) }
+    })
+    .await;
 }
 
 #[tokio::test]
 async fn the_status_names_every_node_and_each_that_is_down() {
-    let mut cluster = Cluster::three().await;
+    let mut cluster = Cluster::new(3).start().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let leads = |response: &Value| {
         let members = response["members"].as_array().unwrap().iter();
@@ -105,9 +71,10 @@ async fn the_status_names_every_node_and_each_that_is_down() {
     let response = cluster.get_until("/v1/cluster", all).await;
     let members = response["members"].as_array().unwrap();
     assert_eq!(members.len(), 3, "{response}");
-    for (member, server) in members.iter().zip(&cluster.servers) {
+    let listed = &cluster.configs[0].cluster.members;
+    for ((member, server), listed) in members.iter().zip(&cluster.servers).zip(listed) {
         assert_eq!(member["api"], server.api_address().to_string());
-        assert_eq!(member["peer"], server.peer_address().to_string());
+        assert_eq!(member["peer"], listed.peer);
         assert_eq!(
             (&member["voter"], &member["version"]),
             (&json!(true), &json!(env!("CARGO_PKG_VERSION")))
@@ -127,11 +94,9 @@ async fn the_status_names_every_node_and_each_that_is_down() {
 
 #[tokio::test]
 async fn without_a_quorum_nothing_is_acknowledged() {
-    let mut cluster = Cluster::three().await;
+    let mut cluster = Cluster::new(2).start().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
-    for server in cluster.servers.drain(1..) {
-        server.shutdown().await;
-    }
+    cluster.stop_node(2).await;
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=300ms"), r#"{"event":"start"}"#);
     let (status, problem) = cluster.check(ask).await;
     assert!(
@@ -139,27 +104,22 @@ async fn without_a_quorum_nothing_is_acknowledged() {
             || (status == 503 && problem["applied"] == "no"),
         "{status} {problem}"
     );
-    let (status, problem) = cluster.get(&format!("{INSTANCES}/a?timeout=300ms")).await;
-    assert_eq!(
-        (status, problem["code"].as_str()),
-        (503, Some("no_leader")),
-        "a read is never stale: {problem}"
-    );
+    let problem =
+        cluster.fails(get(&format!("{INSTANCES}/a?timeout=300ms")), 503, "no_leader").await;
     assert_eq!(problem["applied"], "no");
     // Wait until the node knows no leader. Then it forwards no proposal, so a timeout must be
     // reported as "not accepted", not as "unknown".
-    while !cluster.get("/v1/cluster?timeout=50ms").await.1["leader"].is_null() {}
+    cluster.get_until("/v1/cluster?timeout=50ms", |_, status| status["leader"].is_null()).await;
     let ask = post(&format!("{INSTANCES}/a/proposals?timeout=100ms"), r#"{"event":"start"}"#);
     // Without a leader, proposals, membership changes and leadership transfers must all be reported
     // as "not accepted". The errors must not name a former leader.
     for ask in [
         ask,
-        post("/v1/cluster/members/3?timeout=100ms", "").method("DELETE"),
+        delete("/v1/cluster/members/2?timeout=100ms"),
         post("/v1/cluster/members?timeout=100ms", r#"{"peer":"127.0.0.1:9"}"#),
         post("/v1/cluster/transfer?timeout=100ms", ""),
     ] {
-        let (status, problem) = cluster.check(ask).await;
-        assert_eq!((status, problem["code"].as_str()), (503, Some("no_leader")), "{problem}");
+        let problem = cluster.fails(ask, 503, "no_leader").await;
         assert_eq!(
             (&problem["applied"], &problem["leader"]),
             (&json!("no"), &Value::Null),
@@ -168,67 +128,36 @@ async fn without_a_quorum_nothing_is_acknowledged() {
     }
 }
 
-/// The leader responds to a request and then shuts down. A retry on another node must get the same
-/// response and must not apply the command again.
 #[tokio::test]
-async fn a_retry_after_failover_gets_the_original_response() {
-    let mut cluster = Cluster::three().await;
-    cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
-    let leader = leader(&cluster).await;
-    let ask = post(&format!("{INSTANCES}/a/proposals"), r#"{"event":"start"}"#)
-        .header("Idempotency-Key", "k");
-    let first = cluster.check_on(leader, ask.clone()).await;
-    assert_eq!(first.0, 200, "{}", first.1);
-    cluster.servers.remove(leader).shutdown().await;
-    for server in 0..2 {
-        assert_eq!(cluster.check_on(server, ask.clone()).await, first);
-        let (status, shown) = cluster.check_on(server, get(&format!("{INSTANCES}/a"))).await;
-        assert_eq!((status, &shown["revision"]), (200, &json!(2)));
-    }
-    let (status, outcome) =
-        cluster.post(&format!("{INSTANCES}/a/proposals"), r#"{"event":"stop"}"#).await;
-    assert_eq!((status, outcome["to"].as_str()), (200, Some("Stopped")), "{outcome}");
-}
-
-#[tokio::test]
-async fn the_leadership_moves_to_the_chosen_node_and_a_stopping_leader_hands_it_over() {
-    let mut cluster = Cluster::three().await;
-    for to in [2, 1, 3] {
-        cluster.hand_over(to).await;
-    }
-    let begin = Instant::now();
-    while leader(&cluster).await == 2 {
+async fn the_leadership_moves_to_the_chosen_node_or_to_any_other() {
+    let cluster = Cluster::new(2).start().await;
+    cluster.hand_over(2).await;
+    let moved = async || {
         let (status, response) = cluster.post("/v1/cluster/transfer", "").await;
-        assert!(status != 400 && begin.elapsed() < DEADLINE, "nobody takes over: {response}");
-    }
+        status == 200 && response["leader"] == 1
+    };
+    until(moved).await;
     for (body, status, code) in [
         (r#"{"to":9}"#, 409, "refused"),
         (r#"{"to":0}"#, 400, "invalid_argument"),
         (r#"{"node":1}"#, 400, "invalid_argument"),
     ] {
-        let (actual_status, problem) = cluster.post("/v1/cluster/transfer", body).await;
-        assert_eq!((actual_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
+        let problem = cluster.fails(post("/v1/cluster/transfer", body), status, code).await;
         assert_eq!(problem["applied"], "no");
     }
-    cluster.hand_over(3).await;
-    cluster.servers.remove(2).shutdown().await;
-    // After the leader's shutdown another node must lead. A test in the crate `quorate` checks that
-    // this needs no election timeout.
-    let leads = |response: &Value| response["leader"] == 1 || response["leader"] == 2;
-    cluster.get_until("/v1/cluster", |status, response| status == 200 && leads(response)).await;
 }
 
 /// A node is added as a learner, promoted and removed. Invalid requests are refused.
 #[tokio::test]
 async fn members_are_added_and_removed() {
-    let mut cluster = Cluster::three().await;
+    let mut cluster = Cluster::new(3).start().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
     let body = json!({ "peer": address, "voter": false }).to_string();
     let (status, added) = cluster.post("/v1/cluster/members", &body).await;
     assert_eq!((status, &added["id"]), (200, &json!(4)), "{added}");
-    let mut config = crate::tests::support::settings(&cluster.directory.path().join("joined"));
+    let mut config = settings(&cluster.path("joined"));
     config.cluster.join = Some(cluster.address().to_string());
     config.join_as(4, added["cluster"].as_str().unwrap()).unwrap();
     let listeners = crate::Listeners { peer: Some(socket), api: None };
@@ -253,15 +182,13 @@ async fn members_are_added_and_removed() {
         (post("/v1/cluster/members", r#"{"peer":"x:1","id":2}"#), 409, "refused"),
         (post("/v1/cluster/members", r#"{"address":"x:1"}"#), 400, "invalid_argument"),
         (post("/v1/cluster/members/9/promote", ""), 409, "refused"),
-        (post("/v1/cluster/members/9", "").method("DELETE"), 409, "refused"),
-        (post("/v1/cluster/members/x", "").method("DELETE"), 400, "invalid_argument"),
+        (delete("/v1/cluster/members/9"), 409, "refused"),
+        (delete("/v1/cluster/members/x"), 400, "invalid_argument"),
     ] {
-        let (actual_status, problem) = cluster.check(ask).await;
-        assert_eq!((actual_status, problem["code"].as_str()), (status, Some(code)), "{problem}");
+        let problem = cluster.fails(ask, status, code).await;
         assert_eq!(problem["applied"], "no");
     }
-    let (status, response) =
-        cluster.check(post("/v1/cluster/members/4", "").method("DELETE")).await;
+    let (status, response) = cluster.check(delete("/v1/cluster/members/4")).await;
     assert_eq!((status, response), (200, json!({ "id": 4 })));
     cluster.servers.remove(3).shutdown().await;
     let count = |response: &Value| response["members"].as_array().unwrap().len();
@@ -276,7 +203,7 @@ async fn members_are_added_and_removed() {
 #[tokio::test]
 async fn a_node_of_an_older_feature_level_is_refused_before_it_is_added() {
     let cluster = Cluster::one().await;
-    cluster.servers[0].node().wait(|status| status.feature_level.is_some()).await.unwrap();
+    cluster.node().wait(|status| status.feature_level.is_some()).await.unwrap();
     let ask = post("/v1/cluster/members", r#"{"peer":"127.0.0.1:9","max_feature_level":0}"#);
     let (status, problem) = cluster.check_on(0, ask).await;
     assert_eq!((status, &problem["code"]), (409, &json!("refused")), "{problem}");

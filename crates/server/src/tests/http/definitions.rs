@@ -86,15 +86,17 @@ async fn a_definition_is_applied_once_and_can_be_read_back() {
 async fn versions_are_immutable_and_increasing() {
     let cluster = Cluster::one().await;
     let version_2 = JOB.replace("version = 1", "version = 2");
-    assert_eq!(cluster.check(put_toml("/v1/machines/job", &version_2)).await.0, 201);
-    let (status, problem) =
-        cluster.check(put_toml("/v1/machines/job", &version_2.replace("Batch", "Other"))).await;
-    assert_eq!((status, problem["code"].as_str()), (409, Some("version_conflict")), "{problem}");
+    cluster.define("job", &version_2).await;
+    let problem = cluster
+        .fails(
+            put_toml("/v1/machines/job", &version_2.replace("Batch", "Other")),
+            409,
+            "version_conflict",
+        )
+        .await;
     assert!(problem["hint"].as_str().unwrap().contains("a higher version"), "{problem}");
-    let (status, problem) = cluster.check(put_toml("/v1/machines/job", JOB)).await;
-    assert_eq!((status, problem["code"].as_str()), (409, Some("version_conflict")), "{problem}");
-    let (status, problem) = cluster.get("/v1/machines/job?version=7").await;
-    assert_eq!((status, problem["code"].as_str()), (404, Some("machine_not_found")), "{problem}");
+    cluster.fails(put_toml("/v1/machines/job", JOB), 409, "version_conflict").await;
+    cluster.fails(get("/v1/machines/job?version=7"), 404, "machine_not_found").await;
 }
 
 #[tokio::test]
@@ -103,8 +105,8 @@ async fn all_definition_errors_are_reported_with_their_location() {
     let broken = JOB
         .replace(r#"on.start = "Running""#, r#"on.start = "Runing""#)
         .replace("type =", "tpye =");
-    let (status, problem) = cluster.check(put_toml("/v1/machines/job", &broken)).await;
-    assert_eq!((status, problem["code"].as_str()), (422, Some("invalid_definition")));
+    let problem =
+        cluster.fails(put_toml("/v1/machines/job", &broken), 422, "invalid_definition").await;
     let errors = problem["errors"].as_array().unwrap();
     assert_eq!(errors.len(), 2, "{problem}");
     assert_eq!(errors[0]["line"], 8);
@@ -126,15 +128,21 @@ async fn a_definition_with_warnings_is_applied() {
 #[tokio::test]
 async fn the_media_type_and_the_name_are_validated() {
     let cluster = Cluster::one().await;
-    let (status, problem) = cluster
-        .check(get("/v1/machines/job").method("PUT").header("content-type", "text/plain").body(JOB))
+    cluster
+        .fails(
+            get("/v1/machines/job").method("PUT").header("content-type", "text/plain").body(JOB),
+            415,
+            "unsupported_media_type",
+        )
         .await;
-    assert_eq!((status, problem["code"].as_str()), (415, Some("unsupported_media_type")));
     assert_eq!(cluster.check(get("/v1/machines/job").method("PUT").body(JOB)).await.0, 415);
-    let (status, problem) = cluster.check(put_toml("/v1/machines/jobs", JOB)).await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
+    let problem = cluster.fails(put_toml("/v1/machines/jobs", JOB), 400, "invalid_argument").await;
     assert!(problem["hint"].as_str().unwrap().contains("/v1/machines/job"), "{problem}");
-    let (status, problem) =
-        cluster.check(put_toml("/v1/machines/job", "a = ").body(b"\xff\xfe".to_vec())).await;
-    assert_eq!((status, problem["code"].as_str()), (422, Some("invalid_definition")), "{problem}");
+    cluster
+        .fails(
+            put_toml("/v1/machines/job", "a = ").body(b"\xff\xfe".to_vec()),
+            422,
+            "invalid_definition",
+        )
+        .await;
 }

@@ -1,11 +1,10 @@
 //! Runs the `curl` examples of the documentation and compares the responses with the pages.
 
 use std::path::Path;
-use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::tests::support::{Cluster, DEADLINE, TestRequest, get, json_of, send};
+use crate::tests::support::{Cluster, TestRequest, get, retry};
 
 /// Stands for the lease that the last poll has returned.
 const SHOWN_LEASE: &str = "l-5be0cd19137e2179-1.1";
@@ -44,7 +43,7 @@ async fn check(cluster: &Cluster, page: &str, command: &str) -> Value {
         .into_iter()
         .fold(ask.method(method.leak()), |ask: TestRequest, (name, value)| ask.header(name, value));
     let ask = ask.body(body.unwrap_or_default());
-    json_of(&ask, &send(cluster.servers[server].api_address(), ask.clone()).await).1
+    cluster.check_on(server, ask).await.1
 }
 
 /// Splits a shell command into words. Double quotes are not supported, because the examples quote
@@ -135,7 +134,7 @@ fn mask(value: &mut Value) {
 async fn follow(name: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
     let page = std::fs::read_to_string(path).unwrap().replace("\\\n", "");
-    let cluster = Cluster::three().await;
+    let cluster = Cluster::new(3).start().await;
     let mut examples = 0;
     let mut lease = String::new();
     for console in blocks(&page, "console") {
@@ -146,20 +145,20 @@ async fn follow(name: &str) {
             mask(&mut shown);
             // Reads are repeated until the response is right, because the nodes need some time to
             // learn about each other.
-            let begin = Instant::now();
             let asks = !command.contains(" -");
-            let response = loop {
+            retry(async || {
                 let mut response =
                     check(&cluster, &page, &command.replace(SHOWN_LEASE, &lease)).await;
                 if let Some(granted) = response["tasks"][0]["lease"].as_str() {
                     granted.clone_into(&mut lease);
                 }
                 mask(&mut response);
-                if !asks || response == shown || begin.elapsed() > DEADLINE {
-                    break response;
+                if !asks {
+                    assert_eq!(response, shown, "{command}");
                 }
-            };
-            assert_eq!(response, shown, "{command}");
+                if response == shown { Ok(()) } else { Err(format!("{command}: {response}")) }
+            })
+            .await;
             examples += 1;
         }
     }

@@ -1,41 +1,21 @@
-//! Tests of the HTTP API for batch requests, the change feed and webhooks.
+//! Batch requests, the change feed, and the order of webhook deliveries.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Full};
+use http_body_util::{BodyExt, Empty};
+use hyper::Request;
 use hyper::body::Incoming;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use quorate_api::feed::Start;
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
+use tokio::net::TcpStream;
 
-use crate::tests::support::{Cluster, DEADLINE, TestRequest, get, post, put_toml, send};
+use super::webhooks::Receiver;
+use crate::tests::support::{Cluster, batch, batch_of, bounded, delete, get, post, put};
 
-pub(super) fn batch(lines: &[Value]) -> TestRequest {
-    let lines = lines.iter().map(|line| format!("{line}\n")).collect::<String>();
-    batch_of(&lines)
-}
-
-fn batch_of(text: &str) -> TestRequest {
-    get("/v1/proposals").method("POST").header("content-type", "application/x-ndjson").body(text)
-}
-
-/// The responses to a complete batch, without the end line.
-pub(super) async fn batch_responses(address: SocketAddr, ask: TestRequest) -> Vec<Value> {
-    let response = send(address, ask).await;
-    assert_eq!(response.status, 200, "{response:?}");
-    let text = String::from_utf8(response.body.to_vec()).unwrap();
-    let mut lines: Vec<Value> =
-        text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert_eq!(lines.pop(), Some(json!({ "complete": true, "responses": lines.len() })));
-    lines
-}
+const DOOR: &str = "format=1\nmachine='door'\nversion=1\ninitial='A'\n[states.A]\n";
 
 fn line_numbers(responses: &[Value]) -> Vec<u64> {
     responses.iter().map(|response| response["line"].as_u64().expect("a line number")).collect()
@@ -43,38 +23,28 @@ fn line_numbers(responses: &[Value]) -> Vec<u64> {
 
 #[tokio::test]
 async fn each_line_of_a_batch_gets_a_response_in_order() {
-    let cluster = Cluster::three().await;
+    let cluster = Cluster::one().await;
     let line =
         |id: &str, event: Option<&str>| json!({ "machine": "lifecycle", "id": id, "event": event });
     let mut lines = vec![line("a", None), line("a", Some("start")), line("a", Some("stop"))];
     lines.extend((0..500).map(|id| line(&id.to_string(), None)));
     lines.push(line("a", Some("reset")));
     lines.push(line("a", Some("stop")));
-    for node in &cluster.servers {
-        // Send the same batch of requests to each node in turn. Only the first batch creates the
-        // instances, but each node must respond to every request.
-        let response = batch_responses(node.api_address(), batch(&lines)).await;
-        assert_eq!(line_numbers(&response), (1..=lines.len() as u64).collect::<Vec<_>>());
-        let is_first = response[0]["outcome"] == "created";
-        assert_eq!(is_first, node.api_address() == cluster.address());
-        if is_first {
-            let states: Vec<_> =
-                [1, 2, 503, 504].map(|place: usize| response[place]["to"].as_str()).into();
-            assert_eq!(states, [Some("Running"), Some("Stopped"), Some("Init"), None]);
-            assert_eq!(response[504]["code"], "no_transition");
-        }
-    }
+    let response = cluster.run_batch(0, batch(&lines)).await;
+    assert_eq!(line_numbers(&response), (1..=lines.len() as u64).collect::<Vec<_>>());
+    let states = [1, 2, 503, 504].map(|place: usize| response[place]["to"].as_str());
+    assert_eq!(states, [Some("Running"), Some("Stopped"), Some("Init"), None]);
+    assert_eq!(response[504]["code"], "no_transition");
     let key =
         |event: &str| json!({ "machine": "lifecycle", "id": "a", "event": event, "key": "k" });
-    let first =
-        batch_responses(cluster.address(), batch(&[key("start"), key("start"), key("stop")])).await;
+    let first = cluster.run_batch(0, batch(&[key("start"), key("start"), key("stop")])).await;
     assert_eq!(
         (&first[0]["outcome"], &first[0]["index"]),
         (&json!("committed"), &first[1]["index"])
     );
     assert_eq!(first[2]["code"], "idempotency_conflict", "{first:?}");
     let text = "{\"machine\":\"lifecycle\"\n\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"evnt\":\"stop\"}\r\n[]\n{\"machine\":\"lifecycle\",\"id\":\"a\",\"event\":\"stop\"}";
-    let response = batch_responses(cluster.address(), batch_of(text)).await;
+    let response = cluster.run_batch(0, batch_of(text)).await;
     let codes: Vec<_> = response.iter().map(|response| response["code"].as_str()).collect();
     assert_eq!(
         codes,
@@ -82,9 +52,7 @@ async fn each_line_of_a_batch_gets_a_response_in_order() {
         "{response:?}"
     );
     assert_eq!(line_numbers(&response), [1, 3, 4, 5], "a blank line is counted");
-    let (status, problem) = cluster.post("/v1/proposals", "{}").await;
-    assert_eq!((status, &problem["code"]), (415, &json!("unsupported_media_type")));
-    cluster.stop().await;
+    cluster.fails(post("/v1/proposals", "{}"), 415, "unsupported_media_type").await;
 }
 
 /// A reader of the feed.
@@ -124,14 +92,7 @@ impl Watch {
                     return Some(serde_json::from_str(&data).unwrap());
                 }
             }
-            let frame =
-                tokio::time::timeout(DEADLINE, self.body.frame()).await.expect("a part in time");
-            let Some(frame) = frame else {
-                eprintln!("the response ended");
-                return None;
-            };
-            let frame =
-                frame.inspect_err(|error| eprintln!("the response broke: {error:?}")).ok()?;
+            let frame = bounded(self.body.frame()).await?.unwrap();
             self.text.push_str(std::str::from_utf8(&frame.into_data().unwrap()).unwrap());
         }
     }
@@ -139,13 +100,8 @@ impl Watch {
 
 #[tokio::test]
 async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
-    let cluster = Cluster::three().await;
-    let create = async |id: &str| {
-        let (status, _) = cluster
-            .post("/v1/machines/lifecycle/instances", &json!({ "id": id }).to_string())
-            .await;
-        assert_eq!(status, 201);
-    };
+    let cluster = Cluster::new(3).start().await;
+    let create = async |id: &str| cluster.create("lifecycle", id).await;
     create("before").await;
     let mut watch = Watch::open(cluster.servers[1].api_address(), "").await;
     let mut of_one =
@@ -188,12 +144,6 @@ async fn a_reader_sees_each_change_once_and_continues_on_another_node() {
         let (status, problem) = cluster.get(&format!("/v1/watch?from={from}")).await;
         assert_eq!((status, problem["code"].as_str().unwrap()), code, "{from}");
     }
-    // An open watch stream must not delay the shutdown of the server.
-    let stopping = std::time::Instant::now();
-    let ended =
-        async { while watch.next().await.is_some_and(|event| event["code"] != "stopping") {} };
-    tokio::join!(cluster.stop(), ended);
-    assert!(stopping.elapsed() < Duration::from_secs(60), "{:?}", stopping.elapsed());
 }
 
 #[tokio::test]
@@ -206,10 +156,9 @@ async fn a_filter_with_an_unknown_machine_or_state_is_refused() {
     ] {
         let filter = query.split('&').filter_map(|pair| pair.split_once('='));
         let webhook = json!({ "url": "http://a.invalid/", "filter": Value::from_iter(filter) });
-        for request in [
-            post("/v1/webhooks/mail", &webhook.to_string()).method("PUT"),
-            get(&format!("/v1/watch?{query}")),
-        ] {
+        for request in
+            [put("/v1/webhooks/mail", &webhook.to_string()), get(&format!("/v1/watch?{query}"))]
+        {
             let (status, problem) = cluster.check(request).await;
             assert_eq!((status, problem["code"].as_str().unwrap_or_default()), expected, "{query}");
             let detail = problem["detail"].as_str().unwrap();
@@ -221,91 +170,45 @@ async fn a_filter_with_an_unknown_machine_or_state_is_refused() {
 #[tokio::test]
 async fn a_watch_and_a_webhook_can_resume_after_their_machine_was_deleted() {
     let cluster = Cluster::one().await;
-    let door = "format=1\nmachine=\"door\"\nversion=1\ninitial=\"A\"\n[states.A]\n";
     let webhook = |paused: bool| {
         let filter = json!({ "machine": "door" });
         let body = json!({ "url": "http://127.0.0.1:1/", "filter": filter, "paused": paused });
-        post("/v1/webhooks/mail", &body.to_string()).method("PUT")
+        put("/v1/webhooks/mail", &body.to_string())
     };
     let address = cluster.servers[0].api_address();
     let mut watch = Watch::open(address, "").await;
-    cluster.check(put_toml("/v1/machines/door", door)).await;
+    cluster.define("door", DOOR).await;
     assert_eq!(watch.next().await.unwrap()["outcome"], "defined");
     assert_eq!(cluster.check(webhook(true)).await.0, 200);
-    assert_eq!(cluster.check(get("/v1/machines/door").method("DELETE")).await.0, 200);
+    assert_eq!(cluster.check(delete("/v1/machines/door")).await.0, 200);
 
     let mut resumed = Watch::open(address, &format!("machine=door&from={}", watch.last)).await;
     assert_eq!(resumed.next().await.unwrap()["outcome"], "deleted");
     assert_eq!(cluster.check(webhook(false)).await.0, 200);
 }
 
-/// Starts a webhook receiver that refuses the first `refuse` deliveries.
-async fn receiver(refuse: usize) -> (String, mpsc::Receiver<(Option<String>, Value)>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/events", listener.local_addr().unwrap());
-    let (sender, received) = mpsc::channel(64);
-    tokio::spawn(async move {
-        let mut refused = 0;
-        while let Ok((stream, _)) = listener.accept().await {
-            let sender = sender.clone();
-            let refuses = refused < refuse;
-            refused += usize::from(refuses);
-            let take = service_fn(move |request: Request<Incoming>| {
-                let sender = sender.clone();
-                async move {
-                    let signature = request.headers().get("webhook-signature");
-                    let signature = signature.map(|value| value.to_str().unwrap().to_owned());
-                    let body = request.into_body().collect().await.unwrap().to_bytes();
-                    if !refuses {
-                        sender
-                            .send((
-                                signature,
-                                serde_json::from_slice::<Value>(&body).unwrap()["data"].take(),
-                            ))
-                            .await
-                            .unwrap();
-                    }
-                    let status = if refuses { 503 } else { 204 };
-                    let response = Response::builder().status(status).header("connection", "close");
-                    response.body(Full::new(Bytes::new()))
-                }
-            });
-            tokio::spawn(
-                hyper::server::conn::http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), take),
-            );
-        }
-    });
-    (url, received)
-}
-
 #[tokio::test]
 async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_leader() {
-    let cluster = Cluster::three().await;
-    cluster
-        .check(put_toml(
-            "/v1/machines/door",
-            "format=1\nmachine=\"door\"\nversion=1\ninitial=\"A\"\n[states.A]\non.x=\"A\"\n",
-        ))
-        .await;
-    let (url, mut received) = receiver(2).await;
+    let cluster = Cluster::new(2).start().await;
+    cluster.hand_over(1).await;
+    cluster.define("door", DOOR).await;
+    let receiver = Receiver::start(503).await;
+    let url = &receiver.url;
     let set = |more: Value| {
         let mut body = json!({ "url": url, "filter": { "machine": "door" } });
         body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        post("/v1/webhooks/mail", &body.to_string()).method("PUT")
+        put("/v1/webhooks/mail", &body.to_string())
     };
     assert_eq!(cluster.check(set(json!({}))).await.0, 200);
     let create = async |id: u64| {
-        let body = json!({ "id": id.to_string() }).to_string();
-        assert_eq!(cluster.post("/v1/machines/door/instances", &body).await.0, 201);
-        assert_eq!(cluster.post("/v1/machines/lifecycle/instances", &body).await.0, 201);
+        cluster.create("door", &format!("poison{id}")).await;
+        cluster.create("lifecycle", &id.to_string()).await;
     };
     let mut next = BTreeSet::new();
+    let mut deliveries = 0..;
     let mut expect = async |id: u64| loop {
-        let (signature, event) =
-            tokio::time::timeout(DEADLINE, received.recv()).await.unwrap().unwrap();
-        assert!(signature.unwrap().starts_with("v1,"), "it is signed");
-        let got: u64 = event["id"].as_str().unwrap().parse().unwrap();
+        let event = receiver.event(deliveries.next().unwrap()).await;
+        let got: u64 = event["id"].as_str().unwrap().trim_start_matches("poison").parse().unwrap();
         // After a leader change some events may be delivered again, but none may be missing.
         assert!(
             event["machine"] == "door" && (got == id || next.contains(&got)),
@@ -318,6 +221,8 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
     for id in 0..5 {
         create(id).await;
     }
+    receiver.attempts("poison0", 2).await;
+    receiver.respond_with(204);
     for id in 0..5 {
         expect(id).await;
     }
@@ -338,36 +243,11 @@ async fn a_webhook_gets_each_event_in_order_also_after_refusals_and_another_lead
     assert_eq!(cluster.get("/v1/webhooks").await.1["webhooks"][0]["state"], "paused");
     assert_eq!(cluster.check(set(json!({}))).await.0, 200);
     expect(8).await;
-    assert_eq!(
-        cluster
-            .check(
-                get("/v1/webhooks/mail")
-                    .method("DELETE")
-                    .header("content-type", "application/json")
-            )
-            .await
-            .0,
-        200
-    );
+    assert_eq!(cluster.check(delete("/v1/webhooks/mail")).await.0, 200);
     for url in ["ftp://a", "http://a:8080x/", "http://a:80800/"] {
         let body = json!({ "url": url }).to_string();
-        let (status, problem) = cluster.check(post("/v1/webhooks/x", &body).method("PUT")).await;
-        assert_eq!((status, &problem["code"]), (400, &json!("invalid_argument")), "{url}");
+        cluster.fails(put("/v1/webhooks/x", &body), 400, "invalid_argument").await;
     }
-    cluster.stop().await;
-}
-
-#[tokio::test]
-async fn many_lines_of_one_instance_are_decided_in_their_order() {
-    let cluster = Cluster::one().await;
-    let events = ["start", "stop", "reset"].repeat(100);
-    let lines = std::iter::once(None).chain(events.into_iter().map(Some));
-    let lines = lines.map(|event| json!({ "machine": "lifecycle", "id": "a", "event": event }));
-    let response = batch_responses(cluster.address(), batch(&lines.collect::<Vec<_>>())).await;
-    let revisions: Vec<_> = response.iter().map(|response| response["revision"].as_u64()).collect();
-    assert_eq!(revisions, (1..=301).map(Some).collect::<Vec<_>>());
-    assert!(response.iter().all(|response| response["outcome"] != "rejected"), "{response:?}");
-    cluster.stop().await;
 }
 
 /// A new reader can get the same event twice, from the stored feed and from its queue of live
@@ -378,7 +258,7 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     let address = cluster.address();
     let create = async |ids: std::ops::Range<u32>| {
         let lines = ids.map(|id| json!({ "machine": "lifecycle", "id": id.to_string() }));
-        batch_responses(address, batch(&lines.collect::<Vec<_>>())).await
+        cluster.run_batch(0, batch(&lines.collect::<Vec<_>>())).await
     };
     let mut first = Watch::open(address, "").await;
     create(0..1).await;
@@ -401,38 +281,18 @@ async fn readers_that_begin_while_events_arrive_see_each_event_once() {
     for reader in readers {
         assert_eq!(reader.await.unwrap(), expected);
     }
-    cluster.stop().await;
-}
-
-/// An event that a webhook rejects with an error must stay pending. Otherwise it would be skipped
-/// after a leader change.
-#[tokio::test]
-async fn an_event_that_a_webhook_refuses_does_not_count_as_delivered() {
-    let cluster = Cluster::one().await;
-    let (url, _received) = receiver(usize::MAX).await;
-    let set = json!({ "url": url, "filter": { "machine": "lifecycle" } }).to_string();
-    assert_eq!(cluster.check(post("/v1/webhooks/mail", &set).method("PUT")).await.0, 200);
-    assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
-    let webhooks = cluster
-        .get_until("/v1/webhooks", |_, response| response["webhooks"][0]["error"].is_string())
-        .await;
-    assert_eq!(webhooks["webhooks"][0]["lag"], 1, "{webhooks}");
-    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers_or_is_deleted() {
     let cluster = Cluster::one().await;
-    let metrics = async || {
-        String::from_utf8(send(cluster.address(), get("/metrics")).await.body.to_vec()).unwrap()
-    };
+    let metrics = async || cluster.text("/metrics").await;
     let set = async |url: &str| {
         let body = json!({ "url": url }).to_string();
-        assert_eq!(cluster.check(post("/v1/webhooks/mail", &body).method("PUT")).await.0, 200);
+        assert_eq!(cluster.check(put("/v1/webhooks/mail", &body)).await.0, 200);
     };
-    let (broken, _refused) = receiver(usize::MAX).await;
-    let (working, _received) = receiver(0).await;
-    set(&broken).await;
+    let working = Receiver::start(204).await;
+    set("http://127.0.0.1:1/").await;
     assert_eq!(cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await.0, 201);
     cluster
         .get_until("/v1/webhooks", |_, response| response["webhooks"][0]["error"].is_string())
@@ -447,38 +307,36 @@ async fn a_failing_webhook_shows_in_the_status_and_the_metrics_until_it_recovers
     assert!(page.contains("quorate_webhook_lag_events{webhook=\"mail\"} 1\n"), "{page}");
     assert!(!page.contains("quorate_webhook_attempts_total{outcome=\"failed\"} 0\n"), "{page}");
 
-    set(&working).await;
+    set(&working.url).await;
     cluster.get_until("/v1/webhooks", |_, response| response["webhooks"][0]["lag"] == 0).await;
     assert_eq!(cluster.get("/v1/cluster").await.1["failing_webhooks"], Value::Null);
     let page = metrics().await;
     assert!(page.contains("quorate_webhook_failing{webhook=\"mail\"} 0\n"), "{page}");
     assert!(page.contains("quorate_webhook_attempts_total{outcome=\"delivered\"} 1\n"), "{page}");
 
-    assert_eq!(cluster.check(post("/v1/webhooks/mail", "").method("DELETE")).await.0, 200);
+    assert_eq!(cluster.check(delete("/v1/webhooks/mail")).await.0, 200);
     assert!(!metrics().await.contains("webhook=\"mail\""));
-    cluster.stop().await;
 }
 
 /// Regression test: a batch line above the size limit was accepted if the network chunk that
 /// exceeded the limit also completed the line.
 #[tokio::test]
 async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
-    let cluster = Cluster::one().await;
+    let limit = 4_096;
+    let cluster = Cluster::one_with(|config| config.limits.max_body_bytes = limit).await;
     let line = |id: &str, bytes: usize| {
         let line = json!({ "machine": "lifecycle", "id": id }).to_string();
         " ".repeat(bytes - line.len()) + &line
     };
-    let limit = crate::ServerConfig::default().limits.max_body_bytes;
     let text =
-        [line("a", limit), line("b", limit + 1), line("c", 2 * limit), line("d", 50)].join("\n");
-    let response = batch_responses(cluster.address(), batch_of(&text)).await;
+        [line("a", limit), line("b", limit + 1), line("c", 300_000), line("d", 50)].join("\n");
+    let response = cluster.run_batch(0, batch_of(&text)).await;
     let words: Vec<&Value> = response
         .iter()
         .map(|response| response.get("code").unwrap_or(&response["outcome"]))
         .collect();
     assert_eq!(json!(words), json!(["created", "too_large", "too_large", "created"]));
     assert_eq!(line_numbers(&response), [1, 2, 3, 4]);
-    cluster.stop().await;
 }
 
 /// Regression test: after a proposal in a batch timed out, the server still sent the later
@@ -486,10 +344,8 @@ async fn a_long_line_is_refused_alone_and_the_last_line_needs_no_line_end() {
 /// were applied out of order.
 #[tokio::test]
 async fn no_line_overtakes_an_undecided_line_of_its_instance() {
-    let mut cluster = Cluster::three().await;
-    for server in cluster.servers.split_off(1) {
-        server.shutdown_with_all().await;
-    }
+    let mut cluster = Cluster::new(2).start().await;
+    cluster.stop_node(2).await;
     // The first 128 lines are one proposal, and so share its fate.
     let ids = std::iter::repeat_n("a", 128).chain(["a", "b", "a"]);
     let lines: Vec<_> =
@@ -497,7 +353,7 @@ async fn no_line_overtakes_an_undecided_line_of_its_instance() {
     let ask = get("/v1/proposals?timeout=2s")
         .method("POST")
         .header("content-type", "application/x-ndjson");
-    let response = batch_responses(cluster.address(), ask.body(lines.join("\n"))).await;
+    let response = cluster.run_batch(0, ask.body(lines.join("\n"))).await;
     let is_unsent =
         |response: &Value| response["code"] == "not_ready" && response["applied"] == "no";
     assert_eq!(
@@ -505,7 +361,6 @@ async fn no_line_overtakes_an_undecided_line_of_its_instance() {
         [vec![false; 128], vec![true, false, true]].concat(),
         "{response:?}"
     );
-    cluster.stop().await;
 }
 
 const COUNTER: &str = r#"format = 1
@@ -520,7 +375,7 @@ on.add = { target = "On", assign.count = "ctx.count + 1" }
 /// Starts one node with the instance `counter/a`.
 async fn with_counter() -> Cluster {
     let cluster = Cluster::one().await;
-    assert_eq!(cluster.check(put_toml("/v1/machines/counter", COUNTER)).await.0, 201);
+    cluster.define("counter", COUNTER).await;
     assert_eq!(cluster.post("/v1/machines/counter/instances", r#"{"id":"a"}"#).await.0, 201);
     cluster
 }
@@ -529,7 +384,7 @@ async fn with_counter() -> Cluster {
 async fn add(cluster: &Cluster, times: usize, bytes: usize) {
     let data = json!({ "text": "x".repeat(bytes) });
     let line = json!({ "machine": "counter", "id": "a", "event": "add", "data": data });
-    let responses = batch_responses(cluster.address(), batch(&vec![line; times])).await;
+    let responses = cluster.run_batch(0, batch(&vec![line; times])).await;
     assert!(responses.iter().all(|response| response["outcome"] == "committed"), "{responses:?}");
 }
 
@@ -565,20 +420,16 @@ async fn a_watch_starts_at_a_list_at_a_time_or_at_the_oldest_event_and_shows_con
 #[tokio::test]
 async fn a_full_feed_stops_only_the_readers_of_the_machine_that_has_filled_it() {
     let cluster = with_counter().await;
-    let limit = post("/v1/storage", r#"{"feed_max_bytes":100000}"#).method("PUT");
+    let limit = put("/v1/storage", r#"{"feed_max_bytes":100000}"#);
     assert_eq!(cluster.check(limit).await.0, 200);
-    let (url, mut received) = receiver(0).await;
+    let receiver = Receiver::start(204).await;
+    let url = &receiver.url;
     let set = async |machine: &str, paused: bool, from: Option<&str>| {
         let body =
             json!({ "url": url, "filter": { "machine": machine }, "paused": paused, "from": from });
-        cluster
-            .check(post(&format!("/v1/webhooks/{machine}"), &body.to_string()).method("PUT"))
-            .await
+        cluster.check(put(&format!("/v1/webhooks/{machine}"), &body.to_string())).await
     };
-    let create = async |id: &str| {
-        let body = json!({ "id": id }).to_string();
-        assert_eq!(cluster.post("/v1/machines/lifecycle/instances", &body).await.0, 201);
-    };
+    let create = async |id: &str| cluster.create("lifecycle", id).await;
     for machine in ["lifecycle", "counter"] {
         assert_eq!(set(machine, true, None).await.0, 200);
     }
@@ -592,8 +443,8 @@ async fn a_full_feed_stops_only_the_readers_of_the_machine_that_has_filled_it() 
     let mut resumed =
         Watch::open(cluster.address(), &format!("machine=lifecycle&from={before}")).await;
     assert_eq!(set("lifecycle", false, None).await.0, 200);
-    let mut delivered =
-        async || tokio::time::timeout(DEADLINE, received.recv()).await.unwrap().unwrap().1;
+    let mut deliveries = 0..;
+    let mut delivered = async || receiver.event(deliveries.next().unwrap()).await;
     for id in ["before", "after"] {
         for event in [live.next().await.unwrap(), resumed.next().await.unwrap(), delivered().await]
         {

@@ -2,9 +2,8 @@
 
 use serde_json::json;
 
-use crate::tests::support::{Cluster, TestRequest, post};
+use crate::tests::support::{Cluster, INSTANCES, TestRequest, post};
 
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
 const SESSION: &str = "00112233445566778899aabbccddeeff";
 
 fn start(body: &str) -> TestRequest {
@@ -35,17 +34,16 @@ async fn the_same_key_with_another_body_is_refused() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     cluster.check(start(r#"{"event":"start"}"#).header("Idempotency-Key", "k")).await;
-    let (status, outcome) =
-        cluster.check(start(r#"{"event":"stop"}"#).header("Idempotency-Key", "k")).await;
-    assert_eq!(
-        (status, outcome["code"].as_str()),
-        (409, Some("idempotency_conflict")),
-        "{outcome}"
-    );
+    let outcome = cluster
+        .fails(
+            start(r#"{"event":"stop"}"#).header("Idempotency-Key", "k"),
+            409,
+            "idempotency_conflict",
+        )
+        .await;
     assert_eq!(outcome["outcome"], "rejected");
     let create = post(INSTANCES, r#"{"id":"b"}"#).header("Idempotency-Key", "k");
-    let (status, outcome) = cluster.check(create).await;
-    assert_eq!((status, outcome["code"].as_str()), (409, Some("idempotency_conflict")));
+    cluster.fails(create, 409, "idempotency_conflict").await;
 }
 
 /// The server chooses the instance id. A retry must propose the same id, otherwise it would be
@@ -69,8 +67,7 @@ async fn a_session_is_opened_once_and_its_requests_are_applied_once() {
     let cluster = Cluster::one().await;
     cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
     let ask = start(r#"{"event":"start"}"#).header("Quorate-Request", &format!("{SESSION}:1"));
-    let (status, problem) = cluster.check(ask.clone()).await;
-    assert_eq!((status, problem["code"].as_str()), (504, Some("session_unknown")), "{problem}");
+    let problem = cluster.fails(ask.clone(), 504, "session_unknown").await;
     assert_eq!(problem["applied"], "unknown");
     for _ in 0..2 {
         let (status, opened) =
@@ -85,8 +82,7 @@ async fn a_session_is_opened_once_and_its_requests_are_applied_once() {
     assert_eq!(cluster.check(acknowledging).await.0, 200);
     let forgotten =
         start(r#"{"event":"start"}"#).header("Quorate-Request", &format!("{SESSION}:1"));
-    let (status, problem) = cluster.check(forgotten).await;
-    assert_eq!((status, problem["code"].as_str()), (504, Some("request_id_expired")), "{problem}");
+    let problem = cluster.fails(forgotten, 504, "request_id_expired").await;
     assert_eq!(problem["applied"], "unknown");
 }
 
@@ -110,12 +106,7 @@ async fn invalid_headers_are_refused() {
         for (name, value) in &headers {
             ask = ask.header(name, value);
         }
-        let (status, problem) = cluster.check(ask).await;
-        assert_eq!(
-            (status, problem["code"].as_str()),
-            (400, Some("invalid_argument")),
-            "{headers:?}"
-        );
+        cluster.fails(ask, 400, "invalid_argument").await;
     }
     for bad in
         [r#"{"id":"x"}"#, r#"{"id":1}"#, "{}", r#"{"id":"00112233445566778899aabbccddeeff","a":1}"#]

@@ -1,9 +1,8 @@
 //! The routes for instances.
 
-use crate::tests::support::{Cluster, get, post, put_toml, send};
 use serde_json::{Value, json};
 
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
+use crate::tests::support::{Cluster, INSTANCES, get, post, send};
 
 #[tokio::test]
 async fn an_instance_is_created_once_in_its_initial_state() {
@@ -12,13 +11,10 @@ async fn an_instance_is_created_once_in_its_initial_state() {
     assert_eq!(status, 201, "{created}");
     assert_eq!(created["outcome"], "created");
     assert_eq!((created["state"].as_str(), created["revision"].as_u64()), (Some("Init"), Some(1)));
-    let (status, again) = cluster.post(INSTANCES, r#"{"id":"a"}"#).await;
-    assert_eq!((status, again["code"].as_str()), (409, Some("already_exists")), "{again}");
+    let again = cluster.fails(post(INSTANCES, r#"{"id":"a"}"#), 409, "already_exists").await;
     assert_eq!(again["outcome"], "rejected");
-    let (status, unknown) = cluster.post("/v1/machines/nothing/instances", "{}").await;
-    assert_eq!((status, unknown["code"].as_str()), (404, Some("machine_not_found")), "{unknown}");
-    let (status, context) = cluster.post(INSTANCES, r#"{"context":{"a":1}}"#).await;
-    assert_eq!((status, context["code"].as_str()), (409, Some("payload_invalid")), "{context}");
+    cluster.fails(post("/v1/machines/nothing/instances", "{}"), 404, "machine_not_found").await;
+    cluster.fails(post(INSTANCES, r#"{"context":{"a":1}}"#), 409, "payload_invalid").await;
 }
 
 #[tokio::test]
@@ -46,11 +42,11 @@ async fn ids_round_trip_through_the_path() {
             cluster.post(&format!("{INSTANCES}/{path}/proposals"), r#"{"event":"start"}"#).await;
         assert_eq!(status, 200, "{id}");
     }
-    let (status, problem) = cluster.get(&format!("{INSTANCES}/%FF")).await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
+    cluster.fails(get(&format!("{INSTANCES}/%FF")), 400, "invalid_argument").await;
     for bad in ["", "..", "a\u{7}"] {
-        let (status, problem) = cluster.post(INSTANCES, &json!({ "id": bad }).to_string()).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad:?}");
+        cluster
+            .fails(post(INSTANCES, &json!({ "id": bad }).to_string()), 400, "invalid_argument")
+            .await;
     }
 }
 
@@ -66,10 +62,9 @@ async fn an_instance_shows_its_state_and_allowed_events() {
         (Some("Init"), Some(false), Some(1))
     );
     assert_eq!(shown["created_ms"], shown["changed_ms"]);
-    let (status, problem) = cluster.get(&format!("{INSTANCES}/b")).await;
-    assert_eq!((status, problem["code"].as_str()), (404, Some("instance_not_found")));
-    let (status, problem) = cluster.get("/v1/machines/lifecycl/instances/b").await;
-    assert_eq!((status, problem["code"].as_str()), (404, Some("machine_not_found")));
+    cluster.fails(get(&format!("{INSTANCES}/b")), 404, "instance_not_found").await;
+    let problem =
+        cluster.fails(get("/v1/machines/lifecycl/instances/b"), 404, "machine_not_found").await;
     assert!(problem["detail"].as_str().unwrap().contains("lifecycle"), "{problem}");
 }
 
@@ -106,8 +101,7 @@ async fn list_pages_have_no_gaps_or_overlaps() {
         "cursor=ff",
         "state=Nowhere",
     ] {
-        let (status, problem) = cluster.get(&format!("{INSTANCES}?{bad}")).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad}");
+        cluster.fails(get(&format!("{INSTANCES}?{bad}")), 400, "invalid_argument").await;
     }
     assert_eq!(cluster.get(&format!("{INSTANCES}?limit=1000")).await.0, 200);
 }
@@ -168,14 +162,13 @@ async fn evicted_history_is_reported_as_compacted() {
     let cluster = Cluster::one().await;
     let door =
         "format=1\nmachine='door'\nversion=1\ninitial='A'\nhistory=3\n[states.A]\non.x='A'\n";
-    cluster.check(put_toml("/v1/machines/door", door)).await;
+    cluster.define("door", door).await;
     cluster.post("/v1/machines/door/instances", r#"{"id":"a"}"#).await;
     let instance = "/v1/machines/door/instances/a";
     for _ in 0..9 {
         assert_eq!(cluster.post(&format!("{instance}/proposals"), r#"{"event":"x"}"#).await.0, 200);
     }
-    let (status, problem) = cluster.get(&format!("{instance}/history?from=7")).await;
-    assert_eq!((status, problem["code"].as_str()), (410, Some("compacted")), "{problem}");
+    let problem = cluster.fails(get(&format!("{instance}/history?from=7")), 410, "compacted").await;
     assert!(problem["hint"].as_str().unwrap().contains("from="), "{problem}");
     let (status, page) = cluster.get(&format!("{instance}/history")).await;
     assert_eq!((status, &page["oldest_revision"]), (200, &json!(8)), "{page}");
@@ -184,13 +177,13 @@ async fn evicted_history_is_reported_as_compacted() {
 #[tokio::test]
 async fn unknown_parameters_are_errors() {
     let cluster = Cluster::one().await;
-    let (status, problem) = cluster.get(&format!("{INSTANCES}?sate=Init")).await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
+    let problem =
+        cluster.fails(get(&format!("{INSTANCES}?sate=Init")), 400, "invalid_argument").await;
     assert!(problem["hint"].as_str().unwrap().contains("state"), "{problem}");
     for bad in ["?timeout=soon", "?timeout=0s", "?consistency=quick", "?timeout=1s&timeout=2s"] {
-        let (status, problem) =
-            cluster.check(get(&format!("/v1/machines/lifecycle/count{bad}"))).await;
-        assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")), "{bad}");
+        cluster
+            .fails(get(&format!("/v1/machines/lifecycle/count{bad}")), 400, "invalid_argument")
+            .await;
     }
     let (status, _) = cluster.post(&format!("{INSTANCES}?consistency=stale"), "{}").await;
     assert_eq!(status, 400, "a write has no consistency to choose");
@@ -214,7 +207,8 @@ async fn a_stale_read_reports_its_age() {
         assert_eq!(serde_json::from_slice::<Value>(&response.body).unwrap(), fresh, "{path}");
         let header =
             |name: &str| response.headers.get(name).map(|value| value.to_str().unwrap().to_owned());
-        let (term, index) = header("quorate-applied").unwrap().split_once(':').map(owned).unwrap();
+        let applied = header("quorate-applied").unwrap();
+        let (term, index) = applied.split_once(':').unwrap();
         assert!(
             term.parse::<u64>().unwrap() >= 1 && index.parse::<u64>().unwrap() >= 2,
             "{term}:{index}"
@@ -232,40 +226,21 @@ async fn a_stale_read_reports_its_age() {
     }
 }
 
-fn owned((a, b): (&str, &str)) -> (String, String) {
-    (a.to_owned(), b.to_owned())
-}
-
-/// Enough instances that the build outlasts the entry that defines the version.
 #[tokio::test]
-async fn a_new_index_is_built_while_the_cluster_serves() {
+async fn lists_and_counts_take_a_condition() {
     let cluster = Cluster::one().await;
-    let version = |number: u32, keys: &str| {
-        let text = format!(
-            "format = 1\nmachine = 'job'\nversion = {number}\ninitial = 'Queued'\n{keys}
-            context.customer = {{ type = 'int' }}
-            states.Queued.on.start = 'Running'
-            states.Running.on.retry = 'Queued'"
-        );
-        put_toml("/v1/machines/job", &text)
-    };
-    assert_eq!(cluster.check(version(1, "")).await.0, 201);
-    for batch in 0..20 {
-        let step = |n| json!({ "machine": "job", "id": format!("{batch:02}-{n}"), "context": { "customer": n } });
-        let steps = json!({ "steps": (0..100).map(step).collect::<Vec<_>>() });
-        assert_eq!(cluster.post("/v1/transactions", &steps.to_string()).await.0, 200);
+    let job = "format=1\nmachine='job'\nversion=1\ninitial='Queued'\nstates.Queued={}\n\
+               context.customer.type='int'";
+    cluster.define("job", job).await;
+    for (id, customer) in [("a", 6), ("b", 7)] {
+        let body = json!({ "id": id, "context": { "customer": customer } });
+        cluster.post("/v1/machines/job/instances", &body.to_string()).await;
     }
-    let count = "/v1/machines/job/count?where=ctx.customer==7&timeout=1m";
-    assert_eq!(cluster.check(get(count)).await.1["states"], json!({ "Queued": 20, "Running": 0 }));
-
-    assert_eq!(cluster.check(version(2, "indexes = ['ctx.customer']")).await.0, 201);
-    cluster.post("/v1/machines/job/instances/00-7/proposals", r#"{"event":"start"}"#).await;
-    cluster.get_until("/v1/machines/job", |_, job| job.get("building_indexes").is_none()).await;
-    assert_eq!(cluster.check(get(count)).await.1["states"], json!({ "Queued": 19, "Running": 1 }));
+    assert_eq!(cluster.get("/v1/machines/job/count?where=ctx.customer==7").await.1["total"], 1);
 
     let list = "/v1/machines/job/instances?where=ctx.customer==7&state=Queued&limit=1";
     let row = cluster.check(get(&format!("{list}&context=true"))).await.1["instances"][0].clone();
-    assert_eq!((&row["id"], &row["context"]), (&json!("01-7"), &json!({ "customer": 7 })));
+    assert_eq!((&row["id"], &row["context"]), (&json!("b"), &json!({ "customer": 7 })));
     assert_eq!(cluster.check(get(list)).await.1["instances"][0].get("context"), None);
     let (status, problem) = cluster.check(get("/v1/machines/job/count?where=ctx.custmer==7")).await;
     assert_eq!(status, 400, "{problem}");

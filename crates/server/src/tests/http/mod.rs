@@ -21,5 +21,5 @@ mod simulate;
 mod storage;
 mod tasks;
 mod wait;
-mod webhooks;
+pub(super) mod webhooks;
 mod workflows;

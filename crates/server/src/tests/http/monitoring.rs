@@ -1,38 +1,10 @@
 //! Elections, recent metrics and findings stay true when nodes restart.
 
-use std::net::TcpListener;
-use std::time::{Duration, Instant};
-
-use crate::{Listeners, MemberSettings, Server, ServerConfig};
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, DEADLINE, get, settings};
+use crate::tests::support::{Cluster, get};
 
 const ELECTIONS: &str = "/v1/cluster/elections";
-
-/// A stopped node, which keeps its port.
-struct Stopped(ServerConfig, Listeners);
-
-/// Stops a node, after which `cluster.servers` has the other two.
-async fn stop(cluster: &mut Cluster, id: u64) -> Stopped {
-    let mut config = settings(&cluster.directory.path().join(id.to_string()));
-    config.node.id = id;
-    for server in &cluster.servers {
-        let id = server.node().id().get();
-        let peer = server.peer_address().to_string();
-        config.cluster.members.push(MemberSettings { id, peer, api: None });
-    }
-    let place = cluster.servers.iter().position(|server| server.node().id().get() == id);
-    let server = cluster.servers.remove(place.unwrap());
-    let address = server.peer_address();
-    server.shutdown().await;
-    Stopped(config, Listeners { api: None, peer: Some(TcpListener::bind(address).unwrap()) })
-}
-
-/// The node becomes the first of `cluster.servers`.
-async fn restart(cluster: &mut Cluster, Stopped(config, listeners): Stopped) {
-    cluster.servers.insert(0, Server::start_on(config, listeners).await.unwrap());
-}
 
 fn items(list: &Value) -> &[Value] {
     list.as_array().unwrap()
@@ -40,7 +12,7 @@ fn items(list: &Value) -> &[Value] {
 
 #[tokio::test]
 async fn restarting_followers_changes_no_election() {
-    let mut cluster = Cluster::three().await;
+    let mut cluster = Cluster::new(3).start().await;
     for node in [1, 2, 3] {
         cluster.hand_over(node).await;
     }
@@ -54,8 +26,8 @@ async fn restarting_followers_changes_no_election() {
         if node == 3 {
             cluster.hand_over(1).await;
         }
-        let stopped = stop(&mut cluster, node).await;
-        restart(&mut cluster, stopped).await;
+        cluster.stop_node(node).await;
+        cluster.start_node(node).await;
         // The first successful response must be complete.
         let mut lists = vec![cluster.get_until(ELECTIONS, |status, _| status == 200).await];
         for server in 1..3 {
@@ -69,38 +41,32 @@ async fn restarting_followers_changes_no_election() {
             let is_real = |it: &Value| (term + 1..=newest).contains(&it["term"].as_u64().unwrap());
             assert!(added.iter().all(is_real), "{list} after {before:?}");
         }
-        cluster.servers[0].node().ready().await.unwrap();
+        cluster.node().ready().await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_node_that_catches_up_reports_no_traffic_and_a_stopped_one_is_a_finding() {
-    let mut cluster = Cluster::three().await;
+    let mut cluster = Cluster::new(3).start().await;
     let create = async |cluster: &Cluster, name: &str| {
         let step = |id: u32| json!({ "machine": "lifecycle", "id": format!("{name}-{id}") });
         let steps = json!({ "steps": (0..100).map(step).collect::<Vec<_>>() });
         assert_eq!(cluster.post("/v1/transactions", &steps.to_string()).await.0, 200);
     };
     create(&cluster, "replayed").await;
-    let stopped = stop(&mut cluster, 3).await;
+    cluster.stop_node(3).await;
     create(&cluster, "missed").await;
     let findings = cluster.get("/v1/cluster/findings").await.1;
     let finding = items(&findings["findings"]).iter().find(|it| it["node"] == 3).unwrap();
     assert_eq!([&finding["severity"], &finding["code"]], ["error", "unreachable"], "{findings}");
-    restart(&mut cluster, stopped).await;
+    cluster.start_node(3).await;
 
     let samples_until = async |after_ms: &Value, wanted: &dyn Fn(&Value) -> bool| {
         let path = format!("/v1/cluster/metrics?after_ms={after_ms}");
-        let begin = Instant::now();
-        loop {
-            let metrics = cluster.get(&path).await.1;
-            assert_eq!(metrics["node"], 3);
-            if items(&metrics["samples"]).iter().any(wanted) {
-                return items(&metrics["samples"]).to_vec();
-            }
-            assert!(begin.elapsed() < DEADLINE, "{metrics}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let has_sample = |_, metrics: &Value| items(&metrics["samples"]).iter().any(wanted);
+        let metrics = cluster.get_until(&path, has_sample).await;
+        assert_eq!(metrics["node"], 3);
+        items(&metrics["samples"]).to_vec()
     };
     let rate = |sample: &Value| sample["transitions_per_s"].as_f64();
     let idle = samples_until(&json!(0), &|sample| rate(sample).is_some()).await;

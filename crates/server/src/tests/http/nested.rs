@@ -1,10 +1,10 @@
 //! Paths of nested states, and event names with dots and spaces, in requests.
 
-use crate::proto as pb;
-use crate::proto::quorate_client::QuorateClient;
 use serde_json::json;
 
-use crate::tests::support::{Cluster, get, post, put_toml, send};
+use crate::proto as pb;
+use crate::proto::quorate_client::QuorateClient;
+use crate::tests::support::{Cluster, put, put_toml};
 
 const JOB: &str = r#"
 format = 1
@@ -29,7 +29,7 @@ async fn every_operation_accepts_a_parent_and_an_event_with_dots_and_spaces() {
         cluster.post(&format!("{MACHINE}/{path}"), &body.to_string()).await.1
     };
     let webhook = r#"{"url":"http://127.0.0.1:1/","filter":{"state":"Running.Encode"}}"#;
-    assert_eq!(cluster.check(post("/v1/webhooks/h", webhook).method("PUT")).await.0, 200);
+    assert_eq!(cluster.check(put("/v1/webhooks/h", webhook)).await.0, 200);
 
     write("instances", json!({ "id": "1" })).await;
     let started = write("instances/1/proposals", json!({ "event": "worker.is ready" })).await;
@@ -51,23 +51,11 @@ async fn every_operation_accepts_a_parent_and_an_event_with_dots_and_spaces() {
     );
     assert_eq!(read("instances?state=Running").await["instances"][0]["id"], "1");
     assert_eq!(read("count").await["parents"], json!({ "Queued": 0, "Running": 1 }));
-    let mut grpc = QuorateClient::with_origin(
-        hyper_util::client::legacy::Client::builder(hyper_util::rt::TokioExecutor::new())
-            .http2_only(true)
-            .build_http(),
-        format!("http://{}", cluster.address()).parse().unwrap(),
-    );
+    let mut grpc = cluster.grpc(QuorateClient::with_origin);
     let count = pb::CountRequest { machine: "job".into(), ..Default::default() };
     assert_eq!(grpc.count(count).await.unwrap().into_inner().parents["Running"], 1);
 
     // A wildcard labels its events, because callers can choose their names freely.
     let edge = r#"from="Queued.Just in",event="worker.*",to="Running.Fetch"} 1"#;
-    let wait = async {
-        while !String::from_utf8_lossy(&send(cluster.address(), get("/metrics")).await.body)
-            .contains(edge)
-        {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(crate::tests::support::DEADLINE, wait).await.unwrap();
+    cluster.metrics_with(edge).await;
 }

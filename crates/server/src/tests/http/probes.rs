@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use serde_json::{Value, json};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::tests::support::{Cluster, DEADLINE};
+use crate::tests::support::{Cluster, bounded, get, until};
+
+async fn until_grpc_health(cluster: &Cluster, wanted: ServingStatus) {
+    let mut health = cluster.grpc(HealthClient::with_origin);
+    let request = HealthCheckRequest::default;
+    until(async || health.check(request()).await.unwrap().get_ref().status() == wanted).await;
+}
 
 #[tokio::test]
 async fn a_node_that_serves_is_live_and_ready() {
@@ -25,19 +29,17 @@ async fn a_node_that_serves_is_live_and_ready() {
     let health =
         cluster.get_until("/readyz?verbose&exclude=disk,applied", |status, _| status == 200).await;
     assert_eq!(health["checks"].as_array().unwrap().len(), 5);
-    let (status, problem) = cluster.get("/readyz?exclude=nothing").await;
-    assert_eq!((status, problem["code"].as_str()), (400, Some("invalid_argument")));
+    cluster.fails(get("/readyz?exclude=nothing"), 400, "invalid_argument").await;
 }
 
 #[tokio::test]
 async fn a_node_without_a_quorum_is_live_and_not_ready() {
-    let mut cluster = Cluster::three().await;
-    for server in cluster.servers.drain(1..) {
-        server.shutdown().await;
-    }
+    let mut cluster = Cluster::new(2).start().await;
+    until_grpc_health(&cluster, ServingStatus::Serving).await;
+    cluster.stop_node(2).await;
+    until_grpc_health(&cluster, ServingStatus::NotServing).await;
     cluster.get_until("/livez", |status, _| status == 200).await;
-    let (status, problem) = cluster.get("/readyz").await;
-    assert_eq!((status, problem["code"].as_str()), (503, Some("not_ready")), "{problem}");
+    let problem = cluster.fails(get("/readyz"), 503, "not_ready").await;
     let failed: Vec<_> =
         problem["checks"].as_array().unwrap().iter().map(|check| &check["name"]).collect();
     assert!(failed.contains(&&json!("applied")), "{problem}");
@@ -47,17 +49,15 @@ async fn a_node_without_a_quorum_is_live_and_not_ready() {
 #[tokio::test]
 async fn a_draining_node_fails_both_readiness_checks_and_still_serves() {
     let cluster = Cluster::one_with(|config| config.timeouts.drain = Duration::ZERO).await;
-    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
-    let origin = format!("http://{}", cluster.address()).parse().unwrap();
-    let mut health = HealthClient::with_origin(client, origin);
+    let mut health = cluster.grpc(HealthClient::with_origin);
     let mut updates = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     let mut wait_for = async |wanted| {
         while updates.message().await.unwrap().expect("the watch is open").status() != wanted {}
     };
-    tokio::time::timeout(DEADLINE, wait_for(ServingStatus::Serving)).await.unwrap();
+    bounded(wait_for(ServingStatus::Serving)).await;
 
     cluster.servers[0].drain().await;
-    tokio::time::timeout(DEADLINE, wait_for(ServingStatus::NotServing)).await.unwrap();
+    bounded(wait_for(ServingStatus::NotServing)).await;
     assert_eq!(cluster.get("/readyz").await.0, 503);
     cluster.get_until("/readyz?exclude=shutdown", |status, _| status == 200).await;
     cluster.get_until("/livez", |status, _| status == 200).await;

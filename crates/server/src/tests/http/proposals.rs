@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, put_toml};
+use crate::tests::support::{Cluster, post};
 
 const MACHINE: &str = r#"format = 1
 machine = "m"
@@ -22,7 +22,7 @@ const PROPOSALS: &str = "/v1/machines/m/instances/x/proposals";
 
 async fn cluster() -> Cluster {
     let cluster = Cluster::one().await;
-    assert_eq!(cluster.check(put_toml("/v1/machines/m", MACHINE)).await.0, 201);
+    cluster.define("m", MACHINE).await;
     assert_eq!(cluster.post("/v1/machines/m/instances", r#"{"id":"x"}"#).await.0, 201);
     cluster
 }
@@ -89,8 +89,7 @@ async fn every_rejection_has_its_status() {
         ("/v1/machines/m/instances/end/proposals", r#"{"event":"go"}"#, 409, "final"),
         (PROPOSALS, large.as_str(), 413, "too_large"),
     ] {
-        let (got, outcome) = cluster.post(path, body).await;
-        assert_eq!((got, outcome["code"].as_str()), (status, Some(code)), "{path} {outcome}");
+        let outcome = cluster.fails(post(path, body), status, code).await;
         assert_eq!(outcome["outcome"], "rejected");
         assert!(!outcome["detail"].as_str().unwrap().is_empty(), "{outcome}");
     }
@@ -114,12 +113,7 @@ async fn a_proposal_needs_an_event_or_a_state_and_no_unknown_fields() {
         r#"{"event":"","data":{}}"#,
         r#"{"event":"no good!"}"#,
     ] {
-        let (status, problem) = cluster.post(PROPOSALS, bad).await;
-        assert_eq!(
-            (status, problem["code"].as_str()),
-            (400, Some("invalid_argument")),
-            "{bad} {problem}"
-        );
+        cluster.fails(post(PROPOSALS, bad), 400, "invalid_argument").await;
     }
     assert_eq!(
         cluster.post(&format!("{PROPOSALS}?explain=maybe"), r#"{"event":"go"}"#).await.0,

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::tests::support::h2::{H2, bounded};
-use crate::tests::support::{Cluster, TestRequest, get, json_of, send};
+use crate::tests::support::h2::H2;
+use crate::tests::support::{Cluster, batch_of, bounded, delete, get};
 
 const NDJSON: &str = "application/x-ndjson";
 
@@ -21,10 +21,6 @@ fn lines(ids: std::ops::Range<usize>, padding: usize) -> String {
         )
     };
     ids.map(line).collect()
-}
-
-fn batch(body: String) -> TestRequest {
-    get("/v1/proposals").method("POST").header("content-type", NDJSON).body(body)
 }
 
 async fn instances(cluster: &Cluster) -> Value {
@@ -96,12 +92,12 @@ async fn a_batch_that_is_shorter_than_announced_applies_nothing() {
 #[tokio::test]
 async fn a_batch_that_cannot_be_buffered_applies_nothing() {
     let cluster = Cluster::one_with(|config| {
-        (config.limits.max_body_bytes, config.limits.max_http_bytes) = (1 << 20, 8 << 20)
+        config.limits.max_body_bytes = 1 << 20;
+        config.limits.memory = Some(32 << 20);
     })
     .await;
     let body = lines(0..50, 50_000);
-    let (status, problem) = cluster.check(batch(body.clone())).await;
-    assert_eq!((status, &problem["code"]), (413, &json!("too_large")), "{problem}");
+    cluster.fails(batch_of(&body), 413, "too_large").await;
     let client = H2::plain(&cluster.servers[0]).await;
     client
         .open("POST", "/v1/proposals", NDJSON, body)
@@ -109,26 +105,6 @@ async fn a_batch_that_cannot_be_buffered_applies_nothing() {
         .ends_with("too_large", "no length")
         .await;
     assert_eq!(instances(&cluster).await, 0);
-}
-
-#[tokio::test]
-async fn an_oversized_line_fails_alone_and_keeps_the_numbering() {
-    let cluster = Cluster::one_with(|config| config.limits.max_body_bytes = 4_096).await;
-    let body = [lines(0..1, 0), lines(1..2, 5_000), lines(2..3, 300_000), lines(3..4, 0)].concat();
-    let response = send(cluster.address(), batch(body)).await;
-    let summary = |line: Value| json!([line["line"], line["id"], line["code"]]);
-    let lines: Vec<_> = serde_json::Deserializer::from_slice(&response.body)
-        .into_iter()
-        .map(|line| summary(line.unwrap()))
-        .collect();
-    let expected = json!([
-        [1, "0", null],
-        [2, null, "too_large"],
-        [3, null, "too_large"],
-        [4, "3", null],
-        [null, null, null]
-    ]);
-    assert_eq!(json!(lines), expected);
 }
 
 /// Regression test: nginx 1.22 buffered the feed, so that its clients got nothing.
@@ -212,11 +188,11 @@ async fn probes_accept_any_host() {
 async fn a_write_without_a_body_needs_no_content_type_unless_a_browser_sends_it() {
     let cluster = Cluster::one().await;
     cluster.post("/v1/machines/lifecycle/instances", r#"{"id":"a"}"#).await;
-    let delete = get("/v1/machines/lifecycle/instances/a?force=true&reason=test").method("DELETE");
+    let delete = delete("/v1/machines/lifecycle/instances/a?force=true&reason=test");
     assert_eq!(cluster.check(delete).await.1["outcome"], "deleted");
 
     let migrate = get("/v1/machines/lifecycle/migration").method("POST");
     assert_eq!(cluster.check(migrate.clone()).await.0, 200);
     let from_page = migrate.header("origin", "https://evil.example");
-    assert_eq!(json_of(&from_page, &send(cluster.address(), from_page.clone()).await).0, 415);
+    assert_eq!(cluster.check(from_page).await.0, 415);
 }

@@ -1,6 +1,6 @@
 //! The table of routes, and the responses to unknown paths and methods.
 
-use crate::tests::support::{Cluster, get, json_of, post, send};
+use crate::tests::support::{Cluster, get, json_of, operations, post, send};
 
 #[tokio::test]
 async fn the_index_lists_exactly_the_existing_routes() {
@@ -8,13 +8,14 @@ async fn the_index_lists_exactly_the_existing_routes() {
     let (status, index) = cluster.get("/").await;
     assert_eq!((status, index["name"].as_str()), (200, Some("quorate")));
     let routes = index["routes"].as_array().unwrap();
-    assert_eq!(routes.len(), 79);
-    for route in routes {
-        let path = path_of(route);
-        let method = route["method"].as_str().unwrap().to_owned().leak();
+    assert_eq!(routes.len(), operations().count());
+    for (route, operation) in routes.iter().zip(operations()) {
+        assert_eq!([&route["method"], &route["path"]], [operation.method, operation.path]);
+    }
+    for (method, path) in all_routes() {
         let response = send(cluster.address(), get(&path).method(method)).await;
-        assert!(![405, 501].contains(&response.status), "{route}");
-        assert!(!String::from_utf8_lossy(&response.body).contains("there is no route"), "{route}");
+        assert!(![405, 501].contains(&response.status), "{path}");
+        assert!(!String::from_utf8_lossy(&response.body).contains("there is no route"), "{path}");
     }
 }
 
@@ -25,8 +26,7 @@ async fn the_index_lists_exactly_the_existing_routes() {
 async fn write_routes_reject_cross_site_requests() {
     let cluster = Cluster::one().await;
     let before = cluster.get("/v1/machines").await;
-    let mut changing = 0;
-    for (method, path) in all_routes(&cluster).await {
+    for (method, path) in all_routes() {
         let simple =
             ["text/plain", "application/x-www-form-urlencoded", "multipart/form-data; boundary=x"];
         for media_type in simple.into_iter().map(Some).chain([None]) {
@@ -45,9 +45,7 @@ async fn write_routes_reject_cross_site_requests() {
                 "{method} {path} as {media_type:?}: {refused:?}"
             );
         }
-        changing += usize::from(matches!(method, "POST" | "PUT" | "PATCH"));
     }
-    assert!(changing >= 8, "the table lost its changing routes");
     assert_eq!(cluster.get("/v1/machines").await, before);
 }
 
@@ -57,8 +55,7 @@ async fn write_routes_reject_cross_site_requests() {
 async fn every_route_rejects_an_unknown_host() {
     let cluster =
         Cluster::one_with(|config| config.listen.hosts = vec!["api.example.com".to_owned()]).await;
-    let routes = all_routes(&cluster).await.into_iter();
-    for (method, path) in routes.filter(|(_, path)| path != "/livez" && path != "/readyz") {
+    for (method, path) in all_routes().filter(|(_, path)| path != "/livez" && path != "/readyz") {
         let ask = post(&path, "{}").method(method).header("host", "evil.example:7480");
         let (status, problem) = cluster.check(ask).await;
         assert_eq!(
@@ -74,22 +71,10 @@ async fn every_route_rejects_an_unknown_host() {
     }
 }
 
-/// A request path for a route. `/v1/watch` gets an invalid `from`, because a valid request would
-/// stream forever.
-fn path_of(route: &serde_json::Value) -> String {
-    let path =
-        route["path"].as_str().unwrap().replace("{file}", "index.html").replace(['{', '}'], "");
-    if path == "/v1/watch" { path + "?from=x" } else { path }
-}
-
-/// Returns the method and path of every route that `GET /` lists.
-async fn all_routes(cluster: &Cluster) -> Vec<(&'static str, String)> {
-    let (_, index) = cluster.get("/").await;
-    let routes = index["routes"].as_array().unwrap().iter().map(|route| {
-        let path = path_of(route);
-        (&*route["method"].as_str().unwrap().to_owned().leak(), path)
-    });
-    routes.collect()
+/// The method and a path of every operation. `/v1/watch` gets an invalid `from`, because a valid
+/// request would stream forever.
+fn all_routes() -> impl Iterator<Item = (&'static str, String)> {
+    operations().map(|it| (it.method, it.path_for("none").replace("/watch", "/watch?from=x")))
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, put_toml};
+use crate::tests::support::Cluster;
 
 const SIMULATE: &str = "/v1/machines/lamp/simulate";
 const LAMP: &str = r#"
@@ -22,8 +22,7 @@ states.Broken = { type = "final", retain = "1h" }
 
 async fn start() -> Cluster {
     let cluster = Cluster::one().await;
-    let (status, response) = cluster.check(put_toml("/v1/machines/lamp", LAMP)).await;
-    assert_eq!(status, 201, "{response}");
+    cluster.define("lamp", LAMP).await;
     cluster
 }
 
@@ -65,7 +64,7 @@ async fn a_simulation_has_every_record_and_stores_nothing() {
 async fn a_simulation_uses_the_requested_version() {
     let cluster = start().await;
     let second = LAMP.replace("version = 1", "version = 2");
-    assert_eq!(cluster.check(put_toml("/v1/machines/lamp", &second)).await.0, 201);
+    cluster.define("lamp", &second).await;
     for (query, version) in [("", 2), ("?version=1", 1)] {
         let result = cluster.post(&format!("{SIMULATE}{query}"), "{}").await.1;
         assert_eq!(result["instance"]["version"], version, "{result}");

@@ -1,14 +1,11 @@
 //! The storage settings, the quota, and the state after a restart.
 
-use crate::Server;
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, post, put_toml, settings};
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
+use crate::tests::support::{Cluster, INSTANCES, post, put, put_toml};
 
 async fn set(cluster: &Cluster, change: Value) -> (u16, Value) {
-    cluster.check(post("/v1/storage", &change.to_string()).method("PUT")).await
+    cluster.check(put("/v1/storage", &change.to_string())).await
 }
 
 #[tokio::test]
@@ -28,8 +25,7 @@ async fn at_the_quota_new_work_is_rejected_and_existing_work_goes_on() {
     let door = "format=1\nmachine='door'\nversion=1\ninitial='A'\n[states.A]\n";
     let new_work = [post(INSTANCES, r#"{"id":"new"}"#), put_toml("/v1/machines/door", door)];
     for request in new_work.clone() {
-        let (status, refusal) = cluster.check(request).await;
-        assert_eq!((status, &refusal["code"]), (409, &json!("quota_exceeded")), "{refusal}");
+        cluster.fails(request, 409, "quota_exceeded").await;
     }
     assert_eq!(
         cluster.post(&format!("{INSTANCES}/0/proposals"), r#"{"event":"start"}"#).await.0,
@@ -48,22 +44,20 @@ async fn at_the_quota_new_work_is_rejected_and_existing_work_goes_on() {
 
 #[tokio::test]
 async fn a_long_history_survives_checkpoints_and_a_restart() {
-    let cluster = Cluster::one_with(|config| config.storage.max_unsaved_bytes = 64 << 10).await;
+    let mut cluster = Cluster::one_with(|config| config.limits.memory = Some(640 << 10)).await;
     assert_eq!(cluster.post(INSTANCES, r#"{"id":"a"}"#).await.0, 201);
     let cycle = ["start", "stop", "reset"]
         .map(|event| json!({ "machine": "lifecycle", "id": "a", "event": event }));
     let steps = json!({ "steps": cycle.iter().cycle().take(120).collect::<Vec<_>>() }).to_string();
     let mut revision = 1;
-    while revision < 1_200 || cluster.servers[0].node().status().snapshot_index == 0 {
+    while revision < 1_200 || cluster.node().status().snapshot_index == 0 {
         assert_eq!(cluster.post("/v1/transactions", &steps).await.0, 200);
         revision += 120;
     }
     let before = cluster.get(&format!("{INSTANCES}/a/history?limit=1000")).await.1;
     assert_eq!((&before["records"][0]["revision"], &before["next"]), (&json!(1), &json!(1_001)));
 
-    let directory = cluster.stop().await;
-    let server = Server::start(settings(&directory.path().join("1"))).await.unwrap();
-    let cluster = Cluster { servers: vec![server], directory };
+    cluster.restart().await;
     assert_eq!(cluster.get(&format!("{INSTANCES}/a")).await.1["revision"], revision);
     assert_eq!(cluster.get(&format!("{INSTANCES}/a/history?limit=1000")).await.1, before);
 }

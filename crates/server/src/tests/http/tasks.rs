@@ -2,31 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use crate::Server;
 use quorate::recovery::{RestoreOptions, restore};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::feed::{batch, batch_responses};
-use crate::tests::metrics::page_when;
-use crate::tests::support::h2::bounded;
-use crate::tests::support::{Cluster, MAIL, TestRequest, get, post, put_toml, send, settings};
+use crate::tests::support::{
+    Cluster, MAIL, TestRequest, batch, bounded, get, post, put_toml, send,
+};
 
 const MACHINE: &str = "/v1/machines/mail";
 const FINDINGS: &str = "/v1/cluster/findings?timeout=30s";
 
 async fn with_mails(cluster: Cluster, count: usize) -> Cluster {
-    let (status, response) = cluster.check(put_toml(MACHINE, MAIL)).await;
-    assert_eq!(status, 201, "{response}");
+    cluster.define("mail", MAIL).await;
     for id in 0..count {
-        create(&cluster, id).await;
+        cluster.create("mail", &id.to_string()).await;
     }
     cluster
-}
-
-async fn create(cluster: &Cluster, id: usize) {
-    assert_eq!(cluster.check(call("instances", &json!({ "id": id.to_string() }))).await.0, 201);
 }
 
 fn call(path: &str, body: &Value) -> TestRequest {
@@ -78,10 +71,9 @@ async fn a_failed_transition_tells_the_worker_nothing_of_the_context() {
         Closed.type = "final"
     "#;
     let cluster = Cluster::one().await;
-    let (status, response) = cluster.check(put_toml(MACHINE, definition)).await;
-    assert_eq!(status, 201, "{response}");
-    create(&cluster, 0).await;
-    create(&cluster, 1).await;
+    cluster.define("mail", definition).await;
+    cluster.create("mail", "0").await;
+    cluster.create("mail", "1").await;
 
     let reports: Vec<_> = lease_all(&cluster).await.iter().map(complete).collect();
     let response = cluster.check(call("tasks/report", &json!({ "reports": reports }))).await.1;
@@ -95,14 +87,14 @@ async fn a_failed_transition_tells_the_worker_nothing_of_the_context() {
 /// If the retry waited instead, the task would be stuck until its lease ended.
 #[tokio::test]
 async fn a_retried_poll_gets_the_same_task_on_each_node_and_after_a_leader_change() {
-    let cluster = with_mails(Cluster::three().await, 0).await;
+    let cluster = with_mails(Cluster::new(3).start().await, 0).await;
     let keys = ["a", "b", "c"];
     let mut leases = Vec::new();
     for (node, key) in keys.into_iter().enumerate() {
         let (polled, ()) = tokio::join!(cluster.check_on(node, poll(key, "?wait=2m")), async {
             let is_listed = |_, list: &Value| list["workers"][node]["worker"] == key;
             cluster.get_until("/v1/workers", is_listed).await;
-            create(&cluster, node).await;
+            cluster.create("mail", &node.to_string()).await;
         });
         leases.push(polled.1["tasks"][0]["lease"].as_str().unwrap().to_owned());
     }
@@ -125,7 +117,7 @@ async fn a_retried_poll_gets_the_same_task_on_each_node_and_after_a_leader_chang
 
     // A follower learns of a commit later than the leader, but must see all earlier tasks.
     for id in 10..15 {
-        create(&cluster, id).await;
+        cluster.create("mail", &id.to_string()).await;
         let polled = cluster.check_on(2, poll(&id.to_string(), "")).await.1;
         assert_eq!(polled["tasks"][0]["instance"], id.to_string());
     }
@@ -142,12 +134,12 @@ async fn a_poll_whose_client_has_gone_leases_nothing() {
     );
     let mut socket = TcpStream::connect(cluster.address()).await.unwrap();
     socket.write_all(request.as_bytes()).await.unwrap();
-    page_when(&cluster, "quorate_http_waiting_requests 1", true).await;
+    cluster.metrics_with("quorate_http_waiting_requests 1").await;
     socket.shutdown().await.unwrap();
     // The server closes its side when it has dropped the request.
     let _ = bounded(socket.read_to_end(&mut Vec::new())).await;
-    page_when(&cluster, "quorate_http_waiting_requests 0", true).await;
-    create(&cluster, 0).await;
+    cluster.metrics_with("quorate_http_waiting_requests 0").await;
+    cluster.create("mail", "0").await;
     assert_eq!(lease_all(&cluster).await.len(), 1);
 }
 
@@ -156,8 +148,8 @@ async fn a_poll_whose_client_has_gone_leases_nothing() {
 async fn after_a_poll_that_waited_the_feed_has_only_the_keys_that_clients_sent() {
     let cluster = with_mails(Cluster::one().await, 0).await;
     let (polled, ()) = tokio::join!(cluster.check(poll("first", "?wait=2m")), async {
-        page_when(&cluster, "quorate_http_waiting_requests 1", true).await;
-        create(&cluster, 0).await;
+        cluster.metrics_with("quorate_http_waiting_requests 1").await;
+        cluster.create("mail", "0").await;
     });
     let reports = [complete(&polled.1["tasks"][0]["lease"])];
     let next = call("tasks/poll", &json!({ "worker": "w", "tasks": ["send"], "reports": reports }));
@@ -169,12 +161,9 @@ async fn after_a_poll_that_waited_the_feed_has_only_the_keys_that_clients_sent()
 
 #[tokio::test]
 async fn a_worker_that_only_renews_is_listed_even_by_a_node_that_never_saw_it_poll() {
-    let cluster = with_mails(Cluster::one().await, 1).await;
+    let mut cluster = with_mails(Cluster::one().await, 1).await;
     let leases = lease_all(&cluster).await;
-    let directory = cluster.stop().await;
-    let server = Server::start(settings(&directory.path().join("1"))).await.unwrap();
-    server.node().ready().await.unwrap();
-    let cluster = Cluster { servers: vec![server], directory };
+    cluster.restart().await;
     assert_eq!(cluster.get("/v1/workers").await.1["workers"], json!([]));
     let renew = call("tasks/renew", &json!({ "leases": [{ "lease": leases[0] }] }));
     assert_eq!(cluster.check(renew).await.1["leases"][0]["status"], "held");
@@ -185,22 +174,18 @@ async fn a_worker_that_only_renews_is_listed_even_by_a_node_that_never_saw_it_po
 
 #[tokio::test]
 async fn a_restore_pauses_the_tasks_and_ends_their_leases() {
-    let old = with_mails(Cluster::one().await, 2).await;
-    let lease = old.check(poll("old", "")).await.1["tasks"][0]["lease"].clone();
-    let backup = old.directory.path().join("backup");
-    std::fs::write(&backup, send(old.address(), get("/v1/backup")).await.body).unwrap();
-    let directory = old.stop().await;
-    let restored =
-        restore(backup, directory.path().join("new"), &RestoreOptions::default()).unwrap();
-    let mut config = settings(&restored.directory);
-    config.cluster.token = restored.token;
-    let server = Server::start(config).await.unwrap();
-    server.node().ready().await.unwrap();
-    let cluster = Cluster { servers: vec![server], directory };
+    let mut cluster = with_mails(Cluster::one().await, 2).await;
+    let lease = cluster.check(poll("old", "")).await.1["tasks"][0]["lease"].clone();
+    let backup = cluster.path("backup");
+    std::fs::write(&backup, send(cluster.address(), get("/v1/backup")).await.body).unwrap();
+    let restored = restore(backup, cluster.path("new"), &RestoreOptions::default()).unwrap();
+    cluster.configs[0].node.data_dir = restored.directory;
+    cluster.configs[0].cluster.token = restored.token;
+    cluster.restart().await;
 
     assert_eq!(cluster.get("/v1/task-queues").await.1["queues"][0]["paused"], "restore");
     assert!(has_finding(&cluster, "tasks_paused").await);
-    page_when(&cluster, r#"task="send",reason="restore"} 1"#, true).await;
+    cluster.metrics_with(r#"task="send",reason="restore"} 1"#).await;
     assert_eq!(report(&cluster, &[complete(&lease)]).await, ["lease_lost"]);
     // A deployment must not resume the queue by accident.
     let next_version = put_toml(MACHINE, &MAIL.replace("version = 1", "version = 2"));
@@ -263,7 +248,7 @@ async fn a_transaction_completes_a_task_together_with_its_other_steps() {
     let transact = async |second: Value| {
         cluster.post("/v1/transactions", &json!({ "steps": [step, second] }).to_string()).await.1
     };
-    let in_batch = batch_responses(cluster.address(), batch(std::slice::from_ref(&step))).await;
+    let in_batch = cluster.run_batch(0, batch(std::slice::from_ref(&step))).await;
     assert_eq!(in_batch[0]["detail"], "a batch cannot complete a task");
     let mixed = json!({ "machine": "mail", "event": "cancel", "complete": step["complete"] });
     assert_eq!(transact(mixed).await["code"], "invalid_argument");
@@ -343,8 +328,7 @@ async fn metrics_tell_the_wait_from_the_run() {
     let seconds = |from: &Value, to: &Value| (to.as_f64().unwrap() - from.as_f64().unwrap()) / 1e3;
 
     let page =
-        page_when(&cluster, r#"quorate_tasks{machine="mail",task="send",status="ready"} 1"#, true)
-            .await;
+        cluster.metrics_with(r#"quorate_tasks{machine="mail",task="send",status="ready"} 1"#).await;
     for (name, expected) in [
         (
             "quorate_task_wait_seconds_total",

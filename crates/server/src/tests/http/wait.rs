@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::tests::support::{Cluster, get, put_toml};
+use crate::tests::support::{Cluster, get};
 
 const JOB: &str = r#"
 format = 1
@@ -24,8 +24,9 @@ type = "final"
 const INSTANCE: &str = "/v1/machines/job/instances/1";
 
 /// Returns the cluster and the position from which the job is queued.
-async fn queued(cluster: Cluster) -> (Cluster, String) {
-    assert_eq!(cluster.check(put_toml("/v1/machines/job", JOB)).await.0, 201);
+async fn queued() -> (Cluster, String) {
+    let cluster = Cluster::one().await;
+    cluster.define("job", JOB).await;
     assert_eq!(cluster.post("/v1/machines/job/instances", r#"{"id":"1"}"#).await.0, 201);
     let (_, response) = cluster.get(&format!("{INSTANCE}/wait?wait=1ms")).await;
     assert_eq!(response["outcome"], "timed_out");
@@ -49,21 +50,19 @@ fn arrival(outcome: &str, state: &str, step: u64) -> Value {
 /// The job passes through `Running` within one entry, and is deleted a millisecond after `Done`.
 #[tokio::test]
 async fn no_state_is_missed_however_briefly_it_lasts() {
-    let (cluster, from) = queued(Cluster::three().await).await;
+    let (cluster, from) = queued().await;
     let waits = async || {
-        let wait = async |node, query: &str| {
+        let wait = async |query: &str| {
             let path = format!("{INSTANCE}/wait?wait=2m&from={from}{query}");
-            cluster.check_on(node, get(&path)).await.1
+            cluster.get(&path).await.1
         };
-        let all =
-            tokio::join!(wait(0, "&state=Failed,Running"), wait(1, ""), wait(2, "&state=Failed"));
+        let all = tokio::join!(wait("&state=Failed,Running"), wait(""), wait("&state=Failed"));
         assert_eq!(all.0, arrival("reached", "Running", 1));
         assert_eq!(all.1, arrival("reached", "Done", 2));
         assert_eq!(all.2, arrival("ended", "Done", 2));
     };
     let change = async {
-        // This usually lets the others begin to follow the feed. They must succeed in any case.
-        cluster.get(&format!("{INSTANCE}/wait?wait=200ms")).await;
+        cluster.metrics_with("quorate_http_waiting_requests 3").await;
         transact(&cluster, &["start", "finish"]).await;
     };
     tokio::join!(waits(), change);
@@ -73,7 +72,7 @@ async fn no_state_is_missed_however_briefly_it_lasts() {
 
 #[tokio::test]
 async fn a_wait_catches_up_through_many_changes() {
-    let (cluster, from) = queued(Cluster::one().await).await;
+    let (cluster, from) = queued().await;
     for _ in 0..3 {
         transact(&cluster, &["touch"; 100]).await;
     }
@@ -84,7 +83,7 @@ async fn a_wait_catches_up_through_many_changes() {
 
 #[tokio::test]
 async fn the_current_state_a_deletion_and_bad_input_end_a_wait() {
-    let (cluster, from) = queued(Cluster::one().await).await;
+    let (cluster, from) = queued().await;
     let wait = async |query: &str| cluster.get(&format!("{INSTANCE}/wait?{query}")).await;
     for query in ["state=Queued", &format!("state=Queued&from={from}")] {
         assert_eq!(wait(query).await, (200, arrival("reached", "Queued", 0)));

@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::tests::support::{Cluster, DEADLINE, get, post, send};
+use crate::tests::support::{Cluster, bounded, delete, post, put, until};
 
 #[derive(Clone, Debug)]
-struct Attempt {
+pub(crate) struct Attempt {
     headers: HeaderMap,
     body: Bytes,
     status: u16,
@@ -44,14 +44,14 @@ impl Attempt {
 }
 
 /// Responds to the events of instances called `poison...` with `status`, and accepts all others.
-struct Receiver {
-    url: String,
+pub(crate) struct Receiver {
+    pub(crate) url: String,
     status: Arc<AtomicU16>,
     attempts: watch::Receiver<Vec<Attempt>>,
 }
 
 impl Receiver {
-    async fn start(status: u16) -> Receiver {
+    pub(crate) async fn start(status: u16) -> Receiver {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         let (log, attempts) = watch::channel(Vec::new());
@@ -68,41 +68,39 @@ impl Receiver {
         Receiver { url, status, attempts }
     }
 
-    fn respond_with(&self, status: u16) {
+    pub(crate) fn respond_with(&self, status: u16) {
         self.status.store(status, Ordering::SeqCst);
     }
 
     /// Waits for `len` attempts to deliver the creation of `id`, and returns all so far.
-    async fn attempts(&self, id: &str, len: usize) -> Vec<Attempt> {
+    pub(crate) async fn attempts(&self, id: &str, len: usize) -> Vec<Attempt> {
         let of_id = |log: &[Attempt]| -> Vec<Attempt> {
             log.iter().filter(|attempt| attempt.json()["data"]["id"] == id).cloned().collect()
         };
         let mut log = self.attempts.clone();
-        let wait = tokio::time::timeout(DEADLINE, log.wait_for(|log| of_id(log).len() >= len));
-        let log = wait.await.unwrap().unwrap();
+        let log = bounded(log.wait_for(|log| of_id(log).len() >= len)).await.unwrap();
         of_id(&log)
+    }
+
+    /// Waits for an event that was accepted. The first has the number 0.
+    pub(crate) async fn event(&self, number: usize) -> Value {
+        let find = |log: &[Attempt]| log.iter().filter(|it| it.status < 300).nth(number).cloned();
+        let mut log = self.attempts.clone();
+        let log = bounded(log.wait_for(|log| find(log).is_some())).await.unwrap();
+        find(&log).unwrap().json()["data"].take()
     }
 }
 
 async fn set(cluster: &Cluster, url: &str, max_attempts: u32) -> Value {
     let body = json!({ "url": url, "max_attempts": max_attempts }).to_string();
-    let (status, changed) = cluster.check(post("/v1/webhooks/h", &body).method("PUT")).await;
+    let (status, changed) = cluster.check(put("/v1/webhooks/h", &body)).await;
     assert_eq!(status, 200, "{changed}");
     changed
-}
-
-async fn create(cluster: &Cluster, id: &str) {
-    let body = json!({ "id": id }).to_string();
-    assert_eq!(cluster.post("/v1/machines/lifecycle/instances", &body).await.0, 201);
 }
 
 async fn status_when(cluster: &Cluster, wanted: impl Fn(&Value) -> bool) -> Value {
     let is_wanted = |status, list: &Value| status == 200 && wanted(&list["webhooks"][0]);
     cluster.get_until("/v1/webhooks", is_wanted).await["webhooks"][0].take()
-}
-
-async fn text(cluster: &Cluster, path: &str) -> String {
-    String::from_utf8(send(cluster.address(), get(path)).await.body.to_vec()).unwrap()
 }
 
 #[tokio::test]
@@ -111,13 +109,13 @@ async fn a_secret_is_shown_only_to_the_request_that_made_it_and_to_its_retries()
     let put = |key: &str| {
         // Each event moves what a time in the future stands for.
         let body = r#"{"url":"http://127.0.0.1:1/","paused":true,"from":"2999-01-01T00:00:00Z"}"#;
-        cluster.check(post("/v1/webhooks/h", body).method("PUT").header("idempotency-key", key))
+        cluster.check(put("/v1/webhooks/h", body).header("idempotency-key", key))
     };
     let rotate =
         || cluster.check(post("/v1/webhooks/h/rotate", "{}").header("idempotency-key", "r"));
     let (_, created) = put("a").await;
     assert!(created["secret"].as_str().unwrap().starts_with("whsec_"), "{created}");
-    create(&cluster, "1").await;
+    cluster.create("lifecycle", "1").await;
     assert_eq!(put("a").await, (200, created.clone()));
     let (status, updated) = put("b").await;
     assert_eq!((status, updated.get("secret")), (200, None));
@@ -127,13 +125,12 @@ async fn a_secret_is_shown_only_to_the_request_that_made_it_and_to_its_retries()
     assert_eq!(rotate().await, (200, rotated.clone()));
     assert_eq!(put("a").await.1["secret"], rotated["secret"], "the secret in force");
     for path in ["/v1/webhooks", "/v1/cluster", "/v1/config", "/metrics"] {
-        assert!(!text(&cluster, path).await.contains("whsec_"), "{path}");
+        assert!(!cluster.text(path).await.contains("whsec_"), "{path}");
     }
 
-    cluster.check(get("/v1/webhooks/h").method("DELETE")).await;
+    cluster.check(delete("/v1/webhooks/h")).await;
     assert!(put("c").await.1["secret"].is_string());
     assert_eq!([put("a").await.1.get("secret"), rotate().await.1.get("secret")], [None; 2]);
-    cluster.stop().await;
 }
 
 #[tokio::test]
@@ -160,7 +157,6 @@ async fn bad_requests_change_nothing_and_do_not_echo_a_secret() {
     assert_eq!(cluster.get("/v1/webhooks/x/parked").await.0, 409);
     assert_eq!(cluster.get("/v1/webhooks/h/parked?cursor=7").await.0, 400);
     assert_eq!(cluster.get("/v1/webhooks").await, before);
-    cluster.stop().await;
 }
 
 #[tokio::test]
@@ -172,15 +168,13 @@ async fn messages_carry_both_signatures_during_an_overlap() {
     let mut ids = (0..).map(|id: u32| id.to_string());
     let mut wait_for = async |expected: [bool; 2]| {
         // The leader notices a rotation after a moment.
-        let begin = Instant::now();
-        for id in ids.by_ref() {
-            create(&cluster, &id).await;
+        until(async || {
+            let id = ids.next().unwrap();
+            cluster.create("lifecycle", &id).await;
             let attempt = receiver.attempts(&id, 1).await.remove(0);
-            if [&old, &new].map(|secret| attempt.is_signed_with(secret)) == expected {
-                return;
-            }
-            assert!(begin.elapsed() < DEADLINE, "{attempt:?}");
-        }
+            [&old, &new].map(|secret| attempt.is_signed_with(secret)) == expected
+        })
+        .await;
     };
     wait_for([true, false]).await;
     cluster.post("/v1/webhooks/h/rotate", &json!({ "secret": new }).to_string()).await;
@@ -188,7 +182,6 @@ async fn messages_carry_both_signatures_during_an_overlap() {
     let end_overlap = json!({ "secret": new, "overlap_ms": 0 }).to_string();
     cluster.post("/v1/webhooks/h/rotate", &end_overlap).await;
     wait_for([false, true]).await;
-    cluster.stop().await;
 }
 
 #[tokio::test]
@@ -197,7 +190,7 @@ async fn a_poison_event_is_parked_and_redelivered_as_the_same_message() {
     let receiver = Receiver::start(500).await;
     set(&cluster, &receiver.url, 2).await;
     for id in ["poison1", "a", "poison2", "b"] {
-        create(&cluster, id).await;
+        cluster.create("lifecycle", id).await;
     }
     let status = status_when(&cluster, |status| status["lag"] == 0).await;
     assert_eq!(
@@ -206,8 +199,7 @@ async fn a_poison_event_is_parked_and_redelivered_as_the_same_message() {
     );
     assert_eq!(receiver.attempts("b", 1).await[0].json()["type"], "instance.created");
     for line in [r#"parked_events{webhook="h"} 2"#, r#"failures_total{webhook="h"} 4"#] {
-        crate::tests::metrics::page_when(&cluster, &format!("quorate_webhook_{line}\n"), true)
-            .await;
+        cluster.metrics_with(&format!("quorate_webhook_{line}\n")).await;
     }
 
     let page = cluster.get("/v1/webhooks/h/parked?limit=1").await.1;
@@ -240,7 +232,6 @@ async fn a_poison_event_is_parked_and_redelivered_as_the_same_message() {
     );
     assert_eq!(cluster.get("/v1/webhooks/h/parked").await.1, json!({ "parked": [] }));
     assert_eq!(receiver.attempts("poison2", 2).await.len(), 2);
-    cluster.stop().await;
 }
 
 #[tokio::test]
@@ -248,7 +239,7 @@ async fn an_outage_parks_nothing_and_retry_after_is_honored() {
     let cluster = Cluster::one().await;
     let receiver = Receiver::start(429).await;
     set(&cluster, "http://127.0.0.1:1/", 1).await;
-    create(&cluster, "poison").await;
+    cluster.create("lifecycle", "poison").await;
     status_when(&cluster, |status| status["failures"].as_u64() >= Some(2)).await;
     set(&cluster, &receiver.url, 1).await;
     receiver.attempts("poison", 1).await;
@@ -256,7 +247,6 @@ async fn an_outage_parks_nothing_and_retry_after_is_honored() {
     assert_eq!(status_when(&cluster, |status| status["lag"] == 0).await["parked"], 0);
     let attempts = receiver.attempts("poison", 2).await;
     assert!(attempts[1].at - attempts[0].at >= Duration::from_secs(2), "{attempts:?}");
-    cluster.stop().await;
 }
 
 #[tokio::test]
@@ -264,7 +254,7 @@ async fn gone_disables_a_webhook_until_it_is_set_again() {
     let cluster = Cluster::one().await;
     let receiver = Receiver::start(410).await;
     set(&cluster, &receiver.url, 1).await;
-    create(&cluster, "poison").await;
+    cluster.create("lifecycle", "poison").await;
     let status = status_when(&cluster, |status| status["state"] == "disabled").await;
     assert_eq!((&status["lag"], &status["parked"]), (&json!(1), &json!(0)));
     let failing = cluster.get("/v1/cluster?timeout=30s").await.1["failing_webhooks"].take();
@@ -274,16 +264,15 @@ async fn gone_disables_a_webhook_until_it_is_set_again() {
     status_when(&cluster, |status| status["lag"] == 0).await;
     let attempts = receiver.attempts("poison", 2).await;
     assert_eq!([attempts[0].status, attempts[1].status], [410, 204]);
-    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn a_new_leader_continues_the_attempts_with_the_same_id() {
-    let cluster = Cluster::three().await;
+    let cluster = Cluster::new(2).start().await;
     let receiver = Receiver::start(500).await;
     cluster.hand_over(1).await;
     set(&cluster, &receiver.url, 1_000).await;
-    create(&cluster, "poison").await;
+    cluster.create("lifecycle", "poison").await;
     status_when(&cluster, |status| status["attempts"].as_u64() >= Some(1)).await;
     // From now on no attempt counts, so a leader that starts again would report 0.
     receiver.respond_with(503);
@@ -295,5 +284,4 @@ async fn a_new_leader_continues_the_attempts_with_the_same_id() {
     assert!(after["attempts"].as_u64() >= before["attempts"].as_u64(), "{before} {after}");
     let attempts = receiver.attempts("poison", 3).await;
     assert!(attempts.iter().all(|it| it.header("webhook-id") == attempts[0].header("webhook-id")));
-    cluster.stop().await;
 }

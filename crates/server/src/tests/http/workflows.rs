@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::feed::{batch, batch_responses};
-use crate::tests::support::{Cluster, get, post, put_toml, send};
+use crate::tests::support::{Cluster, batch, delete, get, post, send};
 
 const JOB: &str = r#"
 format = 1
@@ -20,23 +19,11 @@ on.finish = "Done"
 type = "final"
 "#;
 
-async fn three() -> Cluster {
-    let cluster = Cluster::three().await;
-    assert_eq!(cluster.check(put_toml("/v1/machines/job", JOB)).await.0, 201);
-    cluster
-}
-
-async fn create(cluster: &Cluster, id: &str) {
-    let (status, _) =
-        cluster.post("/v1/machines/job/instances", &json!({ "id": id }).to_string()).await;
-    assert_eq!(status, 201);
-}
-
 #[tokio::test]
 async fn batch_lines_are_fenced_and_malformed_tokens_are_errors() {
     let cluster = Cluster::one().await;
-    cluster.check(put_toml("/v1/machines/job", JOB)).await;
-    create(&cluster, "1").await;
+    cluster.define("job", JOB).await;
+    cluster.create("job", "1").await;
     let job =
         cluster.post("/v1/machines/job/instances/1/proposals", r#"{"event":"start"}"#).await.1;
     assert_eq!(cluster.get("/v1/machines/job/instances/1").await.1["etag"], job["etag"]);
@@ -48,24 +35,24 @@ async fn batch_lines_are_fenced_and_malformed_tokens_are_errors() {
     }
     let expect = json!({ "etag": job["etag"] });
     let line = json!({ "machine": "job", "id": "1", "event": "finish", "expect": expect });
-    let responses = batch_responses(cluster.address(), batch(&[line.clone(), line])).await;
+    let responses = cluster.run_batch(0, batch(&[line.clone(), line])).await;
     assert_eq!((&responses[0]["to"], &responses[1]["code"]), (&json!("Done"), &json!("conflict")));
 }
 
 #[tokio::test]
 async fn instances_move_to_a_new_version_in_steps() {
     let cluster = Cluster::one().await;
-    cluster.check(put_toml("/v1/machines/job", JOB)).await;
+    cluster.define("job", JOB).await;
     for number in 0..5 {
-        create(&cluster, &number.to_string()).await;
+        cluster.create("job", &number.to_string()).await;
     }
     let next = JOB.replace("Queued", "Waiting").replace("version = 1", "version = 2");
-    cluster.check(put_toml("/v1/machines/job", &next)).await;
+    cluster.define("job", &next).await;
     let plan = cluster.get("/v1/machines/job/migration").await.1;
     assert_eq!(plan["rows"][0]["error"], "version 2 has no state \"Queued\"", "{plan}");
     let with = next.replace("version = 2", "version = 3")
         + "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\n";
-    cluster.check(put_toml("/v1/machines/job", &with)).await;
+    cluster.define("job", &with).await;
     let plan = cluster.get("/v1/machines/job/migration").await.1;
     assert_eq!((&plan["version"], &plan["rows"][0]["to"]), (&json!(3), &json!("Waiting")));
     let (status, moved) = cluster.post("/v1/machines/job/migration", "").await;
@@ -87,8 +74,8 @@ async fn instances_move_to_a_new_version_in_steps() {
 #[tokio::test]
 async fn instances_can_be_forced_and_deleted() {
     let cluster = Cluster::one().await;
-    cluster.check(put_toml("/v1/machines/job", JOB)).await;
-    create(&cluster, "1").await;
+    cluster.define("job", JOB).await;
+    cluster.create("job", "1").await;
     let instance = "/v1/machines/job/instances/1";
     let (status, response) =
         cluster.post(&format!("{instance}/proposals"), r#"{"to":"Done","force":"by hand"}"#).await;
@@ -101,9 +88,7 @@ async fn instances_can_be_forced_and_deleted() {
     for body in [r#"{"event":"start","force":"x"}"#, r#"{"to":"Done","force":"x","data":{}}"#] {
         assert_eq!(cluster.post(&format!("{instance}/proposals"), body).await.0, 400, "{body}");
     }
-    let delete = |path: &str| post(path, "").method("DELETE");
-    let (status, response) = cluster.check(delete("/v1/machines/job")).await;
-    assert_eq!((status, &response["code"]), (409, &json!("conflict")), "{response}");
+    cluster.fails(delete("/v1/machines/job"), 409, "conflict").await;
     for path in [instance, "/v1/machines/job"] {
         let (status, response) = cluster.check(delete(path)).await;
         assert_eq!((status, &response["outcome"]), (200, &json!("deleted")), "{response}");
@@ -114,8 +99,9 @@ async fn instances_can_be_forced_and_deleted() {
 
 #[tokio::test]
 async fn a_new_cluster_counts_its_first_writes() {
-    let cluster = three().await;
-    create(&cluster, "1").await;
+    let cluster = Cluster::one().await;
+    cluster.define("job", JOB).await;
+    cluster.create("job", "1").await;
     cluster.post("/v1/machines/job/instances/1/proposals", r#"{"event":"start"}"#).await;
     let (status, statistics) = cluster.get("/v1/machines/job/statistics").await;
     let created = json!({ "to": "Queued", "count": 1, "triggers": { "(create)": 1 } });
@@ -132,20 +118,19 @@ async fn a_new_cluster_counts_its_first_writes() {
 #[tokio::test]
 async fn deletions_and_migrations_have_preconditions() {
     let cluster = Cluster::one().await;
-    cluster.check(put_toml("/v1/machines/job", JOB)).await;
-    create(&cluster, "1").await;
+    cluster.define("job", JOB).await;
+    cluster.create("job", "1").await;
     let instance = "/v1/machines/job/instances/1";
     let etag = async || cluster.get(instance).await.1["etag"].as_str().unwrap().to_owned();
     let stale = etag().await;
-    cluster.check(put_toml("/v1/machines/job", &JOB.replace("version = 1", "version = 2"))).await;
+    cluster.define("job", &JOB.replace("version = 1", "version = 2")).await;
 
-    let (status, response) = cluster.post("/v1/machines/job/migration?version=1", "").await;
-    assert_eq!((status, &response["code"]), (409, &json!("version_conflict")), "{response}");
+    cluster.fails(post("/v1/machines/job/migration?version=1", ""), 409, "version_conflict").await;
     assert_eq!(cluster.post("/v1/machines/job/migration?version=2", "").await.1["moved"], 1);
 
     for (etag, expected) in [("x".to_owned(), 400), (stale, 409), (etag().await, 200)] {
         let path = format!("{instance}?force=true&reason=test&etag={etag}");
-        let (status, response) = cluster.check(post(&path, "").method("DELETE")).await;
+        let (status, response) = cluster.check(delete(&path)).await;
         assert_eq!(status, expected, "{response}");
     }
 }
@@ -153,7 +138,7 @@ async fn deletions_and_migrations_have_preconditions() {
 #[tokio::test]
 async fn a_transaction_names_the_rejected_step() {
     let cluster = Cluster::one().await;
-    cluster.check(put_toml("/v1/machines/job", JOB)).await;
+    cluster.define("job", JOB).await;
     let step = |id: &str, event: Option<&str>| {
         let mut step = json!({ "machine": "job", "id": id });
         event.into_iter().for_each(|event| step["event"] = event.into());

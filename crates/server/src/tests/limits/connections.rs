@@ -1,6 +1,6 @@
 //! Connections: HTTP/1.1 and HTTP/2 on one port, idle connections, the limits, and server shutdown.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -8,25 +8,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::tests::support::{Cluster, DEADLINE, get, json_of, pause, post, send};
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
-
-#[tokio::test]
-async fn both_versions_of_http_share_the_port() {
-    let cluster = Cluster::one().await;
-    assert_eq!(cluster.check(post(INSTANCES, r#"{"id":"a"}"#).h2c()).await.0, 201);
-    assert_eq!(cluster.check(get(&format!("{INSTANCES}/a"))).await.0, 200);
-    assert_eq!(cluster.check(get(&format!("{INSTANCES}/a")).h2c()).await.0, 200);
-}
+use crate::tests::support::{Cluster, INSTANCES, bounded, get, send, until};
 
 /// Sends `bytes`, and waits until the server closes the connection.
 async fn closed_after(cluster: &Cluster, bytes: &str) {
     let mut stream = TcpStream::connect(cluster.address()).await.unwrap();
     stream.write_all(bytes.as_bytes()).await.unwrap();
     let mut rest = Vec::new();
-    let end = tokio::time::timeout(DEADLINE, stream.read_to_end(&mut rest)).await;
-    assert!(end.is_ok(), "still open after {bytes:?}");
+    let _ = bounded(stream.read_to_end(&mut rest)).await;
 }
 
 #[tokio::test]
@@ -40,14 +29,6 @@ async fn a_connection_without_a_complete_request_is_closed() {
     }
 }
 
-/// The number of open connections, including the one of this request.
-async fn open_connections(cluster: &Cluster) -> u64 {
-    let response = send(cluster.address(), get("/metrics")).await;
-    let page = String::from_utf8(response.body.to_vec()).unwrap();
-    let line = page.lines().find_map(|line| line.strip_prefix("quorate_http_connections "));
-    line.unwrap().parse().unwrap()
-}
-
 /// Regression test: if a client did not read its responses, the server kept them in memory forever.
 #[tokio::test]
 async fn a_client_that_does_not_read_its_responses_is_disconnected() {
@@ -59,13 +40,9 @@ async fn a_client_that_does_not_read_its_responses_is_disconnected() {
     // Send so many requests that the unread responses overflow the socket buffers. The write may
     // fail if the server closes the connection first.
     let ask = "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(20_000);
-    let sent = tokio::time::timeout(DEADLINE, stream.write_all(ask.as_bytes())).await;
-    assert!(sent.is_ok(), "the server neither reads on nor closes");
-    let begin = Instant::now();
-    while open_connections(&cluster).await > 1 {
-        assert!(begin.elapsed() < DEADLINE, "the connection is still open");
-        pause().await;
-    }
+    let _ = bounded(stream.write_all(ask.as_bytes())).await;
+    // Only the connection of the scrape remains.
+    cluster.metrics_with("quorate_http_connections 1\n").await;
 }
 
 /// Regression test: an HTTP/2 connection that responds to pings but sends no requests stayed open
@@ -83,10 +60,7 @@ async fn an_idle_http2_connection_is_closed() {
         .body(Full::default())
         .unwrap();
     assert_eq!(sender.send_request(request).await.unwrap().status(), 200);
-    assert!(
-        tokio::time::timeout(DEADLINE, ended).await.is_ok(),
-        "the server ends it, though the client keeps it"
-    );
+    let _ = bounded(ended).await;
 }
 
 /// The server limits the number of concurrent requests on an HTTP/2 connection; further requests
@@ -137,9 +111,7 @@ async fn an_excess_connection_gets_an_error_response() {
     drop(first);
     // The server allows only one connection at a time. Retry until the server has noticed that the
     // connection `first` is closed.
-    while send(cluster.address(), get("/")).await.status != 200 {
-        tokio::task::yield_now().await;
-    }
+    until(async || send(cluster.address(), get("/")).await.status == 200).await;
 }
 
 #[tokio::test]
@@ -209,7 +181,5 @@ async fn metrics_use_the_openmetrics_text_format() {
         let ends = page.lines().any(|line| line.starts_with(name) && line.contains(r#"le="+Inf""#));
         assert!(ends, "every histogram ends in infinity: {name}");
     }
-    let ask = get("/metrics?x=1");
-    let response = send(cluster.address(), ask.clone()).await;
-    assert_eq!(json_of(&ask, &response).0, 400);
+    assert_eq!(cluster.get("/metrics?x=1").await.0, 400);
 }

@@ -1,17 +1,11 @@
 //! One client cannot take a shared resource of the server away from the others.
 
-use std::time::Duration;
-
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::tests::support::Cluster;
-use crate::tests::support::MAIL;
-use crate::tests::support::h2::{JSON, Secure, bounded};
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
-const HOUR: Duration = Duration::from_secs(3_600);
+use crate::tests::support::h2::JSON;
+use crate::tests::support::{Cluster, HOUR, INSTANCES, MAIL, bounded};
 
 #[tokio::test]
 async fn silent_connections_lock_nobody_out() {
@@ -29,7 +23,7 @@ async fn silent_connections_lock_nobody_out() {
 
 #[tokio::test]
 async fn busy_anonymous_clients_displace_only_each_other() {
-    let secure = Secure::start(|config| {
+    let secure = Cluster::secure(|config| {
         config.limits.max_connections = 8;
         config.timeouts.header = HOUR;
     })
@@ -48,7 +42,7 @@ async fn busy_anonymous_clients_displace_only_each_other() {
 
 #[tokio::test]
 async fn a_principal_with_all_connections_yields_one_to_another() {
-    let secure = Secure::start(|config| config.limits.max_connections = 8).await;
+    let secure = Cluster::secure(|config| config.limits.max_connections = 8).await;
     let mut watches = Vec::new();
     for _ in 0..8 {
         let mut watch = secure.connect(Some("ann")).await.get("/v1/watch");
@@ -67,9 +61,10 @@ async fn a_principal_with_all_connections_yields_one_to_another() {
 
 #[tokio::test]
 async fn a_principal_with_many_connections_leaves_memory_for_another() {
-    let secure = Secure::start(|config| {
+    let secure = Cluster::secure(|config| {
         config.limits.max_body_bytes = 256 << 10;
-        config.limits.max_http_bytes = 1 << 20;
+        // Requests get a quarter of the memory.
+        config.limits.memory = Some(4 << 20);
         config.timeouts.body = HOUR;
     })
     .await;
@@ -90,7 +85,7 @@ async fn a_principal_with_many_connections_leaves_memory_for_another() {
 
 #[tokio::test]
 async fn watchers_and_waiters_of_one_principal_get_half_of_the_slots() {
-    let secure = Secure::start(|config| config.limits.max_waiting_requests = 8).await;
+    let secure = Cluster::secure(|config| config.limits.max_waiting_requests = 8).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     let mut watches = Vec::new();
     for _ in 0..4 {
@@ -112,9 +107,11 @@ async fn watchers_and_waiters_of_one_principal_get_half_of_the_slots() {
 
 #[tokio::test]
 async fn one_principal_gets_half_of_the_requests_in_progress() {
-    let secure =
-        Secure::start(|config| (config.limits.max_requests, config.timeouts.body) = (8, HOUR))
-            .await;
+    let secure = Cluster::secure(|config| {
+        config.limits.max_requests = 8;
+        config.timeouts.body = HOUR;
+    })
+    .await;
     let ann = secure.connect(Some("ann")).await;
     let mut uploads = JoinSet::new();
     for _ in 0..8 {
@@ -129,9 +126,11 @@ async fn one_principal_gets_half_of_the_requests_in_progress() {
 
 #[tokio::test]
 async fn anonymous_clients_cannot_make_the_liveness_probe_fail() {
-    let secure =
-        Secure::start(|config| (config.limits.max_requests, config.timeouts.body) = (8, HOUR))
-            .await;
+    let secure = Cluster::secure(|config| {
+        config.limits.max_requests = 8;
+        config.timeouts.body = HOUR;
+    })
+    .await;
     let anonymous = secure.connect(None).await;
     let mut requests = JoinSet::new();
     for _ in 0..8 {

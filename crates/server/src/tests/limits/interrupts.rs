@@ -5,11 +5,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::tests::support::h2::{GRPC, H2, Open, REFLECTION, Secure, bounded, message};
-use crate::tests::support::{Cluster, MAIL, get};
-
-const INSTANCES: &str = "/v1/machines/lifecycle/instances";
-const HOUR: Duration = Duration::from_secs(3_600);
+use crate::tests::support::h2::{GRPC, H2, Open, REFLECTION, message};
+use crate::tests::support::{Cluster, HOUR, INSTANCES, MAIL, bounded, delete, until};
 
 async fn waiting_requests(client: &H2) -> usize {
     let page = client.get("/metrics").read().await;
@@ -43,12 +40,7 @@ async fn open_all(client: &H2) -> Vec<(&'static str, Open)> {
     for (what, stream) in &mut all[6..] {
         assert_eq!(stream.status().await, 200, "{what}");
     }
-    bounded(async {
-        while waiting_requests(client).await != others + all.len() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    until(async || waiting_requests(client).await == others + all.len()).await;
     all
 }
 
@@ -56,23 +48,6 @@ async fn all_end_with(code: &str, all: Vec<(&str, Open)>) {
     for (what, mut request) in all {
         request.ends_with(code, what).await;
     }
-}
-
-/// Starts three nodes, and returns them with the index of the leader.
-async fn three() -> (Cluster, usize) {
-    let cluster = Cluster::three().await;
-    for server in &cluster.servers {
-        server.node().wait(|status| status.feature_level >= Some(1)).await.unwrap();
-    }
-    let leader = cluster.servers[0]
-        .node()
-        .wait(|status| status.leader.is_some())
-        .await
-        .unwrap()
-        .leader
-        .unwrap()
-        .get();
-    (cluster, usize::try_from(leader).unwrap() - 1)
 }
 
 /// Writes about 3 MB of events and history, more than the buffers of a stream hold.
@@ -97,23 +72,23 @@ async fn write_much(client: &H2) {
 
 #[tokio::test]
 async fn a_shutdown_ends_all_requests() {
-    let secure = Secure::start(|config| config.timeouts.shutdown = HOUR).await;
+    let secure = Cluster::secure(|config| config.timeouts.shutdown = HOUR).await;
     let all = open_all(&secure.connect(Some("ann")).await).await;
-    bounded(async { tokio::join!(secure.cluster.stop(), all_end_with("stopping", all)) }).await;
+    bounded(async { tokio::join!(secure.stop(), all_end_with("stopping", all)) }).await;
 }
 
 /// A node stops by itself after a fatal error, for example when it has diverged.
 #[tokio::test]
 async fn a_node_that_stops_ends_all_requests() {
-    let secure = Secure::start(|_| ()).await;
+    let secure = Cluster::secure(|_| ()).await;
     let all = open_all(&secure.connect(Some("ann")).await).await;
-    secure.cluster.servers[0].node().shutdown_now().await.unwrap();
+    secure.node().shutdown_now().await.unwrap();
     all_end_with("stopping", all).await;
 }
 
 #[tokio::test]
 async fn a_revocation_ends_all_requests_of_the_principal_and_no_others() {
-    let secure = Secure::start(|_| ()).await;
+    let secure = Cluster::secure(|_| ()).await;
     let bob = secure.connect(Some("bob")).await;
     let mut other = bob.get("/v1/watch");
     assert_eq!(other.status().await, 200);
@@ -128,32 +103,31 @@ async fn a_revocation_ends_all_requests_of_the_principal_and_no_others() {
 
 #[tokio::test]
 async fn the_removal_of_the_node_ends_all_requests() {
-    let (cluster, leader) = three().await;
+    let cluster = Cluster::new(3).start().await;
+    let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let all = open_all(&H2::plain(&cluster.servers[follower]).await).await;
-    let remove = get(&format!("/v1/cluster/members/{}", follower + 1)).method("DELETE");
-    let (status, body) =
-        cluster.check_on(leader, remove.header("content-type", "application/json")).await;
+    let remove = delete(&format!("/v1/cluster/members/{}", follower + 1));
+    let (status, body) = cluster.check_on(leader, remove).await;
     assert_eq!(status, 200, "{body}");
     all_end_with("removed", all).await;
 }
 
 #[tokio::test]
 async fn five_seconds_without_a_leader_end_all_requests() {
-    let (cluster, _) = three().await;
+    let cluster = Cluster::new(2).start().await;
     let client = H2::plain(&cluster.servers[0]).await;
     let mut all = open_all(&client).await;
-    for server in &cluster.servers[1..] {
-        server.node().shutdown_now().await.unwrap();
-    }
-    cluster.servers[0].node().wait(|status| status.leader.is_none()).await.unwrap();
+    cluster.servers[1].node().shutdown_now().await.unwrap();
+    cluster.node().wait(|status| status.leader.is_none()).await.unwrap();
     all.push(("transfer", client.post("/v1/cluster/transfer?timeout=1h", "{}")));
     all_end_with("no_leader", all).await;
 }
 
 #[tokio::test]
 async fn an_election_does_not_end_a_watch() {
-    let (cluster, leader) = three().await;
+    let cluster = Cluster::new(3).start().await;
+    let leader = cluster.leader().await;
     let follower = &cluster.servers[(leader + 1) % 3];
     let client = H2::plain(follower).await;
     let opened = Instant::now();
@@ -171,7 +145,7 @@ async fn an_election_does_not_end_a_watch() {
 
 #[tokio::test]
 async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
-    let secure = Secure::start(|config| config.timeouts.response = HOUR).await;
+    let secure = Cluster::secure(|config| config.timeouts.response = HOUR).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     let mut stalled = vec![
         ("watch", ann.get("/v1/watch")),
@@ -187,12 +161,7 @@ async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
 
     secure.revoke("ann").await;
     // The node releases the backup although its reader is still stalled.
-    bounded(async {
-        while bob.get("/v1/backup").status().await != 200 {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
+    until(async || bob.get("/v1/backup").status().await == 200).await;
     assert_eq!(bob.post(INSTANCES, r#"{"id":"secret"}"#).status().await, 201);
     for (what, mut stream) in stalled {
         assert!(!stream.ends_with("unauthenticated", what).await.contains("secret"), "{what}");
@@ -203,7 +172,7 @@ async fn a_stalled_reader_gets_nothing_new_after_its_revocation() {
 /// responses.
 #[tokio::test]
 async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
-    let secure = Secure::start(|config| config.timeouts.response = HOUR).await;
+    let secure = Cluster::secure(|config| config.timeouts.response = HOUR).await;
     let (ann, bob) = (secure.connect(Some("ann")).await, secure.connect(Some("bob")).await);
     assert_eq!(bob.post(INSTANCES, r#"{"id":"a"}"#).status().await, 201);
     let mut witness = ann.get("/v1/watch?id=none");
@@ -216,7 +185,7 @@ async fn a_stalled_batch_applies_no_queued_line_after_its_revocation() {
     assert_eq!(batch.status().await, 200);
     secure.revoke("ann").await;
     witness.ends_with("unauthenticated", "watch").await;
-    let node = secure.cluster.servers[0].node();
+    let node = secure.node();
     let revision = async || {
         node.read(|state| state.instance("lifecycle", "a").unwrap().revision).await.unwrap()
     };
@@ -234,7 +203,7 @@ async fn a_batch_interrupted_by_a_shutdown_reports_it() {
     let lines = format!("{}\n", json!({ "machine": "lifecycle", "id": "a" })).repeat(10_000);
     let mut batch = client.open("POST", "/v1/proposals", "application/x-ndjson", lines).finish();
     assert_eq!(batch.status().await, 200);
-    let (_directory, response) = tokio::join!(cluster.stop(), batch.read());
+    let ((), response) = tokio::join!(cluster.stop(), batch.read());
 
     let mut lines = response.lines().filter(|line| line.starts_with(r#"{""#));
     let end: Value = serde_json::from_str(lines.next_back().unwrap()).unwrap();
@@ -245,9 +214,11 @@ async fn a_batch_interrupted_by_a_shutdown_reports_it() {
 
 #[tokio::test]
 async fn stalled_readers_do_not_delay_a_shutdown() {
-    let secure =
-        Secure::start(|config| (config.timeouts.response, config.timeouts.shutdown) = (HOUR, HOUR))
-            .await;
+    let secure = Cluster::secure(|config| {
+        config.timeouts.response = HOUR;
+        config.timeouts.shutdown = HOUR;
+    })
+    .await;
     let connect = async || secure.connect(Some("ann")).await;
     let mut stalled = vec![
         connect().await.get("/v1/watch"),
@@ -259,6 +230,6 @@ async fn stalled_readers_do_not_delay_a_shutdown() {
     write_much(&connect().await).await;
     let mut backup = connect().await.get("/v1/backup");
     assert_eq!(backup.status().await, 200);
-    bounded(secure.cluster.stop()).await;
+    bounded(secure.stop()).await;
     assert!(backup.read().await.contains("broken"), "a cut backup must not look complete");
 }

@@ -3,16 +3,15 @@
 
 use std::convert::Infallible;
 use std::fmt::Write as _;
-use std::time::Duration;
 
-use crate::{RunningServer, ServerConfig};
 use bytes::Bytes;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
-use hyper::{Request, Response};
+use hyper::{Request, Response, Uri};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use quorate_machine::{AccessChange, Command, Hash, Principal};
 use quorate_tls::issue::{CertificateAuthority, valid_for};
 use quorate_tls::{ClientTls, Holder, Stream};
 use tokio::net::TcpStream;
@@ -20,19 +19,15 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::tests::support::Cluster;
+use super::{Cluster, HOUR, bounded};
+use crate::{RunningServer, ServerConfig};
 
+pub(crate) type Channel = Client<HttpConnector, tonic::body::Body>;
 type Chunk = Result<Frame<Bytes>, Infallible>;
 
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const GRPC: &str = "application/grpc";
 pub(crate) const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
-
-/// A single-node cluster with TLS. The operators `ann`, `bob` and `root` use their names as tokens.
-pub(crate) struct Secure {
-    pub(crate) cluster: Cluster,
-    tls: ClientTls,
-}
 
 /// One connection.
 pub(crate) struct H2 {
@@ -48,46 +43,38 @@ pub(crate) struct Open {
     response: Option<Response<Incoming>>,
 }
 
-impl Secure {
-    pub(crate) async fn start(change: impl FnOnce(&mut ServerConfig)) -> Secure {
-        let mut tls = None;
-        let cluster = Cluster::one_with(|config| {
-            let root = config.node.data_dir.parent().unwrap();
-            let (node, client) = (root.join("node"), root.join("client"));
-            let authority = CertificateAuthority::create(root, "test").unwrap();
-            authority
-                .issue(&Holder::Node(1), &[], valid_for(Duration::from_secs(86_400)), &node)
-                .unwrap();
-            std::fs::create_dir(&client).unwrap();
-            std::fs::copy(node.join("ca.crt"), client.join("ca.crt")).unwrap();
-            tls = Some(ClientTls::open(&client).unwrap());
-            config.tls.certs = Some(node);
-            change(config);
-        })
-        .await;
-        let node = cluster.servers[0].node();
-        node.wait(|status| status.feature_level >= Some(1)).await.unwrap();
+impl Cluster {
+    /// Starts a node with TLS, and with the operators `ann`, `bob` and `root`.
+    pub(crate) async fn secure(change: fn(&mut ServerConfig)) -> Cluster {
+        let mut cluster = Cluster::new(1).configure(change);
+        let certs = cluster.path("certs");
+        let authority = CertificateAuthority::create(&cluster.path(""), "test").unwrap();
+        authority.issue(&Holder::Node(1), &[], valid_for(24 * HOUR), &certs).unwrap();
+        std::fs::create_dir(cluster.path("client")).unwrap();
+        std::fs::copy(certs.join("ca.crt"), cluster.path("client/ca.crt")).unwrap();
+        cluster.configs[0].tls.certs = Some(certs);
+        let cluster = cluster.start().await;
         for name in ["root", "ann", "bob"] {
-            let token = Some(Hash::of(&[name.as_bytes()]));
-            let grants = vec!["operator".parse().unwrap()];
-            let principal = Principal { token, grants, key: None, expires_ms: None };
-            node.propose(Command::Access(AccessChange::Add { name: name.into(), principal }))
-                .await
-                .unwrap();
+            cluster.add_principal(name, "operator").await;
         }
-        Secure { cluster, tls: tls.unwrap() }
+        cluster
     }
 
+    /// Connects to a [secure](Self::secure) node.
     pub(crate) async fn connect(&self, token: Option<&'static str>) -> H2 {
-        let stream = TcpStream::connect(self.cluster.address()).await.unwrap();
-        let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(self.tls.config()));
+        let tls = ClientTls::open(&self.path("client")).unwrap();
+        let stream = TcpStream::connect(self.address()).await.unwrap();
+        let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(tls.config()));
         let stream = connector.connect("localhost".try_into().unwrap(), stream).await.unwrap();
         H2::over(Stream::Tls(Box::new(stream.into())), token).await
     }
 
-    pub(crate) async fn revoke(&self, name: &str) {
-        let revoke = Command::Access(AccessChange::Revoke { name: name.to_owned() });
-        self.cluster.servers[0].node().propose(revoke).await.unwrap();
+    /// Creates a generated gRPC client, given its `with_origin` function.
+    pub(crate) fn grpc<T>(&self, with_origin: fn(Channel, Uri) -> T) -> T {
+        let mut builder = Client::builder(TokioExecutor::new());
+        // Many gRPC clients limit metadata to 8 KiB.
+        builder.http2_only(true).http2_max_header_list_size(8 << 10);
+        with_origin(builder.build_http(), format!("http://{}", self.address()).parse().unwrap())
     }
 }
 
@@ -215,9 +202,4 @@ pub(crate) fn message(fields: &[(u32, &str)]) -> Vec<u8> {
 /// The prefix that announces a gRPC message of `len` bytes.
 pub(crate) fn prefix(len: usize) -> Vec<u8> {
     [&[0][..], &u32::try_from(len).unwrap().to_be_bytes()].concat()
-}
-
-/// Fails the test if `future` hangs.
-pub(crate) async fn bounded<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), future).await.expect("no result within a minute")
 }

@@ -4,20 +4,16 @@
 use std::time::Duration;
 
 use quorate::recovery::{RestoreOptions, restore};
-use quorate::{ClusterError, InitError, LogError, NewMember, Node, NodeStatus, StartError};
+use quorate::{ClusterError, InitError, LogError, NewMember, Node, StartError};
 
 use crate::support::{
-    Cluster, Words, all_connected, bounded, n, new_cluster, shutdown, socket, start, start_all,
-    words,
+    Cluster, Words, all_connected, bounded, join, n, new_cluster, shutdown, start, start_all,
+    start_recovered, wait, words,
 };
-
-async fn until(node: &Node<Words>, condition: impl FnMut(&NodeStatus) -> bool) {
-    bounded(node.wait(condition)).await.expect("the node runs");
-}
 
 /// Waits until the node reports a problem with `peer` that contains `words`.
 async fn until_peer_error(node: &Node<Words>, peer: u64, words: &str) {
-    until(node, |status| {
+    wait(node, |status| {
         status.peers.iter().any(|known| {
             known.node == n(peer)
                 && known.last_error.as_ref().is_some_and(|error| error.to_string().contains(words))
@@ -27,7 +23,7 @@ async fn until_peer_error(node: &Node<Words>, peer: u64, words: &str) {
 }
 
 async fn rejoined(node: &Node<Words>) {
-    until(node, |status| !status.bootstrapping && !status.catching_up && status.leader.is_some())
+    wait(node, |status| !status.bootstrapping && !status.catching_up && status.leader.is_some())
         .await;
 }
 
@@ -64,7 +60,7 @@ async fn cluster_forms_only_when_all_initial_members_run() {
     until_peer_error(&one, 2, "the peer is up").await;
     until_peer_error(&one, 3, "waiting for the handshake").await;
     assert!(one.status().bootstrapping && one.cluster_id().is_none());
-    assert_eq!(one.read_stale(|words| words.0.len()).await.unwrap().value, 0);
+    assert_eq!(one.read_stale(|words| words.list.len()).await.unwrap().value, 0);
     let early = two.submit(quorate::Proposal::new("early".to_owned())).unwrap();
     // A crash during the bootstrap needs no operator.
     shutdown(&one).await;
@@ -107,7 +103,7 @@ async fn two_empty_members_wait_and_their_old_directories_may_return() {
     }
     all_connected(&nodes).await;
     for (id, node) in cluster.ids().into_iter().zip(&mut nodes[..2]) {
-        until(node, |status| status.catching_up).await;
+        wait(node, |status| status.catching_up).await;
         assert_eq!(node.status().leader, None);
         wipe(&cluster, node).await;
         std::fs::rename(aside(&cluster, id), cluster.data_dir(id)).unwrap();
@@ -128,7 +124,7 @@ async fn old_directory_is_rejected_once_its_successor_has_rejoined() {
     let before = peers_len(n(1));
     let successor = start(&mut cluster, n(3)).await;
     rejoined(&successor).await;
-    until(&nodes[0], |_| {
+    wait(&nodes[0], |_| {
         std::fs::metadata(cluster.data_dir(n(1)).join("PEERS")).unwrap().len() > before
     })
     .await;
@@ -186,8 +182,7 @@ async fn restored_node_that_has_lost_its_disk_forms_no_cluster() {
     let restored = restore(backup, dir.path().join("data"), &options).unwrap();
 
     std::fs::remove_dir_all(&restored.directory).unwrap();
-    let builder = Node::builder(restored.directory).id(restored.node).cluster_token(restored.token);
-    let node = builder.start(Words::default()).await.unwrap();
+    let node = start_recovered(&restored, Words::default()).await;
     assert_eq!(node.cluster_id(), None);
     assert_eq!(node.init_cluster().await, Err(InitError::Recovered));
     shutdown(&node).await;
@@ -208,15 +203,8 @@ async fn cluster_that_initializes_itself_cannot_grow() {
 async fn sole_founder_rejoins_a_cluster_that_has_grown() {
     let mut cluster = new_cluster(1);
     let founder = start_with_data(&mut cluster).await.remove(0);
-    let socket = socket();
-    let member = NewMember::voter(socket.local_addr().unwrap().to_string());
-    let id = bounded(founder.add_member(member)).await.unwrap();
-    let builder = Node::builder(cluster.data_dir(id))
-        .id(id)
-        .join(founder.cluster_id().unwrap())
-        .listener(socket);
-    let joined = builder.config(cluster.config().clone()).start(Words::default()).await.unwrap();
-    until(&joined, |status| status.voter && !status.catching_up).await;
+    let joined = join(&cluster, &founder, NewMember::voter).await;
+    wait(&joined, |status| status.voter && !status.catching_up).await;
     // The second commit follows the end of the joint membership.
     for word in ["two", "three"] {
         bounded(joined.propose(word.to_owned())).await.unwrap();

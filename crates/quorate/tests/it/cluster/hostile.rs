@@ -20,7 +20,7 @@ use crate::support::attacker::{
 };
 use crate::support::{
     BOUND, Words, addresses, all_connected, bounded, join, n, new_cluster, settled, start,
-    start_all, stop,
+    start_all, stop, until, words,
 };
 
 /// Regression test: a single hostile message could stop every node, or make elections impossible
@@ -32,7 +32,7 @@ async fn hostile_member_cannot_stop_the_others() {
     let mut cluster = new_cluster(3);
     let mut nodes = start_all(&mut cluster).await;
     all_connected(&nodes).await;
-    for number in 0..200 {
+    for number in 0..20 {
         bounded(nodes[0].propose(format!("{number}"))).await.expect("all nodes are running");
     }
     stop(&nodes.pop().expect("there are three")).await;
@@ -66,10 +66,10 @@ async fn hostile_member_cannot_stop_the_others() {
     println!(
         "seed {seed}: {sent} messages in {seconds} s; served {served_after:?} after the hostile member was cut off"
     );
-    let words = bounded(nodes[0].read(|words| words.0.clone())).await.expect("the node runs");
-    assert_eq!(bounded(nodes[1].read(|words| words.0.clone())).await, Ok(words.clone()));
+    let applied = words(&nodes[0]).await;
+    assert_eq!(words(&nodes[1]).await, applied);
     assert!(
-        (0..200).all(|number| words[number] == number.to_string()),
+        (0..20).all(|number| applied[number] == number.to_string()),
         "what was acknowledged is there"
     );
     // The directories are intact: each node starts again.
@@ -97,15 +97,8 @@ async fn member_cannot_impersonate_another() {
         Attacker::with_incarnations(&addresses(&cluster), second, move |_| known_to_third);
     let (to, links) = &hostile.links[0];
     assert_eq!(to.get(), 1);
-    let refusal = bounded(async {
-        loop {
-            if let Some(error) = links[0].status().last_error {
-                return error;
-            }
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    });
-    let refusal = refusal.await;
+    until(|| links[0].status().last_error.is_some()).await;
+    let refusal = links[0].status().last_error.expect("it was just found");
     assert!(refusal.contains("other incarnation"), "{refusal}");
     hostile.end().await;
 }

@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use quorate::{AdminRefusal, ClusterError, Node, NodeId, Role, WasApplied};
+use quorate::{AdminRefusal, ClusterError, Node, NodeStatus, Role, WasApplied};
 use tokio::sync::mpsc;
 
 use crate::support::{
-    Words, bounded, leader, n, new_cluster, shutdown, start, start_all, stop, transfer_to,
+    Words, bounded, leader, n, new_cluster, shutdown, start, start_all, stop, transfer_to, wait,
+    words,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +22,7 @@ async fn any_node_can_request_a_leadership_transfer() {
         for node in &nodes {
             transfer_to(node, to).await;
         }
-        bounded(nodes[0].wait(|status| status.leader == Some(to))).await.expect("the node runs");
+        wait(&nodes[0], |status| status.leader == Some(to)).await;
     }
     let before = nodes[leader(&nodes).await].id();
     let mut chosen = before;
@@ -39,29 +40,31 @@ async fn any_node_can_request_a_leadership_transfer() {
     assert_eq!(stopped, Err(ClusterError::Stopped { sent: false }));
 }
 
-/// Reports the leader in a node's status whenever it is woken. A waker runs on the thread that sends
+/// Reports a node's status whenever it is woken. A waker runs on the thread that sends
 /// the response, so it sees what the fastest possible caller would see.
 struct StatusAtWake {
     node: Node<Words>,
-    leaders: mpsc::Sender<Option<NodeId>>,
+    statuses: mpsc::Sender<NodeStatus>,
 }
 
 impl Wake for StatusAtWake {
     fn wake(self: Arc<Self>) {
-        let _ = self.leaders.try_send(self.node.status().leader);
+        let _ = self.statuses.try_send(self.node.status());
     }
 }
 
 /// Regression test: a node responded first, and published its status afterwards.
 #[tokio::test(flavor = "multi_thread")]
-async fn status_shows_a_change_before_a_caller_hears_of_it() {
+async fn status_shows_the_new_leader_before_a_transfer_returns() {
     let mut cluster = new_cluster(2);
     start_all(&mut cluster).await;
-    // On a busy host a transfer can fail, or another election can come first.
+    // On a busy host a transfer can fail, or another election can interfere. Only those attempts
+    // are repeated.
     for _ in 0..10 {
         let node = cluster.node(bounded(cluster.leader()).await);
-        let (leaders, mut woken) = mpsc::channel(1);
-        let waker = Waker::from(Arc::new(StatusAtWake { node: node.clone(), leaders }));
+        let before = node.status();
+        let (statuses, mut woken) = mpsc::channel(1);
+        let waker = Waker::from(Arc::new(StatusAtWake { node: node.clone(), statuses }));
         let mut context = Context::from_waker(&waker);
         let mut transfer = pin!(node.transfer_leadership());
         if transfer.as_mut().poll(&mut context).is_ready() {
@@ -69,12 +72,13 @@ async fn status_shows_a_change_before_a_caller_hears_of_it() {
         }
         let seen = bounded(woken.recv()).await.expect("the waker exists");
         if let Poll::Ready(Ok(leader)) = transfer.poll(&mut context)
-            && seen == Some(leader)
+            && before.is_leader()
+            && seen.term <= before.term + 1
         {
-            return;
+            return assert_eq!(seen.leader, Some(leader));
         }
     }
-    panic!("the status never showed the leader that the response named");
+    panic!("no transfer was undisturbed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,8 +103,7 @@ async fn stopping_the_leader_transfers_leadership() {
     cluster.config_mut().election_timeout = Duration::from_secs(4);
     let mut nodes = start_all(&mut cluster).await;
     let old = nodes.remove(leader(&nodes).await);
-    let before =
-        bounded(old.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
+    let before = wait(&old, |status| status.role == Role::Leader).await;
     stop(&old).await;
     // Ask the stopped node: its last status cannot show an election that happened after it was
     // gone.
@@ -141,7 +144,7 @@ async fn rolling_restart_fails_no_proposals() {
         let node = start(&mut cluster, id).await;
         bounded(node.ready()).await.expect("the node runs");
         let behind = nodes[0].status().commit_index;
-        bounded(node.wait(|status| status.applied_index >= behind)).await.expect("the node runs");
+        wait(&node, |status| status.applied_index >= behind).await;
         nodes.insert(index, node);
         done.store(true, Ordering::SeqCst);
         for caller in callers {
@@ -150,7 +153,6 @@ async fn rolling_restart_fails_no_proposals() {
     }
     let acknowledged = usize::try_from(acknowledged.load(Ordering::SeqCst)).expect("a count");
     assert!(acknowledged > 0);
-    let words =
-        bounded(nodes[0].read(|words| words.0.len())).await.expect("the cluster is available");
-    assert_eq!(words, acknowledged, "each acknowledged proposal was applied once");
+    let applied = words(&nodes[0]).await.len();
+    assert_eq!(applied, acknowledged, "each acknowledged proposal was applied once");
 }

@@ -6,7 +6,7 @@ use quorate::{AdminRefusal, ClusterError, NewMember, Role};
 
 use crate::support::{
     BOUND, Words, all_connected, bounded, join, joining, leader, n, new_cluster, settled, start,
-    start_all, stop, transfer_to,
+    start_all, stop, transfer_to, wait, words,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -19,11 +19,7 @@ async fn joining_node_discovers_its_peers() {
     let fourth = join(&cluster, &nodes[0], NewMember::voter).await;
     assert_eq!(fourth.id(), n(4));
     settled(&fourth, 4, true).await;
-    assert_eq!(
-        bounded(fourth.read(|words| words.0.len())).await,
-        Ok(20),
-        "the new node sees every write"
-    );
+    assert_eq!(words(&fourth).await.len(), 20, "the new node sees every write");
     assert_eq!(bounded(fourth.propose("from four".into())).await, Ok(21));
     // The new node is a voter like the others, so it can become the leader.
     transfer_to(&fourth, n(4)).await;
@@ -59,14 +55,12 @@ async fn cluster_grows_to_three_and_shrinks_to_a_different_node() {
     // Removing the leader makes it transfer leadership first.
     transfer_to(&nodes[0], n(1)).await;
     bounded(nodes[1].remove_member(n(1))).await.expect("it is removed");
-    bounded(nodes[1].wait(|status| status.leader.is_some_and(|leader| leader != n(1))))
-        .await
-        .expect("the node runs");
+    wait(&nodes[1], |status| status.leader.is_some_and(|leader| leader != n(1))).await;
     stop(&nodes.remove(0)).await;
     bounded(nodes[0].remove_member(n(2))).await.expect("it is removed");
     stop(&nodes.remove(0)).await;
     let last = &nodes[0];
-    bounded(last.wait(|status| status.role == Role::Leader)).await.expect("the node runs");
+    wait(last, |status| status.role == Role::Leader).await;
     assert_eq!(bounded(last.propose("alone".into())).await, Ok(2));
     let refused = bounded(last.remove_member(n(3))).await;
     let last_voter = ClusterError::Refused(AdminRefusal::LastVoter);
@@ -88,16 +82,14 @@ async fn replaced_node_cannot_come_back() {
     let fourth =
         join(&cluster, &nodes[0], |address| NewMember::voter(address).replacing(dead_id)).await;
     settled(&fourth, 3, true).await;
-    bounded(nodes[0].wait(|status| status.peers.iter().all(|peer| peer.node != dead_id)))
-        .await
-        .expect("the node runs");
+    wait(&nodes[0], |status| status.peers.iter().all(|peer| peer.node != dead_id)).await;
     std::fs::remove_dir_all(cluster.data_dir(dead_id)).expect("its directory exists");
     let ghost = start(&mut cluster, dead_id).await;
     let term = nodes[0].status().term;
     assert_eq!(bounded(fourth.propose("served".into())).await, Ok(1));
     let refused =
         |status: &quorate::NodeStatus| status.peers.iter().all(|peer| peer.last_error.is_some());
-    bounded(ghost.wait(refused)).await.expect("the ghost runs");
+    wait(&ghost, refused).await;
     assert_eq!(ghost.status().leader, None);
     assert_eq!(nodes[0].status().term, term, "the removed node causes no election");
     let again =

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate::{Proposal, RequestId, WasApplied};
 
-use crate::support::{all_connected, bounded, n, new_cluster, start, start_all, words};
+use crate::support::{all_connected, bounded, n, new_cluster, start, start_all, wait, words};
 
 #[tokio::test]
 async fn isolated_leader_commits_nothing_and_catches_up_after_healing() {
@@ -24,8 +24,11 @@ async fn isolated_leader_commits_nothing_and_catches_up_after_healing() {
     let new = cluster.node(bounded(cluster.leader()).await);
     assert_ne!(new.id(), old.id());
     assert_eq!(bounded(new.propose("during".into())).await, Ok(2));
-    bounded(old.wait(|status| status.leader.is_none())).await.unwrap();
-    assert_eq!(bounded(old.read_stale(|words| words.0.clone())).await.unwrap().value, ["before"]);
+    wait(&old, |status| status.leader.is_none()).await;
+    assert_eq!(
+        bounded(old.read_stale(|words| words.list.clone())).await.unwrap().value,
+        ["before"]
+    );
 
     cluster.heal();
     assert_eq!(bounded(old.propose_with(lost)).await.unwrap().reply, 3);

@@ -1,40 +1,17 @@
 //! Clusters that mix two releases. The older release is the same binary with a lower feature level.
 
 use quorate::recovery::Survey;
-use quorate::{Context, NewMember, Node, NodeError, NodeId, Snapshot, StateMachine};
+use quorate::{NewMember, Node, NodeError, NodeId};
 
 use crate::support::{
-    Cluster, Words, bounded, failure, joining, n, new_cluster, propose, socket, start, stop,
-    use_small_snapshots,
+    Cluster, Release, Words, bounded, failure, joining, n, new_cluster, propose, socket, start,
+    stop, use_small_snapshots, wait, words,
 };
-
-/// The state machine `Words` as of the previous release: it understands only feature level 1.
-struct OldRelease(Words);
-
-impl StateMachine for OldRelease {
-    type Command = String;
-    type Reply = u64;
-
-    fn apply(&mut self, context: &Context, word: String) -> u64 {
-        assert_eq!(context.level, 1, "what is not understood is never applied");
-        self.0.apply(context, word)
-    }
-
-    fn snapshot(&self, level: u16) -> Snapshot {
-        self.0.snapshot(level)
-    }
-
-    fn restore(&mut self, source: &mut dyn std::io::Read) -> std::io::Result<()> {
-        self.0.restore(source)
-    }
-}
 
 /// Waits until each node has this feature level.
 async fn at_level(nodes: &[Node<Words>], level: u16) {
     for node in nodes {
-        bounded(node.wait(|status| status.feature_level == Some(level)))
-            .await
-            .expect("the node runs");
+        wait(node, |status| status.feature_level == Some(level)).await;
     }
 }
 
@@ -65,9 +42,9 @@ async fn feature_level_rises_once_all_members_support_it() {
     stop(&third).await;
     drop(third);
     let older = cluster
-        .builder::<OldRelease>(n(3))
+        .builder(n(3))
         .unwrap()
-        .start(OldRelease(Words::default()))
+        .start(Words::of(Release::Previous))
         .await
         .expect("the node starts");
     let cause = failure(&older).await;
@@ -77,7 +54,7 @@ async fn feature_level_rises_once_all_members_support_it() {
     drop(older);
     let again = start(&mut cluster, n(3)).await;
     bounded(again.ready()).await.expect("the node runs");
-    let all = bounded(again.read(|words| words.0.len())).await.expect("a quorum is running");
+    let all = words(&again).await.len();
     assert_eq!(all, 20);
     at_level(&[first, second, again], 2).await;
 }
@@ -103,8 +80,7 @@ async fn older_binary_rejects_a_newer_local_snapshot() {
     let (mut cluster, node) = one_at_level_two().await;
     stop(&node).await;
     drop(node);
-    let started =
-        cluster.builder::<OldRelease>(n(1)).unwrap().start(OldRelease(Words::default())).await;
+    let started = cluster.builder(n(1)).unwrap().start(Words::of(Release::Previous)).await;
     let refused = started.map(drop).expect_err("it does not understand its state");
     let message = refused.to_string();
     assert!(message.contains("feature level 2") && message.contains("newer binary"), "{message}");
@@ -116,7 +92,7 @@ async fn older_binary_rejects_a_newer_local_snapshot() {
         .to_string();
     assert!(refused.contains("feature level 2") && refused.contains("newer binary"), "{refused}");
     let again = start(&mut cluster, n(1)).await;
-    assert!(bounded(again.read(|words| words.0.len())).await.expect("the node is the leader") > 0);
+    assert!(!words(&again).await.is_empty());
 }
 
 /// Regression test: the older binary fetched a snapshot that was too new, replaced its log with it,
@@ -124,35 +100,12 @@ async fn older_binary_rejects_a_newer_local_snapshot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn older_binary_does_not_fetch_a_newer_snapshot() {
     let (cluster, node) = one_at_level_two().await;
-    let (id, message) = join_until_stopped(&cluster, &node, OldRelease(Words::default())).await;
+    let (id, message) = join_until_stopped(&cluster, &node, Words::of(Release::Previous)).await;
     assert!(message.contains("feature level 2") && message.contains("newer binary"), "{message}");
     assert!(message.contains("nothing is wrong with"), "{message}");
     let left =
         std::fs::read_dir(cluster.data_dir(id).join("snapshot")).expect("a directory").count();
     assert_eq!(left, 0, "nothing was fetched");
-}
-
-/// Simulates an incompatible version of the test state machine `Words`: its `restore` method always
-/// fails.
-struct Incompatible;
-
-impl StateMachine for Incompatible {
-    type Command = String;
-    type Reply = ();
-
-    fn max_feature_level(&self) -> u16 {
-        2
-    }
-
-    fn apply(&mut self, _: &Context, _: String) {}
-
-    fn snapshot(&self, _: u16) -> Snapshot {
-        Box::new(|_| Ok(()))
-    }
-
-    fn restore(&mut self, _: &mut dyn std::io::Read) -> std::io::Result<()> {
-        Err(std::io::Error::new(std::io::ErrorKind::InvalidData, "missing field `priority`"))
-    }
 }
 
 /// Regression test: an error of the application's `restore` was reported as a damaged disk, with
@@ -162,7 +115,7 @@ async fn restore_error_is_not_reported_as_corruption() {
     let (cluster, node) = one_at_level_two().await;
     stop(&node).await;
     drop(node);
-    let started = cluster.builder::<Incompatible>(n(1)).unwrap().start(Incompatible).await;
+    let started = cluster.builder(n(1)).unwrap().start(Words::of(Release::Incompatible)).await;
     let message = started.map(drop).expect_err("it cannot read its state").to_string();
     assert!(
         message.contains("missing field") && message.contains("StateMachine::restore"),
@@ -174,7 +127,7 @@ async fn restore_error_is_not_reported_as_corruption() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_error_on_a_peer_snapshot_is_not_a_disk_failure() {
     let (cluster, node) = one_at_level_two().await;
-    let (_, message) = join_until_stopped(&cluster, &node, Incompatible).await;
+    let (_, message) = join_until_stopped(&cluster, &node, Words::of(Release::Incompatible)).await;
     assert!(
         message.contains("missing field") && message.contains("StateMachine::restore"),
         "{message}"
@@ -184,10 +137,10 @@ async fn restore_error_on_a_peer_snapshot_is_not_a_disk_failure() {
 
 /// Adds a node that runs `machine` to the cluster, and waits until that node stops. Returns its id
 /// and its error message.
-async fn join_until_stopped<S: StateMachine>(
+async fn join_until_stopped(
     cluster: &Cluster,
     leader: &Node<Words>,
-    machine: S,
+    machine: Words,
 ) -> (NodeId, String) {
     let socket = socket();
     let address = socket.local_addr().expect("it is bound").to_string();

@@ -1,17 +1,16 @@
-//! Commands that do not decode (ADR 93).
+//! Commands and replies that do not decode (ADR 93).
 
 use std::io;
 use std::marker::PhantomData;
-use std::path::Path;
 
 use quorate::{
     Bytes, Codec, CommandError, Context, DecodeError, GroupCommand, Json, Node, NodeError,
-    ProposeError, Snapshot, StateMachine,
+    ProposeError, Snapshot, StateMachine, WasApplied,
 };
 
-use crate::support::bounded;
+use crate::support::{Cluster, bounded, n, new_cluster, start, words};
 
-/// Counts commands of the type `C`, which stands for a release of the application.
+/// Counts commands of the type `C`. Its replies do not decode, because JSON has no NaN.
 struct Counter<C> {
     count: u64,
     command: PhantomData<C>,
@@ -19,11 +18,11 @@ struct Counter<C> {
 
 impl<C: Codec> StateMachine for Counter<C> {
     type Command = C;
-    type Reply = u64;
+    type Reply = Json<f64>;
 
-    fn apply(&mut self, _: &Context, _: C) -> u64 {
+    fn apply(&mut self, _: &Context, _: C) -> Json<f64> {
         self.count += 1;
-        self.count
+        Json(f64::NAN)
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
@@ -39,25 +38,26 @@ impl<C: Codec> StateMachine for Counter<C> {
     }
 }
 
-async fn start<C: Codec>(dir: &Path) -> Node<Counter<C>> {
+async fn start_counter(cluster: &Cluster) -> Node<Counter<Json<f64>>> {
     let counter = Counter { count: 0, command: PhantomData };
-    Node::builder(dir).start(counter).await.expect("the node starts")
+    cluster.builder(n(1)).expect("a free port").start(counter).await.expect("the node starts")
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_cannot_decode_the_log_stops_and_the_old_one_loses_nothing() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let old = start::<String>(dir.path()).await;
+    let mut cluster = new_cluster(1);
+    cluster.config_mut().max_feature_level = Some(1);
+    let old = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(old.propose("deposit".into())).await, Ok(1));
     bounded(old.stop()).await.expect("the node stops");
 
-    let new = start::<u64>(dir.path()).await;
+    let new = start_counter(&cluster).await;
     let cause = bounded(new.stopped()).await.expect_err("the command is not a number");
     assert!(matches!(cause, NodeError::Undecodable(_)), "{cause}");
-    assert!(cause.to_string().contains("expected eight bytes, found 7"), "{cause}");
+    assert!(cause.to_string().contains("expected value"), "{cause}");
 
-    let old = start::<String>(dir.path()).await;
-    assert_eq!(bounded(old.read(|counter| counter.count)).await, Ok(1));
+    let old = start(&mut cluster, n(1)).await;
+    assert_eq!(words(&old).await, ["deposit"]);
 }
 
 struct PanicsInDecode;
@@ -72,8 +72,8 @@ impl Codec for PanicsInDecode {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_does_not_decode_again_is_refused() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let node = start::<Json<f64>>(dir.path()).await;
+    let cluster = new_cluster(1);
+    let node = start_counter(&cluster).await;
     for error in [
         bounded(node.propose(Json(f64::NAN))).await.err(),
         GroupCommand::<Counter<_>>::new(&Json(f64::NAN), None).err(),
@@ -84,5 +84,16 @@ async fn a_command_that_does_not_decode_again_is_refused() {
             "{error:?}"
         );
     }
-    assert_eq!(bounded(node.propose(Json(1.5))).await, Ok(1));
+    assert_eq!(bounded(node.read(|counter| counter.count)).await, Ok(0));
+}
+
+/// The error must say that the command was applied. Otherwise the caller would send it again, and
+/// it would be applied twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn undecodable_reply_is_reported_as_applied() {
+    let cluster = new_cluster(1);
+    let node = start_counter(&cluster).await;
+    let error = bounded(node.propose(Json(1.5))).await.expect_err("the reply is NaN");
+    assert_eq!(bounded(node.read(|counter| counter.count)).await, Ok(1));
+    assert_eq!(error.applied(), WasApplied::Yes, "{error}");
 }

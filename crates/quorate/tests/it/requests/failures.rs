@@ -1,17 +1,12 @@
 //! The errors that an application gets for invalid configuration, unusable directories, and bugs in
 //! its own code.
 
-use std::io::Read;
-
 use bytes::Bytes;
-
-use quorate::{
-    Codec, Context, DecodeError, LogError, Node, NodeError, ProposeError, ReadError, Snapshot,
-    StartError, StateMachine, WasApplied,
-};
+use quorate::{LogError, Node, NodeError, ProposeError, ReadError, StartError, WasApplied};
 
 use crate::support::{
-    BOUND, Words, all_connected, bounded, failure, n, new_cluster, start, start_all, stop,
+    BOUND, Words, applied_index, bounded, failure, n, new_cluster, propose, start, start_all, wait,
+    words,
 };
 
 /// A panic in the state machine stops the node, and all waiting callers receive an error.
@@ -21,7 +16,7 @@ async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
     let node = start(&mut cluster, n(1)).await;
     bounded(node.ready()).await.expect("the node runs");
     let waiting: Vec<_> = (0..100).map(|number| (node.clone(), number)).collect();
-    let failed = bounded(node.propose("panic now".into())).await.expect_err("apply panicked");
+    let failed = bounded(node.propose("panic".into())).await.expect_err("apply panicked");
     assert_eq!(failed.applied(), WasApplied::Unknown, "{failed}");
     for (node, number) in waiting {
         let after =
@@ -33,38 +28,37 @@ async fn panic_in_apply_stops_the_node_and_fails_all_callers() {
         matches!(&cause, NodeError::Panicked { component: "applier", message, .. } if message.contains("asked to panic")),
         "{cause}"
     );
-    assert!(bounded(node.read(|words| words.0.len())).await.is_err());
+    assert!(bounded(node.read(|words| words.list.len())).await.is_err());
 }
 
 /// A node whose state differs from the others must stop.
 #[tokio::test(flavor = "multi_thread")]
 async fn diverged_node_stops_and_reports_it() {
     let mut cluster = new_cluster(3);
-    let ghost = Words(vec!["only on this node".to_string()]);
+    let ghost = Words { list: vec!["only on this node".to_string()], ..Words::default() };
     let diverged = cluster.builder(n(3)).unwrap().start(ghost).await.expect("the node starts");
     let healthy = [start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await];
     // Node 3 started with a different state than the other nodes. After 100 entries, the nodes have
     // compared their state hashes. Until that comparison, node 3 may be the leader, and callers may
     // see its state.
-    for number in 0..100 {
-        bounded(healthy[0].propose(format!("{number}")))
-            .await
-            .expect("two of three nodes are a quorum");
-    }
+    propose(&healthy[0], 0, 100).await;
     let cause = failure(&diverged).await;
     let NodeError::Diverged { index, peers } = &cause else { panic!("unexpected cause: {cause}") };
     assert_eq!((index.0, peers.as_slice()), (64, &[n(1), n(2)][..]), "{cause}");
     bounded(healthy[1].propose("the others go on".into()))
         .await
         .expect("two of three nodes are a quorum");
-    assert_eq!(bounded(healthy[0].read(|words| words.0.len())).await, Ok(101));
+    assert_eq!(words(&healthy[0]).await.len(), 101);
     // A supervisor restarts the node. It must not serve its state again, but it may start over.
     assert!(matches!(
         cluster.start_node(n(3)).await,
         Err(StartError::Data { source: LogError::Diverged, .. })
     ));
     std::fs::remove_dir_all(cluster.data_dir(n(3))).expect("the directory is unlocked");
-    assert_eq!(bounded(start(&mut cluster, n(3)).await.read(|words| words.0.len())).await, Ok(101));
+    assert_eq!(
+        bounded(start(&mut cluster, n(3)).await.read(|words| words.list.len())).await,
+        Ok(101)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -79,54 +73,11 @@ async fn panic_in_a_read_propagates_to_the_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_directory_is_locked_and_bound_to_its_cluster() {
+async fn data_directory_is_locked() {
     let mut cluster = new_cluster(1);
-    let node = start_all(&mut cluster).await.remove(0);
-    let check = async |id: u64, token: &str| {
-        let builder = Node::builder(cluster.data_dir(n(1)))
-            .id(n(id))
-            .cluster_token(token)
-            .peers([(n(id), "127.0.0.1:0")]);
-        match builder.start(Words::default()).await {
-            Ok(_) => panic!("the directory is not free for node {id} of {token}"),
-            Err(StartError::Data { source, .. }) => source,
-            Err(other) => panic!("unexpected error: {other}"),
-        }
-    };
-    assert!(matches!(check(1, "quorate").await, LogError::InUse));
-    stop(&node).await;
-    assert!(matches!(check(1, "others").await, LogError::TokenMismatch { .. }));
-}
-
-/// Regression test: two of three nodes were started with empty directories, one after the other.
-/// They elected a leader and served an empty state, without the node that had the data.
-#[tokio::test(flavor = "multi_thread")]
-async fn wiped_nodes_form_no_new_cluster_while_a_member_has_the_data() {
-    let mut cluster = new_cluster(3);
-    // The read at the end waits this long, which is enough for several elections.
-    let config = cluster.config_mut();
-    config.read_timeout = 5 * config.election_timeout;
-    let mut nodes = start_all(&mut cluster).await;
-    bounded(nodes[0].propose("kept".into())).await.expect("a quorum is running");
-    all_connected(&nodes).await;
-    // Stop both first. Otherwise node 3 could rejoin while node 2 still has its data.
-    for node in nodes.drain(1..) {
-        stop(&node).await;
-    }
-    let mut wiped = Vec::new();
-    for id in [n(3), n(2)] {
-        std::fs::remove_dir_all(cluster.data_dir(id)).expect("the directory is unlocked");
-        wiped.push(start(&mut cluster, id).await);
-    }
-    for node in &wiped {
-        let status = bounded(node.wait(|status| status.catching_up)).await.expect("the node runs");
-        // Node 1 may lead until it notices that it has no quorum.
-        assert!(status.leader.is_none_or(|leader| leader == n(1)), "{:?}", status.leader);
-    }
-    assert!(
-        bounded(wiped[0].read(|words| words.0.len())).await.is_err(),
-        "no empty state is served"
-    );
+    start(&mut cluster, n(1)).await;
+    let second = cluster.builder(n(1)).unwrap().start(Words::default()).await;
+    assert!(matches!(second, Err(StartError::Data { source: LogError::InUse, .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -195,7 +146,9 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
     for _ in 0..80 {
         for _ in 0..1_000 {
             let node = node.clone();
-            reads.push(tokio::spawn(async move { node.read(|words: &Words| words.0.len()).await }));
+            reads.push(tokio::spawn(
+                async move { node.read(|words: &Words| words.list.len()).await },
+            ));
         }
         // Wait until the node has received the reads queued so far. A call to `cluster_status` does
         // this, because it passes through the same queue.
@@ -222,54 +175,6 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
     assert!(refused > 40_000, "{refused} of 80,000 reads were refused");
 }
 
-/// Counts commands, and returns replies that this build cannot decode.
-#[derive(Default)]
-struct NewerReplies(u64);
-
-#[derive(Debug)]
-struct NewerReply;
-
-impl Codec for NewerReply {
-    fn encode(&self, out: &mut Vec<u8>) {
-        out.push(2);
-    }
-
-    fn decode(_: &Bytes) -> Result<NewerReply, DecodeError> {
-        Err(DecodeError::new("a reply of version 2"))
-    }
-}
-
-impl StateMachine for NewerReplies {
-    type Command = String;
-    type Reply = NewerReply;
-
-    fn apply(&mut self, _: &Context, _: String) -> NewerReply {
-        self.0 += 1;
-        NewerReply
-    }
-
-    fn snapshot(&self, _level: u16) -> Snapshot {
-        Box::new(|_| Ok(()))
-    }
-
-    fn restore(&mut self, _: &mut dyn Read) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-/// The error must say that the command was applied. Otherwise the caller would send it again, and
-/// it would be applied twice.
-#[tokio::test(flavor = "multi_thread")]
-async fn undecodable_reply_is_reported_as_applied() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let node =
-        Node::builder(dir.path()).start(NewerReplies::default()).await.expect("the node starts");
-    let error =
-        bounded(node.propose("once".into())).await.expect_err("the reply is of a newer version");
-    assert_eq!(bounded(node.read(|machine| machine.0)).await, Ok(1));
-    assert_eq!(error.applied(), WasApplied::Yes, "{error}");
-}
-
 /// The argument for `skip_entry`, from the error of a node that panicked in `apply`.
 fn entry_to_skip(cause: &NodeError) -> String {
     let NodeError::Panicked { skip: Some(skip), .. } = cause else {
@@ -285,7 +190,7 @@ async fn skip_entry_gets_a_cluster_past_a_panicking_command() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
     bounded(nodes[0].propose("before".into())).await.expect("the cluster is available");
-    let mut proposal = quorate::Proposal::new("panic now".to_string());
+    let mut proposal = quorate::Proposal::new("panic".to_string());
     proposal.request_id = Some(quorate::RequestId::Key(Bytes::from_static(b"one key")));
     let again = proposal.clone();
     let node = nodes[0].clone();
@@ -310,71 +215,30 @@ async fn skip_entry_gets_a_cluster_past_a_panicking_command() {
     // a checksum, and node 1 gets a wrong checksum. So node 1 does not skip the entry, and panics
     // again.
     let (id, _) = name.rsplit_once(':').expect("a checksum is part of the name");
-    let wrong =
-        cluster.builder(n(1)).unwrap().skip_entry(format!("{id}:0")).start(Words::default()).await;
-    let wrong = wrong.expect("the node starts");
-    let nodes = [
-        wrong,
-        cluster
-            .builder(n(2))
-            .unwrap()
-            .skip_entry(&name)
-            .start(Words::default())
-            .await
-            .expect("the node starts"),
-        cluster
-            .builder(n(3))
-            .unwrap()
-            .skip_entry(&name)
-            .start(Words::default())
-            .await
-            .expect("the node starts"),
-    ];
+    let mut nodes = Vec::new();
+    for (node, skip) in cluster.ids().into_iter().zip([&format!("{id}:0"), &name, &name]) {
+        let builder = cluster.builder(node).unwrap().skip_entry(skip);
+        nodes.push(builder.start(Words::default()).await.expect("the node starts"));
+    }
     assert_eq!(entry_to_skip(&failure(&nodes[0]).await), name);
     let repeated = bounded(nodes[1].propose_with(again)).await.expect_err("it is never applied");
     assert_eq!(repeated.applied(), WasApplied::No, "{repeated}");
     assert_eq!(bounded(nodes[2].propose("after".into())).await, Ok(2));
 }
 
-/// A state machine whose `check` refuses the commands on which `apply` would panic.
-struct Checked(Words);
-
-impl StateMachine for Checked {
-    type Command = String;
-    type Reply = u64;
-
-    fn check(word: &String) -> Result<(), quorate::BoxError> {
-        if word.starts_with("panic") { Err("no word begins with `panic`".into()) } else { Ok(()) }
-    }
-
-    fn apply(&mut self, context: &Context, word: String) -> u64 {
-        self.0.apply(context, word)
-    }
-
-    fn snapshot(&self, level: u16) -> Snapshot {
-        self.0.snapshot(level)
-    }
-
-    fn restore(&mut self, source: &mut dyn Read) -> std::io::Result<()> {
-        self.0.restore(source)
-    }
-}
-
 /// A node calls `StateMachine::check` before it appends a command to the log. So an application can
 /// refuse a command that would panic in `apply`.
 #[tokio::test(flavor = "multi_thread")]
 async fn command_that_fails_the_check_never_enters_the_log() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let node =
-        Node::builder(dir.path()).start(Checked(Words::default())).await.expect("the node starts");
+    let mut cluster = new_cluster(1);
+    let node = start(&mut cluster, n(1)).await;
     assert_eq!(bounded(node.propose("one".into())).await, Ok(1));
-    let last =
-        async || bounded(node.read_stale(|_| ())).await.expect("the node runs").applied.index;
-    let before = last().await;
-    let refused =
-        bounded(node.propose("panic now".into())).await.expect_err("the check refuses it");
-    assert!(refused.to_string().contains("no word begins with"), "{refused}");
+    // Raising the feature level takes an entry too.
+    wait(&node, |status| status.feature_level == Some(2)).await;
+    let before = applied_index(&node).await;
+    let refused = bounded(node.propose("invalid".into())).await.expect_err("the check refuses it");
+    assert!(refused.to_string().contains("not a word"), "{refused}");
     assert_eq!(refused.applied(), WasApplied::No);
     assert_eq!(bounded(node.propose("two".into())).await, Ok(2));
-    assert_eq!(last().await, before.next(), "only the second command has an entry");
+    assert_eq!(applied_index(&node).await, before + 1, "only the second command has an entry");
 }

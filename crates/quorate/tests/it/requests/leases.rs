@@ -6,7 +6,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
 use quorate::{Node, ReadMode};
 
-use crate::support::{BOUND, Words, bounded, new_cluster, shutdown, start_all};
+use crate::support::{BOUND, Words, bounded, new_cluster, shutdown, start_all, words};
 
 /// Returns the number of reads that `node` has confirmed by `method`, from its Prometheus metrics.
 fn confirmed(node: &Node<Words>, method: &str) -> u64 {
@@ -36,9 +36,7 @@ async fn reads_on_every_node_use_the_lease() {
         assert!(begin.elapsed() < BOUND, "no read uses a lease");
         written = bounded(nodes[0].propose("word".into())).await.expect("there is a leader");
         for node in &nodes {
-            let seen = bounded(node.read(|words: &Words| words.0.len() as u64))
-                .await
-                .expect("there is a leader");
+            let seen = words(node).await.len() as u64;
             assert_eq!(seen, written, "a read sees what was acknowledged before it");
         }
     }
@@ -56,7 +54,7 @@ async fn reads_use_read_index_by_default() {
     // Keep reading until a metric counts a read, because nodes publish their metrics with a delay.
     while nodes.iter().all(|node| confirmed(node, "read_index") == 0) {
         for node in &nodes {
-            bounded(node.read(|words: &Words| words.0.len())).await.expect("there is a leader");
+            words(node).await;
         }
     }
     for node in &nodes {

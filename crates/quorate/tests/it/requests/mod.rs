@@ -2,6 +2,5 @@
 
 mod decoding;
 mod failures;
-mod keys;
 mod leases;
 mod proposals;

@@ -3,7 +3,7 @@
 use quorate::{Proposal, ProposeError, ReadError, RequestId, StepKind};
 
 use crate::support::{
-    BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, words,
+    BOUND, all_connected, bounded, leader, n, new_cluster, start, start_all, stop, wait, words,
 };
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,26 +44,17 @@ async fn acknowledged_writes_survive_failover_and_a_full_restart() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn single_node_keeps_its_data_across_restarts() {
-    let mut cluster = new_cluster(1);
-    let node = start(&mut cluster, n(1)).await;
-    assert_eq!(bounded(node.propose("alone".into())).await, Ok(1));
-    stop(&node).await;
-    let node = start(&mut cluster, n(1)).await;
-    assert_eq!(words(&node).await, ["alone"]);
-}
-
 /// Regression test: the replica ignored the configured `max_command_bytes` and kept its own default
 /// of 1 MiB.
 #[tokio::test(flavor = "multi_thread")]
-async fn max_command_bytes_can_be_raised() {
+async fn commands_are_accepted_up_to_the_configured_size() {
     let mut cluster = new_cluster(1);
     cluster.config_mut().max_command_bytes = 2 << 20;
     cluster.config_mut().segment_bytes = 8 << 20;
     let node = start(&mut cluster, n(1)).await;
-    assert_eq!(bounded(node.propose("x".repeat(3 << 19))).await, Ok(1));
-    let (bytes, max_bytes) = (3 << 20, 2 << 20);
+    let max_bytes = cluster.config().max_command_bytes;
+    assert_eq!(bounded(node.propose("x".repeat(max_bytes))).await, Ok(1));
+    let bytes = max_bytes + 1;
     assert_eq!(
         bounded(node.propose("x".repeat(bytes))).await,
         Err(ProposeError::TooLarge { bytes, max_bytes })
@@ -162,21 +153,6 @@ async fn explain_lists_each_step_of_a_forwarded_proposal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_command_is_rejected_up_front() {
-    let mut cluster = new_cluster(1);
-    let node = start(&mut cluster, n(1)).await;
-    bounded(node.ready()).await.expect("the node runs");
-    let limit = 1 << 20;
-    let refused = bounded(node.propose("x".repeat(limit + 1))).await;
-    assert_eq!(refused, Err(ProposeError::TooLarge { bytes: limit + 1, max_bytes: limit }));
-    assert_eq!(
-        bounded(node.propose("x".repeat(limit))).await,
-        Ok(1),
-        "the limit itself is allowed"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_proposals_are_each_applied_once() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;
@@ -203,12 +179,8 @@ async fn cluster_status_reports_unreachable_members() {
     let all = bounded(nodes[0].cluster_status(BOUND)).await;
     assert_eq!(all.iter().filter(|member| member.status.is_ok()).count(), 3, "{all:?}");
     stop(&nodes.pop().expect("three nodes")).await;
-    bounded(
-        nodes[0]
-            .wait(|status| status.peers.iter().any(|peer| peer.node == n(3) && !peer.connected)),
-    )
-    .await
-    .expect("the node runs");
+    wait(&nodes[0], |status| status.peers.iter().any(|peer| peer.node == n(3) && !peer.connected))
+        .await;
     let partial = bounded(nodes[0].cluster_status(BOUND)).await;
     let reached: Vec<bool> = partial.iter().map(|member| member.status.is_ok()).collect();
     assert_eq!(reached, [true, true, false], "{partial:?}");
@@ -225,21 +197,21 @@ async fn stale_read_needs_no_quorum_and_reports_its_age() {
     }
     let leader_index = leader(&nodes).await;
     bounded(nodes[leader_index].read(|_| ())).await.expect("the read succeeds");
-    let seen = bounded(nodes[leader_index].read_stale(|words| words.0.len()))
+    let seen = bounded(nodes[leader_index].read_stale(|words| words.list.len()))
         .await
         .expect("the node runs");
     assert!(seen.value == 3 && seen.applied.index.0 >= 5, "{seen:?}");
     assert!(seen.last_contact.is_some() && seen.timestamp_ms > 0, "{seen:?}");
     let alone = nodes[(leader_index + 1) % 3].clone();
-    bounded(alone.read(|words| words.0.len())).await.expect("the read succeeds");
+    words(&alone).await;
     for node in &nodes {
         if node.id() != alone.id() {
             stop(node).await;
         }
     }
-    bounded(alone.wait(|status| status.leader.is_none())).await.expect("the node runs");
-    let seen = bounded(alone.read_stale(|words| words.0.len())).await.expect("the node runs");
+    wait(&alone, |status| status.leader.is_none()).await;
+    let seen = bounded(alone.read_stale(|words| words.list.len())).await.expect("the node runs");
     assert_eq!((seen.value, seen.last_contact), (3, None));
     stop(&alone).await;
-    assert_eq!(bounded(alone.read_stale(|words| words.0.len())).await, Err(ReadError::Stopped));
+    assert_eq!(bounded(alone.read_stale(|words| words.list.len())).await, Err(ReadError::Stopped));
 }

@@ -2,13 +2,13 @@
 //! with real processes under load.
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate::recovery::{Recovered, RestoreOptions, restore};
-use quorate::{Backup, BackupError, Config, Context, Level, Node, Snapshot, StateMachine, Term};
+use quorate::recovery::{RestoreOptions, restore};
+use quorate::{Backup, BackupError, Level, Node, StateMachine, Term};
 use quorate_raft::entry::{Entry, Membership, Payload};
 use quorate_raft::types::{ClusterId, EntryId, GroupId, NodeId};
 use quorate_replica::apply::Applier;
@@ -18,8 +18,8 @@ use quorate_wal::disk::Disk;
 use quorate_wal::{RealDisk, SnapshotOptions, SnapshotWriter};
 
 use crate::support::{
-    Words, bounded, elect_quickly, n, new_cluster, propose, shutdown, start, start_all, stop,
-    use_small_snapshots,
+    Words, bounded, n, new_cluster, propose, start, start_all, start_recovered, stop,
+    use_small_snapshots, words,
 };
 
 fn save(backup: Backup, path: &Path) -> io::Result<()> {
@@ -33,20 +33,12 @@ fn save(backup: Backup, path: &Path) -> io::Result<()> {
 }
 
 /// Starts the only node of a cluster that was made from this backup.
-async fn restored<S: StateMachine>(backup: &Path, machine: S) -> (Node<S>, tempfile::TempDir) {
+async fn restored(backup: &Path) -> (Node<Words>, tempfile::TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut options = RestoreOptions::default();
     options.max_feature_level = 2;
     let new = restore(backup, dir.path().join("new"), &options).expect("the backup is intact");
-    (start_restored(new, machine).await, dir)
-}
-
-async fn start_restored<S: StateMachine>(new: Recovered, machine: S) -> Node<S> {
-    let mut config = Config::default();
-    elect_quickly(&mut config);
-    let builder =
-        Node::builder(&new.directory).id(new.node).cluster_token(new.token).config(config);
-    builder.peers([(new.node, "127.0.0.1:0")]).start(machine).await.expect("the node starts")
+    (start_recovered(&new, Words::default()).await, dir)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -66,10 +58,8 @@ async fn backup_from_any_node_includes_all_acknowledged_writes() {
         // to read its older snapshot.
         propose(&nodes[0], written, 200).await;
         save(backup, &path).expect("the snapshot is intact");
-        let (new, _dir) = restored(&path, Words::default()).await;
-        let words = bounded(new.read(|words: &Words| words.0.clone()))
-            .await
-            .expect("the node is the leader");
+        let (new, _dir) = restored(&path).await;
+        let words = words(&new).await;
         let held =
             |number: &usize| words.iter().any(|word| word.starts_with(&format!("word {number} ")));
         assert_eq!((0..written).filter(held).count(), written);
@@ -86,9 +76,6 @@ async fn backup_from_any_node_includes_all_acknowledged_writes() {
         second == first || second.term > first.term,
         "only an election adds entries: {first}, {second}"
     );
-    for node in &nodes {
-        shutdown(node).await;
-    }
 }
 
 /// Damages the newest file in this directory.
@@ -123,54 +110,15 @@ async fn damaged_snapshot_fails_the_backup_and_is_replaced() {
     };
     assert!(error.to_string().contains("damaged at byte"), "{error}");
     while backup().await.is_err() {}
-    let (new, _dir) = restored(&path, Words::default()).await;
-    assert_eq!(
-        bounded(new.read(|words: &Words| words.0.clone())).await,
-        Ok(vec!["one".to_owned()])
-    );
+    let (new, _dir) = restored(&path).await;
+    assert_eq!(words(&new).await, ["one"]);
     stop(&new).await;
     stop(&node).await;
 }
 
-/// A state machine with one timer. It records when the timer fired.
-struct Alarm {
-    at_ms: Option<u64>,
-    fired_ms: Vec<u64>,
-}
-
-impl StateMachine for Alarm {
-    type Command = u64;
-    type Reply = u64;
-
-    fn apply(&mut self, _: &Context, _: u64) -> u64 {
-        0
-    }
-
-    fn wake_at_ms(&self) -> Option<u64> {
-        self.at_ms
-    }
-
-    fn wake(&mut self, context: &Context) {
-        self.at_ms = None;
-        self.fired_ms.push(context.timestamp_ms);
-    }
-
-    fn snapshot(&self, _level: u16) -> Snapshot {
-        let at_ms = self.at_ms.unwrap_or(u64::MAX);
-        Box::new(move |out| out.write_all(&at_ms.to_le_bytes()))
-    }
-
-    fn restore(&mut self, source: &mut dyn Read) -> io::Result<()> {
-        let mut bytes = [0; 8];
-        source.read_exact(&mut bytes)?;
-        self.at_ms = Some(u64::from_le_bytes(bytes)).filter(|at| *at != u64::MAX);
-        Ok(())
-    }
-}
-
 /// Writes a backup with the time `timestamp_ms`, of an alarm that is due at `due_ms`.
 fn backup_of_alarm(dir: &Path, timestamp_ms: u64, due_ms: u64) -> PathBuf {
-    let machine = Alarm { at_ms: Some(due_ms), fired_ms: Vec::new() };
+    let machine = Words { list: vec![format!("alarm {due_ms}")], ..Words::default() };
     let mut applier = Applier::new(machine, Level::FIRST, SessionLimits::default());
     let members = Membership::from_voters([3, 4].map(NodeId::new));
     let entry = Entry {
@@ -201,21 +149,9 @@ async fn overdue_timer_fires_after_a_restore() {
     const DUE_MS: u64 = 3_600_000;
     let dir = tempfile::tempdir().expect("a directory");
     let backup = backup_of_alarm(dir.path(), 1000, DUE_MS);
-    let machine = Alarm { at_ms: None, fired_ms: Vec::new() };
-    let (node, _dir) = restored(&backup, machine).await;
-    let fired = bounded(async {
-        loop {
-            let fired = node
-                .read(|alarm: &Alarm| alarm.fired_ms.clone())
-                .await
-                .expect("the node is the leader");
-            if !fired.is_empty() {
-                return fired;
-            }
-        }
-    });
-    let fired = fired.await;
-    assert!(fired.len() == 1 && fired[0] > DUE_MS, "{fired:?}");
+    let (node, _dir) = restored(&backup).await;
+    bounded(async { while words(&node).await.len() == 1 {} }).await;
+    assert_eq!(words(&node).await[1..], ["rang"]);
     stop(&node).await;
 }
 
@@ -233,9 +169,9 @@ async fn a_restore_resets_a_time_in_the_future_only_on_request() {
         let new = restore(&backup, into, &options).expect("the backup is intact");
         assert!(new.time_ahead > Duration::from_millis(29 * DAY_MS), "{new:?}");
 
-        let node = start_restored(new, Alarm { at_ms: None, fired_ms: Vec::new() }).await;
-        assert_eq!(bounded(node.propose(1)).await, Ok(0));
-        let read = node.read_with_time(|alarm: &Alarm, time_ms| (alarm.at_ms, time_ms));
+        let node = start_recovered(&new, Words::default()).await;
+        bounded(node.open_session(1)).await.expect("the node is the leader");
+        let read = node.read_with_time(|words, time_ms| (words.wake_at_ms(), time_ms));
         let (due_ms, time_ms) = bounded(read).await.expect("the node is the leader");
         assert_eq!(due_ms, Some(now_ms + 31 * DAY_MS), "a deadline keeps its date");
         assert_eq!((time_ms - now_ms) / DAY_MS, if reset_time { 0 } else { 30 });

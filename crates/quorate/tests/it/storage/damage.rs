@@ -6,7 +6,7 @@ use quorate::Node;
 
 use crate::support::{
     Words, bounded, n, new_cluster, propose, shutdown, start, start_all, stop, use_small_snapshots,
-    words,
+    wait, words,
 };
 
 /// Flips a bit in each occurrence of `needle` in the files of `directory`. Returns the number of
@@ -50,9 +50,7 @@ fn damage_snapshots(data_dir: &Path) {
 }
 
 async fn repaired(node: &Node<Words>) {
-    bounded(node.wait(|status| status.damaged_entries == 0 && !status.snapshot_lost))
-        .await
-        .expect("the node runs");
+    wait(node, |status| status.damaged_entries == 0 && !status.snapshot_lost).await;
 }
 
 /// Each node lost a different entry while all were stopped. They repair each other without a
@@ -81,9 +79,6 @@ async fn damaged_entries_are_repaired_from_peers() {
         assert_eq!(after[..30], expected);
         repaired(node).await;
     }
-    for node in nodes {
-        stop(&node).await;
-    }
 }
 
 /// A node whose only snapshot is damaged starts without a state and gets a snapshot from the
@@ -105,13 +100,10 @@ async fn damaged_snapshot_is_fetched_from_peers() {
     damage_snapshots(&cluster.data_dir(n(3)));
     // The node starts first, so that no peer can repair it before the test has seen the damage.
     let damaged = start(&mut cluster, n(3)).await;
-    bounded(damaged.wait(|status| status.snapshot_lost)).await.expect("the node runs");
+    wait(&damaged, |status| status.snapshot_lost).await;
     nodes.extend([start(&mut cluster, n(1)).await, start(&mut cluster, n(2)).await]);
     propose(&nodes[0], proposed, 10).await;
     bounded(damaged.ready()).await.expect("the node runs");
     assert_eq!(words(&damaged).await, words(&nodes[0]).await);
     repaired(&damaged).await;
-    for node in nodes.into_iter().chain([damaged]) {
-        stop(&node).await;
-    }
 }

@@ -4,19 +4,18 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use quorate::recovery::{
-    BackupContents, Damage, Recovered, RestoreOptions, Survey, restore, restore_parts,
-};
+use quorate::recovery::{BackupContents, Damage, RestoreOptions, Survey, restore, restore_parts};
 use quorate::testing::TestCluster;
 use quorate::{
-    Config, Context, Node, NodeStatus, OnDisk, Proposal, RequestId, Snapshot, StateMachine,
-    Verification, storage_failed,
+    Context, Node, NodeStatus, OnDisk, Proposal, RequestId, Snapshot, StateMachine, Verification,
+    storage_failed,
 };
 use quorate_store::{LsmStore, Slice, Table};
 use sha2::{Digest, Sha256};
 
-use super::on_disk::until;
-use crate::support::{applied_index, bounded, elect_quickly, n, shutdown};
+use crate::support::{
+    applied_index, bounded, elect_quickly, n, shutdown, start_all, start_recovered, until, wait,
+};
 
 /// The command `key=value` sets a key, and `key` deletes it. The reply is the index of the entry.
 struct Kv(Table);
@@ -62,10 +61,6 @@ fn new_cluster(size: u64) -> TestCluster<Kv> {
         elect_quickly(config);
     }
     cluster
-}
-
-async fn start_all(cluster: &mut TestCluster<Kv>) -> Vec<Node<Kv>> {
-    bounded(cluster.start_all()).await.expect("the nodes start")
 }
 
 /// A value that cannot be compressed, so that it can be found in the files.
@@ -132,19 +127,6 @@ fn find(path: &Path, number: u32) -> Vec<(PathBuf, usize)> {
     at.map(|at| (path.to_owned(), at)).into_iter().collect()
 }
 
-async fn shutdown_all(nodes: &[Node<Kv>]) {
-    for node in nodes {
-        shutdown(node).await;
-    }
-}
-
-async fn start_restored(new: &Recovered) -> Node<Kv> {
-    let mut config = Config::default();
-    elect_quickly(&mut config);
-    let builder = Node::builder(&new.directory).id(new.node).cluster_token(&new.token);
-    builder.config(config).start(Kv::new()).await.expect("the node starts")
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_rejoins_from_the_files_of_a_peer() {
     let mut cluster = new_cluster(3);
@@ -159,13 +141,12 @@ async fn wiped_node_rejoins_from_the_files_of_a_peer() {
 
     for _ in 0..2 {
         nodes[2] = bounded(cluster.start_node(n(3))).await.expect("the node starts");
-        bounded(nodes[2].wait(|status| status.applied_index > 210)).await.expect("the node runs");
+        wait(&nodes[2], |status| status.applied_index > 210).await;
         assert_eq!(put_once(&nodes[2]).await, first, "the files have the idempotency keys");
         assert_eq!(entries(&nodes[2]).await.len(), 211);
         assert_ne!(verify(&nodes).await, before);
         bounded(cluster.stop_node(n(3))).await.expect("the node stops cleanly");
     }
-    shutdown_all(&nodes[..2]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,11 +175,10 @@ async fn a_flipped_bit_on_each_node_heals_by_itself() {
     let nodes = start_all(&mut cluster).await;
     for node in &nodes {
         until(|| node.metrics().repairs > 0).await;
-        bounded(node.wait(|status| !status.store_damaged)).await.expect("the node runs");
+        wait(node, |status| !status.store_damaged).await;
         assert_eq!(entries(node).await, expected);
     }
     verify(&nodes).await;
-    shutdown_all(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -217,7 +197,6 @@ async fn compaction_removes_deleted_data_from_every_file_of_every_node() {
         assert_eq!(files_with(node, 8), 1);
         assert_eq!(entries(node).await.len(), 49);
     }
-    shutdown_all(&nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -260,7 +239,7 @@ async fn an_export_and_the_log_after_it_restore_to_any_entry() {
     let new = new.expect("a new cluster");
     expected.remove(0);
     for _ in 0..2 {
-        let restored = start_restored(&new).await;
+        let restored = start_recovered(&new, Kv::new()).await;
         assert_eq!(entries(&restored).await, expected);
         shutdown(&restored).await;
     }
@@ -286,7 +265,7 @@ async fn a_backup_is_restored_into_an_empty_mount_point() {
     let new = restore(&file, &mount, &RestoreOptions::default()).expect("a new cluster");
     restore(&file, &mount, &RestoreOptions::default()).expect_err("it is no longer empty");
     assert!(new.directory == mount && mount.join("lost+found").exists());
-    let restored = start_restored(&new).await;
+    let restored = start_recovered(&new, Kv::new()).await;
     assert_eq!(entries(&restored).await, entries(&node).await);
-    shutdown_all(&[node, restored]).await;
+    shutdown(&restored).await;
 }

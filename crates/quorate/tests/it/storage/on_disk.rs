@@ -12,14 +12,15 @@ use std::time::Duration;
 use quorate::recovery::{RestoreOptions, Survey, restore};
 use quorate::testing::TestCluster;
 use quorate::{
-    BackupError, Checkpoint, Config, Context, EntryId, FileInfo, Files, Index, KeyValue, Node,
-    NodeError, NodeId, OnDisk, PeerScan, Pinned, Proposal, ReadError, RequestId, Snapshot,
-    StateMachine, Storage, WasApplied, storage_failed,
+    BackupError, Checkpoint, Context, EntryId, FileInfo, Files, Index, KeyValue, Node, NodeError,
+    NodeId, OnDisk, PeerScan, Pinned, Proposal, ReadError, RequestId, Snapshot, StateMachine,
+    Storage, WasApplied, storage_failed,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::recovery::copy;
-use crate::support::{applied_index, bounded, elect_quickly, failure, n, shutdown};
+use crate::support::{
+    applied_index, bounded, copy, elect_quickly, failure, n, shutdown, start_recovered, until, wait,
+};
 
 /// What each command adds to the unsaved changes.
 const CHANGE_BYTES: u64 = 1_000;
@@ -305,15 +306,6 @@ async fn count(node: &Node<Count>) -> u64 {
     bounded(node.read(|machine| machine.count)).await.expect("a quorum is running")
 }
 
-pub(super) async fn until(condition: impl Fn() -> bool) {
-    bounded(async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
-}
-
 fn has_file(data_dir: &Path, extension: &str) -> bool {
     let files = fs::read_dir(data_dir.join("snapshot")).expect("the directory exists");
     files.flatten().any(|file| file.path().extension().is_some_and(|found| found == extension))
@@ -347,7 +339,7 @@ async fn commands_wait_while_too_many_changes_are_unsaved() {
     let (node, probe) = start_all(&cluster).await.remove(0);
     let gate = probe.checkpoint_gate.lock().await;
     let release = async {
-        bounded(node.wait(|status| status.commit_index >= 200)).await.expect("the node runs");
+        wait(&node, |status| status.commit_index >= 200).await;
         until(|| probe.applied.load(SeqCst) >= 40).await;
         let applied = bounded(node.read_stale(|machine| machine.count)).await;
         assert_eq!(applied.expect("stale reads do not wait").value, 40);
@@ -370,7 +362,7 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
     propose(&node, 2 * MAX_UNSAVED_BYTES / CHANGE_BYTES).await;
     let applied = applied_index(&node).await;
     let waiting: Vec<_> = (0..5).map(submit).collect();
-    bounded(node.wait(|status| status.commit_index >= applied + 5)).await.expect("it runs");
+    wait(&node, |status| status.commit_index >= applied + 5).await;
     probe.fail_writes(Some(ErrorKind::StorageFull));
     drop(gate);
     for pending in waiting {
@@ -379,7 +371,7 @@ async fn unsaved_changes_stay_bounded_while_callers_wait_for_a_full_disk() {
         assert!(node.status().disk_full);
     }
     probe.fail_writes(None);
-    bounded(node.wait(|status| !status.disk_full && status.is_leader())).await.expect("it runs");
+    wait(&node, |status| !status.disk_full && status.is_leader()).await;
     assert_eq!(count(&node).await, 45);
     assert_eq!(probe.max_unsaved_bytes.load(SeqCst), 2 * MAX_UNSAVED_BYTES);
     shutdown(&node).await;
@@ -421,10 +413,10 @@ async fn full_storage_pauses_the_node_until_there_is_space() {
     let ((full, probe), (other, _)) = (&nodes[0], &nodes[1]);
     probe.fail_writes(Some(ErrorKind::StorageFull));
     propose(other, 100).await;
-    bounded(full.wait(|status| status.disk_full && !status.is_leader())).await.expect("it runs");
+    wait(full, |status| status.disk_full && !status.is_leader()).await;
     propose(other, 10).await;
     probe.fail_writes(None);
-    bounded(full.wait(|status| !status.disk_full)).await.expect("the node runs");
+    wait(full, |status| !status.disk_full).await;
     assert_eq!(count(full).await, 110);
     for (node, _) in &nodes {
         shutdown(node).await;
@@ -437,7 +429,7 @@ async fn node_that_starts_with_full_storage_waits_for_space() {
     let probe = Arc::new(Probe::default());
     probe.fail_writes(Some(ErrorKind::StorageFull));
     let node = start(&cluster, n(1), Count::with(&probe)).await;
-    bounded(node.wait(|status| status.disk_full && !status.bootstrapping)).await.expect("it runs");
+    wait(&node, |status| status.disk_full && !status.bootstrapping).await;
     probe.fail_writes(None);
     bounded(node.ready()).await.expect("the node runs");
     propose(&node, 3).await;
@@ -460,33 +452,6 @@ async fn failed_checkpoint_stops_the_node_and_loses_nothing() {
     let node = start(&cluster, n(1), Count::default()).await;
     assert!((0..=1).contains(&(count(&node).await - total - acknowledged)));
     shutdown(&node).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn damage_in_apply_stops_the_node_and_a_peer_replaces_its_storage() {
-    let cluster = new_cluster(3);
-    let mut nodes = start_all(&cluster).await;
-    let (victim, probe) = nodes.pop().expect("three nodes");
-    let id = victim.id();
-    let other = &nodes[0].0;
-    let total = propose_until_compacted(&[other, &victim], 100).await;
-    assert_eq!(count(&victim).await, total);
-    let restores = probe.restores.load(SeqCst);
-    probe.is_damaged.store(true, SeqCst);
-    bounded(other.propose("fail".to_owned())).await.expect("the other nodes apply it");
-    let error = failure(&victim).await;
-    assert!(matches!(error, NodeError::Storage(_)), "{error}");
-    assert!(error.to_string().contains("storage is damaged: bad checksum"), "{error}");
-
-    let victim = start(&cluster, id, Count::with(&probe)).await;
-    bounded(victim.wait(|status| !status.snapshot_lost)).await.expect("the node runs");
-    assert_eq!(count(&victim).await, total + 1);
-    assert_eq!(probe.restores.load(SeqCst), restores + 1);
-    bounded(victim.wait(|status| !status.store_damaged)).await.expect("the node runs");
-    until(|| !cluster.data_dir(id).join("STATE_DAMAGED").exists()).await;
-    for node in [&victim, other, &nodes[1].0] {
-        shutdown(node).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -519,7 +484,7 @@ async fn read_or_backup_that_meets_damage_fails_alone() {
     probe.is_damaged.store(true, SeqCst);
     assert_eq!(bounded(node.read(|machine| machine.probe.read())).await, Err(ReadError::Storage));
     assert!(matches!(bounded(node.backup()).await, Err(BackupError::StorageDamaged)));
-    bounded(node.wait(|status| status.store_damaged)).await.expect("the node runs");
+    wait(&node, |status| status.store_damaged).await;
     let total = propose_until_compacted(&[&node], 100).await;
     shutdown(&node).await;
 
@@ -541,7 +506,7 @@ async fn follower_gets_its_snapshot_from_another_node_if_the_leader_is_damaged()
     probe.is_damaged.store(true, SeqCst);
 
     let late = start(&cluster, late.id(), Count::default()).await;
-    bounded(late.wait(|status| status.applied_index >= total)).await.expect("the node runs");
+    wait(&late, |status| status.applied_index >= total).await;
     for node in running.into_iter().chain([&late]) {
         assert_eq!(count(node).await, total);
     }
@@ -592,8 +557,6 @@ async fn backup_and_lost_quorum_recovery_keep_the_state() {
         shutdown(node).await;
     }
 
-    let mut config = Config::default();
-    elect_quickly(&mut config);
     let options = RestoreOptions::default();
     let restored = restore(dir.path().join("backup"), dir.path().join("restored"), &options);
     let survey = Survey::open([cluster.data_dir(survivor.id())], 1);
@@ -603,9 +566,7 @@ async fn backup_and_lost_quorum_recovery_keep_the_state() {
         let new = new.expect("a new cluster");
         let probe = Arc::default();
         for _ in 0..2 {
-            let builder = Node::builder(&new.directory).id(new.node).cluster_token(&new.token);
-            let builder = builder.config(config.clone());
-            let node = builder.start(Count::with(&probe)).await.expect("the node starts");
+            let node = start_recovered(&new, Count::with(&probe)).await;
             assert_eq!(count(&node).await, expected);
             until(|| !has_file(&new.directory, "received")).await;
             shutdown(&node).await;

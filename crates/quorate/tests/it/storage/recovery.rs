@@ -7,13 +7,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate::recovery::{Recovered, RecoveryError, RecoveryRefusal, Survey};
-use quorate::{ClusterId, Config, LogError, Node, StartError, Term};
+use quorate::{ClusterId, LogError, Node, StartError, Term};
 use quorate_raft::entry::HardState;
 use quorate_raft::types::WriteNumber;
 use quorate_wal::{DataDir, Log, LogOptions, RealDisk, WriteRequest};
 
 use crate::support::{
-    Words, applied_index, bounded, elect_quickly, n, new_cluster, shutdown, start_all,
+    Words, applied_index, bounded, copy, n, new_cluster, shutdown, start_all, start_recovered,
+    wait, words,
 };
 
 /// The state of the directories after each step of a recovery, in order.
@@ -35,9 +36,9 @@ enum Step {
     Named,
 }
 
-/// Runs a cluster of four nodes, then stops it. Returns copies of two data directories (too few for
-/// a quorum) and the cluster's settings.
-async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
+/// Runs a cluster of four nodes, then stops it. Returns copies of two data directories, which are too
+/// few for a quorum.
+async fn survivors(dir: &Path) -> Vec<PathBuf> {
     let mut cluster = new_cluster(4);
     let nodes = start_all(&mut cluster).await;
     for number in 0..10 {
@@ -45,7 +46,7 @@ async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
     }
     let all = applied_index(&nodes[0]).await;
     for node in &nodes {
-        bounded(node.wait(|status| status.persisted_index >= all)).await.expect("the node runs");
+        wait(node, |status| status.persisted_index >= all).await;
     }
     for node in nodes {
         shutdown(&node).await;
@@ -55,20 +56,7 @@ async fn survivors(dir: &Path) -> (Vec<PathBuf>, Config) {
         copy(&cluster.data_dir(id), &to);
         to
     };
-    (vec![copied(n(1)), copied(n(2))], cluster.config().clone())
-}
-
-pub(super) fn copy(from: &Path, to: &Path) {
-    fs::create_dir(to).expect("a new directory");
-    for entry in fs::read_dir(from).expect("a directory").map(|entry| entry.expect("an entry")) {
-        let from = entry.path();
-        let to = to.join(entry.file_name());
-        if from.is_dir() {
-            copy(&from, &to);
-        } else {
-            fs::copy(&from, &to).expect("a file");
-        }
-    }
+    vec![copied(n(1)), copied(n(2))]
 }
 
 /// Collects the contents of all files under `dir`, except the marker file TOMBSTONE.
@@ -104,20 +92,10 @@ fn recover(old: &[PathBuf], into: &Path, give_up: ClusterId) -> Result<Recovered
 
 /// Checks that the new cluster holds all acknowledged writes of the old cluster, and accepts new
 /// writes.
-async fn serves(recovered: &Recovered, mut config: Config) {
-    elect_quickly(&mut config);
-    let builder = Node::builder(&recovered.directory)
-        .id(recovered.node)
-        .cluster_token(recovered.token.clone());
-    let node = builder
-        .config(config)
-        .peers([(recovered.node, "127.0.0.1:0")])
-        .start(Words::default())
-        .await;
-    let node = node.expect("the node starts");
+async fn serves(recovered: &Recovered) {
+    let node = start_recovered(recovered, Words::default()).await;
     assert_eq!(bounded(node.propose("after".into())).await, Ok(11));
-    let words =
-        bounded(node.read(|words: &Words| words.0.clone())).await.expect("the node is the leader");
+    let words = words(&node).await;
     assert_eq!(words[..2], ["word 0", "word 1"]);
     shutdown(&node).await;
 }
@@ -125,7 +103,7 @@ async fn serves(recovered: &Recovered, mut config: Config) {
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_recovery_completes_when_repeated() {
     let origin = tempfile::tempdir().expect("a directory");
-    let (directories, config) = survivors(origin.path()).await;
+    let directories = survivors(origin.path()).await;
     for step in [Step::HalfWritten, Step::Written, Step::MarkedOne, Step::MarkedAll, Step::Named] {
         let dir = tempfile::tempdir().expect("a directory");
         let old = ["n1", "n2"].map(|name| dir.path().join(name));
@@ -174,7 +152,7 @@ async fn interrupted_recovery_completes_when_repeated() {
         assert!(before == after, "{step:?}: the old directories hold what they held");
         let third = recover(&old, &into, give_up).expect("it is done");
         assert_eq!((third.cluster, &third.token), (again.cluster, &again.token), "{step:?}");
-        serves(&again, config.clone()).await;
+        serves(&again).await;
     }
 }
 
@@ -183,7 +161,7 @@ async fn interrupted_recovery_completes_when_repeated() {
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_can_be_abandoned_before_the_first_tombstone() {
     let origin = tempfile::tempdir().expect("a directory");
-    let (old, _) = survivors(origin.path()).await;
+    let old = survivors(origin.path()).await;
     let (into, staging) = (origin.path().join("new"), origin.path().join("new.unfinished"));
     let give_up = Survey::open(&old, 2).best().expect("both are intact").cluster;
     recover(&old, &into, give_up).expect("no quorum is left");
@@ -203,7 +181,7 @@ async fn recovery_can_be_abandoned_before_the_first_tombstone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn recovered_term_follows_the_last_entry() {
     let origin = tempfile::tempdir().expect("a directory");
-    let (old, config) = survivors(origin.path()).await;
+    let old = survivors(origin.path()).await;
     let give_up = Survey::open(&old, 2).best().expect("both are intact").cluster;
     let last = Survey::open(&old, 2).best().expect("both are intact").last();
     for directory in &old {
@@ -224,7 +202,7 @@ async fn recovered_term_follows_the_last_entry() {
     }
     let recovered = recover(&old, &origin.path().join("new"), give_up).expect("no quorum is left");
     assert_eq!(recovered.last.unwrap().term, last.term.next());
-    serves(&recovered, config).await;
+    serves(&recovered).await;
 }
 
 /// The file that a recovery writes into each surviving data directory of the old cluster. A node

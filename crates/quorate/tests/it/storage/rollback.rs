@@ -1,29 +1,14 @@
 //! A voter starts from an older copy of its data directory, as after the restore of a file system
 //! or of a virtual machine.
 
-use std::path::Path;
 use std::time::Duration;
 
 use quorate::{Node, NodeError, NodeId};
 
 use crate::support::{
-    Cluster, Words, all_connected, bounded, failure, leader, n, new_cluster, socket, start,
-    start_all, stop,
+    Cluster, Words, all_connected, bounded, copy, failure, leader, n, new_cluster, socket, start,
+    start_all, stop, wait, words,
 };
-
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("a directory");
-    for entry in std::fs::read_dir(from).expect("the directory exists") {
-        let entry = entry.expect("it can be read");
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &target);
-        } else if let Err(error) = std::fs::copy(entry.path(), target) {
-            // A running node may rename a temporary file at any time.
-            assert_eq!(error.kind(), std::io::ErrorKind::NotFound, "{error}");
-        }
-    }
-}
 
 /// Prepares three nodes, of which only the first, the leader, has the last 20 writes. The second is
 /// stopped, and its directory is replaced by an older copy. If `running` is set, that copy was
@@ -60,7 +45,7 @@ async fn restored(running: bool) -> (Cluster, Node<Words>, [NodeId; 3]) {
 
 /// Checks that `node` sees all 21 writes of the test.
 async fn check_all(node: &Node<Words>) {
-    assert_eq!(bounded(node.read(|words| words.0.len())).await, Ok(21));
+    assert_eq!(words(node).await.len(), 21);
 }
 
 /// Checks that the restored node catches up with the leader, and that all writes survive when that
@@ -68,10 +53,10 @@ async fn check_all(node: &Node<Words>) {
 async fn catches_up(running: bool) {
     let (mut cluster, first, [_, two, three]) = restored(running).await;
     let second = start(&mut cluster, two).await;
-    bounded(second.wait(|status| status.catching_up)).await.expect("the node runs");
+    wait(&second, |status| status.catching_up).await;
     // The node rejoins only through an entry that the other two commit.
     let third = start(&mut cluster, three).await;
-    bounded(second.wait(|status| !status.catching_up)).await.expect("the node runs");
+    wait(&second, |status| !status.catching_up).await;
     stop(&first).await;
     check_all(&second).await;
     check_all(&third).await;
@@ -96,7 +81,7 @@ async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     stop(&first).await;
     let second = start(&mut cluster, two).await;
     let third = start(&mut cluster, three).await;
-    bounded(second.wait(|status| status.catching_up)).await.expect("the node runs");
+    wait(&second, |status| status.catching_up).await;
     let elected =
         tokio::time::timeout(Duration::from_secs(4), third.wait(|status| status.leader.is_some()))
             .await;
@@ -105,7 +90,7 @@ async fn no_leader_is_elected_without_the_only_up_to_date_node() {
     for node in [&first, &second, &third] {
         check_all(node).await;
     }
-    bounded(second.wait(|status| !status.catching_up)).await.expect("the node runs");
+    wait(&second, |status| !status.catching_up).await;
 }
 
 /// Two nodes run on copies of one data directory. The node that started later continues, and the

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use crate::support::{
-    bounded, leader, n, new_cluster, propose, start, start_all, stop, use_small_snapshots,
+    bounded, leader, n, new_cluster, propose, start, start_all, stop, use_small_snapshots, wait,
+    words,
 };
 
 fn files(directory: &Path) -> Vec<String> {
@@ -25,15 +26,14 @@ async fn log_stays_bounded_and_restart_uses_the_latest_snapshot() {
         propose(&node, round * 150, 150).await;
         max_segments = max_segments.max(files(&cluster.data_dir(n(1)).join("wal")).len());
     }
-    let expected: Vec<String> =
-        bounded(node.read(|words| words.0.clone())).await.expect("the node runs");
+    let expected: Vec<String> = words(&node).await;
     assert!(
         expected.len() == 3000 && max_segments < 40,
         "{} words, {max_segments} segments",
         expected.len()
     );
     // Snapshots are written and the log is compacted in the background.
-    bounded(node.wait(|status| status.base_index > 0)).await.expect("the node runs");
+    wait(&node, |status| status.base_index > 0).await;
     stop(&node).await;
 
     let snapshots = files(&cluster.data_dir(n(1)).join("snapshot"));
@@ -46,7 +46,7 @@ async fn log_stays_bounded_and_restart_uses_the_latest_snapshot() {
     let status = node.status();
     assert!(status.base_index > 0 && status.snapshot_index >= status.base_index, "{status:?}");
     bounded(node.ready()).await.expect("the node runs");
-    assert_eq!(bounded(node.read(|words| words.0.clone())).await, Ok(expected));
+    assert_eq!(bounded(node.read(|words| words.list.clone())).await, Ok(expected));
     propose(&node, 3000, 10).await;
     stop(&node).await;
 }
@@ -71,14 +71,10 @@ async fn lagging_node_catches_up_from_a_snapshot() {
     propose(&nodes[0], proposed, 100).await;
     proposed += 100;
     bounded(late.ready()).await.expect("the node runs");
-    let own = bounded(late.read(|words| words.0.clone())).await.expect("a quorum is running");
-    let others =
-        bounded(nodes[0].read(|words| words.0.clone())).await.expect("a quorum is running");
+    let own = words(&late).await;
+    let others = words(&nodes[0]).await;
     assert!(own == others && own.len() == proposed, "{} of {proposed}", own.len());
     let status = late.status();
     assert!(status.base_index >= 200, "the log starts after the snapshot: {status:?}");
     propose(&late, proposed, 10).await;
-    for node in nodes.into_iter().chain([late]) {
-        stop(&node).await;
-    }
 }

@@ -1,6 +1,5 @@
 //! An attacker with the identity of a member or of an unknown node: its messages, and its links to
-//! the nodes. The tests of this crate attack nodes within their own process, those of `e2e` attack
-//! `quorate server`.
+//! the nodes.
 //!
 //! The attacker sends no forgeries that Raft cannot detect (docs/adr/0023): false votes, false
 //! acknowledgements, and false claims of a leader or a voter about its own log.

@@ -3,11 +3,13 @@
 
 pub(crate) mod attacker;
 
-use std::io::Read;
+use std::io::{self, ErrorKind, Read};
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use quorate::recovery::Recovered;
 use quorate::testing::TestCluster;
 use quorate::{
     AdminRefusal, ClusterError, Config, Context, NewMember, Node, NodeBuilder, NodeError, NodeId,
@@ -19,33 +21,71 @@ pub(crate) const BOUND: Duration = Duration::from_secs(180);
 
 pub(crate) type Cluster = TestCluster<Words>;
 
-/// Stores every command in order. A command that begins with `panic` panics.
+/// Stores every command in order. Each type of state machine compiles the runtime once more, so
+/// this one has a word for each special behavior:
+///
+/// - `panic` panics in `apply`.
+/// - `invalid` fails the check.
+/// - `alarm TIME_MS` sets a timer, which adds the word `rang`.
 #[derive(Default)]
-pub(crate) struct Words(pub(crate) Vec<String>);
+pub(crate) struct Words {
+    pub(crate) list: Vec<String>,
+    pub(crate) release: Release,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Default)]
+pub(crate) enum Release {
+    /// Understands only feature level 1.
+    Previous,
+    #[default]
+    Current,
+    /// Can restore no snapshot.
+    Incompatible,
+}
+
+impl Words {
+    pub(crate) fn of(release: Release) -> Words {
+        Words { list: Vec::new(), release }
+    }
+}
 
 impl StateMachine for Words {
     type Command = String;
     type Reply = u64;
 
     fn max_feature_level(&self) -> u16 {
-        2
+        if self.release == Release::Previous { 1 } else { 2 }
     }
 
-    fn apply(&mut self, _: &Context, word: String) -> u64 {
-        assert!(!word.starts_with("panic"), "asked to panic");
-        self.0.push(word);
-        self.0.len() as u64
+    fn check(word: &String) -> Result<(), quorate::BoxError> {
+        if word == "invalid" { Err("not a word".into()) } else { Ok(()) }
+    }
+
+    fn apply(&mut self, context: &Context, word: String) -> u64 {
+        assert!(context.level <= self.max_feature_level(), "the release is too old");
+        assert_ne!(word, "panic", "asked to panic");
+        self.list.push(word);
+        self.list.len() as u64
+    }
+
+    fn wake_at_ms(&self) -> Option<u64> {
+        self.list.last()?.strip_prefix("alarm ")?.parse().ok()
+    }
+
+    fn wake(&mut self, _: &Context) {
+        self.list.push("rang".to_owned());
     }
 
     fn snapshot(&self, _level: u16) -> Snapshot {
-        let all = self.0.join("\n");
+        let all = self.list.join("\n");
         Box::new(move |out| out.write_all(all.as_bytes()))
     }
 
-    fn restore(&mut self, source: &mut dyn Read) -> std::io::Result<()> {
-        let mut all = String::new();
-        source.read_to_string(&mut all)?;
-        self.0 = all.lines().map(ToString::to_string).collect();
+    fn restore(&mut self, source: &mut dyn Read) -> io::Result<()> {
+        if self.release == Release::Incompatible {
+            return Err(io::Error::new(ErrorKind::InvalidData, "missing field `priority`"));
+        }
+        self.list = io::read_to_string(source)?.lines().map(ToString::to_string).collect();
         Ok(())
     }
 }
@@ -94,8 +134,37 @@ pub(crate) async fn start(cluster: &mut Cluster, id: NodeId) -> Node<Words> {
     bounded(cluster.start_node(id)).await.expect("the node starts")
 }
 
-pub(crate) async fn start_all(cluster: &mut Cluster) -> Vec<Node<Words>> {
+pub(crate) async fn start_all<S: StateMachine>(cluster: &mut TestCluster<S>) -> Vec<Node<S>> {
     bounded(cluster.start_all()).await.expect("the nodes start")
+}
+
+/// Starts the only node of a cluster that was restored or recovered.
+pub(crate) async fn start_recovered<S: StateMachine>(new: &Recovered, machine: S) -> Node<S> {
+    let mut config = new_cluster(1).config().clone();
+    elect_quickly(&mut config);
+    let builder = Node::builder(&new.directory).id(new.node).cluster_token(&new.token);
+    builder.config(config).start(machine).await.expect("the node starts")
+}
+
+/// Waits until the status of `node` meets a condition, and returns that status.
+pub(crate) async fn wait<S>(
+    node: &Node<S>,
+    mut condition: impl FnMut(&NodeStatus) -> bool,
+) -> NodeStatus {
+    // As a trait object, the condition does not compile the wait once more.
+    let condition: &mut dyn FnMut(&NodeStatus) -> bool = &mut condition;
+    let status = bounded(node.wait(condition)).await;
+    status.expect("the node runs")
+}
+
+/// Polls a condition that is not part of a node's status.
+pub(crate) async fn until(condition: impl Fn() -> bool) {
+    bounded(async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
 }
 
 pub(crate) async fn stop<S>(node: &Node<S>) {
@@ -112,7 +181,7 @@ pub(crate) async fn failure<S>(node: &Node<S>) -> NodeError {
 }
 
 pub(crate) async fn words(node: &Node<Words>) -> Vec<String> {
-    bounded(node.read(|words| words.0.clone())).await.expect("a quorum is running")
+    bounded(node.read(|words| words.list.clone())).await.expect("a quorum is running")
 }
 
 /// Proposes `count` words, numbered from `from`, with up to 50 in flight.
@@ -132,8 +201,7 @@ pub(crate) async fn propose(node: &Node<Words>, from: usize, count: usize) {
 pub(crate) async fn leader(nodes: &[Node<Words>]) -> usize {
     let ids: Vec<NodeId> = nodes.iter().map(Node::id).collect();
     let position = |status: &NodeStatus| ids.iter().position(|id| Some(*id) == status.leader);
-    let status =
-        bounded(nodes[0].wait(|status| position(status).is_some())).await.expect("the node runs");
+    let status = wait(&nodes[0], |status| position(status).is_some()).await;
     position(&status).expect("it was just found")
 }
 
@@ -161,7 +229,7 @@ pub(crate) async fn all_connected(nodes: &[Node<Words>]) {
         status.peers.len() + 1 >= nodes.len() && status.peers.iter().all(|peer| peer.connected)
     };
     for node in nodes {
-        bounded(node.wait(connected)).await.expect("the node runs");
+        wait(node, connected).await;
     }
 }
 
@@ -174,19 +242,12 @@ pub(crate) async fn join(
     let socket = socket();
     let address = socket.local_addr().expect("the socket is bound").to_string();
     let id = bounded(member.add_member(describe(address))).await.expect("the node is added");
-    joining(cluster, member, id)
-        .listener(socket)
-        .start(Words::default())
-        .await
-        .expect("the node starts")
+    let builder = joining(cluster, member, id).listener(socket);
+    builder.start(Words::default()).await.expect("the node starts")
 }
 
 /// Returns a builder for the node `id`, which has been added to the cluster of `member`.
-pub(crate) fn joining<S: StateMachine>(
-    cluster: &Cluster,
-    member: &Node<Words>,
-    id: NodeId,
-) -> NodeBuilder<S> {
+pub(crate) fn joining(cluster: &Cluster, member: &Node<Words>, id: NodeId) -> NodeBuilder<Words> {
     let cluster_id = member.cluster_id().expect("the cluster has formed");
     Node::builder(cluster.data_dir(id)).id(id).join(cluster_id).config(cluster.config().clone())
 }
@@ -196,7 +257,7 @@ pub(crate) async fn settled(node: &Node<Words>, members: usize, voter: bool) {
     let is_settled = |status: &NodeStatus| {
         status.peers.len() + 1 == members && status.voter == voter && status.leader.is_some()
     };
-    bounded(node.wait(is_settled)).await.expect("the node runs");
+    wait(node, is_settled).await;
 }
 
 /// Binds a socket on a loopback address of its own, so that no outgoing connection takes the port
@@ -209,4 +270,19 @@ pub(crate) fn socket() -> TcpListener {
     TcpListener::bind((Ipv4Addr::new(127, 128 | high & 63, middle, low), 0))
         .or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))
         .expect("a free port")
+}
+
+/// Copies a directory with all that it contains.
+pub(crate) fn copy(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).expect("a directory");
+    for entry in std::fs::read_dir(from).expect("the directory exists") {
+        let entry = entry.expect("it can be read");
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy(&entry.path(), &target);
+        } else if let Err(error) = std::fs::copy(entry.path(), target) {
+            // A running node may rename a temporary file at any time.
+            assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
+        }
+    }
 }

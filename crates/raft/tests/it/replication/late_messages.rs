@@ -312,6 +312,7 @@ fn a_peer_with_a_slow_disk_is_not_sent_the_same_entries_again() {
             cluster.deliver(envelope);
         }
     }
+    assert_eq!(cluster.raft(1).commit_index(), Index(11), "the commit does not wait for n2");
     cluster.persist(2, 9);
     cluster.settle();
     assert_eq!(matched_and_next(&cluster, id(2)), (11, 12));

@@ -3,8 +3,7 @@
 //! it would behind a failed switch.
 //!
 //! A test that uses this network re-runs itself under `unshare`, in new network, mount and PID
-//! namespaces. They isolate it from other tests and disappear with its last process. `netem` may be
-//! unavailable, so use [`super::proxy`] for delays and [`Net::limit_with_loss`] for partial loss.
+//! namespaces. They isolate it from other tests and disappear with its last process.
 
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
@@ -16,20 +15,21 @@ use anyhow::{Context, Result, ensure};
 
 /// The environment variable that is set when a test runs inside its own namespaces.
 const INSIDE: &str = "E2E_INSIDE";
-/// A test inside namespaces is killed with all its processes after this many seconds. `E2E_LONG`
-/// and `E2E_STATE_MB` extend the time.
+/// A test inside namespaces is killed with all its processes after this many seconds.
 const MAX_TEST_SECONDS: u64 = 900;
 
 /// Whether the calling test runs inside or outside its own namespaces.
+#[derive(PartialEq, Eq)]
 pub enum Namespaces {
     /// The test runs inside its own namespaces.
     Inside,
-    /// A child process has run the test inside namespaces, with this result.
-    Outside(Output),
+    /// A child process has run the test inside namespaces, and it has passed.
+    Outside,
 }
 
 /// Runs the calling test again in a child process with its own namespaces. `test` is the full name
-/// of the test. In that child process, this function only returns `Namespaces::Inside`.
+/// of the test. In that child process, this function only returns `Namespaces::Inside`. Fails if
+/// the test fails there.
 pub fn enter_namespaces(test: &str) -> Result<Namespaces> {
     if std::env::var_os(INSIDE).is_some() {
         return Ok(Namespaces::Inside);
@@ -43,18 +43,16 @@ pub fn enter_namespaces(test: &str) -> Result<Namespaces> {
     ]);
     // The binary is built outside the namespaces, where cargo can reach the network.
     command.env(INSIDE, "1").env(crate::binary::BINARY_VARIABLE, crate::quorate()?);
-    Ok(Namespaces::Outside(command.stdin(Stdio::null()).output().context("running unshare")?))
+    let stdout = String::from_utf8(run(&mut command)?.stdout)?;
+    ensure!(stdout.contains("1 passed"), "there is no test {test}");
+    Ok(Namespaces::Outside)
 }
 
 /// A command that runs a program in new namespaces, as root and with a timeout. The caller appends
 /// the program and its arguments.
 fn unshare() -> Result<Command> {
     let mut command = Command::new("timeout");
-    let variable = |name: &str| -> u64 {
-        std::env::var(name).ok().and_then(|number| number.parse().ok()).unwrap_or(0)
-    };
-    let seconds = MAX_TEST_SECONDS + 60 * variable("E2E_LONG") + 3 * variable("E2E_STATE_MB");
-    command.args(["-s", "KILL", &seconds.to_string(), "unshare"]);
+    command.args(["-s", "KILL", &MAX_TEST_SECONDS.to_string(), "unshare"]);
     if std::fs::metadata("/proc/self")?.uid() != 0 {
         command.args(["--user", "--map-root-user"]);
     }
@@ -90,7 +88,7 @@ fn run(command: &mut Command) -> Result<Output> {
 
 /// A sender or receiver of packets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Host {
+enum Host {
     /// The test process, which also runs the clients.
     Test,
     /// A node, by index.
@@ -181,81 +179,22 @@ impl Net {
         self.dropping.lock().expect("the lock is not poisoned")
     }
 
-    /// Drops every packet from one host to another.
-    pub fn drop_packets(&self, from: Host, to: Host) -> Result<()> {
-        let mut dropping = self.lock();
-        if from == to || dropping.contains(&(from, to)) {
-            return Ok(());
+    /// Drops all packets between `node` and the other nodes. The test can still reach it.
+    pub fn isolate(&self, node: usize) -> Result<()> {
+        for other in (0..self.size).filter(|other| *other != node).map(Host::Node) {
+            for (from, to) in [(Host::Node(node), other), (other, Host::Node(node))] {
+                rule("add", from, to)?;
+                self.lock().push((from, to));
+            }
         }
-        rule("add", from, to)?;
-        dropping.push((from, to));
         Ok(())
     }
 
-    /// Drops all packets from `node` to the others.
-    pub fn drop_from(&self, node: usize) -> Result<()> {
-        (0..self.size).try_for_each(|other| self.drop_packets(Host::Node(node), Host::Node(other)))
-    }
-
-    /// Drops all packets from the others to `node`.
-    pub fn drop_to(&self, node: usize) -> Result<()> {
-        (0..self.size).try_for_each(|other| self.drop_packets(Host::Node(other), Host::Node(node)))
-    }
-
-    /// Limits all traffic to `node` to this many kilobits per second, with a queue of two packets.
-    /// Packets that do not fit are lost. TCP acknowledgements are small, so they are lost less
-    /// often than data.
-    pub fn limit_with_loss(&self, node: usize, kilobits: u32) -> Result<()> {
-        let port = format!("p{}", Host::Node(node).number());
-        let rate = format!("{kilobits}kbit");
-        let queue = ["root", "tbf", "rate", &rate, "burst", "3000", "limit", "3000"];
-        run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue))
-            .map(drop)
-    }
-
-    /// Limits all traffic to `node` to this many kilobits per second, with a queue of 200 ms, like
-    /// a typical router.
-    pub fn limit(&self, node: usize, kilobits: u32) -> Result<()> {
-        let port = format!("p{}", Host::Node(node).number());
-        let rate = format!("{kilobits}kbit");
-        let queue = ["root", "tbf", "rate", &rate, "burst", "16000", "latency", "200ms"];
-        run(Command::new("tc").args(["-n", "router", "qdisc", "replace", "dev", &port]).args(queue))
-            .map(drop)
-    }
-
-    /// The number of bytes that the router has sent to `node` through its rate limit, packet
-    /// headers included.
-    pub fn sent_bytes(&self, node: usize) -> Result<u64> {
-        self.queue_counter(node, "Sent ", ' ')
-    }
-
-    /// The number of packets to `node` that the router's rate limit has dropped.
-    pub fn dropped(&self, node: usize) -> Result<u64> {
-        self.queue_counter(node, "dropped ", ',')
-    }
-
-    /// Reads the number between `before` and `after` in the `tc` statistics of `node`.
-    fn queue_counter(&self, node: usize, before: &str, after: char) -> Result<u64> {
-        let port = format!("p{}", Host::Node(node).number());
-        let mut command = Command::new("tc");
-        let output = run(command.args(["-n", "router", "-s", "qdisc", "show", "dev", &port]))?;
-        let output = String::from_utf8(output.stdout)?;
-        let count = output.split(before).nth(1).and_then(|rest| rest.split(after).next());
-        Ok(count.with_context(|| format!("no count in: {output}"))?.parse()?)
-    }
-
-    /// Removes all rules that drop packets, and all rate limits.
+    /// Removes all rules that drop packets.
     pub fn heal(&self) -> Result<()> {
         let mut dropping = self.lock();
         while let Some((from, to)) = dropping.pop() {
             rule("del", from, to)?;
-        }
-        for port in (0..=self.size).map(|number| format!("p{number}")) {
-            // Remove the rate limit from this router interface. Ignore errors: `tc` fails if the
-            // interface has no limit.
-            let _ = run(
-                Command::new("tc").args(["-n", "router", "qdisc", "del", "dev", &port, "root"])
-            );
         }
         Ok(())
     }
@@ -265,18 +204,7 @@ impl Net {
 fn rule(action: &str, from: Host, to: Host) -> Result<()> {
     let from = from.address();
     let to = to.address();
-    run(Command::new("ip").args([
-        "-n",
-        "router",
-        "rule",
-        action,
-        "from",
-        &from,
-        "to",
-        &to,
-        "blackhole",
-    ]))
-    .map(drop)
+    ip(Some("router"), &[format!("rule {action} from {from} to {to} blackhole")])
 }
 
 /// Runs commands of `ip`, in the namespace with this name or in that of the test.

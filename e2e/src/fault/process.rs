@@ -46,8 +46,6 @@ pub enum DiskFault {
     SyncError,
     /// Each sync takes this much longer.
     SyncDelay(Duration),
-    /// Allocating a log segment fails with `ENOSPC`.
-    Full,
 }
 
 /// An `strace` process that injects a disk fault into another process. Dropping the
@@ -59,26 +57,13 @@ pub struct DiskFaultInjector {
 impl DiskFaultInjector {
     /// Attaches `strace` to the running process `pid`, to inject `fault` into its system calls.
     pub fn attach(pid: u32, fault: DiskFault) -> Result<DiskFaultInjector> {
-        let (call, what) = match fault {
-            DiskFault::SyncError => ("fdatasync", "error=EIO".to_owned()),
-            DiskFault::SyncDelay(delay) => {
-                ("fdatasync", format!("delay_enter={}", delay.as_micros()))
-            }
-            DiskFault::Full => ("fallocate", "error=ENOSPC".to_owned()),
+        let effect = match fault {
+            DiskFault::SyncError => "error=EIO".to_owned(),
+            DiskFault::SyncDelay(delay) => format!("delay_enter={}", delay.as_micros()),
         };
-        let (trace, inject) = (format!("trace={call}"), format!("inject={call}:{what}"));
         let mut command = Command::new("strace");
-        command.args([
-            "-f",
-            "-o",
-            "/dev/null",
-            "-e",
-            &trace,
-            "-e",
-            &inject,
-            "-p",
-            &pid.to_string(),
-        ]);
+        command.args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync"]);
+        command.args(["-e", &format!("inject=fdatasync:{effect}"), "-p", &pid.to_string()]);
         let spawned =
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut strace = spawned.context("running strace")?;

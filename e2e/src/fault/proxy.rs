@@ -59,7 +59,6 @@ struct State {
     rule: Rule,
     /// For the rate limit: the time at which the transmission of the previous bytes ended.
     free_at: Instant,
-    dropped_bytes: usize,
     connections: Vec<Weak<Connection>>,
 }
 
@@ -82,8 +81,7 @@ impl Connection {
 impl Link {
     fn new() -> Arc<Link> {
         let connections = Vec::new();
-        let state =
-            State { rule: Rule::Forward, free_at: Instant::now(), dropped_bytes: 0, connections };
+        let state = State { rule: Rule::Forward, free_at: Instant::now(), connections };
         Arc::new(Link { state: Mutex::new(state), changed: Condvar::new() })
     }
 
@@ -102,11 +100,6 @@ impl Link {
             open.filter(has_gap).for_each(|connection| connection.close());
         }
         self.changed.notify_all();
-    }
-
-    /// The number of bytes that the proxy has dropped in this direction between the two nodes.
-    pub fn dropped_bytes(&self) -> usize {
-        self.lock().dropped_bytes
     }
 
     /// Closes all proxied TCP connections between the two nodes of this `Link`. Both directions of
@@ -134,7 +127,6 @@ impl Link {
                 Rule::Forward => return true,
                 Rule::Drop => {
                     connection.has_gap.store(true, Ordering::Relaxed);
-                    state.dropped_bytes += len;
                     return false;
                 }
                 Rule::Stall => state = self.changed.wait(state).expect("the lock is not poisoned"),

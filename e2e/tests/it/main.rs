@@ -2,8 +2,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-#[path = "../../../crates/quorate/tests/it/support/attacker.rs"]
-mod attacker;
 mod clients;
 mod disks;
 mod faults;

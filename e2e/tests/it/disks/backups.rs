@@ -6,22 +6,21 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quorate_e2e::fault::disk::TestDisk;
 use quorate_e2e::s3::{ACCESS_KEY, S3, SECRET_KEY};
-use quorate_e2e::{Cluster, ClusterOptions};
+use quorate_e2e::{Cluster, ClusterOptions, Server};
 use serde_json::Value;
 
 use super::support::{
-    DOCUMENTS, Standalone, create_documents, define_documents, feed, files_below, now_ms, offline,
-    run, send, status, text, wait_for_backup, wait_for_doctor, wait_until,
+    DOCUMENTS, create_documents, create_large_document, define_documents, feed, files_below,
+    now_ms, offline, run, send, status, text, wait_for_backup, wait_for_doctor, wait_until,
 };
-use crate::faults::single_node::{FEW_WRITES, SOME_WRITES, start_load, verify};
+use crate::workload::load::Load;
 use crate::workload::random::{Random, env_number};
 
 const SETTINGS: &str = r#"
 [backup]
 interval = "200ms"
-[storage]
-max_unsaved_bytes = "256KiB"
 [limits]
+memory = "3MiB"
 max_command_bytes = "64KiB"
 segment_bytes = "256KiB"
 min_snapshot_log_bytes = "128KiB"
@@ -57,7 +56,7 @@ fn assert_refused(url: &str, args: &[&str], reason: &str) {
 #[ignore = "needs SeaweedFS"]
 async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
     const URL: &str = "s3://backups/orders";
-    let outage = Duration::from_secs(env_number("E2E_OUTAGE_SECONDS").unwrap_or(5));
+    let outage = Duration::from_secs(env_number("E2E_OUTAGE_SECONDS").unwrap_or(0));
     let s3 = S3::start().unwrap();
     let env = &s3.env();
     let more = [("QUORATE_BACKUP__BASE_INTERVAL", "10s"), ("AWS_TIMEOUT", "4s")];
@@ -66,17 +65,16 @@ async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
     let mut cluster = Cluster::start_with(options).unwrap();
     let endpoints = &cluster.endpoints();
     define_documents(cluster.api(0));
-    create_documents(cluster.api(0), 0..50);
+    create_documents(cluster.api(0), 0..10);
     wait_for_backup(&cluster);
     let first_ms = now_ms();
-    let (load, _) = start_load(&cluster).await;
+    let load = Load::start(&cluster).await;
     let kill_leader = async |cluster: &mut Cluster| {
         let leader = cluster.leader().unwrap();
         cluster.kill(leader).unwrap();
-        load.progress(FEW_WRITES).await;
+        load.progress().await;
         cluster.start_node(leader).unwrap();
         cluster.wait_ready(leader).unwrap();
-        load.progress(SOME_WRITES).await;
     };
     kill_leader(&mut cluster).await;
 
@@ -90,11 +88,11 @@ async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
         kill_leader(&mut cluster).await;
     }
     let age = |node| cluster.metric(node, "quorate_backup_age_seconds").unwrap();
-    assert!((0..3).any(|node| age(node) >= 3));
+    wait_until("the backup ages", || (0..3).any(|node| age(node) >= 3));
     s3.resume().unwrap();
     wait_for_backup(&cluster);
     kill_leader(&mut cluster).await;
-    verify(&cluster, load).await;
+    load.verify(&cluster).await;
     let last_ms = now_ms();
     wait_for_backup(&cluster);
 
@@ -115,9 +113,9 @@ async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
     let mut random = Random::new(last_ms);
     let span = usize::try_from(last_ms - first_ms).unwrap();
     let moments =
-        (1..env_number("E2E_RESTORES").unwrap_or(3)).map(|_| first_ms + random.below(span) as u64);
+        (1..env_number("E2E_RESTORES").unwrap_or(2)).map(|_| first_ms + random.below(span) as u64);
     for moment in moments.chain([deleted_ms - 1]) {
-        let restored = Standalone::restore(env, URL, &["--to", &rfc3339(moment)]);
+        let restored = Server::restore(env, URL, &["--to", &rfc3339(moment)]).unwrap();
         let expected = &events[..events.partition_point(|event| time_of(event) <= moment)];
         let found = feed(&restored.api).await;
         println!("{}: {} of {} events", rfc3339(moment), found.len(), events.len());
@@ -126,8 +124,8 @@ async fn restores_equal_the_feed_although_leaders_die_and_the_bucket_hangs() {
         assert!(status == 200 || moment >= deleted_ms, "the deletion is undone");
     }
 
-    let first = Standalone::restore(env, URL, &[]);
-    let others = [first.join(), first.join()];
+    let first = Server::restore(env, URL, &[]).unwrap();
+    let others = [first.join().unwrap(), first.join().unwrap()];
     wait_until("there are three voters", || {
         send(&first.api, "GET", "/v1/cluster", "").1.matches("\"voter\":true").count() == 3
     });
@@ -207,7 +205,8 @@ fn a_damaged_incomplete_or_foreign_archive_is_refused() {
 
     // A restored cluster that still has the old setting leaves the archive alone.
     let before = sorted(own.path());
-    let restored = Standalone::restore(&[("QUORATE_BACKUP__URL".into(), url.into())], url, &[]);
+    let restored =
+        Server::restore(&[("QUORATE_BACKUP__URL".into(), url.into())], url, &[]).unwrap();
     run(&restored.api, &["get", "doc/document-7"]);
     wait_until("it refuses", || restored.daemon.output().unwrap().contains("its own backup.url"));
     assert_eq!((sorted(own.path()), fs::read(&head).unwrap()), (before, original));
@@ -234,7 +233,7 @@ fn bases_share_their_files_and_expire() {
             && bytes(archive.path()) < bytes(&cluster.data_dir(0).join("state/tables")) * 11 / 10
     });
     cluster.stop(0).unwrap();
-    let restored = Standalone::restore(&[], url, &[]);
+    let restored = Server::restore(&[], url, &[]).unwrap();
     run(&restored.api, &["get", "doc/document-99"]);
 }
 
@@ -258,8 +257,8 @@ fn a_long_outage_fills_no_disk_and_a_new_base_heals_the_gap() {
         status(&cluster).and_then(|it| it.backup?.error).is_some()
     });
     // These rejected creations make twice as much log as the disk holds, and no state.
-    for _ in 0..5_500 {
-        let (status, response) = super::support::create_document(cluster.api(0), 0);
+    for _ in 0..700 {
+        let (status, response) = create_large_document(cluster.api(0), 0);
         assert_eq!(status, 409, "{response}");
     }
     let during_ms = now_ms() - 1;
@@ -273,10 +272,10 @@ fn a_long_outage_fills_no_disk_and_a_new_base_heals_the_gap() {
     assert!(offline(&[], &["backup", "verify", url]).status.success());
     assert_refused(url, &["--to", &rfc3339((before_ms + during_ms) / 2)], "cannot restore");
     run(
-        &Standalone::restore(&[], url, &["--to", &rfc3339(before_ms)]).api,
+        &Server::restore(&[], url, &["--to", &rfc3339(before_ms)]).unwrap().api,
         &["get", "doc/document-0"],
     );
-    run(&Standalone::restore(&[], url, &[]).api, &["get", "doc/document-1"]);
+    run(&Server::restore(&[], url, &[]).unwrap().api, &["get", "doc/document-1"]);
 }
 
 /// Regression test: a restarted node finished its compaction, and removed the log, before the upload

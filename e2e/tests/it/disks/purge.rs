@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use quorate_e2e::{Cluster, ClusterOptions, http};
+use quorate_e2e::{Cluster, ClusterOptions, Server, http};
 use serde_json::{Value, json};
 
 use super::support::{
-    Standalone, define, feed, files_with, noise, now_ms, run, send, wait_for_backup, wait_until,
+    define, feed, files_with, noise, now_ms, run, send, wait_for_backup, wait_until,
 };
 
 const CUSTOMER: &str = r#"
@@ -165,11 +165,9 @@ async fn a_purged_instance_is_in_no_response_no_file_and_no_new_backup() {
     // A restore to a time before the purge repeats it.
     wait_for_backup(&cluster);
     let time = std::time::UNIX_EPOCH + std::time::Duration::from_millis(before_ms);
-    let restored = Standalone::restore(
-        &[],
-        url,
-        &["--to", &humantime::format_rfc3339_millis(time).to_string()],
-    );
+    let restored =
+        Server::restore(&[], url, &["--to", &humantime::format_rfc3339_millis(time).to_string()])
+            .unwrap();
     let said = everything(&restored.api).await;
     assert_eq!((count_in(&said, &gone), count_in(&said, &kept)), (0, 4), "{said}");
 }

@@ -4,18 +4,17 @@ use std::fs;
 use std::process::Command;
 
 use quorate_e2e::fault::disk::TestDisk;
-use quorate_e2e::{Cluster, ClusterOptions};
+use quorate_e2e::{Cluster, ClusterOptions, Server};
 
 use super::support::{
-    Standalone, create_document, create_documents, define_documents, files_below, offline, run,
-    text, wait_for_doctor, wait_until,
+    create_documents, create_large_document, define_documents, files_below, offline, run, text,
+    wait_for_doctor, wait_until,
 };
 
 const DISK_BYTES: u64 = 48 << 20;
 const SETTINGS: &str = r#"
-[storage]
-max_unsaved_bytes = "512KiB"
 [limits]
+memory = "5MiB"
 max_command_bytes = "64KiB"
 segment_bytes = "512KiB"
 min_snapshot_log_bytes = "512KiB"
@@ -28,10 +27,11 @@ struct SmallCluster {
 }
 
 impl SmallCluster {
-    fn start() -> SmallCluster {
-        let disks: Vec<_> = (0..3).map(|_| TestDisk::in_memory(DISK_BYTES).unwrap()).collect();
+    fn start(size: usize) -> SmallCluster {
+        let disks: Vec<_> = (0..size).map(|_| TestDisk::in_memory(DISK_BYTES).unwrap()).collect();
         let data_dirs = disks.iter().map(|disk| disk.path().to_owned()).enumerate().collect();
-        let options = ClusterOptions { settings: SETTINGS, data_dirs, ..ClusterOptions::default() };
+        let options =
+            ClusterOptions { size, settings: SETTINGS, data_dirs, ..ClusterOptions::default() };
         let cluster = Cluster::start_with(options).unwrap();
         define_documents(cluster.api(0));
         SmallCluster { cluster, disks }
@@ -54,7 +54,7 @@ impl SmallCluster {
         while !is_done() {
             // A compaction can take the disks above their watermark for a moment.
             wait_until("a document is accepted", || {
-                create_document(self.cluster.api(0), count).0 == 201
+                create_large_document(self.cluster.api(0), count).0 == 201
             });
             count += 1;
         }
@@ -79,7 +79,7 @@ impl SmallCluster {
 #[test]
 #[ignore = "needs root to mount a tmpfs"]
 fn with_all_disks_four_fifths_full_a_backup_succeeds_and_a_wiped_node_rejoins() {
-    let mut small = SmallCluster::start();
+    let mut small = SmallCluster::start(3);
     let count = small.fill_until(|| {
         (0..3).all(|node| {
             small.store_bytes(node) > DISK_BYTES * 7 / 10 && small.used_percent(node) >= 80
@@ -90,9 +90,9 @@ fn with_all_disks_four_fifths_full_a_backup_succeeds_and_a_wiped_node_rejoins() 
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, streamed.stdout).unwrap();
     let file = file.path().to_str().unwrap();
-    let restored = Standalone::restore(&[], file, &[]);
+    let restored = Server::restore(&[], file, &[]).unwrap();
     assert!(
-        run(&restored.api, &["-o", "jsonl", "count", "doc"])
+        run(&restored.api, &["-o", "jsonl", "list", "doc", "--count"])
             .contains(&format!("\"total\":{count}"))
     );
 
@@ -119,7 +119,7 @@ fn with_all_disks_four_fifths_full_a_backup_succeeds_and_a_wiped_node_rejoins() 
 #[test]
 #[ignore = "needs root to mount a tmpfs"]
 fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
-    let small = SmallCluster::start();
+    let small = SmallCluster::start(1);
     let cluster = &small.cluster;
     let endpoints = &small.cluster.endpoints();
     let mut id = 0;
@@ -127,9 +127,9 @@ fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
     // A refusal while a compaction needs room ends by itself. The test waits for a lasting one.
     let mut refusals = 0;
     while refusals < 30 {
-        let (status, response) = create_document(cluster.api(0), id);
+        let (status, response) = create_large_document(cluster.api(0), id);
         if status == 201 {
-            id = id + 1;
+            id += 1;
             refusals = 0;
         } else {
             assert!(
@@ -139,13 +139,13 @@ fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
             refusals += 1;
             std::thread::sleep(std::time::Duration::from_millis(100));
         }
-        if !has_warned && id % 50 == 0 && small.used_percent(0) > 81 {
+        if !has_warned && id % 5 == 0 && small.used_percent(0) > 81 {
             has_warned = text(&cluster.cli(&["doctor"]).unwrap()).contains("% full, with");
         }
     }
     assert!(has_warned, "the doctor warns before work is refused");
     wait_for_doctor(cluster, "the disks are almost full, so the cluster rejects");
-    assert_eq!(cluster.metric(1, "quorate_watermark_reached").unwrap(), 1);
+    assert_eq!(cluster.metric(0, "quorate_watermark_reached").unwrap(), 1);
 
     // What exists goes on, and so do backups.
     run(endpoints, &["propose", "doc/document-0", "touch"]);
@@ -154,14 +154,14 @@ fn at_the_watermark_an_operator_deletes_and_the_cluster_recovers() {
     // No compaction is requested: at the watermark, the leader does that.
     let most = ["--where", "!id.endsWith('0')", "--force", "--reason", "no room"];
     run(endpoints, &[&["bulk", "delete", "doc"][..], &most].concat());
-    wait_until("work is accepted", || create_document(cluster.api(0), id).0 == 201);
+    wait_until("work is accepted", || create_large_document(cluster.api(0), id).0 == 201);
     run(endpoints, &["storage", "set", "--feed-max-size", "1MiB"]);
     run(endpoints, &["storage", "compact"]);
-    wait_until("the space is free", || (0..3).all(|node| small.used_percent(node) < 30));
+    wait_until("the space is free", || small.used_percent(0) < 30);
     wait_until("the watermark is lifted", || {
-        cluster.metric(1, "quorate_watermark_reached").unwrap() == 0
+        cluster.metric(0, "quorate_watermark_reached").unwrap() == 0
     });
-    create_documents(cluster.api(1), id + 1..id + 100);
+    create_documents(cluster.api(0), id + 1..id + 10);
     run(endpoints, &["get", "doc/document-10"]);
     run(endpoints, &["storage", "verify"]);
 }

@@ -9,11 +9,10 @@ use std::time::SystemTime;
 use quorate_api::cluster::ClusterStatus;
 use quorate_api::feed::{EventFilter, Start};
 use quorate_client::{Client, ClientConfig, Endpoint};
-use quorate_e2e::process::Daemon;
-use quorate_e2e::{Cluster, free_address, http, quorate};
+use quorate_e2e::{Cluster, http, quorate};
+use rand::{Rng, SeedableRng};
+use rand_xoshiro::Xoshiro256PlusPlus;
 use serde_json::{Value, json};
-
-use crate::workload::random::Random;
 
 pub(crate) const DOCUMENTS: &str = "/v1/machines/doc/instances";
 
@@ -54,8 +53,12 @@ pub(crate) fn define_documents(api: &str) {
 
 /// Text that cannot be compressed, so that it fills disks and can be found in files.
 pub(crate) fn noise(seed: usize, len: usize) -> String {
-    let mut random = Random::new(seed as u64 + 1);
-    (0..len).map(|_| char::from(b'#' + u8::try_from(random.below(56)).unwrap())).collect()
+    let mut bytes = vec![0; len];
+    Xoshiro256PlusPlus::seed_from_u64(seed as u64).fill_bytes(&mut bytes);
+    for byte in &mut bytes {
+        *byte = b'#' + *byte % 56;
+    }
+    String::from_utf8(bytes).unwrap()
 }
 
 pub(crate) fn body_of(id: usize) -> String {
@@ -64,7 +67,16 @@ pub(crate) fn body_of(id: usize) -> String {
 
 /// Creates `doc/document-ID`, and returns the status and the response.
 pub(crate) fn create_document(api: &str, id: usize) -> (u16, String) {
-    let body = json!({ "id": format!("document-{id}"), "context": { "body": body_of(id) } });
+    create_with_body(api, id, &body_of(id))
+}
+
+/// Like [`create_document`], but it takes far fewer of these to fill a disk.
+pub(crate) fn create_large_document(api: &str, id: usize) -> (u16, String) {
+    create_with_body(api, id, &noise(id, 48_000))
+}
+
+fn create_with_body(api: &str, id: usize, body: &str) -> (u16, String) {
+    let body = json!({ "id": format!("document-{id}"), "context": { "body": body } });
     send(api, "POST", DOCUMENTS, &body.to_string())
 }
 
@@ -149,44 +161,5 @@ pub(crate) async fn feed(endpoints: &str) -> Vec<Value> {
         if event.position == newest.position {
             return events;
         }
-    }
-}
-
-/// A server that was started as the output of `backup restore` says.
-pub(crate) struct Standalone {
-    pub(crate) api: String,
-    pub(crate) daemon: Daemon,
-    _dir: tempfile::TempDir,
-}
-
-impl Standalone {
-    /// Restores `source` into an empty directory, and starts the node.
-    pub(crate) fn restore(env: &[(String, String)], source: &str, args: &[&str]) -> Standalone {
-        let dir = tempfile::tempdir().unwrap();
-        let into = dir.path().to_str().unwrap();
-        let restore = ["-o", "json", "backup", "restore", source, "--data-dir", into];
-        let output = offline(env, &[&restore, args].concat());
-        assert!(output.status.success(), "{args:?}: {}", text(&output));
-        let restored: Value = serde_json::from_slice(&output.stdout).unwrap();
-        Standalone::start(env, &["--config", restored["settings"].as_str().unwrap()], dir)
-    }
-
-    /// Adds a node to the cluster of this one.
-    pub(crate) fn join(&self) -> Standalone {
-        let dir = tempfile::tempdir().unwrap();
-        let data = dir.path().to_str().unwrap().to_owned();
-        Standalone::start(&[], &["--join", &self.api, "--data-dir", &data], dir)
-    }
-
-    fn start(env: &[(String, String)], args: &[&str], dir: tempfile::TempDir) -> Standalone {
-        let api = free_address().unwrap();
-        let mut command = Command::new(quorate().unwrap());
-        command.arg("server").args(args).envs(env.iter().cloned());
-        command
-            .env("QUORATE_LISTEN__API", &api)
-            .env("QUORATE_LISTEN__PEER", free_address().unwrap());
-        let mut daemon = Daemon::spawn(&mut command).unwrap();
-        daemon.wait_until(|| http::is_ok(&api, "/readyz")).unwrap();
-        Standalone { api, daemon, _dir: dir }
     }
 }

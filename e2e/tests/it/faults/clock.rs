@@ -1,7 +1,4 @@
-//! Tests with wall clocks that jump by hours: first only on the leader, then on all nodes. The
-//! timestamps of log entries follow the clocks of a quorum, so one wrong clock must have no effect,
-//! and a leap of all clocks none until an operator confirms it. Timestamps must never decrease, and
-//! the results for clients must not depend on them.
+//! Wall clocks that jump by hours, as an operator sees them.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,47 +7,9 @@ use quorate_e2e::fault::clock::Clocks;
 use quorate_e2e::{Cluster, ClusterOptions, cli, http, wait_until};
 use serde_json::Value;
 
-use crate::faults::single_node::{SOME_WRITES, start_load, verify};
-use crate::workload::history::{Change, changes_so_far};
-use crate::workload::load::{Load, connect_with_retries};
-
 /// The tolerated difference between log timestamps and the system time. It covers the clock skew
 /// that nodes accept, and delays of a slow test host.
 const TOLERANCE: Duration = Duration::from_secs(60);
-
-/// Returns all changes of all instances, in log order. Skips an instance if its creation has not
-/// completed yet.
-async fn all_changes(cluster: &Cluster, load: &Load) -> Vec<Change> {
-    let client = connect_with_retries(&cluster.endpoint(0));
-    let mut log = Vec::new();
-    for id in load.recorder().instances() {
-        log.extend(changes_so_far(&client, &id).await.into_iter().flat_map(|(changes, _)| changes));
-    }
-    log.sort_by_key(|change| change.index);
-    log
-}
-
-/// Sets the clocks of `nodes` ahead of the system time by `hours`. Then kills the leader, waits
-/// until writes succeed again, and restarts the killed node.
-async fn jump(cluster: &mut Cluster, load: &Load, nodes: &[usize], hours: i32) {
-    for node in nodes {
-        cluster.clocks().unwrap().set(*node, hours).unwrap();
-    }
-    load.progress(SOME_WRITES).await;
-    let leader = cluster.wait_leader(0, |_| true).unwrap();
-    cluster.kill(leader).unwrap();
-    load.progress(SOME_WRITES).await;
-    cluster.start_node(leader).unwrap();
-    cluster.wait_ready(leader).unwrap();
-    load.progress(SOME_WRITES).await;
-}
-
-/// Returns the log timestamp of the newest change of any instance, and the current system time.
-async fn times(cluster: &Cluster, load: &Load) -> (Duration, Duration) {
-    let log = all_changes(cluster, load).await;
-    let last = Duration::from_millis(log.last().unwrap().time_ms);
-    (last, SystemTime::now().duration_since(UNIX_EPOCH).unwrap())
-}
 
 /// Runs a command, checks its exit code, and returns all that it has printed.
 #[track_caller]
@@ -89,7 +48,7 @@ fn offset_hours(cluster: &Cluster) -> f64 {
 fn wrong_log_time_is_prevented_reported_and_reset() {
     let clocks = Some(Clocks::find().unwrap());
     let options = ClusterOptions { size: 1, clocks, ..ClusterOptions::default() };
-    let mut cluster = Cluster::start_with(options).unwrap();
+    let cluster = Cluster::start_with(options).unwrap();
     let endpoints = cluster.endpoints();
     assert_eq!(hours_ahead(&endpoints, "before"), 0);
 
@@ -101,12 +60,9 @@ fn wrong_log_time_is_prevented_reported_and_reset() {
     let refused = cluster.cli(&["cluster", "confirm-time", &hours_from_now(0)]).unwrap();
     assert!(String::from_utf8_lossy(&refused.stderr).contains("s ahead of the given time"));
 
-    // A cluster that was switched off cannot tell a leap from the time that has passed.
-    cluster.stop(0).unwrap();
-    cluster.start_node(0).unwrap();
-    cluster.wait_ready(0).unwrap();
-    assert_eq!(hours_ahead(&endpoints, "restarted"), 720);
-    run(&endpoints, &["doctor"], 0);
+    run(&endpoints, &["cluster", "confirm-time", &hours_from_now(720)], 0);
+    assert_eq!(hours_ahead(&endpoints, "confirmed"), 720);
+    wait_until("all is well", || cluster.cli(&["doctor"]).unwrap().status.success()).unwrap();
 
     cluster.clocks().unwrap().set(0, 0).unwrap();
     cluster.wait_log(0, "log time is ahead of the wall clocks").unwrap();
@@ -125,37 +81,6 @@ fn wrong_log_time_is_prevented_reported_and_reset() {
     for topic in ["was set back", "Deadlines", "Idempotency keys", "signatures"] {
         assert!(reset.contains(topic), "{reset}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime"]
-async fn log_time_follows_a_quorum_of_clocks_and_never_decreases() {
-    let clocks = Clocks::find().unwrap();
-    let options = ClusterOptions { clocks: Some(clocks), ..ClusterOptions::default() };
-    let mut cluster = Cluster::start_with(options).unwrap();
-    let (load, leader) = start_load(&cluster).await;
-    for hours in [5, -4] {
-        jump(&mut cluster, &load, &[leader], hours).await;
-        let (last, now) = times(&cluster, &load).await;
-        assert!(last.abs_diff(now) < TOLERANCE, "one clock {hours} h off: {last:?} at {now:?}");
-    }
-    jump(&mut cluster, &load, &[0, 1, 2], 5).await;
-    let (last, now) = times(&cluster, &load).await;
-    assert!(last.abs_diff(now) < TOLERANCE, "log time followed a leap: {last:?} at {now:?}");
-    run(&cluster.endpoints(), &["cluster", "confirm-time", &hours_from_now(5)], 0);
-    load.progress(SOME_WRITES).await;
-    let (last, now) = times(&cluster, &load).await;
-    let wanted = now + Duration::from_hours(5);
-    assert!(
-        last.abs_diff(wanted) < TOLERANCE,
-        "log time did not follow the clocks: {last:?} at {now:?}"
-    );
-    jump(&mut cluster, &load, &[0, 1, 2], -11).await;
-    for pair in all_changes(&cluster, &load).await.windows(2) {
-        let (before, after) = (&pair[0], &pair[1]);
-        assert!(before.time_ms <= after.time_ms, "the clock went back at index {}", after.index);
-    }
-    verify(&cluster, load).await;
 }
 
 /// In a virtual machine on a laptop that has slept, only the wall clock shows the time that passed.

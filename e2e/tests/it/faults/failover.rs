@@ -1,19 +1,23 @@
-//! A killed leader is replaced without an election timeout, and reset connections cause no
-//! election.
-//!
-//! The election timeout is an hour, so nothing depends on the speed of the host: every election in
-//! these tests is caused by a refused connection.
+//! What makes the leader change, and what a deposed leader may still do.
 
-use quorate_e2e::{Cluster, ClusterOptions, Network, http, wait_until};
+use quorate_e2e::fault::process::{pause, signal};
+use quorate_e2e::fault::proxy::Rule;
+use quorate_e2e::{Cluster, ClusterOptions, Network, TIMEOUT, http, wait_until};
 
+use crate::disks::support::run;
 use crate::workload::load::Load;
 
 const FIRST_ELECTION: &str = "[limits]\nsegment_bytes = \"4MiB\"\n[timeouts]\nelection = \"2s\"\n";
 const NO_ELECTION: &str = "[limits]\nsegment_bytes = \"4MiB\"\n[timeouts]\nelection = \"1h\"\nproposal = \"1h\"\nread = \"1h\"\n";
 
-/// Starts three nodes that have a leader and an election timeout of an hour.
-fn start(network: Network) -> Cluster {
-    let options = ClusterOptions { network, settings: FIRST_ELECTION, ..ClusterOptions::default() };
+/// Starts three nodes that have a leader and an election timeout of an hour. So nothing depends on
+/// the speed of the host: only a refused connection can cause an election.
+fn start() -> Cluster {
+    let options = ClusterOptions {
+        network: Network::Mesh,
+        settings: FIRST_ELECTION,
+        ..ClusterOptions::default()
+    };
     let mut cluster = Cluster::start_with(options).unwrap();
     cluster.reconfigure(0, NO_ELECTION).unwrap();
     wait_until("node 1 leads", || {
@@ -38,44 +42,48 @@ fn wait_connected(cluster: &Cluster) {
     wait_until("all nodes are connected", || (0..3).all(is_connected)).unwrap();
 }
 
-/// Kills the leader three times, each time right after another node has restarted.
-fn check_kills(network: Network) {
-    let mut cluster = start(network);
-    for round in 0..3 {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kill_replaces_the_leader_without_an_election_timeout_and_a_reset_does_not() {
+    let mut cluster = start();
+    let terms = || [0, 1, 2].map(|node| cluster.metric(node, "quorate_term").unwrap());
+    let before = terms();
+    let load = Load::start(&cluster).await;
+    for node in 0..3 {
+        cluster.mesh().unwrap().reset(node);
+        load.progress().await;
+        wait_connected(&cluster);
+    }
+    assert_eq!(terms(), before);
+
+    // The second kill comes right after another node has restarted.
+    for _ in 0..2 {
         let leader = cluster.leader().unwrap();
         cluster.kill(leader).unwrap();
-        cluster.wait_leader((leader + 1) % 3, |new| new != leader).unwrap();
-        let created = cluster.cli(&["create", &format!("lifecycle/{round}")]).unwrap();
-        assert!(created.status.success(), "{created:?}");
+        load.progress().await;
         cluster.start_node(leader).unwrap();
         cluster.wait_ready(leader).unwrap();
         wait_connected(&cluster);
     }
+    load.verify(&cluster).await;
 }
 
 #[test]
-fn a_killed_leader_is_replaced_without_an_election_timeout() {
-    check_kills(Network::Loopback);
-}
+fn a_deposed_leader_serves_no_stale_read() {
+    let options = ClusterOptions { network: Network::Mesh, ..ClusterOptions::default() };
+    let cluster = Cluster::start_with(options).unwrap();
+    let old = cluster.leader().unwrap();
+    run(&cluster.endpoint(old), &["create", "lifecycle/job"]);
+    pause(cluster.pid(old).unwrap()).unwrap();
+    cluster.mesh().unwrap().set_both(old, Rule::Stall);
+    let other = (old + 1) % 3;
+    cluster.wait_leader(other, |leader| leader != old).unwrap();
+    run(&cluster.endpoint(other), &["propose", "lifecycle/job", "start"]);
 
-#[test]
-fn a_killed_leader_behind_a_proxy_is_replaced_without_an_election_timeout() {
-    check_kills(Network::Mesh);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a long run under load"]
-async fn reset_connections_cause_no_election_and_stall_no_write() {
-    let cluster = start(Network::Mesh);
-    let terms = || [0, 1, 2].map(|node| cluster.metric(node, "quorate_term").unwrap());
-    let before = terms();
-    let load = Load::start(&cluster, 4);
-    for round in 0..12 {
-        cluster.mesh().unwrap().reset(round % 3);
-        load.progress(20).await;
-        wait_connected(&cluster);
-    }
-    let result = load.stop().await;
-    assert_eq!(terms(), before);
-    result.verify(&cluster).await;
+    // The operating system accepts the read while the process is paused. When the process
+    // continues, the read is its first input, and no peer can tell it of the new leader.
+    let request = http::send_get(cluster.api(old), "/v1/machines/lifecycle/instances/job").unwrap();
+    signal(cluster.pid(old).unwrap(), "CONT").unwrap();
+    request.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let response = http::receive(request).unwrap();
+    assert!(matches!(http::status(&response), Some(503 | 504)), "{response}");
 }

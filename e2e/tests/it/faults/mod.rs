@@ -3,11 +3,7 @@
 mod clock;
 mod disk;
 mod failover;
-mod hostile_peer;
-mod kill;
 mod mixed;
 mod packet_loss;
 mod rollback;
-pub(crate) mod single_node;
-mod slow_link;
 mod storage;

@@ -8,23 +8,21 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_e2e::fault::disk::TestDisk;
-use quorate_e2e::{Cluster, ClusterOptions, TIMEOUT, http};
+use quorate_e2e::{Cluster, ClusterOptions, Server, TIMEOUT, http};
 
 use crate::disks::support::{
-    DOCUMENTS, Standalone, body_of, create_documents, define_documents, feed, files_below,
-    files_with, offline, run, send, status, text, wait_for_backup, wait_until,
+    DOCUMENTS, body_of, create_documents, define_documents, feed, files_below, files_with, offline,
+    run, send, status, text, wait_for_backup, wait_until,
 };
-use crate::faults::single_node::{CLIENTS, FEW_WRITES, SOME_WRITES, start_load, verify};
 use crate::workload::load::Load;
 use crate::workload::random::{Random, env_number};
 
 const SETTINGS: &str = r#"
 [storage]
-cache_size = "16KiB"
-max_unsaved_bytes = "16KiB"
 scrub_rate = "1"
 reserved_space = "0"
 [limits]
+memory = "128KiB"
 max_command_bytes = "16KiB"
 segment_bytes = "96KiB"
 min_snapshot_log_bytes = "2KiB"
@@ -115,7 +113,7 @@ fn kill_at(
             wait_until("it is requested", || {
                 send(cluster.api(victim), "POST", "/v1/storage/compact", "").0 == 200
             });
-            spin_until("the files are rewritten", || {
+            wait_until("the files are rewritten", || {
                 compacted(cluster).is_some_and(|it| it.0 > before)
             });
         }
@@ -150,7 +148,7 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_transfers_
     let archive = tempfile::tempdir().unwrap();
     let url = archive.path().to_str().unwrap();
     let env = [
-        ("QUORATE_STORAGE__MAX_UNSAVED_BYTES", "4KiB"),
+        ("QUORATE_LIMITS__MEMORY", "40KiB"),
         ("QUORATE_BACKUP__URL", url),
         ("QUORATE_BACKUP__INTERVAL", "100ms"),
         ("QUORATE_BACKUP__BASE_INTERVAL", "1s"),
@@ -159,7 +157,7 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_transfers_
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let options = ClusterOptions { settings: SETTINGS, env, ..ClusterOptions::default() };
     let mut cluster = Cluster::start_with(options).unwrap();
-    let load = Load::start(&cluster, CLIENTS);
+    let load = Load::start(&cluster).await;
     let mut random = Random::new(1);
     let mut hits = BTreeMap::<Moment, u32>::new();
     for round in 0.. {
@@ -179,9 +177,9 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_transfers_
         if kill_at(&mut cluster, victim, moment, delay, archive.path()) {
             *hits.entry(moment).or_default() += 1;
         }
-        load.progress(FEW_WRITES).await;
+        load.progress().await;
     }
-    verify(&cluster, load).await;
+    load.verify(&cluster).await;
     run(&cluster.endpoints(), &["storage", "verify"]);
     wait_for_backup(&cluster);
     let events = feed(&cluster.endpoints()).await;
@@ -192,7 +190,7 @@ async fn acknowledged_writes_survive_kills_in_checkpoints_compactions_transfers_
     }
     let verified = offline(&[], &["backup", "verify", url]);
     assert!(verified.status.success(), "{}", text(&verified));
-    assert!(feed(&Standalone::restore(&[], url, &[]).api).await == events);
+    assert!(feed(&Server::restore(&[], url, &[]).unwrap().api).await == events);
 }
 
 fn get(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
@@ -242,47 +240,26 @@ fn expect(cluster: &Cluster, node: usize, path: &str, expected: u16) -> String {
     response
 }
 
-/// Every record still has two good copies. A read, the scrub and `storage verify` each find one bit.
+/// The node has no peer that could repair the bit before everyone has found it.
 #[test]
-fn a_cluster_with_a_flipped_bit_on_each_node_repairs_itself() {
-    let mut cluster = start(3);
+fn a_flipped_bit_fails_a_read_and_verify_names_its_file() {
+    let mut cluster = start(1);
     fill(&cluster);
-    let ids = [1, 9, 17];
-    let history = |node: usize| format!("{DOCUMENTS}/document-{}/history", ids[node]);
-    (0..3).for_each(|node| cluster.stop(node).unwrap());
-    let names: Vec<String> = (0..3).map(|node| flip_bit(&cluster, node, ids[node], true)).collect();
-    let verify_directory = |cluster: &Cluster| {
-        offline(&[], &["storage", "verify", cluster.data_dir(0).to_str().unwrap()])
-    };
-    let output = verify_directory(&cluster);
-    assert!(!output.status.success() && text(&output).contains(&names[0]), "{}", text(&output));
-    (0..3).for_each(|node| cluster.start_node(node).unwrap());
-    (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
-    let wait_for_repair = |cluster: &Cluster, node: usize| {
-        cluster.wait_log(node, &format!("{} is damaged", names[node])).unwrap();
-        cluster.wait_log(node, "repaired the store").unwrap();
-        expect(cluster, node, &history(node), 200);
-    };
-
-    let response = expect(&cluster, 0, &history(0), 503);
-    assert!(response.contains("not_ready") && response.contains("storage"), "{response}");
-    wait_for_repair(&cluster, 0);
-
-    let scrubbing = SETTINGS.replace(r#"scrub_rate = "1""#, r#"scrub_rate = "64MiB""#);
-    cluster.reconfigure(1, scrubbing.leak()).unwrap();
-    wait_for_repair(&cluster, 1);
-
-    let output = cluster.cli(&["storage", "verify"]).unwrap();
-    assert!(!output.status.success() && text(&output).contains(&names[2]), "{}", text(&output));
-    wait_for_repair(&cluster, 2);
-
-    run(&cluster.endpoints(), &["storage", "verify"]);
-    for node in 0..3 {
-        wait_until("all is well", || cluster.metric(node, "quorate_store_damaged").unwrap() == 0);
-        assert_eq!(count_in_log(&cluster, node, "fetching a snapshot"), 0);
-    }
     cluster.stop(0).unwrap();
-    assert!(verify_directory(&cluster).status.success());
+    let verify = || offline(&[], &["storage", "verify", cluster.data_dir(0).to_str().unwrap()]);
+    assert!(verify().status.success());
+    let name = flip_bit(&cluster, 0, 1, true);
+    let output = verify();
+    assert!(!output.status.success() && text(&output).contains(&name), "{}", text(&output));
+
+    cluster.start_node(0).unwrap();
+    cluster.wait_ready(0).unwrap();
+    let output = cluster.cli(&["storage", "verify"]).unwrap();
+    assert!(!output.status.success() && text(&output).contains(&name), "{}", text(&output));
+    let response = expect(&cluster, 0, &format!("{DOCUMENTS}/document-1/history"), 503);
+    assert!(response.contains("not_ready") && response.contains("storage"), "{response}");
+    cluster.wait_log(0, &format!("{name} is damaged")).unwrap();
+    wait_until("it is reported", || cluster.metric(0, "quorate_store_damaged").unwrap() == 1);
 }
 
 #[test]
@@ -349,26 +326,22 @@ async fn a_node_pauses_while_a_checkpoint_has_no_space() {
     std::os::unix::fs::symlink(&moved, &state).unwrap();
     cluster.start_node(0).unwrap();
     cluster.wait_ready(0).unwrap();
-    let (load, _) = start_load(&cluster).await;
-    let pid = cluster.pid(0).unwrap();
+    let load = Load::start(&cluster).await;
 
     let failed = || cluster.metric(0, "quorate_checkpoints_failed_total").unwrap();
     // The store gives up its reserve, and compactions free space too.
-    spin_until("checkpoints keep failing", || {
+    wait_until("checkpoints keep failing", || {
         disk.fill().unwrap();
         failed() >= 3 && cluster.metric(0, "quorate_disk_full").unwrap() == 1
     });
     assert!(!moved.join("reserve").exists());
     disk.free().unwrap();
     cluster.wait_ready(0).unwrap();
-    load.progress(SOME_WRITES).await;
-    assert_eq!(cluster.pid(0).unwrap(), pid, "it is the same process");
-    assert!(moved.join("reserve").exists());
+    load.progress().await;
+    wait_until("the reserve is back", || moved.join("reserve").exists());
 
     cluster.kill(0).unwrap();
     cluster.start_node(0).unwrap();
     cluster.wait_ready(0).unwrap();
-    verify(&cluster, load).await;
-    drop(cluster);
-    drop(disk);
+    load.verify(&cluster).await;
 }

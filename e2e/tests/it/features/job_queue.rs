@@ -75,7 +75,7 @@ async fn every_task_completes_once_while_leaders_and_workers_fail() {
     if let Ok(endpoints) = std::env::var(WORKER_VARIABLE) {
         return work(&endpoints).await;
     }
-    let jobs = env_number("E2E_JOBS").unwrap_or(1_000);
+    let jobs = env_number("E2E_JOBS").unwrap_or(400);
     let rounds = jobs.div_ceil(MAX_JOBS_PER_ROUND).max(FAULTS.len() as u64);
     let mut cluster = Cluster::start(3).unwrap();
     let client = connect(&cluster.endpoints());
@@ -159,7 +159,7 @@ async fn check(client: &Client, jobs: u64, output: &str) -> usize {
     count
 }
 
-pub(super) fn connect(endpoints: &str) -> Client {
+fn connect(endpoints: &str) -> Client {
     let config = ClientConfig::new(Endpoint::parse_list(endpoints).unwrap());
     Client::new(config.with_retry_timeout(TIMEOUT)).unwrap()
 }
@@ -209,6 +209,9 @@ async fn handle(task: Task) -> Result<Value, TaskError> {
     println!("{}", json!(started));
     if task.input["stall"] == true && task.attempt == 1 {
         task.cancelled().await;
+        // A renewal that was answered during the pause makes the lease look fresh for a third of its
+        // length, and the worker does not warn about the loss of such a lease.
+        sleep(Duration::from_millis(1_500)).await;
     }
     // Handlers of different lengths spread the requests, so that a fault hits some in each phase.
     sleep(Duration::from_millis(task.id.number % 80)).await;

@@ -1,4 +1,3 @@
-//! Tests of the test tools: the checker finds errors, and the proxies inject faults.
+//! Tests of the test tools.
 
-mod checker;
 mod proxy;

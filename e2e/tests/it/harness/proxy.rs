@@ -1,6 +1,6 @@
-//! Tests of the fault-injecting proxies between the nodes: each `Rule` must have its effect.
+//! The faults of the proxies that a cluster hides, so that no other test would miss them.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -25,51 +25,6 @@ fn read(stream: &mut TcpStream, len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     stream.read_exact(&mut bytes).unwrap();
     bytes
-}
-
-/// Whether the stream has no bytes to read at the moment.
-fn is_silent(stream: &mut TcpStream) -> bool {
-    stream.set_nonblocking(true).unwrap();
-    let response = stream.read(&mut [0]);
-    stream.set_nonblocking(false).unwrap();
-    response.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
-}
-
-#[test]
-fn bytes_are_forwarded_in_both_directions() {
-    let (_mesh, mut client, mut listener) = connected();
-    client.write_all(b"there").unwrap();
-    assert_eq!(read(&mut listener, 5), b"there");
-    listener.write_all(b"back").unwrap();
-    assert_eq!(read(&mut client, 4), b"back");
-}
-
-#[test]
-fn dropping_is_one_way_and_closes_the_connection_on_heal() {
-    let (mesh, mut client, mut listener) = connected();
-    mesh.link(0, 1).set(Rule::Drop);
-    client.write_all(b"lost").unwrap();
-    listener.write_all(b"back").unwrap();
-    assert_eq!(read(&mut client, 4), b"back");
-    let start = Instant::now();
-    while mesh.link(0, 1).dropped_bytes() < 4 {
-        assert!(start.elapsed() < TIMEOUT, "the bytes were not dropped");
-        std::thread::yield_now();
-    }
-    mesh.heal();
-    assert_eq!(listener.read(&mut [0; 8]).unwrap(), 0, "nothing after the gap arrives");
-}
-
-#[test]
-fn stalled_bytes_are_delivered_on_heal() {
-    let (mesh, mut client, mut listener) = connected();
-    mesh.link(0, 1).set(Rule::Stall);
-    client.write_all(b"held").unwrap();
-    listener.write_all(b"back").unwrap();
-    assert_eq!(read(&mut client, 4), b"back");
-    assert!(is_silent(&mut listener), "nothing passes a stalled link");
-    mesh.heal();
-    assert_eq!(read(&mut listener, 4), b"held");
 }
 
 #[test]

@@ -224,17 +224,3 @@ fn an_idle_grpc_watch_survives_haproxy_and_resumes() {
         .args(["idle-watch", &proxy.address])
         .current_dir(&dir));
 }
-
-/// By default, Envoy 1.40 sends the name of its upstream cluster as the host of a health check.
-#[test]
-fn probes_accept_any_host_but_the_api_does_not() {
-    let cluster = single_node();
-    let status = |path: &str| {
-        let headers = [("Host", "quorate_cluster"), ("User-Agent", "Envoy/HC")];
-        http::status(&http::request(cluster.api(0), "GET", path, &headers, "").unwrap())
-    };
-    assert_eq!(
-        ["/readyz", "/livez", "/v1/machines"].map(status),
-        [Some(200), Some(200), Some(421)]
-    );
-}

@@ -1,6 +1,5 @@
-//! What operators do to a running cluster: restarts, upgrades, membership changes and imports.
+//! What operators do to a running cluster: restarts, upgrades and membership changes.
 
-mod import;
 mod maintenance;
-mod restarts;
+mod outbound_proxy;
 mod upgrade;

@@ -13,6 +13,8 @@ use std::sync::Once;
 use quorate_e2e::{Cluster, ClusterOptions, cli, data, wait_until};
 use serde_json::Value;
 
+use crate::workload::load::Load;
+
 /// Its timer must not fire however old the recording is.
 const ORDER: &str = r#"
 format = 1
@@ -60,7 +62,7 @@ Cancelled = { type = "final", error = "cancelled" }
 const QUERIES: &[&str] = &[
     "list order --context",
     "list order --where ctx.customer=='ada'",
-    "count order",
+    "list order --count",
     "history order/saved",
     "history order/unsaved",
     "history order/unpaid",
@@ -103,8 +105,10 @@ fn start_work(cluster: &Cluster, dir: &Path) {
             run(cluster, &format!("backup create --file {}", dir.join("early.backup").display()));
         }
     }
-    wait_until("the parcels exist", || run(cluster, "count parcel")["states"]["Dispatching"] == 4)
-        .unwrap();
+    wait_until("the parcels exist", || {
+        run(cluster, "list parcel --count")["states"]["Dispatching"] == 4
+    })
+    .unwrap();
 }
 
 /// Checks that the work of [`start_work`] goes on, and that nothing is applied twice.
@@ -204,12 +208,12 @@ fn assert_continues(data_dir: &Path, env: Vec<(String, String)>) {
 }
 
 #[test]
-fn a_node_continues_with_the_data_of_the_previous_release() {
+fn a_node_continues_with_the_recorded_data_directory() {
     assert_continues(&released_files().path().join("node"), Vec::new());
 }
 
 #[test]
-fn the_backups_of_the_previous_release_can_be_restored() {
+fn the_recorded_backups_can_be_restored() {
     for backup in ["file.backup", "continuous"] {
         let dir = released_files();
         let [backup, restored] = [backup, "restored"].map(|name| dir.path().join(name));
@@ -224,22 +228,30 @@ fn the_backups_of_the_previous_release_can_be_restored() {
     }
 }
 
-/// `E2E_PREVIOUS_QUORATE` names the binary to start with. The GitHub workflow builds that of the
-/// last release; without it, this is a rolling restart.
-#[test]
-fn a_cluster_is_upgraded_one_node_at_a_time() {
+/// This is an upgrade only if `E2E_PREVIOUS_QUORATE` names another binary to start with, as it does
+/// in the GitHub workflow.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rolling_restart_fails_no_request_and_keeps_pending_work() {
     let binary = std::env::var_os("E2E_PREVIOUS_QUORATE").map(Into::into);
     let mut cluster =
         Cluster::start_with(ClusterOptions { binary, ..ClusterOptions::default() }).unwrap();
     let dir = tempfile::tempdir().unwrap();
     start_work(&cluster, dir.path());
     let before = responses(&cluster);
+    let load = Load::start(&cluster).await;
     for node in 0..cluster.size() {
         cluster.upgrade(node).unwrap();
         // The new binary leads, and the old ones must apply what it writes.
         run(&cluster, &format!("cluster transfer {}", node + 1));
         run(&cluster, &format!("create lifecycle/{node}"));
+        for reader in 0..cluster.size() {
+            let output = cli(&cluster.endpoint(reader), &["get", &format!("lifecycle/{node}")]);
+            assert!(output.as_ref().unwrap().status.success(), "{output:?}");
+        }
         assert_includes(&responses(&cluster), &before, "");
+        load.progress().await;
     }
+    assert_eq!(load.failures(), 0, "requests failed after all retries");
+    load.verify(&cluster).await;
     finish_work(&cluster);
 }

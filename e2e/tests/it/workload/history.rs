@@ -17,7 +17,7 @@ use quorate_client::{Accepted, Client, ClientError, Proposed};
 use quorate_sim::check::linearizable::history::{
     Call, Event, History, InstanceState, Kind, Object, Operation, Output, Phase,
 };
-use quorate_sim::check::linearizable::search::{Effort, Verdict, check_history};
+use quorate_sim::check::linearizable::search::{Verdict, check_history};
 
 /// The most search steps that the linearizability check may take for one instance. It usually needs
 /// about one step for each operation, because the revision numbers in the responses rule out most
@@ -31,8 +31,7 @@ pub(crate) struct Recorder {
 }
 
 /// All calls and responses.
-#[derive(Clone)]
-pub(crate) struct Record {
+struct Record {
     history: History,
     /// When each call started, measured from the start of the recording. Used only in error
     /// messages, not in the linearizability check.
@@ -71,9 +70,24 @@ impl Recorder {
         Process { number: record.processes, recorder: self.clone() }
     }
 
-    /// A copy of all calls and responses so far.
-    pub(crate) fn record(&self) -> Record {
-        self.lock().clone()
+    /// Panics unless the history is linearizable, and then lists all operations on the affected
+    /// instance.
+    pub(crate) fn check(&self) {
+        let record = self.lock();
+        match check_history(&record.history, MAX_STEPS).0 {
+            Verdict::Linearizable => {}
+            Verdict::Broken { object, blocked, explained } => panic!(
+                "not linearizable: after {explained} operations on {} nothing explains the one called at {}:\n{}",
+                record.name(object),
+                blocked.called_at,
+                record.describe(object)
+            ),
+            Verdict::Undecided { object } => panic!(
+                "the check gave up on {} within {MAX_STEPS} steps:\n{}",
+                record.name(object),
+                record.describe(object)
+            ),
+        }
     }
 
     /// The ids of all instances that clients have used, in the order of their first use.
@@ -151,55 +165,8 @@ impl Record {
         Object { kind: Kind::Instance, number }
     }
 
-    pub(crate) fn operations(&self) -> &[Operation] {
+    fn operations(&self) -> &[Operation] {
         self.history.operations()
-    }
-
-    /// Replaces the recorded response of the operation at index `position`. Tests use this to
-    /// verify that the linearizability check detects a wrong response.
-    pub(crate) fn forge(&mut self, position: usize, result: Output) {
-        self.history.forge(position, result);
-    }
-
-    /// Checks that the history is linearizable. Returns statistics of the check, such as the number
-    /// of steps.
-    ///
-    /// # Errors
-    /// If the history is not linearizable, or the check gives up after `MAX_STEPS` steps. The error
-    /// message lists all operations on the affected instance.
-    pub(crate) fn verify(&self) -> Result<Effort, String> {
-        let (verdict, effort) = check_history(&self.history, MAX_STEPS);
-        match verdict {
-            Verdict::Linearizable => Ok(effort),
-            Verdict::Broken { object, blocked, explained } => Err(format!(
-                "not linearizable: after {explained} operations on {} nothing explains the one called at {}:\n{}",
-                self.name(object),
-                blocked.called_at,
-                self.describe(object)
-            )),
-            Verdict::Undecided { object } => Err(format!(
-                "the check gave up on {} within {MAX_STEPS} steps:\n{}",
-                self.name(object),
-                self.describe(object)
-            )),
-        }
-    }
-
-    /// Panics unless the recorded history is linearizable.
-    pub(crate) fn check(&self) {
-        let start = Instant::now();
-        match self.verify() {
-            Ok(effort) => println!(
-                "history: {} operations of {} processes on {} instances, {} of unknown outcome: linearizable, {} steps, {:?}",
-                self.operations().len(),
-                self.processes,
-                effort.objects,
-                self.operations().iter().filter(|operation| operation.completion.is_none()).count(),
-                effort.steps,
-                start.elapsed()
-            ),
-            Err(describe) => panic!("{describe}"),
-        }
     }
 
     fn name(&self, object: Object) -> &str {
@@ -249,8 +216,6 @@ pub(crate) struct Change {
     pub(crate) index: u64,
     /// The state and revision of the instance after the change.
     pub(crate) instance_state: InstanceState,
-    /// The time of the entry, in milliseconds since 1970.
-    pub(crate) time_ms: u64,
     /// The idempotency key of the proposal, if it had one.
     pub(crate) key: Option<String>,
 }
@@ -258,23 +223,11 @@ pub(crate) struct Change {
 /// Reads the history of an existing instance. Returns its changes, oldest first, and the number of
 /// rejected proposals.
 pub(crate) async fn changes(client: &Client, id: &str) -> (Vec<Change>, usize) {
-    changes_so_far(client, id).await.unwrap()
-}
-
-/// Like [`changes`], but returns `None` if the instance does not exist yet.
-pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Change>, usize)> {
     let mut changes = Vec::new();
     let mut rejected = 0;
     let mut from = Some(1);
     while from.is_some() {
-        let page = match client.history("lifecycle", id).page_size(500).page(from).await {
-            Err(ClientError::Refused { problem, .. })
-                if problem.code == ProblemCode::InstanceNotFound =>
-            {
-                return None;
-            }
-            page => page.unwrap(),
-        };
+        let page = client.history("lifecycle", id).page_size(500).page(from).await.unwrap();
         for record in page.records {
             match record.kind {
                 HistoryKind::Created { to }
@@ -284,7 +237,6 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
                 | HistoryKind::Migrated { to } => changes.push(Change {
                     index: record.index,
                     instance_state: instance_state(&to, record.revision),
-                    time_ms: record.time_ms,
                     key: record.request_id,
                 }),
                 HistoryKind::Rejected { .. } => rejected += 1,
@@ -295,7 +247,7 @@ pub(crate) async fn changes_so_far(client: &Client, id: &str) -> Option<(Vec<Cha
         }
         from = page.next;
     }
-    Some((changes, rejected))
+    (changes, rejected)
 }
 
 /// Converts the result of a request to create an instance into an `Output` for the linearizability
@@ -336,4 +288,17 @@ fn failed(error: &ClientError) -> Option<Output> {
         WasApplied::No => Some(Output::Refused),
         WasApplied::Unknown | WasApplied::Yes => None,
     }
+}
+
+#[test]
+#[should_panic(expected = "not linearizable")]
+fn the_check_fails_if_a_read_misses_an_acknowledged_write() {
+    let recorder = Recorder::new();
+    let writer = recorder.process();
+    writer.call("job", Call::Create);
+    writer.complete(Some(Output::Moved(instance_state("Init", 1))));
+    let reader = recorder.process();
+    reader.call("job", Call::Read);
+    reader.complete(Some(Output::InstanceState(None)));
+    recorder.check();
 }

@@ -3,9 +3,12 @@
 //! each proposal exactly once. The clients also use [shared instances](super::contention), while
 //! other threads send [stale reads](super::stale_reads). All calls are [checked for
 //! linearizability](super::history).
+//!
+//! The clients run at full speed only while the test waits for [progress](Load::progress), and a
+//! little beyond. At other times they pause between calls, and leave the CPU to other tests.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Accepted, Client, ClientConfig, Endpoint, RetryPolicy};
@@ -15,10 +18,16 @@ use tokio::task::JoinHandle;
 
 use crate::workload::contention::{Shared, Worker};
 use crate::workload::history::{
-    EVENTS, Process, Record, Recorder, changes, creation_output, proposal_output,
+    EVENTS, Process, Recorder, changes, creation_output, proposal_output,
 };
-use crate::workload::stale_reads::{self, Readers, StaleRead};
+use crate::workload::stale_reads::{self, Readers};
 
+/// The number of clients; each has its own instances.
+const CLIENTS: usize = 4;
+/// Enough acknowledged proposals to show that the cluster makes progress.
+const PROGRESS: usize = 12;
+/// The pause between two proposals of a client while the test waits for something else.
+const IDLE_PAUSE: Duration = Duration::from_millis(250);
 /// The number of transitions after which a client creates a new instance. It is low enough that the
 /// history of an instance keeps all of them.
 const PROPOSALS_PER_INSTANCE: usize = 600;
@@ -28,7 +37,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An instance that only one client writes to, with the idempotency keys of its acknowledged
 /// proposals, in order.
-pub(crate) struct OwnedInstance {
+struct OwnedInstance {
     id: String,
     keys: Vec<String>,
 }
@@ -44,31 +53,20 @@ pub(crate) struct Load {
 
 /// Statistics of the writes that the clients make to their own (not shared) instances.
 #[derive(Default)]
-pub(crate) struct Stats {
+struct Stats {
     /// The number of acknowledged proposals.
     count: AtomicUsize,
     /// The number of calls for which the client library returned an error despite its own retries.
     /// The test then repeats the call.
     failed: AtomicUsize,
-    /// The longest time of a call from its first attempt to its response, in milliseconds.
-    slowest_ms: AtomicU64,
-}
-
-/// All responses that the clients received, for the checks after the load has stopped.
-pub(crate) struct LoadResult {
-    instances: Vec<OwnedInstance>,
-    stale_reads: Vec<StaleRead>,
-    recorder: Recorder,
+    /// The value of `count` up to which the clients do not pause.
+    wanted: AtomicUsize,
 }
 
 impl Load {
-    /// Starts `clients` clients that know all nodes.
-    pub(crate) fn start(cluster: &Cluster, clients: usize) -> Load {
-        Load::start_at(&cluster.endpoints(), clients)
-    }
-
-    /// Starts `clients` clients that know these endpoints, separated by commas.
-    pub(crate) fn start_at(endpoints: &str, clients: usize) -> Load {
+    /// Starts clients that know all nodes, and waits until they make progress.
+    pub(crate) async fn start(cluster: &Cluster) -> Load {
+        let endpoints = &cluster.endpoints();
         let stop = Arc::new(AtomicBool::new(false));
         let stats = Arc::new(Stats::default());
         let recorder = Recorder::new();
@@ -80,48 +78,36 @@ impl Load {
             let stats = Arc::clone(&stats);
             tokio::spawn(Writer { number, client, process, stats }.run(worker, Arc::clone(&stop)))
         };
-        let clients = (0..clients).map(run).collect();
+        let clients = (0..CLIENTS).map(run).collect();
         let readers = Readers::start(&Endpoint::parse_list(endpoints).unwrap(), &recorder);
-        Load { stop, stats, recorder, clients, readers }
+        let load = Load { stop, stats, recorder, clients, readers };
+        load.progress().await;
+        load
     }
 
-    /// Waits for `more` acknowledged proposals, and returns how long that took. Panics if there is
-    /// no progress for [`TIMEOUT`].
-    pub(crate) async fn progress(&self, more: usize) -> Duration {
+    /// Waits until some more proposals are acknowledged. Panics after [`TIMEOUT`].
+    pub(crate) async fn progress(&self) {
         let acknowledged = || self.stats.count.load(Ordering::Relaxed);
         let start = Instant::now();
-        let target = acknowledged() + more;
-        let mut count = 0;
-        let mut counted_at = start;
+        let target = acknowledged() + PROGRESS;
+        // The clients go on beyond the target, so that the next fault hits requests in flight.
+        self.stats.wanted.store(target + PROGRESS, Ordering::Relaxed);
         while acknowledged() < target {
-            if acknowledged() > count {
-                count = acknowledged();
-                counted_at = Instant::now();
-            }
-            assert!(
-                counted_at.elapsed() < TIMEOUT,
-                "{} of {more} more acknowledgements are missing",
-                target - count
-            );
+            assert!(start.elapsed() < TIMEOUT, "the clients make no progress");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        start.elapsed()
     }
 
-    /// Returns the number of calls that failed after all retries, and the duration of the slowest
-    /// call.
-    pub(crate) fn failures(&self) -> (usize, Duration) {
-        let slowest_ms = self.stats.slowest_ms.load(Ordering::Relaxed);
-        (self.stats.failed.load(Ordering::Relaxed), Duration::from_millis(slowest_ms))
+    /// The number of calls that failed after all retries of the client library.
+    pub(crate) fn failures(&self) -> usize {
+        self.stats.failed.load(Ordering::Relaxed)
     }
 
-    /// The recorder of the history, so that a test can add its own calls.
-    pub(crate) fn recorder(&self) -> &Recorder {
-        &self.recorder
-    }
-
-    /// Stops the clients after their current requests.
-    pub(crate) async fn stop(self) -> LoadResult {
+    /// Waits for progress once more, and stops the clients. Checks that the state of every node has
+    /// exactly the acknowledged proposals, in order, and reads each instance through each node. Then
+    /// checks that the history of all calls, including these reads, is linearizable.
+    pub(crate) async fn verify(self, cluster: &Cluster) {
+        self.progress().await;
         self.stop.store(true, Ordering::Relaxed);
         let mut instances = Vec::new();
         for client in self.clients {
@@ -129,24 +115,11 @@ impl Load {
         }
         let readers = self.readers;
         let stale_reads = tokio::task::spawn_blocking(|| readers.stop()).await.unwrap();
-        LoadResult { instances, stale_reads, recorder: self.recorder }
-    }
-}
 
-impl LoadResult {
-    /// The number of acknowledged proposals.
-    pub(crate) fn total(&self) -> usize {
-        self.instances.iter().map(|instance| instance.keys.len()).sum()
-    }
-
-    /// Checks that the state of every node has exactly the acknowledged proposals, in order. Also
-    /// reads each instance through each node. Then checks that the history of all client calls,
-    /// including these reads, is linearizable. Returns that history.
-    pub(crate) async fn verify(&self, cluster: &Cluster) -> Record {
         let process = self.recorder.process();
         for node in cluster.members() {
             let client = connect_with_retries(&cluster.endpoint(node));
-            for instance in &self.instances {
+            for instance in &instances {
                 verify(&client, instance).await;
             }
             for id in self.recorder.instances() {
@@ -158,11 +131,8 @@ impl LoadResult {
             }
         }
         let first = cluster.members().first().copied().unwrap();
-        stale_reads::check(&connect_with_retries(&cluster.endpoint(first)), &self.stale_reads)
-            .await;
-        let record = self.recorder.record();
-        record.check();
-        record
+        stale_reads::check(&connect_with_retries(&cluster.endpoint(first)), &stale_reads).await;
+        self.recorder.check();
     }
 }
 
@@ -190,8 +160,11 @@ impl Writer {
                 let key = format!("{}-{}-{}", self.number, instances.len(), instance.keys.len());
                 self.propose(&instance.id, &key, event).await;
                 instance.keys.push(key);
-                self.stats.count.fetch_add(1, Ordering::Relaxed);
+                let count = self.stats.count.fetch_add(1, Ordering::Relaxed);
                 worker.act().await;
+                if count >= self.stats.wanted.load(Ordering::Relaxed) {
+                    tokio::time::sleep(IDLE_PAUSE).await;
+                }
             }
             instances.push(instance);
         }
@@ -201,12 +174,11 @@ impl Writer {
     async fn create(&self, id: &str) {
         self.process.call(id, Call::Create);
         let key = format!("create-{id}");
-        let start = Instant::now();
         loop {
             let response = self.client.create("lifecycle", ()).id(id).key(&key).await;
             if response.as_ref().err().is_none_or(|error| error.rejection().is_some()) {
                 self.process.complete(creation_output(&response));
-                return self.record_latency(start);
+                return;
             }
             self.failed().await;
         }
@@ -216,23 +188,17 @@ impl Writer {
     /// event is applied once even if a node is killed.
     async fn propose(&self, id: &str, key: &str, (name, event): (&str, Event)) {
         self.process.call(id, Call::Propose { event, revision: None });
-        let start = Instant::now();
         loop {
             let response = self.client.propose("lifecycle", id, name).key(key).await;
             match &response {
                 Ok(reply) if matches!(reply.outcome, Accepted::Committed(_)) => {
                     self.process.complete(proposal_output(&response));
-                    return self.record_latency(start);
+                    return;
                 }
                 Err(error) if error.rejection().is_none() => self.failed().await,
                 Ok(_) | Err(_) => panic!("{id}: {name} should be allowed at {key}: {response:?}"),
             }
         }
-    }
-
-    fn record_latency(&self, start: Instant) {
-        let ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.stats.slowest_ms.fetch_max(ms, Ordering::Relaxed);
     }
 
     async fn failed(&self) {

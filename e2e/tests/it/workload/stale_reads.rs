@@ -19,7 +19,7 @@ use crate::workload::history::{Recorder, changes, instance_state};
 const RECENT_INSTANCES: usize = 4;
 /// The pause between two stale reads on one node. It limits the read rate; correctness does not
 /// depend on it.
-const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of one stale read.
 pub(crate) struct StaleRead {

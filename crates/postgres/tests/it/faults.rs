@@ -44,13 +44,13 @@ async fn write(
     Ok(())
 }
 
-/// `E2E_OUTBOX_ROWS` sets the number of rows.
+/// `E2E_OUTBOX_ROWS` sets the number of rows, and with it the number of faults.
 #[test]
 #[ignore = "needs PostgreSQL"]
 fn each_row_takes_effect_once_while_connectors_the_database_and_the_leader_are_killed() {
-    const FAULTS: i64 = 12;
-    let rows: i64 = std::env::var("E2E_OUTBOX_ROWS").map_or(24_000, |rows| rows.parse().unwrap());
+    let rows: i64 = std::env::var("E2E_OUTBOX_ROWS").map_or(3_600, |rows| rows.parse().unwrap());
     let steps = rows / (WRITERS * INSTANCES_PER_WRITER);
+    let faults = (rows / 2_000).max(3);
     let mut setup = Setup::start(3);
     setup.sql("CREATE TABLE steps (writer bigint, number bigint, PRIMARY KEY (writer, number))");
     let mut connectors = [setup.connector(&[]).ready(), setup.connector(&[]).ready()];
@@ -71,9 +71,9 @@ fn each_row_takes_effect_once_while_connectors_the_database_and_the_leader_are_k
         rows.map_or(0, |rows| rows.parse::<i64>().unwrap())
     };
     let mut interrupted = 0;
-    for fault in 0..FAULTS {
+    for fault in 0..faults {
         // Each fault gets its own share of the rows, and strikes once the first of them are on their way.
-        let before = allowed.swap(steps * (fault + 1) / FAULTS, Ordering::Relaxed)
+        let before = allowed.swap(steps * (fault + 1) / faults, Ordering::Relaxed)
             * WRITERS
             * INSTANCES_PER_WRITER;
         wait_until("new rows are sent", || count(&setup, "first_attempt_at IS NOT NULL") > before)

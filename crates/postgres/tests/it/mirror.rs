@@ -1,10 +1,8 @@
 //! The mirror.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use quorate_e2e::process::Daemon;
-use quorate_e2e::{data, free_address, http, quorate, wait_until};
+use quorate_e2e::{Server, data, wait_until};
 use serde_json::json;
 
 use crate::support::{COUNTER, Connector, Setup, connect};
@@ -205,14 +203,8 @@ fn it_loads_again_after_a_gap_in_the_feed_and_after_a_restore() {
     assert_eq!(connector.metric("mirror_loads_total"), 1.0);
     drop(connector);
 
-    setup.cli(&["backup", "restore", &path("backup"), "--data-dir", &path("restored")]);
-    let api = free_address().unwrap();
-    let mut server = Command::new(quorate().unwrap());
-    server.args(["server", "--config", &path("restored/recovered.toml"), "--listen-api", &api]);
-    let mut server =
-        Daemon::spawn(server.args(["--listen-peer", &free_address().unwrap()])).unwrap();
-    server.wait_until(|| http::is_ok(&api, "/readyz")).unwrap();
-    let _connector = Connector::start(&api, &setup.postgres.url(), &[]).ready();
+    let server = Server::restore(&[], &path("backup"), &[]).unwrap();
+    let _connector = Connector::start(&server.api, &setup.postgres.url(), &[]).ready();
     setup.wait_for("SELECT id FROM quorate.counter_instances", "saved");
     assert_eq!(setup.sql("SELECT instance_id FROM quorate.events"), "saved");
 }

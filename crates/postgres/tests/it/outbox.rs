@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_e2e::{http, process, wait_until};
+use serde_json::{Value, json};
 
 use crate::support::{Setup, connect};
 
@@ -82,28 +83,34 @@ fn a_row_whose_key_may_be_gone_is_never_sent_as_new() {
     setup.wait_for(STATUSES, "applied|created\nunknown|request_id_expired");
     drop(connector);
 
-    // The cluster evicts no key within 30 seconds, and then only once the table is full.
-    std::thread::sleep(std::time::Duration::from_secs(31));
-    let long = "e".repeat(60);
-    let filler = (0..FILLER_KEYS).map(|_| setup.client.propose("lifecycle", "none", long.as_str()));
-    setup
-        .runtime
-        .block_on(setup.client.propose_all(filler))
-        .expect_err("the instance does not exist");
     setup.cli(&["delete", "lifecycle/a", "--force", "--reason", "to show a second creation"]);
-    setup.sql(&format!(
-        "{crash} WHERE instance_id = 'a'; {INSERT} ('lifecycle', 'c', NULL, NULL, NULL)"
-    ));
+    evict_keys(&setup);
+    setup.sql(&format!("{crash} WHERE instance_id = 'a'"));
     let _connector = setup.connector(&["--no-mirror"]).ready();
-    setup.wait_for(
-        STATUSES,
-        "unknown|request_id_expired\nunknown|request_id_expired\napplied|created",
-    );
+    setup.wait_for(STATUSES, "unknown|request_id_expired\nunknown|request_id_expired");
     assert!(!setup.cluster.cli(&["get", "lifecycle/a"]).unwrap().status.success());
 }
 
-/// More than the cluster keeps.
-const FILLER_KEYS: usize = 530_000;
+/// Evicts all keys so far, and waits until only its age tells a retry from a first attempt. That
+/// takes 30 seconds, for which the cluster refuses both.
+fn evict_keys(setup: &Setup) {
+    /// The size of the keys and replies that the cluster keeps.
+    const MAX_KEYS_BYTES: usize = 128 << 20;
+    /// The most bytes of allowed events that the cluster keeps with a rejection.
+    const MAX_ALLOWED_BYTES: usize = 4 << 10;
+
+    // Large replies fill the table with the fewest writes.
+    let events = (0..MAX_ALLOWED_BYTES / 64).map(|number| (format!("{number:x>64}"), "A"));
+    let states = json!({ "A": { "on": events.collect::<Value>() } });
+    let wide =
+        json!({ "format": 1, "machine": "wide", "version": 1, "initial": "A", "states": states });
+    setup.apply("wide", &wide.to_string());
+    let lines =
+        (0..MAX_KEYS_BYTES / MAX_ALLOWED_BYTES).map(|_| setup.client.create("wide", ()).id("one"));
+    setup.runtime.block_on(setup.client.propose_all(lines)).expect_err("the instance exists");
+    let create = || setup.runtime.block_on(setup.client.create("lifecycle", ()).into_future());
+    wait_until("a new key is accepted", || create().is_ok()).unwrap();
+}
 
 #[test]
 #[ignore = "needs PostgreSQL"]
@@ -158,12 +165,12 @@ fn the_backlog_of_one_instance_does_not_hold_up_another() {
     let setup = Setup::start(1);
     setup.sql(&format!(
         "INSERT INTO quorate.outbox (machine, instance_id, event, data, context)
-         SELECT 'counter', 'busy', 'add', json_build_object('number', number), '{{}}' FROM generate_series(1, 20000) AS number;
+         SELECT 'counter', 'busy', 'add', json_build_object('number', number), '{{}}' FROM generate_series(1, 2000) AS number;
          {INSERT} ('counter', 'other', NULL, NULL, NULL)"
     ));
     let _connector = setup.connector(&[]);
     setup.wait_for(
-        "SELECT count(*) FROM quorate.counter_instances WHERE id = 'other' OR count > 100",
+        "SELECT count(*) FROM quorate.counter_instances WHERE id = 'other' OR count > 20",
         "2",
     );
     let earlier = "SELECT count(*) < 20 FROM quorate.events

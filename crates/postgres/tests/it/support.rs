@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::Command;
+use std::sync::Mutex;
 
 use quorate_client::{Client, ClientConfig, Endpoint};
 use quorate_e2e::postgres::Postgres;
@@ -38,6 +39,8 @@ pub(crate) struct Setup {
     pub(crate) postgres: Postgres,
     pub(crate) client: Client,
     pub(crate) runtime: Runtime,
+    /// Kept between queries, because PostgreSQL starts a process for each connection.
+    connection: Mutex<Option<tokio_postgres::Client>>,
 }
 
 pub(crate) struct Connector {
@@ -86,7 +89,8 @@ impl Setup {
         let cluster = Cluster::start(nodes).unwrap();
         let client = client(&cluster.endpoints());
         let runtime = Runtime::new().unwrap();
-        let setup = Setup { cluster, postgres: Postgres::start().unwrap(), client, runtime };
+        let postgres = Postgres::start().unwrap();
+        let setup = Setup { cluster, postgres, client, runtime, connection: Mutex::default() };
         setup.apply("counter", COUNTER);
         let mut init = Command::new(env!("CARGO_BIN_EXE_quorate-postgres"));
         assert!(
@@ -116,14 +120,16 @@ impl Setup {
 
     /// Runs statements, and returns their rows as lines with `|` between the values.
     pub(crate) fn try_sql(&self, sql: &str) -> Result<String, tokio_postgres::Error> {
-        let run = async {
-            connect(&self.postgres.url())
-                .await?
-                .simple_query(&format!("SET timezone = 'UTC'; {sql}"))
-                .await
+        let idle = self.connection.lock().unwrap().take().filter(|it| !it.is_closed());
+        let connection = match idle {
+            Some(connection) => connection,
+            None => self.runtime.block_on(connect(&self.postgres.url()))?,
         };
+        let sql = format!("SET timezone = 'UTC'; {sql}");
+        let messages = self.runtime.block_on(connection.simple_query(&sql));
+        *self.connection.lock().unwrap() = Some(connection);
         let mut lines = Vec::new();
-        for message in self.runtime.block_on(run)? {
+        for message in messages? {
             if let SimpleQueryMessage::Row(row) = message {
                 lines.push(
                     (0..row.len())

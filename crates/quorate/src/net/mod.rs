@@ -13,8 +13,8 @@ use quorate_raft::types::{ClusterId, GroupId};
 use quorate_replica::input::Input;
 use quorate_replica::wire;
 use quorate_transport::{
-    ConnectionClass, Endpoint, Inbound, Link, LinkEvent, Listener, ListenerHandle, SharedBootstrap,
-    TransportConfig,
+    ConnectionClass, Endpoint, Inbound, Link, LinkEvent, Listener, ListenerHandle, PeerError,
+    SharedBootstrap, TransportConfig,
 };
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -48,12 +48,14 @@ impl Network {
         inbox: &mpsc::Sender<Event>,
         links: &Handle,
     ) -> Result<Network, ConfigError> {
-        let endpoint = Arc::new(endpoint(options, incarnation, bootstrap, identities)?);
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
+        let endpoint =
+            endpoint(options, incarnation, bootstrap, identities, tasks.clone(), stop.clone())?;
+        let endpoint = Arc::new(endpoint);
         if let Some(tls) = options.tls.clone() {
             links.spawn(tls.reload_periodically());
         }
-        let tasks = TaskTracker::new();
-        let stop = CancellationToken::new();
         let connect: Box<Connect> = {
             let endpoint = Arc::clone(&endpoint);
             let inbox = inbox.clone();
@@ -108,6 +110,8 @@ fn endpoint(
     incarnation: u128,
     bootstrap: &Arc<SharedBootstrap>,
     identities: &Arc<IdentityStore>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
 ) -> Result<Endpoint, ConfigError> {
     let config = TransportConfig {
         max_peer_queue_len: options.config.max_peer_queue_len,
@@ -131,6 +135,12 @@ fn endpoint(
         tls: options.tls.clone(),
         start: Arc::new(move || for_start.start()),
         check_peer: Arc::new(move |peer, claimed, direction| {
+            // The check writes a file on a blocking thread, which outlives a cancelled handshake.
+            // The token makes the shutdown wait for that write, and no write starts afterwards.
+            let _token = tasks.token();
+            if stop.is_cancelled() {
+                return Err(PeerError::CheckFailed("the node is stopping".to_owned()));
+            }
             for_check.check(peer, claimed, direction)
         }),
         is_member: Arc::new(move |peer| members.may_be_member(peer)),

@@ -5,8 +5,8 @@ on:
     branches: [main]
   pull_request:
   schedule:
-    # New advisories appear without a change to the code.
-    - cron: "17 5 * * 1"
+    # Advisories and other people's software change without a change to the code.
+    - cron: "17 5 * * *"
 
 permissions:
   contents: read
@@ -25,6 +25,8 @@ jobs:
       options: --privileged
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
       # In a container, the clone belongs to another user.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
@@ -33,7 +35,13 @@ jobs:
           node-version: 20
       - uses: mamba-org/setup-micromamba@v2
       - uses: Swatinem/rust-cache@v2
-      - run: bash .ci/run
+      - run: .ci/run
+        env:
+          # The interop stages run if their area has changed since this commit.
+          CI_BASE: ${{ github.event.pull_request.base.sha || (!github.event.created && !github.event.forced && github.event.before) || '' }}
+          SIM_SEEDS: ${{ github.event_name == 'schedule' && 1000 || '' }}
+      - if: ${{ !cancelled() && github.event_name == 'schedule' }}
+        run: .ci/run interop
 
   # `.ci/run` installs its tools first, so only this job proves that the README's command needs none.
   readme:

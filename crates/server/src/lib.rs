@@ -42,6 +42,7 @@ mod auth;
 mod backup;
 mod config;
 mod discovery;
+mod erased;
 mod error;
 mod feed;
 mod grpc;

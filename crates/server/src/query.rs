@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate::{Node, ReadError};
 use quorate_machine::{QueryError, Registry, View};
 
+use crate::erased::{Erased, run_blocking};
 use crate::error::{ApiError, Result};
 use crate::net::quota::FairPermit;
 
@@ -22,7 +23,14 @@ pub(crate) async fn run<T: Send + 'static>(
     permit: impl Into<Option<FairPermit>>,
     query: impl FnOnce() -> Result<T, QueryError> + Send + 'static,
 ) -> Result<T> {
-    let permit = permit.into();
+    let query = Box::new(|| query().map(Erased::new));
+    Ok(run_erased(permit.into(), query).await?.downcast())
+}
+
+async fn run_erased(
+    permit: Option<FairPermit>,
+    query: Box<dyn FnOnce() -> Result<Erased, QueryError> + Send>,
+) -> Result<Erased> {
     let run = move || {
         let _permit = permit;
         query().inspect_err(|error| {
@@ -33,7 +41,7 @@ pub(crate) async fn run<T: Send + 'static>(
             }
         })
     };
-    Ok(tokio::task::spawn_blocking(run).await.map_err(ApiError::internal)??)
+    Ok(run_blocking(run).await.map_err(ApiError::internal)??)
 }
 
 /// Returns this node's state, which may be stale. Waits while the node is overloaded.

@@ -27,6 +27,7 @@ pub use self::restore::{RestorePoint, Restored};
 pub use self::store::Archive;
 pub(crate) use self::store::Location;
 pub(crate) use self::upload::run;
+use crate::erased::run_blocking;
 
 /// Why an archive could not be read or written. No message contains credentials.
 #[derive(Debug, thiserror::Error)]
@@ -104,5 +105,5 @@ type Result<T, E = ArchiveError> = std::result::Result<T, E>;
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(ArchiveError::node)?
+    run_blocking(work).await.map_err(ArchiveError::node)?
 }

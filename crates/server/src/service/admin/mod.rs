@@ -32,6 +32,7 @@ use quorate_api::problem::ProblemCode;
 use tokio::sync::mpsc;
 
 use super::{RequestContext, Service, Subscription};
+use crate::erased::run_blocking;
 use crate::error::{ApiError, Result};
 use crate::query;
 use crate::telemetry::{self, SetLogLevelError};
@@ -145,9 +146,7 @@ impl Service {
 
 /// Sends the chunks of `backup` until it ends, a read fails, or the client disconnects.
 async fn send_backup(mut backup: Backup, sender: &mpsc::Sender<Bytes>) {
-    while let Ok((Some(chunk), rest)) =
-        tokio::task::spawn_blocking(move || (backup.next(), backup)).await
-    {
+    while let Ok((Some(chunk), rest)) = run_blocking(move || (backup.next(), backup)).await {
         let chunk = chunk.inspect_err(|error| {
             tracing::error!(%error, "cannot read the state for a backup");
         });

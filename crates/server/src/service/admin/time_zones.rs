@@ -11,8 +11,8 @@ use quorate_api::access::Role;
 use quorate_api::problem::{ProblemCode, WasApplied};
 use quorate_api::time_zones::{TimeZoneRules, is_newer};
 use quorate_machine::{Command, Registry, TimeZones};
-use tokio::task::spawn_blocking;
 
+use crate::erased::run_blocking;
 use crate::error::{ApiError, Result};
 use crate::service::{Read, RequestContext, Service};
 
@@ -36,7 +36,7 @@ impl Service {
         context: &RequestContext,
     ) -> Result<TimeZoneRules> {
         self.authorize_operator(context, "time zones")?;
-        let zones = spawn_blocking(newest_rules).await.map_err(ApiError::internal)??;
+        let zones = run_blocking(newest_rules).await.map_err(ApiError::internal)??;
         self.propose_time_zones(context, zones).await?;
         let read = self.get_time_zones(context).await;
         Ok(read.map_err(|error| error.with_applied(WasApplied::Yes))?.value)
@@ -50,7 +50,7 @@ impl Service {
         if self.read(context, |registry, _| Ok(version_in(registry))).await?.value.is_some() {
             return Ok(());
         }
-        let zones = spawn_blocking(TimeZones::bundled).await.map_err(ApiError::internal)?;
+        let zones = run_blocking(TimeZones::bundled).await.map_err(ApiError::internal)?;
         self.propose_time_zones(context, zones).await
     }
 
@@ -88,7 +88,7 @@ fn version_in(registry: &Registry) -> Option<String> {
 }
 
 async fn available_version() -> Result<String> {
-    let host = spawn_blocking(|| newer_version(&host_directory())).await;
+    let host = run_blocking(|| newer_version(&host_directory())).await;
     Ok(host.map_err(ApiError::internal)?.unwrap_or_else(|| TimeZones::bundled_version().to_owned()))
 }
 

@@ -22,6 +22,7 @@ use quorate_machine::{
 
 use super::request::read::{decode_cursor, encode_cursor, page_len};
 use super::{Page, Read, RequestContext, Service};
+use crate::erased::run_blocking;
 use crate::error::{ApiError, Result};
 
 /// Ends a simulation of which the steps are few but expensive.
@@ -52,7 +53,7 @@ impl Service {
         let permit = self.acquire(context, &self.parses).await?;
         let bytes = source.clone();
         let parse = move || quorate_machine::parse_bytes(&bytes, format);
-        let parsed = tokio::task::spawn_blocking(move || permit.run(parse)).await;
+        let parsed = run_blocking(move || permit.run(parse)).await;
         let mut checked = parsed.map_err(ApiError::internal)?;
         let mut linked = links::Linked::default();
         if let Some(definition) = &checked.definition {
@@ -71,7 +72,7 @@ impl Service {
             });
             (checked.definition, errors, warnings)
         };
-        let linked = tokio::task::spawn_blocking(move || permit.run(link)).await;
+        let linked = run_blocking(move || permit.run(link)).await;
         let (definition, errors, warnings) = linked.map_err(ApiError::internal)?;
         let Some(definition) = definition else {
             let mut error = ApiError::new(
@@ -229,7 +230,7 @@ impl Service {
             let is_out_of_time = || start.elapsed() > MAX_SIMULATION_TIME;
             simulate(&definition, &others, now_ms, request, &is_out_of_time)
         };
-        let result = tokio::task::spawn_blocking(move || permit.run(run)).await;
+        let result = run_blocking(move || permit.run(run)).await;
         let value = result.map_err(ApiError::internal)?.map_err(|error| {
             let hint = if let SimulationError::InvalidStep(_) = error {
                 r#"send steps such as {"event": "pay", "data": {}} and {"advance_ms": 60000}"#

@@ -258,11 +258,12 @@ pub(crate) fn parse_json<T: DeserializeOwned>(subject: &str, bytes: &[u8]) -> Re
         let detail = format!("invalid {subject}: expected an object, found an array");
         return Err(ApiError::invalid_argument(detail, "send a JSON object"));
     }
-    // One UTF-8 check is faster than one per string. If it fails, `from_slice` finds the position.
-    let text = std::str::from_utf8(bytes);
-    let value = text.map_or_else(|_| serde_json::from_slice(bytes), serde_json::from_str);
-    let value = value.map_err(|error| ApiError::invalid_json(subject, &error))?;
-    check_json(text.unwrap_or_default()).map_err(|error| {
+    // One UTF-8 check is faster than one per string.
+    let text = std::str::from_utf8(bytes)
+        .map_err(|error| ApiError::invalid_utf8(subject, &bytes[..error.valid_up_to()]))?;
+    let value =
+        serde_json::from_str(text).map_err(|error| ApiError::invalid_json(subject, &error))?;
+    check_json(text).map_err(|error| {
         ApiError::invalid_argument(
             error.to_string(),
             "send each key once, and integers beyond 64 bits as strings",
@@ -278,6 +279,13 @@ mod tests {
     };
     use crate::net::connection::Access;
     use crate::net::quota::Quota;
+
+    #[test]
+    fn json_in_another_encoding_is_refused_with_the_position() {
+        let latin_1 = b"{\n\"caf\xe9\": 1}";
+        let error = super::parse_json::<serde_json::Value>("body", latin_1).unwrap_err();
+        assert_eq!(error.0.location.map(|at| (at.line, at.column)), Some((2, 5)));
+    }
 
     /// Regression test: the cap on timeouts also applied to `older_than`, so `30d` acted like `1h`.
     #[test]

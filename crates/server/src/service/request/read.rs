@@ -12,6 +12,7 @@ use quorate_api::problem::ProblemCode;
 use quorate_machine::{QueryError, Registry, View};
 
 use super::read_rounds::Views;
+use crate::erased::Erased;
 use crate::error::{ApiError, Result};
 use crate::net::quota::{FairPermit, FairSemaphore};
 use crate::query;
@@ -19,6 +20,8 @@ use crate::service::{RequestContext, Service};
 
 const DEFAULT_PAGE_LEN: i64 = 100;
 const MAX_PAGE_LEN: i64 = 1_000;
+
+type ErasedQuery = Box<dyn FnOnce(&Registry, u64) -> Result<Erased, QueryError> + Send>;
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Consistency {
@@ -80,6 +83,16 @@ impl Service {
         context: &RequestContext,
         query: impl FnOnce(&Registry, u64) -> Result<T, QueryError> + Send + 'static,
     ) -> Result<Read<T>> {
+        let query: ErasedQuery =
+            Box::new(|registry, now_ms| query(registry, now_ms).map(Erased::new));
+        Ok(self.read_erased(context, query).await?.map(Erased::downcast))
+    }
+
+    async fn read_erased(
+        &self,
+        context: &RequestContext,
+        query: ErasedQuery,
+    ) -> Result<Read<Erased>> {
         let read = async {
             if context.consistency == Consistency::Linearizable {
                 return Ok(Read {

@@ -3,11 +3,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpSocket;
-
-use crate::tests::support::{Cluster, batch, get, send, until};
+use crate::tests::support::{Cluster, get, send, until};
 
 #[tokio::test]
 async fn a_node_sends_one_backup_at_a_time() {
@@ -20,37 +16,6 @@ async fn a_node_sends_one_backup_at_a_time() {
     let response = send(cluster.address(), get("/v1/backup")).await;
     assert_eq!((response.status, &response.body[..8]), (200, &b"QRTESNP\n"[..]));
     assert_eq!(response.headers["content-length"], response.body.len().to_string());
-}
-
-/// A client that stops reading would keep the backup file on the node's disk, and would block the
-/// next backup.
-#[tokio::test]
-async fn a_client_that_does_not_read_its_backup_is_cut_off() {
-    // The timeout is for each of the backup's 9 MiB.
-    let cluster =
-        Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(1)).await;
-    // Make the backup larger than the buffers of both sockets.
-    let data = json!({ "x": "x".repeat(60_000) });
-    for id in 0..10 {
-        let id = id.to_string();
-        cluster.create("lifecycle", &id).await;
-        let line =
-            |event| json!({ "machine": "lifecycle", "id": id, "event": event, "data": data });
-        let steps: Vec<_> = ["start", "stop", "reset"].repeat(5).into_iter().map(line).collect();
-        let responses = cluster.run_batch(0, batch(&steps)).await;
-        assert_eq!(responses[14]["revision"], 16);
-    }
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.set_recv_buffer_size(4_096).unwrap();
-    let mut stream = socket.connect(cluster.address()).await.unwrap();
-    stream.write_all(b"GET /v1/backup HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
-    let mut begin = [0; 15];
-    stream.read_exact(&mut begin).await.unwrap();
-    assert_eq!(&begin, b"HTTP/1.1 200 OK");
-    until(async || send(cluster.address(), get("/v1/backup")).await.status == 200).await;
-    let mut rest = Vec::new();
-    let end = stream.read_to_end(&mut rest).await;
-    assert!(end.is_err() || rest.len() < 9_000_000, "the client got the whole backup");
 }
 
 #[tokio::test]

@@ -233,3 +233,18 @@ async fn stalled_readers_do_not_delay_a_shutdown() {
     bounded(secure.stop()).await;
     assert!(backup.read().await.contains("broken"), "a cut backup must not look complete");
 }
+
+/// A client that stops reading would keep the backup file on the node's disk, and would block the
+/// next backup.
+#[tokio::test]
+async fn a_client_that_does_not_read_its_backup_is_cut_off() {
+    // The timeout is for each MiB.
+    let cluster =
+        Cluster::one_with(|config| config.timeouts.response = Duration::from_secs(1)).await;
+    let client = H2::plain(&cluster.servers[0]).await;
+    write_much(&client).await;
+    let mut backup = client.get("/v1/backup");
+    assert_eq!(backup.status().await, 200);
+    until(async || cluster.node().backup().await.is_ok()).await;
+    assert!(backup.read().await.contains("broken"), "the client got the whole backup");
+}

@@ -17,6 +17,8 @@ use quorate_raft::entry::Membership;
 use quorate_raft::membership::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use quorate_raft::types::NodeId;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
@@ -50,7 +52,12 @@ impl AddressBook {
 
     /// Loads the addresses of moved members from `data_dir`, and spawns a task that saves changes.
     /// The file is only a cache: without it, the addresses are learned again.
-    pub(crate) fn cached_in(mut self, data_dir: &Path) -> AddressBook {
+    pub(crate) fn cached_in(
+        mut self,
+        data_dir: &Path,
+        tasks: &TaskTracker,
+        stop: CancellationToken,
+    ) -> AddressBook {
         let path = data_dir.join(CACHE_FILE);
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let lines = text.lines().filter_map(|line| line.split_once(' '));
@@ -59,7 +66,8 @@ impl AddressBook {
         });
         self.hints = entries.filter(|(_, address)| is_dialable(address)).collect();
         self.file.send_replace(text);
-        tokio::spawn(save_changes(self.file.subscribe(), path));
+        // The shutdown waits for `tasks`, so nothing is written after the node has stopped.
+        tasks.spawn(save_changes(self.file.subscribe(), path, stop));
         self
     }
 
@@ -178,8 +186,12 @@ fn is_dialable(address: &str) -> bool {
 }
 
 /// Writes each new value of `contents` to `path`, off the event loop.
-async fn save_changes(mut contents: watch::Receiver<String>, path: PathBuf) {
-    while contents.changed().await.is_ok() {
+async fn save_changes(
+    mut contents: watch::Receiver<String>,
+    path: PathBuf,
+    stop: CancellationToken,
+) {
+    while let Some(Ok(())) = stop.run_until_cancelled(contents.changed()).await {
         let text = contents.borrow_and_update().clone();
         let path = path.clone();
         let write = move || {

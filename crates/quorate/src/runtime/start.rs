@@ -288,9 +288,11 @@ async fn assemble<S: StateMachine>(
         bootstrap,
         jobs,
         maintenance: Arc::clone(&workers.maintenance),
-        addresses: AddressBook::new(id, members)
-            .advertising(options.advertise)
-            .cached_in(&options.data_dir),
+        addresses: AddressBook::new(id, members).advertising(options.advertise).cached_in(
+            &options.data_dir,
+            &tasks,
+            stop_network.clone(),
+        ),
         tls: options.tls,
         publisher,
         counters: Arc::clone(&inner.counters),

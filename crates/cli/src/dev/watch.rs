@@ -125,8 +125,8 @@ async fn migrate(client: &Client, machine: &str) -> Result<u64, CliError> {
     let mut cursor = None::<String>;
     loop {
         let batch = client.migrate(machine, Some(plan.version), cursor.as_deref()).await?;
-        moved = moved + batch.moved;
-        failed = failed + batch.failed;
+        moved += batch.moved;
+        failed += batch.failed;
         cursor = batch.cursor;
         if cursor.is_none() {
             break;

@@ -49,8 +49,8 @@ impl Parser {
             cell.is_quoted |= row_bytes == cell_start && buffer[..read].starts_with(b"\"");
             cell.bytes.extend_from_slice(&output[..written]);
             self.line_feeds += count(b'\n');
-            quotes = quotes + count(b'"');
-            row_bytes = row_bytes + read as u64;
+            quotes += count(b'"');
+            row_bytes += read as u64;
             input.consume(read);
             if row_bytes > MAX_ROW_BYTES {
                 return invalid(format!(

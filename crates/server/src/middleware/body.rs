@@ -218,7 +218,7 @@ impl MessageScanner {
         while let Some((byte, rest)) = data.split_first() {
             if self.missing > 0 {
                 let len = self.missing.min(data.len());
-                self.missing = self.missing - len;
+                self.missing -= len;
                 data = &data[len..];
             } else {
                 self.prefix.push(*byte);

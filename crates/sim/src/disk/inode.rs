@@ -279,7 +279,7 @@ pub(crate) fn sectors(offset: usize, bytes: &[u8]) -> Vec<(usize, &[u8])> {
     while !rest.is_empty() {
         let (chunk, after) = rest.split_at(rest.len().min(SECTOR - at % SECTOR));
         chunks.push((at, chunk));
-        at = at + chunk.len();
+        at += chunk.len();
         rest = after;
     }
     chunks

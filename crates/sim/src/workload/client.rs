@@ -513,7 +513,7 @@ impl Client {
         }
         if !is_key {
             self.sequence = 0;
-            self.sessions_left = self.sessions_left + 1;
+            self.sessions_left += 1;
         }
         env.count("client's request id expired");
         self.end_without_reply(env);

@@ -138,7 +138,7 @@ impl Walk<'_, '_> {
                     .push((offset, "a record listed in the batch footer is damaged".to_owned()));
                 self.items.push(Item::Gap);
             }
-            offset = offset + record::ALIGN;
+            offset += record::ALIGN;
             in_sync = false;
         }
         self.mark_lost_up_to(self.ids.len());

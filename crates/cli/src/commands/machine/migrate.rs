@@ -69,8 +69,8 @@ pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit
                 );
             }
         };
-        moved = moved + batch.moved;
-        failed = failed + batch.failed;
+        moved += batch.moved;
+        failed += batch.failed;
         if let Some(failure) = &batch.failure {
             note(&format!(
                 "{machine}/{} was not migrated: {}",

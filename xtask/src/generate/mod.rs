@@ -19,7 +19,7 @@ pub(crate) enum Step {
     Server,
     /// The plain methods of the three clients
     Methods,
-    /// The references for HTTP, errors and the CLI, the help snapshot, and the examples' types
+    /// The references for HTTP, errors and the CLI, schema.json, and the examples' types
     Pages,
     /// The Python types and the blocking client; needs the tools of clients/python/check
     Python,
@@ -39,7 +39,14 @@ pub(crate) fn update(root: &Path, steps: &[Step]) -> Result<()> {
                 }
             }
             Step::Pages => {
-                update_by_tests(root, &["--package=quorate-api", "--package=quorate-cli"])?;
+                update_by_tests(
+                    root,
+                    &[
+                        "--package=quorate-api",
+                        "--package=quorate-definition",
+                        "--package=quorate-cli",
+                    ],
+                )?;
             }
             Step::Python => run(Command::new(root.join("clients/python/check")).arg("--fix"))?,
             Step::Typescript => {

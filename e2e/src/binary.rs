@@ -9,6 +9,22 @@ use anyhow::{Context, Result, ensure};
 /// Names a prebuilt binary. A test inside network namespaces cannot build one.
 pub(crate) const BINARY_VARIABLE: &str = "E2E_QUORATE";
 
+/// No load balancer needs time to notice that a node is stopping.
+pub(crate) const NO_DRAIN: (&str, &str) = ("QUORATE_TIMEOUTS__DRAIN", "0s");
+/// Otherwise a node would warn, or refuse work, when the host's disk is nearly full.
+pub(crate) const NO_WATERMARK: (&str, &str) = ("QUORATE_STORAGE__RESERVED_SPACE", "0");
+
+/// The environment of a node in a test. Log segments are small, because each node preallocates one.
+pub const NODE_ENV: [(&str, &str); 3] =
+    [NO_DRAIN, NO_WATERMARK, ("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB")];
+
+/// Returns a command that runs [`quorate`] with [`NODE_ENV`].
+pub fn command() -> Result<Command> {
+    let mut command = Command::new(quorate()?);
+    command.envs(NODE_ENV);
+    Ok(command)
+}
+
 /// Returns the path of the `quorate` binary, building it with the tests' profile if necessary.
 pub fn quorate() -> Result<&'static Path> {
     static BINARY: OnceLock<Result<PathBuf, String>> = OnceLock::new();

@@ -2,32 +2,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::path::PathBuf;
+use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
+use crate::binary::{NO_DRAIN, NO_WATERMARK};
 use crate::fault::clock::Clocks;
 use crate::fault::net::Net;
 use crate::fault::proxy::Mesh;
-use crate::{TIMEOUT, cli, free_address, http, quorate};
+use crate::{cli, free_address, http, quorate, wait_for};
 
 /// How to start a [`Cluster`].
 pub struct ClusterOptions {
     /// The number of nodes.
     pub size: usize,
-    /// The number of nodes that may join later. With `Network::Net` their namespaces are created at
-    /// the start.
-    pub joiners: usize,
     /// The network between the nodes.
     pub network: Network,
     /// TOML appended to each node's settings file.
     pub settings: &'static str,
     /// Extra environment variables for each node.
     pub env: Vec<(String, String)>,
+    /// The directory in which the cluster creates its temporary files.
+    pub parent_dir: PathBuf,
     /// Data directories for some nodes; the others get temporary directories.
     pub data_dirs: BTreeMap<usize, PathBuf>,
+    /// A directory with the certificates of each node in `node-ID`, which turn on TLS. They must
+    /// name [`process_host`](crate::process_host). The caller then needs its own client, also to
+    /// read metrics and to find the leader.
+    pub certs: Option<PathBuf>,
     /// Fake wall clocks for the nodes; `None` for the system clock.
     pub clocks: Option<Clocks>,
     /// The binary that the nodes run until [`Cluster::upgrade`]; `None` for the one under test.
@@ -40,11 +45,12 @@ impl Default for ClusterOptions {
         let network = Network::Loopback;
         ClusterOptions {
             size: 3,
-            joiners: 0,
             network,
             settings: SMALL_SEGMENTS,
             env: Vec::new(),
+            parent_dir: std::env::temp_dir(),
             data_dirs: BTreeMap::new(),
+            certs: None,
             clocks: None,
             binary: None,
         }
@@ -90,9 +96,7 @@ impl Cluster {
     /// Starts and initializes a cluster with these options, and waits until each node is ready.
     pub fn start_with(options: ClusterOptions) -> Result<Cluster> {
         let size = options.size;
-        let net = (options.network == Network::Net)
-            .then(|| Net::start(size + options.joiners))
-            .transpose()?;
+        let net = (options.network == Network::Net).then(|| Net::start(size)).transpose()?;
         let addresses: Vec<(String, String)> = if let Some(net) = &net {
             (0..size).map(|node| net.addresses(node)).collect()
         } else {
@@ -102,7 +106,7 @@ impl Cluster {
         let mesh = (options.network == Network::Mesh).then(|| Mesh::start(&peers)).transpose()?;
         let processes = (0..size).map(|_| None).collect();
         let mut cluster = Cluster {
-            dir: tempfile::tempdir()?,
+            dir: tempfile::tempdir_in(&options.parent_dir)?,
             options,
             mesh,
             net,
@@ -115,10 +119,10 @@ impl Cluster {
             cluster.write_config(node)?;
             cluster.start_node(node)?;
         }
-        // Status 409 means that the given data directories already hold a cluster.
-        cluster.wait_until(0, "initialized", |api| {
-            let response = http::request(api, "POST", "/v1/cluster/init", &[], "");
-            response.is_ok_and(|response| matches!(http::status(&response), Some(200 | 409)))
+        // Exit code 3 means that the given data directories already hold a cluster.
+        cluster.wait_until(0, "initialized", |cluster| {
+            Ok(TcpStream::connect(cluster.api(0)).is_ok()
+                && matches!(cluster.run_as(0, &["cluster", "init"])?.code(), Some(0 | 3)))
         })?;
         for node in 0..size {
             cluster.wait_ready(node)?;
@@ -170,10 +174,7 @@ impl Cluster {
     pub fn start_node(&mut self, node: usize) -> Result<()> {
         ensure!(self.processes[node].is_none(), "node {} is already running", node + 1);
         let log = File::options().create(true).append(true).open(self.log_path(node))?;
-        let program = match &self.options.binary {
-            Some(binary) if !self.upgraded.contains(&node) => binary,
-            _ => quorate()?,
-        };
+        let program = self.program(node)?;
         let mut command = match &self.net {
             Some(net) => net.command(node, program),
             None => Command::new(program),
@@ -181,10 +182,14 @@ impl Cluster {
         if let Some(clocks) = &self.options.clocks {
             clocks.configure(node, &mut command)?;
         }
+        if !self.has_watermark(node) {
+            command.envs([NO_WATERMARK]);
+        }
         let child = command
             .args(["server", "--config"])
             .arg(self.config_path(node))
-            .env("QUORATE_TIMEOUTS__DRAIN", "0s")
+            .envs([NO_DRAIN])
+            .envs(self.certs_variable(node))
             .envs(self.options.env.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -192,6 +197,32 @@ impl Cluster {
             .spawn()?;
         self.processes[node] = Some(child);
         Ok(())
+    }
+
+    fn program(&self, node: usize) -> Result<&Path> {
+        match &self.options.binary {
+            Some(binary) if !self.upgraded.contains(&node) => Ok(binary),
+            _ => quorate(),
+        }
+    }
+
+    /// The host's free space must not matter. So a node has a watermark only if the test sets one,
+    /// or has mounted a disk for the node.
+    fn has_watermark(&self, node: usize) -> bool {
+        let device = |path: &Path| path.ancestors().find_map(|it| Some(it.metadata().ok()?.dev()));
+        self.options.settings.contains("reserved_space")
+            || device(&self.data_dir(node)) != device(self.dir.path())
+    }
+
+    fn certs_variable(&self, node: usize) -> Option<(&str, PathBuf)> {
+        Some(("QUORATE_CERTS", self.options.certs.as_ref()?.join(format!("node-{}", node + 1))))
+    }
+
+    /// Runs the CLI against one node, with the binary and the certificate of that node.
+    fn run_as(&self, node: usize, args: &[&str]) -> Result<ExitStatus> {
+        let mut command = Command::new(self.program(node)?);
+        command.args(args).args(["--endpoint", self.api(node)]).envs(self.certs_variable(node));
+        Ok(command.output()?.status)
     }
 
     /// Restarts a node with other settings, which replace [`ClusterOptions::settings`], and waits
@@ -243,17 +274,10 @@ impl Cluster {
 
     /// Like [`join`](Self::join), but does not wait.
     pub fn start_join(&mut self, seed: usize) -> Result<usize> {
-        ensure!(self.options.network != Network::Mesh, "nodes cannot join a mesh");
+        ensure!(self.options.network == Network::Loopback, "nodes can join only on loopback");
         let node = self.addresses.len();
-        let (peer, api) = if let Some(net) = &self.net {
-            ensure!(
-                node < self.options.size + self.options.joiners,
-                "ClusterOptions::joiners is too small"
-            );
-            net.addresses(node)
-        } else {
-            (free_address()?, free_address()?)
-        };
+        let peer = free_address()?;
+        let api = free_address()?;
         let text = format!(
             "[node]\ndata_dir = \"{}\"\n\n[cluster]\njoin = \"{}\"\n\n[listen]\napi = \"{api}\"\npeer = \"{peer}\"\ninsecure = {}\n\n{}\n",
             self.data_dir(node).display(),
@@ -283,27 +307,26 @@ impl Cluster {
 
     /// Waits until a node reports that it is ready.
     pub fn wait_ready(&mut self, node: usize) -> Result<()> {
-        self.wait_until(node, "ready", |api| http::is_ok(api, "/readyz"))
+        self.wait_until(node, "ready", |cluster| match cluster.options.certs {
+            None => Ok(http::is_ok(cluster.api(node), "/readyz")),
+            Some(_) => Ok(cluster.run_as(node, &["machine", "list"])?.success()),
+        })
     }
 
-    /// Calls `check` with the API address of a node until it returns true. `state` names what is
+    /// Polls `check` until it returns true. Fails if the node exits first. `state` names what is
     /// awaited.
-    fn wait_until(&mut self, node: usize, state: &str, check: impl Fn(&str) -> bool) -> Result<()> {
-        let start = Instant::now();
-        loop {
-            if check(&self.addresses[node].1) {
-                return Ok(());
-            }
-            let has_exited = match &mut self.processes[node] {
-                Some(child) => child.try_wait()?.is_some(),
-                None => true,
-            };
-            if has_exited || start.elapsed() > TIMEOUT {
-                let log = std::fs::read_to_string(self.log_path(node)).unwrap_or_default();
-                bail!("node {} is not {state} (exited: {has_exited}); its log:\n{log}", node + 1);
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
+    fn wait_until(
+        &mut self,
+        node: usize,
+        state: &str,
+        check: impl Fn(&Cluster) -> Result<bool>,
+    ) -> Result<()> {
+        let result = wait_for(&format!("it is {state}"), || {
+            ensure!(!self.has_exited(node)?, "it has exited");
+            Ok(check(self)?.then_some(()))
+        });
+        let log = || self.log_text(node).unwrap_or_default();
+        result.with_context(|| format!("node {} is not {state}; its log:\n{}", node + 1, log()))
     }
 
     /// The virtual network that connects the nodes. Each node runs in its own Linux network
@@ -335,12 +358,9 @@ impl Cluster {
 
     /// Waits until the log of a node contains this text.
     pub fn wait_log(&self, node: usize, text: &str) -> Result<()> {
-        let start = Instant::now();
-        while !std::fs::read_to_string(self.log_path(node))?.contains(text) {
-            ensure!(start.elapsed() < TIMEOUT, "node {} did not log: {text}", node + 1);
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
+        wait_for(&format!("node {} logs `{text}`", node + 1), || {
+            Ok(self.log_text(node)?.contains(text).then_some(()))
+        })
     }
 
     /// The process id of a node.
@@ -367,17 +387,10 @@ impl Cluster {
 
     /// Waits until a node exits on its own. Returns its exit status and log.
     pub fn wait_exit(&mut self, node: usize) -> Result<(ExitStatus, String)> {
-        let start = Instant::now();
         let child = self.processes[node]
             .as_mut()
             .with_context(|| format!("node {} is not running", node + 1))?;
-        let status = loop {
-            if let Some(status) = child.try_wait()? {
-                break status;
-            }
-            ensure!(start.elapsed() < TIMEOUT, "node {} did not exit", node + 1);
-            std::thread::sleep(Duration::from_millis(10));
-        };
+        let status = wait_for(&format!("node {} exits", node + 1), || Ok(child.try_wait()?))?;
         self.processes[node] = None;
         Ok((status, std::fs::read_to_string(self.log_path(node))?))
     }
@@ -389,14 +402,9 @@ impl Cluster {
 
     /// Waits until a node reports a leader that `wanted` accepts.
     pub fn wait_leader(&self, node: usize, wanted: impl Fn(usize) -> bool) -> Result<usize> {
-        let start = Instant::now();
-        while start.elapsed() < TIMEOUT {
-            if let Some(leader) = self.leader_seen_by(node).filter(|leader| wanted(*leader)) {
-                return Ok(leader);
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        bail!("node {} saw no such leader within {TIMEOUT:?}", node + 1)
+        wait_for(&format!("node {} sees such a leader", node + 1), || {
+            Ok(self.leader_seen_by(node).filter(|leader| wanted(*leader)))
+        })
     }
 
     /// The number of nodes.
@@ -433,19 +441,15 @@ impl Cluster {
 
     /// Waits until any node reports a leader, and returns the leader's index.
     pub fn leader(&self) -> Result<usize> {
-        let start = Instant::now();
-        while start.elapsed() < TIMEOUT {
+        let id = wait_for("there is a leader", || {
             let output = self.cli(&["-o", "json", "cluster", "status"])?;
             let status: serde_json::Value =
                 serde_json::from_slice(&output.stdout).unwrap_or_default();
             let members = status["members"].as_array().cloned().unwrap_or_default();
-            if let Some(leader) = members.iter().find(|member| member["role"] == "leader") {
-                let id = leader["id"].as_u64().context("no node id")?;
-                return Ok(usize::try_from(id)? - 1);
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        bail!("no leader within {TIMEOUT:?}")
+            let leader = members.iter().find(|member| member["role"] == "leader");
+            Ok(leader.and_then(|leader| leader["id"].as_u64()))
+        })?;
+        Ok(usize::try_from(id)? - 1)
     }
 
     /// Runs the `quorate` CLI with the endpoints of this cluster.

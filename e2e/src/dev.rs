@@ -1,54 +1,41 @@
 //! `quorate dev` on free ports.
 
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::fault::clock::Clocks;
+use crate::process::Daemon;
 use crate::quorate;
 
-/// A running `quorate dev`.
+/// A running `quorate dev`. It is killed on drop, and its nodes exit with it.
 pub struct Dev {
-    child: Child,
+    /// The process.
+    pub daemon: Daemon,
     /// The API addresses of the nodes, separated by commas.
     pub endpoints: String,
+    /// The URL of the web console.
+    pub console: String,
 }
 
 impl Dev {
-    /// Starts three nodes with their data in `dir`, and waits for a leader. `extra_args` are passed
-    /// to `quorate dev`.
-    pub fn start(dir: &Path, extra_args: &[&str]) -> Result<Dev> {
-        Dev::spawn(Command::new(quorate()?), dir, extra_args)
-    }
-
-    /// Like [`Dev::start`], but all nodes see the fake clock of node 0, as if on one host.
+    /// Starts three nodes with their data in `dir`. All see the fake clock of node 0, as if on one
+    /// host.
     pub fn start_with_clock(dir: &Path, clocks: &Clocks) -> Result<Dev> {
         let mut command = Command::new(quorate()?);
         clocks.configure(0, &mut command)?;
-        Dev::spawn(command, dir, &[])
+        Dev::spawn(command.arg("dev"), dir)
     }
 
-    fn spawn(mut command: Command, dir: &Path, extra_args: &[&str]) -> Result<Dev> {
-        command
-            .args(["dev", "--api-port", "0", "-o", "jsonl", "--data-dir"])
-            .arg(dir)
-            .args(extra_args);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().context("no stdout")?).read_line(&mut line)?;
-        let nodes: Vec<Value> = serde_json::from_str(&line).context("quorate dev did not start")?;
-        let endpoints = nodes.iter().filter_map(|node| node["api"].as_str());
-        Ok(Dev { child, endpoints: endpoints.collect::<Vec<_>>().join(",") })
-    }
-}
-
-/// Kills the `quorate dev` process. Its nodes exit with it.
-impl Drop for Dev {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+    /// Runs a `quorate dev` command on free ports with its data in `dir`, and waits for a leader.
+    pub fn spawn(command: &mut Command, dir: &Path) -> Result<Dev> {
+        command.args(["--api-port", "0", "-o", "jsonl", "--data-dir"]).arg(dir);
+        let daemon = Daemon::spawn(command)?;
+        let nodes: Vec<Value> = serde_json::from_str(&daemon.wait_for_line(r#""console":"#)?)?;
+        let endpoints: Vec<&str> = nodes.iter().filter_map(|node| node["api"].as_str()).collect();
+        let console = nodes[0]["console"].as_str().context("no console")?.to_owned();
+        Ok(Dev { daemon, endpoints: endpoints.join(","), console })
     }
 }

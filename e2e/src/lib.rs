@@ -1,7 +1,8 @@
-//! The harness for the end-to-end tests. It runs `quorate` as real processes and injects faults.
+//! The harness for all tests and benchmarks that run `quorate` as real processes.
 //!
-//! [`Cluster`] runs `quorate server`, [`dev`] runs `quorate dev`, and [`fault`] breaks them.
-//! [`process`] runs third-party tools. Errors describe what failed, so tests can unwrap them.
+//! [`Cluster`] runs several nodes, [`Server`] a single one with any command line, and [`dev`] runs
+//! `quorate dev`. [`fault`] breaks them, and [`process`] runs other programs. Errors describe what
+//! failed, so tests can unwrap them.
 
 #![allow(missing_debug_implementations, reason = "this crate is not published")]
 
@@ -14,24 +15,33 @@ mod ports;
 pub mod postgres;
 pub mod process;
 pub mod s3;
+mod server;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-pub use crate::binary::{cli, data, quorate};
+pub use crate::binary::{NODE_ENV, cli, command, data, quorate};
 pub use crate::cluster::{Cluster, ClusterOptions, Network};
-pub use crate::ports::free_address;
+pub use crate::ports::{free_address, free_addresses, process_host};
+pub use crate::server::Server;
 
 /// The limit on every wait. It only ends tests that hang, so it is generous enough for slow hosts.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Polls `condition` for at most [`TIMEOUT`]. `what` completes "timed out waiting until ...".
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) -> Result<()> {
+    wait_for(what, || Ok(condition().then_some(())))
+}
+
+/// Like [`wait_until`], but polls until `check` returns a value or fails.
+pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> Result<Option<T>>) -> Result<T> {
     let start = Instant::now();
-    while !condition() {
+    loop {
+        if let Some(value) = check()? {
+            return Ok(value);
+        }
         ensure!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
-    Ok(())
 }

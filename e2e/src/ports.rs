@@ -26,8 +26,13 @@ pub fn free_address() -> Result<String> {
     }
 }
 
+/// Returns `count` addresses from [`free_address`].
+pub fn free_addresses(count: usize) -> Result<Vec<String>> {
+    (0..count).map(|_| free_address()).collect()
+}
+
 /// An address in 127.0.0.0/8 derived from the process id, or 127.0.0.1 if the system has no other.
-fn process_host() -> Ipv4Addr {
+pub fn process_host() -> Ipv4Addr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     let host = Ipv4Addr::new(127, 64 | high & 63, middle, low);
     if TcpListener::bind((host, 0)).is_ok() { host } else { Ipv4Addr::LOCALHOST }

@@ -1,12 +1,12 @@
 //! A real PostgreSQL server, which `.ci/install-tools` installs.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::fault::process::signal;
+use crate::free_address;
 use crate::process::{Daemon, output};
-use crate::{free_address, wait_until};
 
 /// A server with the database and the user `postgres`, and no password.
 pub struct Postgres {
@@ -18,7 +18,11 @@ pub struct Postgres {
 impl Postgres {
     /// Starts a server on a free port, and waits until it accepts connections.
     pub fn start() -> Result<Postgres> {
-        let dir = tempfile::tempdir()?;
+        Postgres::start_in(&std::env::temp_dir(), &[])
+    }
+
+    /// Like [`start`](Self::start), with the data below `parent`. Each setting is `NAME=VALUE`.
+    pub fn start_in(parent: &Path, settings: &[&str]) -> Result<Postgres> {
         let mut initdb = command("initdb");
         initdb.args([
             "--username=postgres",
@@ -27,8 +31,22 @@ impl Postgres {
             "--encoding=UTF8",
             "--no-sync",
         ]);
-        let (status, text) = output(initdb.arg(dir.path().join("data")))?;
-        ensure!(status.success(), "initdb has failed; see .ci/install-tools\n{text}");
+        initdb.args(settings.iter().flat_map(|setting| ["--set", setting]));
+        Postgres::create(&mut initdb, parent)
+    }
+
+    /// Starts a standby of this server, with its data below `parent`.
+    pub fn start_standby(&self, parent: &Path) -> Result<Postgres> {
+        let mut backup = command("pg_basebackup");
+        backup.args(["--write-recovery-conf", "--checkpoint=fast", "--dbname", &self.url()]);
+        Postgres::create(&mut backup, parent)
+    }
+
+    /// Starts a server on the data directory that `program` creates.
+    fn create(program: &mut Command, parent: &Path) -> Result<Postgres> {
+        let dir = tempfile::tempdir_in(parent)?;
+        let (status, text) = output(program.arg("--pgdata").arg(dir.path().join("data")))?;
+        ensure!(status.success(), "{program:?} has failed; see .ci/install-tools\n{text}");
         let mut server = Postgres { daemon: None, address: free_address()?, dir };
         server.restart()?;
         Ok(server)
@@ -42,9 +60,8 @@ impl Postgres {
     /// Ends all processes of the server at once, so that the next start recovers from its log. After
     /// SIGKILL, the other processes would live on.
     pub fn crash(&mut self) -> Result<()> {
-        let Some(mut daemon) = self.daemon.take() else { return Ok(()) };
-        signal(daemon.pid(), "QUIT")?;
-        wait_until("PostgreSQL has ended", || daemon.has_exited())
+        let Some(daemon) = self.daemon.take() else { return Ok(()) };
+        daemon.stop("QUIT").map(drop)
     }
 
     /// Starts the server after a [`crash`](Self::crash).

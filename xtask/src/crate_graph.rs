@@ -26,7 +26,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("sim", &["raft", "wal", "replica", "store"]),
     ("swarm", &["api", "machine", "raft", "replica", "sim"]),
     ("verify", &["api", "machine", "raft", "replica", "sim", "store", "swarm", "wal"]),
-    ("bench", &["api", "client", "quorate", "tls"]),
+    ("bench", &["api", "client", "e2e", "quorate", "tls"]),
     ("e2e", &["api", "client"]),
     ("examples", &["client", "quorate", "sim", "store"]),
     ("xtask", &["xtask-demo"]),

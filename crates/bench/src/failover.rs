@@ -7,16 +7,17 @@
 //! the leader's process had ended.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_client::{Client, ClientConfig, Endpoint};
+use quorate_e2e::Cluster;
+use quorate_e2e::process::Daemon;
 use tokio::task::JoinSet;
 use tonic_prost::ProstCodec;
 
-use crate::harness::{GrpcClient, grpc_client, runtime};
-use crate::harness::{etcd, server};
+use crate::harness::{GrpcClient, cluster, etcd, grpc_client, runtime};
 
 #[derive(clap::Args)]
 pub(crate) struct FailoverArgs {
@@ -62,25 +63,15 @@ pub(crate) fn measure(args: &FailoverArgs, dir: &Path) -> Result<()> {
 }
 
 async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Duration> {
-    let commands = match system {
-        System::Quorate => {
-            server::commands(&server::binary(None)?, 3, dir, None, &|peer| Ok(peer.to_owned()))?
-        }
-        System::Etcd => etcd::commands(dir)?,
-    };
-    let (commands, addresses): (Vec<_>, Vec<_>) = commands.into_iter().unzip();
-    let mut nodes = commands.into_iter().map(Node::start).collect::<Result<Vec<_>>>()?;
-    if let System::Quorate = system {
-        server::init_cluster(&addresses[0], None).await?;
-    }
+    let (mut nodes, addresses) = Nodes::start(system, dir)?;
     let stubs = addresses.iter().map(|address| grpc_client(address)).collect::<Result<Vec<_>>>()?;
     // The random part keeps the kill from always hitting the same phase of the heartbeat.
     write_for(system, &stubs, WARM_UP + Duration::from_millis(fastrand::u64(..500))).await?;
     if after_restart {
         let follower = (system.leader(&addresses).await? + fastrand::usize(1..3)) % 3;
-        nodes[follower].kill()?;
+        nodes.kill(follower)?;
         tokio::time::sleep(DOWNTIME).await;
-        nodes[follower].child = nodes[follower].command.spawn()?;
+        nodes.restart(follower)?;
         write_for(system, &stubs[follower..=follower], Duration::ZERO).await?;
     }
     let leader = system.leader(&addresses).await?;
@@ -92,7 +83,7 @@ async fn write_gap(system: System, after_restart: bool, dir: &Path) -> Result<Du
     }
     tokio::time::sleep(Duration::from_millis(1)).await;
     let killed = Instant::now();
-    nodes[leader].kill()?;
+    nodes.kill(leader)?;
     write_for(system, &followers, Duration::ZERO).await?;
     Ok(killed.elapsed())
 }
@@ -158,32 +149,45 @@ impl System {
     }
 }
 
-/// A server process that can be started again; killed when dropped.
-struct Node {
-    command: Command,
-    child: Child,
+/// The three processes of either system.
+enum Nodes {
+    Quorate(Box<Cluster>),
+    Etcd { commands: Vec<Command>, members: Vec<Option<Daemon>> },
 }
 
-impl Node {
-    fn start(mut command: Command) -> Result<Node> {
-        let child = command
-            .spawn()
-            .with_context(|| format!("starting {}", command.get_program().display()))?;
-        Ok(Node { command, child })
+impl Nodes {
+    /// Also returns the addresses for clients.
+    fn start(system: System, dir: &Path) -> Result<(Nodes, Vec<String>)> {
+        if let System::Etcd = system {
+            let (mut commands, addresses): (Vec<_>, _) = etcd::commands(dir)?.into_iter().unzip();
+            let members = commands.iter_mut().map(|command| Daemon::spawn(command).map(Some));
+            return Ok((
+                Nodes::Etcd { members: members.collect::<Result<_>>()?, commands },
+                addresses,
+            ));
+        }
+        let cluster = Cluster::start_with(cluster::options(None, dir)?)?;
+        let addresses = (0..cluster.size()).map(|node| cluster.api(node).to_owned()).collect();
+        Ok((Nodes::Quorate(Box::new(cluster)), addresses))
     }
 
     /// Sends SIGKILL, and waits until the process has ended.
-    fn kill(&mut self) -> Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
+    fn kill(&mut self, node: usize) -> Result<()> {
+        match self {
+            Nodes::Quorate(cluster) => cluster.kill(node)?,
+            Nodes::Etcd { members, .. } => members[node] = None,
+        }
         Ok(())
     }
-}
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.kill();
+    fn restart(&mut self, node: usize) -> Result<()> {
+        match self {
+            Nodes::Quorate(cluster) => cluster.start_node(node)?,
+            Nodes::Etcd { commands, members } => {
+                members[node] = Some(Daemon::spawn(&mut commands[node])?);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ pub(crate) mod timers;
 use anyhow::Result;
 
 use crate::harness::batches::{Loader, Steps, Totals};
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, Disk};
 
 /// Takes `instances` instances through `steps`. Prints a row for each tenth, and then the totals.
 async fn fill(cluster: &Cluster, loader: &Loader, instances: u64, steps: Steps) -> Result<Totals> {
@@ -43,10 +43,10 @@ async fn fill(cluster: &Cluster, loader: &Loader, instances: u64, steps: Steps) 
 
 /// Kills and restarts a follower, and prints how long it takes to serve a read.
 async fn restart(cluster: &mut Cluster) -> Result<()> {
-    let server = cluster.follower().await?;
-    let before = server.peak_mib()?;
-    let seconds = server.kill_and_restart().await?.as_secs_f64();
-    let after = server.peak_mib()?;
+    let node = cluster.follower().await?;
+    let before = cluster.servers[node].peak_mib()?;
+    let seconds = cluster.restart(node, Disk::Same).await?.as_secs_f64();
+    let after = cluster.servers[node].peak_mib()?;
     println!("restart after kill -9: {seconds:.2} s; peak {before} MiB before, {after} MiB after");
     Ok(())
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Args;
 use serde_json::Value;
 
 use super::{fill, restart};
 use crate::harness::batches::{BatchArgs, Loader, Steps, id};
-use crate::harness::cluster::{Cluster, ClusterArgs, Server};
+use crate::harness::cluster::{Cluster, ClusterArgs, Disk, Server};
 use crate::harness::http::Connection;
 use crate::harness::process::status_kib;
 use crate::harness::{micros, runtime};
@@ -64,7 +64,7 @@ pub(crate) fn measure(args: &OrdersArgs, dir: &Path) -> Result<()> {
             "{} orders of a creation and three transitions; {} nodes; {} batches of {} in flight",
             args.orders, args.cluster.nodes, args.batches.callers, args.batches.batch
         );
-        let mut cluster = Cluster::start(&args.cluster, dir).await?;
+        let mut cluster = Cluster::start(&args.cluster, dir)?;
         cluster.define("order", ORDER).await?;
         let loader = Loader::new(&cluster.leader().await?.address, "order", args.batches);
         let capacity = fill(&cluster, &loader, args.orders, STEPS).await?.per_second();
@@ -78,7 +78,7 @@ pub(crate) fn measure(args: &OrdersArgs, dir: &Path) -> Result<()> {
             }
             restart(&mut cluster).await?;
         }
-        cold_reads(cluster.follower().await?, orders).await?;
+        cold_reads(&cluster.servers[cluster.follower().await?], orders).await?;
 
         if args.wipe {
             wipe(&mut cluster, "idle").await?;
@@ -88,16 +88,16 @@ pub(crate) fn measure(args: &OrdersArgs, dir: &Path) -> Result<()> {
         }
         let binary = args.cluster.binary()?;
         if args.backup {
-            let backup = back_up(&mut cluster, &binary, dir, orders);
+            let backup = back_up(&cluster, &binary, dir, orders);
             orders = under_load(&loader, orders, backup).await?;
             println!("peak memory: {}", cluster.peak_memory()?);
         }
         if args.join {
             // A new node has to apply faster than the others, and here it shares their cores.
             let loader = loader.clone().with_rate(capacity / 3.0);
-            orders = under_load(&loader, orders, join(&mut cluster, &binary, dir)).await?;
+            orders = under_load(&loader, orders, join(&mut cluster)).await?;
         }
-        for server in &mut cluster.servers {
+        for server in &cluster.servers {
             let delivered = server.count("order", "Delivered").await?;
             ensure!(delivered == orders, "{delivered} of {orders} orders were delivered");
         }
@@ -157,43 +157,42 @@ async fn under_load(
 }
 
 async fn wipe(cluster: &mut Cluster, situation: &str) -> Result<()> {
-    let server = cluster.follower().await?;
-    let seconds = server.wipe_and_restart().await?.as_secs_f64();
+    let node = cluster.follower().await?;
+    let seconds = cluster.restart(node, Disk::New).await?.as_secs_f64();
     println!(
         "wiped node, {situation}: ready after {seconds:.1} s, peak {} MiB",
-        server.peak_mib()?
+        cluster.servers[node].peak_mib()?
     );
     Ok(())
 }
 
 /// Adds a server, and waits until it has been promoted to voter.
-async fn join(cluster: &mut Cluster, binary: &Path, dir: &Path) -> Result<()> {
+async fn join(cluster: &mut Cluster) -> Result<()> {
     let started = Instant::now();
     let id = cluster.servers.len() + 1;
-    let setting = format!("node.id={id}");
-    let arguments = ["--join", &cluster.servers[0].address, "--set", &setting];
-    let mut server = Server::start_with(binary, &dir.join("joined"), &arguments)?;
+    let server = cluster.join()?;
     server.wait_for("/readyz", |_| true).await?;
     server.wait_for("/v1/cluster", |status| status["voters"] == id).await?;
     server.count("order", "Delivered").await?;
     let seconds = started.elapsed().as_secs_f64();
     println!("join: voter after {seconds:.1} s, peak {} MiB", server.peak_mib()?);
-    cluster.servers.push(server);
     Ok(())
 }
 
 /// Takes a backup, restores it, and checks that a server on the result has at least `orders`.
-async fn back_up(cluster: &mut Cluster, binary: &Path, dir: &Path, orders: u64) -> Result<()> {
-    let (file, data_dir) = (dir.join("orders.backup"), dir.join("restored"));
-    let source = &cluster.follower().await?.address;
+async fn back_up(cluster: &Cluster, binary: &Path, dir: &Path, orders: u64) -> Result<()> {
+    let file = dir.join("orders.backup");
+    let data_dir = dir.join("restored");
+    let source = &cluster.servers[cluster.follower().await?].address;
     run(binary, &["backup", "create", "--endpoint", source, "--file"], &[file.as_ref()]).await?;
     println!("backup file: {} MiB", file.metadata()?.len() >> 20);
     run(binary, &["backup", "restore", "--data-dir"], &[data_dir.as_ref(), file.as_ref()]).await?;
 
     let started = Instant::now();
-    let config = data_dir.join("recovered.toml");
-    let config = config.to_str().context("the directory's name is not UTF-8")?;
-    let mut server = Server::start_with(binary, &data_dir, &["--config", config])?;
+    let mut command = Command::new(binary);
+    command.args(["server", "--listen-api=127.0.0.1:0", "--listen-peer=127.0.0.1:0", "--config"]);
+    let process = quorate_e2e::Server::spawn(command.arg(data_dir.join("recovered.toml")))?;
+    let server = Server { pid: process.daemon.pid(), address: process.api.clone(), data_dir };
     let delivered = server.count("order", "Delivered").await?;
     ensure!(delivered >= orders, "the backup has only {delivered} of {orders} orders");
     let seconds = started.elapsed().as_secs_f64();

@@ -97,7 +97,7 @@ impl Demand {
 
 pub(crate) fn measure(args: &ScalingArgs, dir: &Path) -> Result<()> {
     runtime()?.block_on(async {
-        let mut cluster = Cluster::start(&args.cluster, dir).await?;
+        let cluster = Cluster::start(&args.cluster, dir)?;
         let leader = cluster.leader().await?.address.clone();
         let loader = Loader::new(&leader, "lifecycle", args.batches);
         let instances = match args.workload {
@@ -107,7 +107,7 @@ pub(crate) fn measure(args: &ScalingArgs, dir: &Path) -> Result<()> {
         loader.run(0..instances, &[None]).await?;
 
         let sample = || -> Result<Vec<_>> {
-            cluster.servers.iter().map(|server| threads(server.pid())).collect()
+            cluster.servers.iter().map(|server| threads(server.pid)).collect()
         };
         let before = sample()?;
         let generator_before = cpu_us(std::process::id())?;

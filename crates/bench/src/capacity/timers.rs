@@ -35,15 +35,15 @@ const PREPARATION: (Duration, Duration) = (Duration::from_secs(3), Duration::fro
 pub(crate) fn measure(args: &TimersArgs, dir: &Path) -> Result<()> {
     runtime()?.block_on(async {
         println!("{} instances with a timeout; {} nodes", args.instances, args.cluster.nodes);
-        let mut cluster = Cluster::start(&args.cluster, dir).await?;
+        let mut cluster = Cluster::start(&args.cluster, dir)?;
         cluster.define("job", &definition("job", "30d")).await?;
         let loader = Loader::new(&cluster.leader().await?.address, "job", args.batches);
         fill(&cluster, &loader, args.instances, &[None]).await?;
         restart(&mut cluster).await?;
         if args.expiring > 0 {
-            expire(&mut cluster, args).await?;
+            expire(&cluster, args).await?;
         }
-        for server in &mut cluster.servers {
+        for server in &cluster.servers {
             let waiting = server.count("job", "Waiting").await?;
             ensure!(waiting == args.instances, "only {waiting} instances are waiting");
         }
@@ -66,7 +66,7 @@ fn definition(machine: &str, timeout: &str) -> String {
 }
 
 /// Measures the latency of sequential creations before and while many timeouts expire.
-async fn expire(cluster: &mut Cluster, args: &TimersArgs) -> Result<()> {
+async fn expire(cluster: &Cluster, args: &TimersArgs) -> Result<()> {
     let deadline = SystemTime::now() + PREPARATION.0 + PREPARATION.1 * args.expiring.try_into()?;
     let timeout = format!("{} - now", deadline.duration_since(UNIX_EPOCH)?.as_millis());
     cluster.define("offer", &definition("offer", &timeout)).await?;

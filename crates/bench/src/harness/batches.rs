@@ -247,7 +247,7 @@ pub(crate) async fn send(
         if attempt == 1 {
             eprintln!("retrying {} lines after {error}", failed.len());
         }
-        retries = retries + failed.len() as u64;
+        retries += failed.len() as u64;
         len = failed.len();
         body = failed.concat().into();
         tokio::time::sleep(RETRY_DELAY).await;

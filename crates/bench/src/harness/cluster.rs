@@ -1,20 +1,19 @@
-//! Servers with default settings that a benchmark can kill, restart and add to.
+//! Measures the memory, disk usage and restarts of servers with default settings.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use hyper::Method;
+use quorate_e2e::ClusterOptions;
 use rustix::fs::{Advice, fadvise};
 use serde_json::Value;
 
 use crate::harness::http::{self, Connection};
-use crate::harness::process::{cpu_us, free_addresses, status_kib};
-use crate::harness::server;
+use crate::harness::process::{cpu_us, status_kib};
 
 /// How long a server may take to start or to catch up.
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -35,38 +34,48 @@ pub(crate) struct ClusterArgs {
 
 impl ClusterArgs {
     pub(crate) fn binary(&self) -> Result<PathBuf> {
-        server::binary(self.quorate.as_deref())
+        binary(self.quorate.as_deref())
     }
 }
 
-/// A server process; killed when dropped.
+/// Returns the `quorate` binary to measure: `given`, or else the one next to this program.
+fn binary(given: Option<&Path>) -> Result<PathBuf> {
+    let binary = given.map_or(std::env::current_exe()?.with_file_name("quorate"), Path::to_owned);
+    ensure!(
+        binary.exists(),
+        "{} does not exist: build it first with `cargo build --release -p quorate-cli`",
+        binary.display()
+    );
+    Ok(std::path::absolute(binary)?)
+}
+
+/// The options for three servers of the binary `quorate`, with their data in `dir`.
+pub(crate) fn options(quorate: Option<&Path>, dir: &Path) -> Result<ClusterOptions> {
+    Ok(ClusterOptions {
+        binary: Some(binary(quorate)?),
+        parent_dir: dir.to_owned(),
+        settings: "[log]\nlevel = \"warn\"",
+        ..ClusterOptions::default()
+    })
+}
+
+/// Where to find a running server.
 pub(crate) struct Server {
-    command: Command,
-    child: Child,
+    pub(crate) pid: u32,
     /// The address on which it listens for clients.
     pub(crate) address: String,
-    data_dir: PathBuf,
+    pub(crate) data_dir: PathBuf,
 }
 
 impl Server {
-    fn start(mut command: Command, address: String, data_dir: PathBuf) -> Result<Server> {
-        let child = command.spawn().context("starting a server")?;
-        Ok(Server { command, child, address, data_dir })
-    }
-
-    /// Starts a server on free ports. `arguments` follow `quorate server`.
-    pub(crate) fn start_with(binary: &Path, data_dir: &Path, arguments: &[&str]) -> Result<Server> {
-        let addresses = free_addresses(2)?;
-        let mut command = Command::new(binary);
-        command.arg("server").args(arguments).arg("--data-dir").arg(data_dir);
-        command.args(["--listen-api", &addresses[0], "--listen-peer", &addresses[1]]);
-        command.args(["--set", "log.level=warn"]).stdin(Stdio::null()).stdout(Stdio::null());
-        Server::start(command, addresses[0].clone(), data_dir.to_owned())
+    fn of(processes: &quorate_e2e::Cluster, node: usize) -> Result<Server> {
+        let address = processes.api(node).to_owned();
+        Ok(Server { pid: processes.pid(node)?, address, data_dir: processes.data_dir(node) })
     }
 
     /// Repeats a request until it succeeds and `accept` returns true, and returns the response.
     pub(crate) async fn wait_for(
-        &mut self,
+        &self,
         path: &str,
         accept: impl Fn(&Value) -> bool,
     ) -> Result<Value> {
@@ -75,49 +84,22 @@ impl Server {
             match http::get(&self.address, path).await {
                 Ok(response) if accept(&response) => return Ok(response),
                 last if started.elapsed() > TIMEOUT => bail!("gave up on {path}: {last:?}"),
-                _ => ensure!(self.child.try_wait()?.is_none(), "a server exited: see its output"),
+                // The status of a process has no memory figures once it has exited.
+                _ => ensure!(self.peak_mib().is_ok(), "a server has exited"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the number of instances of `machine` in `state`, from a linearizable read.
-    pub(crate) async fn count(&mut self, machine: &str, state: &str) -> Result<u64> {
+    pub(crate) async fn count(&self, machine: &str, state: &str) -> Result<u64> {
         let count = self.wait_for(&format!("/v1/machines/{machine}/count"), |_| true).await?;
         count["states"][state].as_u64().with_context(|| format!("{count} has no state {state}"))
     }
 
-    /// Sends SIGKILL and starts the server again. Returns the time from the start until it has
-    /// served a linearizable read.
-    pub(crate) async fn kill_and_restart(&mut self) -> Result<Duration> {
-        self.child.kill()?;
-        self.child.wait()?;
-        let started = Instant::now();
-        self.child = self.command.spawn().context("restarting a server")?;
-        self.wait_for("/v1/machines/lifecycle/count", |_| true).await?;
-        Ok(started.elapsed())
-    }
-
-    /// Sends SIGKILL, and starts the server again with an empty data directory. Returns the time from
-    /// the start until it is ready and has served a linearizable read.
-    pub(crate) async fn wipe_and_restart(&mut self) -> Result<Duration> {
-        self.child.kill()?;
-        self.child.wait()?;
-        fs::remove_dir_all(&self.data_dir)?;
-        let started = Instant::now();
-        self.child = self.command.spawn().context("restarting a server")?;
-        self.wait_for("/readyz", |_| true).await?;
-        self.wait_for("/v1/machines/lifecycle/count", |_| true).await?;
-        Ok(started.elapsed())
-    }
-
-    pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
     /// The peak resident memory since the last start.
     pub(crate) fn peak_mib(&self) -> Result<u64> {
-        Ok(status_kib(self.child.id(), "VmHWM:")? >> 10)
+        Ok(status_kib(self.pid, "VmHWM:")? >> 10)
     }
 
     /// The space that each entry of the data directory takes on disk, in bytes.
@@ -140,46 +122,68 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// The disk with which a server restarts.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Disk {
+    Same,
+    New,
 }
 
 pub(crate) struct Cluster {
+    processes: quorate_e2e::Cluster,
     /// In the order of their ids, which start at 1.
     pub(crate) servers: Vec<Server>,
 }
 
 impl Cluster {
-    /// Starts the servers with their data in `dir`, and waits until all serve reads.
-    pub(crate) async fn start(args: &ClusterArgs, dir: &Path) -> Result<Cluster> {
-        let direct = |peer: &str| Ok(peer.to_owned());
-        let commands = server::commands(&args.binary()?, args.nodes.into(), dir, None, &direct)?;
-        let start =
-            |(id, (command, address))| Server::start(command, address, server::data_dir(dir, id));
-        let mut servers: Vec<Server> = (1..).zip(commands).map(start).collect::<Result<_>>()?;
-        server::init_cluster(&servers[0].address, None).await?;
-        for server in &mut servers {
-            server.count("lifecycle", "Init").await?;
+    /// Starts the servers with their data in `dir`, and waits until all are ready.
+    pub(crate) fn start(args: &ClusterArgs, dir: &Path) -> Result<Cluster> {
+        let options = options(args.quorate.as_deref(), dir)?;
+        Cluster::start_with(ClusterOptions { size: args.nodes.into(), ..options })
+    }
+
+    pub(crate) fn start_with(options: ClusterOptions) -> Result<Cluster> {
+        let processes = quorate_e2e::Cluster::start_with(options)?;
+        let servers = (0..processes.size()).map(|node| Server::of(&processes, node));
+        Ok(Cluster { servers: servers.collect::<Result<_>>()?, processes })
+    }
+
+    /// Starts another server, without waiting until it has joined.
+    pub(crate) fn join(&mut self) -> Result<&Server> {
+        let node = self.processes.start_join(0)?;
+        self.servers.push(Server::of(&self.processes, node)?);
+        Ok(&self.servers[node])
+    }
+
+    /// Sends SIGKILL to a server, and starts it again. Returns the time from the start until it has
+    /// served a linearizable read. With a new disk, it must also be ready.
+    pub(crate) async fn restart(&mut self, node: usize, disk: Disk) -> Result<Duration> {
+        self.processes.kill(node)?;
+        let server = &mut self.servers[node];
+        if disk == Disk::New {
+            fs::remove_dir_all(&server.data_dir)?;
         }
-        Ok(Cluster { servers })
+        let started = Instant::now();
+        self.processes.start_node(node)?;
+        server.pid = self.processes.pid(node)?;
+        if disk == Disk::New {
+            server.wait_for("/readyz", |_| true).await?;
+        }
+        server.count("lifecycle", "Init").await?;
+        Ok(started.elapsed())
     }
 
-    pub(crate) async fn leader(&mut self) -> Result<&mut Server> {
+    pub(crate) async fn leader(&self) -> Result<&Server> {
         let index = self.leader_index().await?;
-        Ok(&mut self.servers[index])
+        Ok(&self.servers[index])
     }
 
-    /// A follower, or the leader if it is the only server.
-    pub(crate) async fn follower(&mut self) -> Result<&mut Server> {
-        let index = (self.leader_index().await? + 1) % self.servers.len();
-        Ok(&mut self.servers[index])
+    /// The index of a follower, or of the leader if that is the only server.
+    pub(crate) async fn follower(&self) -> Result<usize> {
+        Ok((self.leader_index().await? + 1) % self.servers.len())
     }
 
-    async fn leader_index(&mut self) -> Result<usize> {
+    async fn leader_index(&self) -> Result<usize> {
         let status = self.servers[0].wait_for("/v1/cluster", |status| status["leader"].is_u64());
         Ok(usize::try_from(status.await?["leader"].as_u64().context("no leader")?)? - 1)
     }
@@ -194,7 +198,7 @@ impl Cluster {
 
     /// The CPU time of all servers since their last start, in microseconds.
     pub(crate) fn cpu_us(&self) -> Result<u64> {
-        self.servers.iter().map(|server| cpu_us(server.child.id())).sum()
+        self.servers.iter().map(|server| cpu_us(server.pid)).sum()
     }
 
     /// The peak resident memory of each server, as in `301, 280, 284 MiB`.
@@ -209,8 +213,19 @@ impl Cluster {
     }
 }
 
+/// Prints the warnings and errors of the servers, which may explain a result.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for log in (0..self.servers.len()).flat_map(|node| self.processes.log_text(node)) {
+            for line in log.lines().filter(|line| !line.starts_with("quorate server: ")) {
+                eprintln!("{line}");
+            }
+        }
+    }
+}
+
 /// The space that a file or directory takes on disk.
-pub(crate) fn disk_bytes(path: &Path) -> u64 {
+fn disk_bytes(path: &Path) -> u64 {
     let metadata = files(path).into_iter().filter_map(|file| file.metadata().ok());
     metadata.map(|metadata| metadata.blocks() * 512).sum()
 }

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use quorate_e2e::free_addresses;
 
 use crate::Load;
-use crate::harness::process::{Process, free_addresses};
+use crate::harness::process::Process;
 use crate::harness::production;
 use crate::report::Measurement;
 

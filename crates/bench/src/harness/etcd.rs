@@ -4,26 +4,18 @@
 //! value.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::free_addresses;
+use quorate_e2e::process::Daemon;
 use tonic_prost::ProstCodec;
 
 use crate::Load;
-use crate::harness::process::{cpu_us, free_addresses};
+use crate::harness::process::cpu_us;
 use crate::harness::{GrpcClient, collect_latencies, grpc_client, micros, runtime};
 use crate::report::Measurement;
-
-/// An etcd process; killed when dropped.
-struct Etcd(Child);
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Returns the commands that start three members, each with its client address.
 pub(crate) fn commands(dir: &Path) -> Result<Vec<(Command, String)>> {
@@ -45,7 +37,6 @@ pub(crate) fn commands(dir: &Path) -> Result<Vec<(Command, String)>> {
         ] {
             command.args([flag, value]);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         (command, clients[id].clone())
     };
     Ok((0..3).map(start).collect())
@@ -62,15 +53,12 @@ pub(crate) async fn put(mut stub: GrpcClient) -> Result<()> {
 /// Measures a new cluster with `window` transactions in flight.
 pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
     let runtime = runtime()?;
-    let (commands, clients): (Vec<_>, Vec<_>) = commands(dir)?.into_iter().unzip();
-    let start = |mut command: Command| {
-        command.spawn().map(Etcd).context("starting etcd (Debian: apt install etcd-server)")
-    };
-    let nodes = commands.into_iter().map(start).collect::<Result<Vec<_>>>()?;
+    let (mut commands, clients): (Vec<_>, Vec<_>) = commands(dir)?.into_iter().unzip();
+    let nodes = commands.iter_mut().map(Daemon::spawn).collect::<Result<Vec<_>>>()?;
     runtime.block_on(async {
         let leader = leader(&clients).await?;
         let cpu = || -> Result<u64> {
-            let nodes = nodes.iter().map(|node| cpu_us(node.0.id())).sum::<Result<u64>>();
+            let nodes = nodes.iter().map(|node| cpu_us(node.pid())).sum::<Result<u64>>();
             Ok(nodes? + cpu_us(std::process::id())?)
         };
         let before = cpu()?;

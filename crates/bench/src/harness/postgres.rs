@@ -4,32 +4,21 @@
 //! if it has the expected value, and appends a row to a history table. A commit waits for an fsync
 //! on the primary and on either standby, as a commit of three Quorate nodes does.
 
-use std::fs::{self, File};
-use std::os::unix::fs::{PermissionsExt, chown};
-use std::os::unix::process::CommandExt;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Signal, geteuid};
+use quorate_e2e::postgres::Postgres;
+use quorate_e2e::wait_for;
 
 use crate::Load;
-use crate::harness::process::{free_addresses, signal, tree_cpu_us};
+use crate::harness::process::tree_cpu_us;
 use crate::report::Measurement;
 
-/// The user and group that run PostgreSQL in place of root, which it refuses.
-const NOBODY: u32 = 65_534;
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// `fsync` and `synchronous_commit` are on by default. No checkpoint falls into a run.
-const SETTINGS: &str = "
-listen_addresses = '127.0.0.1'
-unix_socket_directories = ''
-shared_buffers = 256MB
-max_wal_size = 4GB
-";
-const QUORUM_COMMIT: &str = "synchronous_standby_names = 'ANY 1 (*)'\n";
+pub(crate) const SETTINGS: &[&str] = &["shared_buffers=256MB", "max_wal_size=4GB"];
 
 /// The table has more rows than there are clients, so that the planner uses the primary key.
 const SCHEMA: &str = "
@@ -56,81 +45,36 @@ INSERT INTO history SELECT id, revision, :source, status, since, :data FROM chan
 /// is the primary.
 const READ: &str = "SELECT * FROM instances WHERE id = :client_id;";
 
-/// A server process; stopped when dropped.
-struct Postgres(Child);
-
-impl Drop for Postgres {
-    fn drop(&mut self) {
-        // Unlike SIGKILL, this also ends the server's child processes.
-        let _ = signal(self.0.id(), Signal::QUIT);
-        let _ = self.0.wait();
-    }
+/// The version of the PostgreSQL in `PATH`.
+pub(crate) fn version() -> Result<String> {
+    output(Command::new("postgres").arg("--version"))
 }
 
-/// The programs of PostgreSQL.
-pub(crate) struct Installation {
-    bin: PathBuf,
+/// Measures transitions or reads on a new cluster with `window` clients.
+pub(crate) fn measure(load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
+    let cluster = Cluster::start(dir)?;
+    cluster.query(SCHEMA)?;
+    let data = format!(r#"data={{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
+    let seconds = Duration::try_from_secs_f64(load.seconds.ceil())?.as_secs();
+    let before = tree_cpu_us(std::process::id())?;
+    let script = if load.read { READ } else { TRANSITION };
+    let Run { latencies, elapsed } =
+        cluster.pgbench(script, &["target=0".to_owned(), data], window as u64, seconds)?;
+    let cpu_us = tree_cpu_us(std::process::id())?.saturating_sub(before);
+
+    let count = latencies.len() as u64;
+    let rows: u64 = cluster.query("SELECT count(*) FROM history")?.parse()?;
+    ensure!(load.read || rows >= count, "only {rows} of {count} statements changed a row");
+    let mut measurement = Measurement::new(window, load.bytes, count, elapsed, latencies);
+    measurement.set_totals(cpu_us, 0, 0);
+    Ok(measurement)
 }
 
-impl Installation {
-    /// Uses the programs in `bin`, or else those that `pg_config` reports.
-    pub(crate) fn find(bin: Option<&Path>) -> Result<Installation> {
-        let bin = match bin {
-            Some(bin) => std::path::absolute(bin)?,
-            None => output(Command::new("pg_config").arg("--bindir"))
-                .context("looking for PostgreSQL (Debian: apt install postgresql)")?
-                .into(),
-        };
-        Ok(Installation { bin })
-    }
-
-    pub(crate) fn version(&self) -> Result<String> {
-        output(Command::new(self.bin.join("postgres")).arg("--version"))
-    }
-
-    /// Starts a primary and its standbys, with their data in `dir`.
-    pub(crate) fn start(&self, dir: &Path, standbys: usize) -> Result<Cluster> {
-        let dir = std::path::absolute(dir)?;
-        if geteuid().is_root() {
-            chown(&dir, Some(NOBODY), Some(NOBODY))?;
-            fs::set_permissions(dir.parent().unwrap_or(&dir), fs::Permissions::from_mode(0o755))?;
-        }
-        let addresses = free_addresses(1 + standbys)?;
-        let ports: Vec<&str> = addresses.iter().filter_map(|a| a.rsplit(':').next()).collect();
-        let bin = self.bin.clone();
-        let port = ports[0].to_owned();
-        let mut cluster = Cluster { bin, dir, port, servers: Vec::new() };
-        cluster.servers = cluster.start_servers(&ports)?;
-        Ok(cluster)
-    }
-
-    /// Measures transitions or reads on a new cluster with `window` clients.
-    pub(crate) fn measure(&self, load: &Load, window: usize, dir: &Path) -> Result<Measurement> {
-        let cluster = self.start(dir, 2)?;
-        cluster.query(SCHEMA)?;
-        let data = format!(r#"data={{"filler":"{}"}}"#, "x".repeat(load.bytes.saturating_sub(64)));
-        let seconds = Duration::try_from_secs_f64(load.seconds.ceil())?.as_secs();
-        let before = tree_cpu_us(std::process::id())?;
-        let script = if load.read { READ } else { TRANSITION };
-        let Run { latencies, elapsed } =
-            cluster.pgbench(script, &["target=0".to_owned(), data], window as u64, seconds)?;
-        let cpu_us = tree_cpu_us(std::process::id())?.saturating_sub(before);
-
-        let count = latencies.len() as u64;
-        let rows: u64 = cluster.query("SELECT count(*) FROM history")?.parse()?;
-        ensure!(load.read || rows >= count, "only {rows} of {count} statements changed a row");
-        let mut measurement = Measurement::new(window, load.bytes, count, elapsed, latencies);
-        measurement.set_totals(cpu_us, 0, 0);
-        Ok(measurement)
-    }
-}
-
-/// Running servers. Programs run in `dir`, as clients of the primary at `port`.
+/// A primary and two standbys.
 pub(crate) struct Cluster {
-    bin: PathBuf,
+    primary: Postgres,
+    _standbys: [Postgres; 2],
     dir: PathBuf,
-    port: String,
-    servers: Vec<Postgres>,
 }
 
 /// The results of `pgbench`.
@@ -142,6 +86,22 @@ pub(crate) struct Run {
 }
 
 impl Cluster {
+    /// Starts the servers with their data in `dir`, and waits until both standbys are streaming.
+    pub(crate) fn start(dir: &Path) -> Result<Cluster> {
+        let primary = Postgres::start_in(dir, SETTINGS)?;
+        let standbys = [primary.start_standby(dir)?, primary.start_standby(dir)?];
+        let cluster = Cluster { primary, _standbys: standbys, dir: dir.to_owned() };
+        // With this among the initial settings, `initdb` would wait for a standby forever.
+        cluster.query("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (*)'")?;
+        cluster.query("SELECT pg_reload_conf()")?;
+        let count = "SELECT count(*) FROM pg_stat_replication \
+                     WHERE sync_state = 'quorum' AND state = 'streaming'";
+        wait_for("the standbys stream", || Ok((cluster.query(count)? == "2").then_some(())))?;
+        // Otherwise the new files would be written back during the measurement.
+        rustix::fs::syncfs(fs::File::open(dir)?)?;
+        Ok(cluster)
+    }
+
     /// Runs `script` in a loop on each of `clients` connections. A variable is `NAME=VALUE`.
     pub(crate) fn pgbench(
         &self,
@@ -151,74 +111,21 @@ impl Cluster {
         seconds: u64,
     ) -> Result<Run> {
         fs::write(self.dir.join("script.sql"), script)?;
-        let mut pgbench = self.command("pgbench");
+        let mut pgbench = Command::new("pgbench");
         pgbench.args(["--no-vacuum", "--protocol=prepared", "--file=script.sql"]);
         pgbench.args(["--log", "--log-prefix=latencies"]);
         pgbench.args(variables.iter().map(|variable| format!("--define={variable}")));
         pgbench.args([format!("--client={clients}"), format!("--time={seconds}")]);
-        let report = output(&mut pgbench)?;
+        let report = output(pgbench.arg(self.primary.url()).current_dir(&self.dir))?;
         let rate = report.lines().find_map(|line| line.strip_prefix("tps = ")?.split(' ').next());
         let rate: f64 = rate.context("pgbench reported no rate")?.parse()?;
         let latencies = read_latencies(&self.dir)?;
         Ok(Run { elapsed: Duration::try_from_secs_f64(latencies.len() as f64 / rate)?, latencies })
     }
 
-    fn command(&self, program: &str) -> Command {
-        let mut command = Command::new(self.bin.join(program));
-        command.current_dir(&self.dir).stdin(Stdio::null());
-        command.envs([("PGHOST", "127.0.0.1"), ("PGPORT", &self.port), ("PGUSER", "postgres")]);
-        if geteuid().is_root() {
-            command.uid(NOBODY).gid(NOBODY).env("HOME", &self.dir);
-        }
-        command
-    }
-
-    pub(crate) fn url(&self) -> String {
-        format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
-    }
-
     pub(crate) fn query(&self, sql: &str) -> Result<String> {
-        output(self.command("psql").args(["--no-psqlrc", "--tuples-only", "--command", sql]))
-    }
-
-    fn start_servers(&self, ports: &[&str]) -> Result<Vec<Postgres>> {
-        let initdb = ["--username=postgres", "--auth=trust", "--no-locale", "--encoding=UTF8"];
-        output(self.command("initdb").args(initdb).arg(ports[0]))?;
-        let settings = self.dir.join(ports[0]).join("postgresql.conf");
-        let standbys = ports.len() - 1;
-        let replication = if standbys > 0 { QUORUM_COMMIT } else { "" };
-        fs::write(&settings, fs::read_to_string(&settings)? + SETTINGS + replication)?;
-        let mut servers = vec![self.start(ports[0])?];
-        self.wait_for("SELECT true")?;
-        for port in &ports[1..] {
-            let arguments = ["--write-recovery-conf", "--checkpoint=fast", "--pgdata", port];
-            output(self.command("pg_basebackup").args(arguments))?;
-            servers.push(self.start(port)?);
-        }
-        self.wait_for(&format!(
-            "SELECT count(*) = {standbys} FROM pg_stat_replication \
-             WHERE sync_state = 'quorum' AND state = 'streaming'",
-        ))?;
-        Ok(servers)
-    }
-
-    /// Starts the server whose data directory is named after its port.
-    fn start(&self, port: &str) -> Result<Postgres> {
-        let log = File::create(self.dir.join(format!("{port}.log")))?;
-        let child = self.command("postgres").args(["-D", port, "-p", port]).stderr(log).spawn();
-        Ok(Postgres(child.context("starting PostgreSQL")?))
-    }
-
-    fn wait_for(&self, condition: &str) -> Result<()> {
-        let started = Instant::now();
-        loop {
-            let result = self.query(condition);
-            if result.as_ref().is_ok_and(|value| value == "t") {
-                return Ok(());
-            }
-            ensure!(started.elapsed() < STARTUP_TIMEOUT, "gave up on `{condition}`: {result:?}");
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        let arguments = ["--no-psqlrc", "--tuples-only", "--command", sql];
+        output(Command::new("psql").args(arguments).arg(self.primary.url()))
     }
 }
 

@@ -1,11 +1,9 @@
 //! Child processes that are controlled through stdin and stdout, and their resource usage.
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, Result};
-use rustix::process::{Pid, Signal, kill_process};
 
 /// A child process that responds to each line with a line. Killed on drop.
 pub(crate) struct Process {
@@ -124,15 +122,3 @@ fn stat(pid: u32) -> Result<Stat> {
 
 /// `USER_HZ`, which is 100 on every Linux that Rust supports.
 const TICKS_PER_SECOND: u64 = 100;
-
-/// Returns loopback addresses that were free a moment ago.
-pub(crate) fn free_addresses(count: usize) -> Result<Vec<String>> {
-    let listeners: Vec<TcpListener> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
-}
-
-pub(crate) fn signal(pid: u32, signal: Signal) -> Result<()> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("invalid process id")?;
-    kill_process(pid, signal).context("cannot signal a node")
-}

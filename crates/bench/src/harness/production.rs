@@ -15,11 +15,12 @@ pub(crate) const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b
 /// Issues certificates into the directories `node-1` to `node-3` and `client`.
 pub(crate) fn certificates(dir: &Path) -> Result<()> {
     let ca = CertificateAuthority::create(dir, "bench")?;
+    let hosts = [quorate_e2e::process_host().to_string()];
     let nodes = (1..=3).map(|id| (Holder::Node(id), format!("node-{id}")));
     for (holder, directory) in
         nodes.chain([(Holder::Client("bench".to_owned()), "client".to_owned())])
     {
-        ca.issue(&holder, &[], valid_for(Duration::from_secs(86_400)), &dir.join(directory))?;
+        ca.issue(&holder, &hosts, valid_for(Duration::from_secs(86_400)), &dir.join(directory))?;
     }
     Ok(())
 }

@@ -2,51 +2,35 @@
 //! its own.
 
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use hyper::Method;
 use hyper::body::Bytes;
 use quorate_api::batch::Mutation;
-use quorate_client::{Accepted, Client, ClientConfig, ClientError, Endpoint};
+use quorate_client::{Accepted, Client, ClientConfig, Endpoint};
 use quorate_tls::ClientTls;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic_prost::ProstCodec;
 
 use crate::Load;
+use crate::harness::cluster::{self, Cluster};
 use crate::harness::http::{Connection, JSON};
-use crate::harness::process::{cpu_us, free_addresses};
+use crate::harness::process::cpu_us;
 use crate::harness::production::{self, TRACED_ONE_IN};
 use crate::harness::{collect_latencies, grpc_client, micros, runtime};
 use crate::report::Measurement;
 
 /// The events of the built-in machine, which each client proposes in a cycle.
 const EVENTS: [&str; 3] = ["start", "stop", "reset"];
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A server process; killed when dropped.
-struct Server {
-    child: Child,
-    /// Connects to this server only.
-    client: Client,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
 
 /// Three running servers, with one state machine instance for each concurrent proposal.
-pub(crate) struct ServerCluster {
-    servers: Vec<Server>,
-    /// The addresses on which the servers listen for clients.
-    pub(crate) addresses: Vec<String>,
+struct ServerCluster {
+    cluster: Cluster,
+    /// A client for each server, which connects only to that one.
+    node_clients: Vec<Client>,
     client: Client,
     ids: Vec<String>,
 }
@@ -62,8 +46,7 @@ pub(crate) fn measure_stream(load: &Load, window: usize, dir: &Path) -> Result<M
     let runtime = runtime()?;
     runtime.block_on(async {
         let cluster = ServerCluster::start(load, window, dir).await?;
-        let leader = cluster.client.cluster().await?.leader.context("no leader")?.get();
-        let address = &cluster.addresses[usize::try_from(leader)? - 1];
+        let address = cluster.leader().await?;
         let before = cluster.totals().await?[0];
         let started = Instant::now();
         let latencies = stream(address, &cluster.ids, load).await?;
@@ -112,7 +95,7 @@ async fn stream(address: &str, ids: &[String], load: &Load) -> Result<Vec<u32>> 
         if let Some(open) = sender.take_if(|_| Instant::now() < end) {
             open.send(line(next)).await?;
             sent.push_back(Instant::now());
-            next = next + 1;
+            next += 1;
             sender = Some(open);
         } else {
             sender = None;
@@ -146,22 +129,17 @@ struct LineResponse {
 impl ServerCluster {
     /// Starts the servers with their data in `dir`. With `load.production`, they use TLS with new
     /// certificates in `dir/certs`.
-    pub(crate) async fn start(load: &Load, window: usize, dir: &Path) -> Result<ServerCluster> {
-        ServerCluster::start_routed(load, window, dir, &|peer| Ok(peer.to_owned())).await
-    }
-
-    /// Like `start`, but the servers connect to each other at the addresses that `route` returns.
-    pub(crate) async fn start_routed(
-        load: &Load,
-        window: usize,
-        dir: &Path,
-        route: &Route<'_>,
-    ) -> Result<ServerCluster> {
-        let certificates = load.production.then(|| dir.join("certs"));
+    async fn start(load: &Load, window: usize, dir: &Path) -> Result<ServerCluster> {
+        let mut options = cluster::options(load.quorate.as_deref(), dir)?;
         let mut tls = None;
-        if let Some(directory) = &certificates {
-            production::certificates(directory)?;
-            tls = Some(ClientTls::open(&directory.join("client"))?);
+        if load.production {
+            let certs = options.certs.insert(dir.join("certs"));
+            production::certificates(certs)?;
+            tls = Some(ClientTls::open(&certs.join("client"))?);
+            options.env = vec![
+                ("QUORATE_TRACES__ENDPOINT".to_owned(), production::collector()?),
+                ("QUORATE_TRACES__SAMPLE_ONE_IN".to_owned(), TRACED_ONE_IN.to_string()),
+            ];
         }
         let client = |endpoints: &str| {
             let mut config = ClientConfig::new(Endpoint::parse_list(endpoints)?);
@@ -170,40 +148,31 @@ impl ServerCluster {
             config.generate_keys = false;
             Ok::<_, anyhow::Error>(Client::new(config)?)
         };
-        let mut servers = Vec::new();
-        let binary = binary(load.quorate.as_deref())?;
-        let started = commands(&binary, 3, dir, certificates.as_deref(), route)?;
-        let addresses: Vec<String> = started.iter().map(|(_, api)| api.clone()).collect();
-        for (mut command, api) in started {
-            let client = client(&api)?;
-            servers.push(Server { child: command.spawn().context("starting a server")?, client });
-        }
-        init_cluster(&addresses[0], certificates.as_deref()).await?;
-        for server in &servers {
-            wait_ready(server).await?;
-        }
+        let cluster = Cluster::start_with(options)?;
+        let addresses: Vec<&str> = cluster.servers.iter().map(|it| it.address.as_str()).collect();
+        let node_clients = addresses.iter().copied().map(client).collect::<Result<_>>()?;
         let client = client(&addresses.join(","))?;
         let ids = create(&client, window).await?;
-        Ok(ServerCluster { servers, addresses, client, ids })
+        Ok(ServerCluster { cluster, node_clients, client, ids })
     }
 
-    /// The position of the leader in `addresses`, and its process id.
-    pub(crate) async fn leader(&self) -> Result<(usize, u32)> {
+    /// The address of the leader.
+    async fn leader(&self) -> Result<&str> {
         let leader =
             usize::try_from(self.client.cluster().await?.leader.context("no leader")?.get())? - 1;
-        Ok((leader, self.servers[leader].child.id()))
+        Ok(&self.cluster.servers[leader].address)
     }
 
     /// Keeps one proposal in flight per instance for `load.seconds`.
-    pub(crate) async fn measure(&self, load: &Load) -> Result<Measurement> {
+    async fn measure(&self, load: &Load) -> Result<Measurement> {
         let before = self.totals().await?;
         let started = Instant::now();
         let scrapes = async {
             loop {
                 tokio::time::sleep(Duration::from_secs(1)).await;
-                for server in &self.servers {
+                for client in &self.node_clients {
                     // `totals` reports a failed server after the run.
-                    let _ = server.client.metrics().await;
+                    let _ = client.metrics().await;
                 }
             }
         };
@@ -223,12 +192,8 @@ impl ServerCluster {
 
     async fn propose(&self, load: &Load) -> Result<Vec<u32>> {
         match load.batch {
-            None if load.read => {
-                read_loop(&self.addresses[self.leader().await?.0], &self.ids, load).await
-            }
-            None if load.bare => {
-                bare_loop(&self.addresses[self.leader().await?.0], &self.ids, load).await
-            }
+            None if load.read => read_loop(self.leader().await?, &self.ids, load).await,
+            None if load.bare => bare_loop(self.leader().await?, &self.ids, load).await,
             None => closed_loop(&self.client, &self.ids, load).await,
             Some(batch) => batch_loop(&self.client, &self.ids, load, batch).await,
         }
@@ -237,107 +202,14 @@ impl ServerCluster {
     /// Returns the CPU time in microseconds (including this process), the fsyncs and the bytes
     /// written, summed over the servers.
     async fn totals(&self) -> Result<[u64; 3]> {
-        let mut totals = [cpu_us(std::process::id())?, 0, 0];
-        for server in &self.servers {
-            let metrics = server.client.metrics().await?;
-            totals[0] += cpu_us(server.child.id())?;
+        let mut totals = [cpu_us(std::process::id())? + self.cluster.cpu_us()?, 0, 0];
+        for client in &self.node_clients {
+            let metrics = client.metrics().await?;
             totals[1] += metric(&metrics, "quorate_fsync_seconds_count")?;
             totals[2] += metric(&metrics, "quorate_log_written_bytes_total")?;
         }
         Ok(totals)
     }
-}
-
-/// Maps the address on which a server listens for peers to the address that its peers connect to.
-pub(crate) type Route<'a> = dyn Fn(&str) -> Result<String> + 'a;
-
-/// Returns the `quorate` binary to measure: `given`, or else the one next to this program.
-pub(crate) fn binary(given: Option<&Path>) -> Result<PathBuf> {
-    let binary = given.map_or(std::env::current_exe()?.with_file_name("quorate"), Path::to_owned);
-    ensure!(
-        binary.exists(),
-        "{} does not exist: build it first with `cargo build --release -p quorate-cli`",
-        binary.display()
-    );
-    Ok(std::path::absolute(binary)?)
-}
-
-/// The data directory of the server that [`commands`] starts with this id.
-pub(crate) fn data_dir(dir: &Path, id: u64) -> PathBuf {
-    dir.join(format!("n{id}"))
-}
-
-/// Returns the commands that start a cluster of `nodes` servers, each with its API address.
-pub(crate) fn commands(
-    binary: &Path,
-    nodes: usize,
-    dir: &Path,
-    certificates: Option<&Path>,
-    route: &Route<'_>,
-) -> Result<Vec<(Command, String)>> {
-    let addresses = free_addresses(2 * nodes)?;
-    let members: Vec<String> = (1..)
-        .zip(addresses.chunks(2))
-        .map(|(id, pair)| {
-            Ok(format!("{{ id = {id}, peer = \"{}\", api = \"{}\" }}", route(&pair[0])?, pair[1]))
-        })
-        .collect::<Result<_>>()?;
-    let members = members.join(", ");
-    let collector = certificates.map(|_| production::collector()).transpose()?;
-    (1..)
-        .zip(addresses.chunks(2))
-        .map(|(id, pair)| {
-            let config = dir.join(format!("n{id}.toml"));
-            let data = data_dir(dir, id);
-            let text = format!(
-                "[node]\nid = {id}\ndata_dir = \"{}\"\n[cluster]\ntoken = \"bench\"\nmembers = [{members}]\n\
-                 [listen]\npeer = \"{}\"\napi = \"{}\"\n[log]\nlevel = \"warn\"\n",
-                data.display(),
-                pair[0],
-                pair[1]
-            );
-            let more = certificates.zip(collector.as_ref()).map(|(directory, url)| {
-                let directory = directory.join(format!("node-{id}"));
-                let certs = directory.display();
-                format!("[tls]\ncerts = \"{certs}\"\n[traces]\nendpoint = \"{url}\"\nsample_one_in = {TRACED_ONE_IN}\n")
-            });
-            std::fs::write(&config, text + &more.unwrap_or_default())?;
-            let mut command = Command::new(binary);
-            command.args(["server", "--config"]).arg(&config).stdin(Stdio::null()).stdout(Stdio::null());
-            Ok((command, pair[1].clone()))
-        })
-        .collect()
-}
-
-/// Initializes the cluster of the servers from [`commands`], through the one at `address`.
-pub(crate) async fn init_cluster(address: &str, certificates: Option<&Path>) -> Result<()> {
-    let mut config = ClientConfig::new(Endpoint::parse_list(address)?);
-    config.tls = certificates.map(|dir| ClientTls::open(&dir.join("node-1"))).transpose()?;
-    let client = Client::new(config)?;
-    let started = Instant::now();
-    loop {
-        match client.init_cluster().await {
-            // A refusal means that an earlier attempt has succeeded, or that the server is of a
-            // version that needs no initialization.
-            Ok(_) | Err(ClientError::Refused { .. }) => return Ok(()),
-            Err(error) => {
-                ensure!(started.elapsed() < STARTUP_TIMEOUT, "no cluster formed: {error}")
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
-async fn wait_ready(server: &Server) -> Result<()> {
-    let started = Instant::now();
-    while server.client.ready().await.is_err() {
-        ensure!(
-            started.elapsed() < STARTUP_TIMEOUT,
-            "a server did not become ready within {STARTUP_TIMEOUT:?}"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    Ok(())
 }
 
 async fn create(client: &Client, window: usize) -> Result<Vec<String>> {

@@ -1,7 +1,7 @@
 //! The `queue` benchmark. Each worker enqueues jobs, leases as many from the head of the queue, and
 //! completes them, so the backlog keeps its length. Quorate and PostgreSQL take turns.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -10,8 +10,7 @@ use tokio::task::JoinSet;
 
 use super::{INPUT_BYTES, MACHINE, Queue, fill};
 use crate::harness::cluster::{Cluster, ClusterArgs};
-use crate::harness::postgres::Installation;
-use crate::harness::runtime;
+use crate::harness::{postgres, runtime};
 
 #[derive(Args)]
 pub(crate) struct QueueArgs {
@@ -30,9 +29,6 @@ pub(crate) struct QueueArgs {
     /// How often each run is repeated. The medians are reported
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// The directory with the programs of PostgreSQL [default: `pg_config --bindir`]
-    #[arg(long, value_name = "DIR")]
-    postgres: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) cluster: ClusterArgs,
 }
@@ -73,8 +69,7 @@ UPDATE jobs SET state = 'done', deadline = NULL
 ";
 
 pub(crate) fn measure(args: &QueueArgs, dir: &Path) -> Result<()> {
-    let postgres = Installation::find(args.postgres.as_deref())?;
-    println!("{}; {} workers; jobs per second", postgres.version()?, args.workers);
+    println!("{}; {} workers; jobs per second", postgres::version()?, args.workers);
     let in_new_dir = |run: &dyn Fn(&Path) -> Result<f64>| {
         let dir = dir.join("run");
         std::fs::create_dir(&dir)?;
@@ -85,7 +80,7 @@ pub(crate) fn measure(args: &QueueArgs, dir: &Path) -> Result<()> {
     for &batch in &args.batches {
         let mut rates = Vec::new();
         for _ in 0..args.rounds {
-            let theirs = in_new_dir(&|dir| run_postgres(&postgres, args, batch, dir))?;
+            let theirs = in_new_dir(&|dir| run_postgres(args, batch, dir))?;
             let ours = in_new_dir(&|dir| run_quorate(args, batch, dir))?;
             rates.push([ours, theirs]);
         }
@@ -108,7 +103,7 @@ fn print(title: &str, pairs: &[[f64; 2]]) {
 /// Returns the finished jobs per second.
 fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
     runtime()?.block_on(async {
-        let mut cluster = Cluster::start(&args.cluster, dir).await?;
+        let cluster = Cluster::start(&args.cluster, dir)?;
         cluster.define(MACHINE, DEFINITION).await?;
         let leader = cluster.leader().await?;
         fill(&leader.address, args.backlog).await?;
@@ -140,8 +135,8 @@ fn run_quorate(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
 }
 
 /// Returns the finished jobs per second.
-fn run_postgres(postgres: &Installation, args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
-    let cluster = postgres.start(dir, 2)?;
+fn run_postgres(args: &QueueArgs, batch: u64, dir: &Path) -> Result<f64> {
+    let cluster = postgres::Cluster::start(dir)?;
     let input = "x".repeat(INPUT_BYTES);
     let backlog = args.backlog;
     cluster.query(&format!(

@@ -67,7 +67,7 @@ pub(crate) fn measure(args: &ChildrenArgs, dir: &Path) -> Result<()> {
 
 /// Returns the instances per second.
 async fn run(args: &ChildrenArgs, has_parent: bool, dir: &Path) -> Result<f64> {
-    let mut cluster = Cluster::start(&args.cluster, dir).await?;
+    let cluster = Cluster::start(&args.cluster, dir)?;
     cluster.define("child", CHILD).await?;
     cluster.define("parent", PARENT).await?;
     let address = cluster.leader().await?.address.clone();

@@ -1,7 +1,7 @@
 //! Compares Quorate with etcd and PostgreSQL. They take turns, with three nodes each, the same
 //! number of requests in flight, and values of the same size.
 //!
-//! Requires `etcd` and PostgreSQL (on Debian, the packages `etcd-server` and `postgresql`).
+//! Requires `etcd` and the programs of PostgreSQL 16 or newer in `PATH`.
 
 use std::path::{Path, PathBuf};
 
@@ -9,8 +9,7 @@ use anyhow::Result;
 use clap::ValueEnum;
 
 use crate::Load;
-use crate::harness::postgres::Installation;
-use crate::harness::{etcd, server};
+use crate::harness::{etcd, postgres, server};
 use crate::report::{Measurement, median};
 
 #[derive(clap::Args)]
@@ -36,11 +35,7 @@ pub(crate) struct CompareArgs {
     /// The `quorate` binary to measure [default: the one next to `quorate-bench`]
     #[arg(long, value_name = "FILE")]
     quorate: Option<PathBuf>,
-    /// The directory with the programs of PostgreSQL [default: `pg_config --bindir`]
-    #[arg(long, value_name = "DIR")]
-    postgres: Option<PathBuf>,
-    /// Directory in which to create the nodes' temporary data. If you are root, PostgreSQL runs as
-    /// `nobody`, who must be able to reach it
+    /// Directory in which to create the nodes' temporary data
     #[arg(long, default_value = ".")]
     pub(crate) dir: PathBuf,
     /// Write a bar chart of the throughput to this SVG file
@@ -96,9 +91,7 @@ impl System {
         };
         match self {
             System::Etcd => etcd::measure(&load, window, dir),
-            System::Postgres => {
-                Installation::find(args.postgres.as_deref())?.measure(&load, window, dir)
-            }
+            System::Postgres => postgres::measure(&load, window, dir),
             System::Http | System::Client | System::Batches => server::measure(&load, window, dir),
             System::Stream => server::measure_stream(&load, window, dir),
         }
@@ -110,7 +103,7 @@ const BATCH: usize = 64;
 /// Measures the systems and prints a table. With `--svg` it also writes a bar chart.
 pub(crate) fn measure(args: &CompareArgs, dir: &Path) -> Result<()> {
     if args.systems.contains(&System::Postgres) {
-        println!("{}\n", Installation::find(args.postgres.as_deref())?.version()?);
+        println!("{}\n", postgres::version()?);
     }
     let unit = if args.read { "read" } else { "transition" };
     println!("| in flight | | {unit}s/s | p50 | p99 | CPU per {unit} |\n|---|---|---|---|---|---|");
@@ -162,7 +155,7 @@ fn bar_chart(rates: &[(usize, &str, u64)]) -> String {
                 y + 18
             );
             last = *window;
-            y = y + 26;
+            y += 26;
         }
         let color = if name.starts_with("Quorate") { "#2563eb" } else { "#8a8f98" };
         let width = (rate * 400 / highest).max(1);

@@ -1,7 +1,7 @@
 //! The `connector` benchmark: the mirror against a consumer that commits each event by itself, and the
 //! time from the commit of an outbox row to its event.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use quorate_api::feed::Position;
 use quorate_client::{Client, ClientConfig, Endpoint};
+use quorate_e2e::postgres::Postgres;
 use tokio_postgres::NoTls;
 
 use crate::harness::batches::{BatchArgs, Loader};
 use crate::harness::cluster::{Cluster, ClusterArgs};
-use crate::harness::postgres::Installation;
 use crate::harness::process::Process;
-use crate::harness::runtime;
+use crate::harness::{postgres, runtime};
 
 #[derive(Args)]
 pub(crate) struct ConnectorArgs {
@@ -25,9 +25,6 @@ pub(crate) struct ConnectorArgs {
     /// Number of rounds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
-    /// The directory with PostgreSQL's programs [default: from `pg_config`]
-    #[arg(long, value_name = "DIR")]
-    postgres_bin: Option<PathBuf>,
     #[command(flatten)]
     batches: BatchArgs,
     #[command(flatten)]
@@ -39,13 +36,10 @@ const BASELINE_TIME: Duration = Duration::from_secs(3);
 const OUTBOX_ROWS: u64 = 300;
 
 pub(crate) fn measure(args: &ConnectorArgs, dir: &Path) -> Result<()> {
-    let installation = Installation::find(args.postgres_bin.as_deref())?;
-    let postgres_dir = dir.join("postgres");
-    std::fs::create_dir(&postgres_dir)?;
-    let postgres = installation.start(&postgres_dir, 0)?;
-    println!("{}, without standbys; {} nodes", installation.version()?, args.cluster.nodes);
+    let postgres = Postgres::start_in(dir, postgres::SETTINGS)?;
+    println!("{}, without standbys; {} nodes", postgres::version()?, args.cluster.nodes);
     runtime()?.block_on(async {
-        let mut cluster = Cluster::start(&args.cluster, dir).await?;
+        let cluster = Cluster::start(&args.cluster, dir)?;
         let address = cluster.leader().await?.address.clone();
         let client = Client::new(ClientConfig::new(Endpoint::parse_list(&address)?))?;
         let (database, connection) = tokio_postgres::connect(&postgres.url(), NoTls).await?;

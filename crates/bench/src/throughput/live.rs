@@ -32,7 +32,7 @@ pub(crate) fn measure(args: &LiveArgs, dir: &Path) -> Result<()> {
             "transitions on {} live instances; {} nodes; {} batches of {} in flight",
             args.instances, args.cluster.nodes, args.batches.callers, args.batches.batch
         );
-        let mut cluster = Cluster::start(&args.cluster, dir).await?;
+        let cluster = Cluster::start(&args.cluster, dir)?;
         let loader = Loader::new(&cluster.leader().await?.address, "lifecycle", args.batches);
         loader.run(0..args.instances, &[None]).await?;
         let mut totals = Totals::default();
@@ -46,7 +46,7 @@ pub(crate) fn measure(args: &LiveArgs, dir: &Path) -> Result<()> {
             totals.add(cycle);
         }
         totals.print(cluster.cpu_us()? - cpu_before);
-        for server in &mut cluster.servers {
+        for server in &cluster.servers {
             let reset = server.count("lifecycle", "Init").await?;
             ensure!(reset == args.instances, "only {reset} instances completed the last cycle");
         }

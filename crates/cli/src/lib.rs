@@ -25,7 +25,7 @@ mod time;
 use std::pin::Pin;
 use std::process::ExitCode;
 
-use clap::FromArgMatches;
+use clap::{FromArgMatches, Parser};
 use quorate_api::status_codes::Exit;
 
 use crate::commands::{Cli, command_line};
@@ -34,7 +34,9 @@ use crate::output::stderr::note;
 
 /// Parses the command line, runs the command, and returns its exit code.
 pub fn run() -> ExitCode {
-    let parsed = command_line().try_get_matches().and_then(|found| Cli::from_arg_matches(&found));
+    // Laying out the help takes longer than many commands, so only help and errors pay for it.
+    let parsed =
+        Cli::try_parse().or_else(|_| Cli::from_arg_matches(&command_line().try_get_matches()?));
     let Cli { global, command } = match parsed {
         Ok(args) => args,
         Err(error) if error.use_stderr() => {

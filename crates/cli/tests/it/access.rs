@@ -1,6 +1,5 @@
 //! Principals with tokens and certificates, and their roles.
 
-use std::cell::Cell;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -104,7 +103,7 @@ fn a_node_that_is_restored_without_its_certificates_warns_that_it_checks_no_toke
 
     let config = dir.path().join("new/recovered.toml");
     let server = Server::start(&["--config", &config.to_string_lossy()]);
-    server.until_logged("checks none without TLS");
+    server.logged("checks none without TLS");
     // This read waits for the election, which `doctor` would otherwise report too.
     server.run(&["--timeout", COMMAND_TIMEOUT, "machine", "list"]).check(0, &[]);
     let doctor = server.run(&["--timeout", COMMAND_TIMEOUT, "doctor", "-o", "json"]);
@@ -130,7 +129,7 @@ fn a_leaderless_node_serves_status_but_no_data() {
     let (config, data, own) = (at("quorate.toml"), at("data"), at("certs/node-1"));
     let server =
         Server::start(&["--config", &config, "--id", "1", "--data-dir", &data, "--certs", &own]);
-    let get = |client: &str, path| status(server.address(), Path::new(&at(client)), path);
+    let get = |client: &str, path| status(&server.api, Path::new(&at(client)), path);
     for path in ["/v1/cluster", "/metrics", "/v1/access"] {
         assert_eq!(get("certs/client-ann", path), "200", "{path}");
     }
@@ -199,7 +198,7 @@ fn tokens_never_leak_into_files_or_output() {
     let made = with("ops", &["token", "create", "ci", "--role", "proposer"]);
     let secret = made.check(0, &[]).stdout.trim().to_owned();
     assert!(secret.len() == "quorate_".len() + 64, "256 bits: {secret}");
-    let ci = |arguments: &[&str]| with_token(&secret, server.address(), &ca, arguments);
+    let ci = |arguments: &[&str]| with_token(&secret, &server.api, &ca, arguments);
     let mut runs = vec![
         with("ann", &["get", "lifecycle/a"]),
         with("ops", &["token", "list", "-o", "json"]),
@@ -231,15 +230,12 @@ fn tokens_never_leak_into_files_or_output() {
         assert!(!format!("{run:?}").contains(&secret), "{run:#?}");
     }
     // The last request is denied, and the audit log says so.
-    let lines = Cell::new(0);
-    let last = server.until(|line| {
-        assert!(!line.contains(&secret), "{line}");
-        lines.set(lines.get() + 1);
-        line.contains("audit")
-            && line.contains("/v1/principals/ci")
-            && line.contains("allowed=false")
-    });
-    assert!(last.contains("ci") && lines.get() > 10, "{last}");
+    let log = || server.daemon.output().unwrap();
+    let is_denial = |line: &str| {
+        ["audit", "/v1/principals/ci", "allowed=false"].iter().all(|word| line.contains(word))
+    };
+    quorate_e2e::wait_until("the denial is logged", || log().lines().any(is_denial)).unwrap();
+    assert!(!log().contains(&secret), "the token is in the log");
     let mut found = Vec::new();
     files(dir.path(), &mut found);
     for (name, content) in &found {

@@ -37,7 +37,8 @@ fn a_filter_must_compare_state_with_a_leaf_of_a_version_in_use() {
     let run = |line: &str| run(&dev, line);
     run("create job/old").check(0, &[]);
     let misspelled = r#"err:`state` is never "Opne": there is no such state; did you mean "Open"?"#;
-    for (command, code) in [("list job", 2), ("count job", 2), ("bulk propose job touch", 3)] {
+    for (command, code) in [("list job", 2), ("list job --count", 2), ("bulk propose job touch", 3)]
+    {
         run(&format!("{command} --where state!='Opne'")).check(code, &[misspelled]);
     }
 
@@ -135,7 +136,7 @@ fn counts_and_hints_name_nested_states() {
         + "states.Open.states.Seen = {}";
     dev.run(&["apply", &write(dir.path(), "job.toml", &nested)]).check(0, &[]);
     dev.run(&["propose", "job/1", "is seen", "--create"]).check(0, &["out:Open.Seen"]);
-    run(&dev, "count job").check(0, &["out:Open (all)  1\nOpen.New    0\nOpen.Seen   1\n"]);
+    run(&dev, "list job --count").check(0, &["out:Open (all)  1\nOpen.New    0\nOpen.Seen   1\n"]);
     run(&dev, "propose job/1 xyz").check(3, &["err:close, is seen, touch"]);
     run(&dev, "propose job/1 --to Xyz").check(3, &["err:Closed, Open, Open.New, Open.Seen"]);
 }

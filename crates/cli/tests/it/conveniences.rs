@@ -96,7 +96,7 @@ fn dev_reloads_an_edited_definition_and_migrates_its_instances() {
     write(dir.path(), "door.toml", format!("{DOOR}on.knock = 'Missing'\n"));
     write(dir.path(), "door.toml", format!("{DOOR}on.knock = 'Shut'\n"));
     succeeds(&dev, &["propose", "door/1", "knock"]);
-    dev.end("-INT");
+    dev.end("INT");
 
     // The file still says version 1. If the start took that for an edit, the next one would be 4.
     let dev = start();
@@ -107,7 +107,8 @@ fn dev_reloads_an_edited_definition_and_migrates_its_instances() {
 
     // The instance cannot follow these edits. It skips the first, and a section helps with the second.
     let is_loaded = |version: u64| {
-        let latest = || dev.run(&["count", "door", "-o", "json"]).json()["version"] == version;
+        let latest =
+            || dev.run(&["list", "door", "--count", "-o", "json"]).json()["version"] == version;
         wait_until("the edit is loaded", latest).expect("dev watches the file");
     };
     write(dir.path(), "door.toml", format!("{DOOR}[context]\nowner = {{ type = 'string' }}\n"));

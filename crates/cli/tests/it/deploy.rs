@@ -68,7 +68,7 @@ fn a_node_with_tls_passes_the_probes_and_the_image_health_check() {
     let outsider = dir.path().join("outsider");
     std::fs::create_dir(&outsider).expect("a directory");
     std::fs::copy(format!("{own}/ca.crt"), outsider.join("ca.crt")).expect("it can be copied");
-    let status = |path: &str| status(server.address(), &outsider, path);
+    let status = |path: &str| status(&server.api, &outsider, path);
     assert_eq!(status("/metrics"), "401");
     assert_eq!(status("/livez"), "200");
 

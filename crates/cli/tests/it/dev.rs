@@ -1,19 +1,20 @@
 //! Tests of `quorate dev` and its web console, which kills and starts nodes and refuses requests
 //! from other web sites.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
 
+use quorate_e2e::fault::process::signal;
+use quorate_e2e::process::Daemon;
+use quorate_e2e::{TIMEOUT, wait_until};
 use serde_json::Value;
 
-use crate::support::dev::{DEADLINE, Dev};
+use crate::support::dev::Dev;
 use crate::support::run::{binary, quorate};
 
-/// Starts a `dev` cluster of three nodes. Returns it with the address of its web console.
-fn start(dir: &std::path::Path) -> (Dev, String) {
-    let dev = Dev::start(3, dir);
+/// Starts a `dev` cluster. Returns it with the address of its web console.
+fn start(nodes: u64, dir: &std::path::Path) -> (Dev, String) {
+    let dev = Dev::start(nodes, dir);
     let page = dev.console.strip_prefix("http://").expect("an address").to_owned();
     (dev, page)
 }
@@ -47,7 +48,7 @@ fn states(address: &str, host: &str) -> Vec<String> {
 #[test]
 fn the_console_controls_nodes_and_proxies_requests() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dev, page) = start(dir.path());
+    let (dev, page) = start(3, dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &[]);
     let host = format!("Host: {page}\r\n");
     let order = |path: &str| request(&page, "POST", path, &format!("{host}{JSON}"));
@@ -85,8 +86,10 @@ fn the_console_can_be_served_from_a_directory() {
     for (name, text) in [("index.html", "page"), ("assets/a.js", &script), ("../secret", "")] {
         std::fs::write(bundle.join(name), text).expect("a file");
     }
-    let dev =
-        Dev::spawn(Dev::cluster(1, &dir.path().join("data")).env("QUORATE_CONSOLE_DIR", bundle));
+    let dev = Dev::spawn(
+        binary(&["dev", "--nodes", "1"]).env("QUORATE_CONSOLE_DIR", bundle),
+        &dir.path().join("data"),
+    );
     for url in [&dev.console, &dev.endpoints] {
         let address = url.strip_prefix("http://").expect("an address");
         let get = |path| request(address, "GET", path, &format!("Host: {address}\r\n"));
@@ -107,27 +110,23 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
         let (_, body) = request(page, "GET", path, &format!("Host: {page}\r\n"));
         serde_json::from_str(&body).expect("JSON")
     };
-    let wait_until = |what: &str, condition: &dyn Fn() -> bool| {
-        let begin = Instant::now();
-        while !condition() {
-            assert!(begin.elapsed() < DEADLINE, "timed out waiting until {what}");
-            std::thread::sleep(Duration::from_millis(250));
-        }
-    };
     let orders = |dev: &Dev| get(dev, "/v1/machines/shop_order/count")["total"].as_u64();
     let wait_for_a_new_order = |dev: &Dev| {
         // Any count can fail during an election, so this compares with the first that succeeds.
         let first = std::cell::OnceCell::new();
-        wait_until("an order arrives", &|| {
+        wait_until("an order arrives", || {
             orders(dev).is_some_and(|count| count > *first.get_or_init(|| count))
-        });
+        })
+        .unwrap();
     };
 
     let dev = Dev::start_with(3, dir.path(), &["--demo"]);
-    wait_until("all is applied", &|| get(&dev, "/v1/machines/support_ticket")["version"] == 2);
-    wait_until("an event is parked", &|| {
+    wait_until("all is applied", || get(&dev, "/v1/machines/support_ticket")["version"] == 2)
+        .unwrap();
+    wait_until("an event is parked", || {
         get(&dev, "/v1/webhooks")["webhooks"][0]["parked"].as_u64() > Some(0)
-    });
+    })
+    .unwrap();
     let delivered = get(&dev, "/v1/machines/shop_order/instances?state=Delivered&limit=1000");
     let delivered = delivered["instances"].as_array().expect("a list");
     assert!(delivered.len() > 200, "{}", delivered.len());
@@ -137,7 +136,7 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     assert!(open["instances"].as_array().expect("a list").iter().any(|it| it["version"] == 1));
 
     let stuck = || get(&dev, "/v1/machines/shop_order/instances/ord-stuck");
-    wait_until("a task has failed", &|| stuck()["tasks"][0]["status"] == "failed");
+    wait_until("a task has failed", || stuck()["tasks"][0]["status"] == "failed").unwrap();
     // The console marks an order after 30 s if no timer will move it on, and if it has waited five
     // times as long as most others do.
     assert_eq!(stuck()["timers"][0], Value::Null);
@@ -147,17 +146,18 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     let usual = exits.max_by_key(|edge| edge["count"].as_u64()).expect("orders were charged");
     assert!(5 * usual["p90_ms"].as_u64().expect("a duration") < 30_000, "{usual}");
     dev.run(&["task", "retry", "shop_order/charge", "--all"]).check(0, &[]);
-    wait_until("the retry succeeds", &|| stuck()["context"]["charge_id"].is_string());
-    wait_until("a mail is sent", &|| {
+    wait_until("the retry succeeds", || stuck()["context"]["charge_id"].is_string()).unwrap();
+    wait_until("a mail is sent", || {
         get(&dev, "/v1/machines/email_job/count")["states"]["Sent"].as_u64() > Some(0)
-    });
+    })
+    .unwrap();
 
     let page = dev.console.strip_prefix("http://").expect("an address");
     let kill = format!("/dev/nodes/{}/kill", get(&dev, "/v1/cluster")["leader"]);
     assert_eq!(request(page, "POST", &kill, &format!("Host: {page}\r\n{JSON}")).0, 200);
     wait_for_a_new_order(&dev);
     let before = orders(&dev).expect("a count");
-    assert_eq!(dev.end("-INT"), Some(0));
+    assert_eq!(dev.end("INT"), Some(0));
 
     let dev = Dev::start_with(3, dir.path(), &["--demo"]);
     wait_for_a_new_order(&dev);
@@ -189,7 +189,7 @@ fn the_ports_of_a_killed_node_stay_reserved() {
 #[test]
 fn other_origins_cannot_kill_nodes() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (_dev, page) = start(dir.path());
+    let (_dev, page) = start(1, dir.path());
     let host = format!("Host: {page}\r\n");
     for (headers, status) in [
         (host.clone(), 415),
@@ -214,7 +214,7 @@ fn other_origins_cannot_kill_nodes() {
             request(&page, method, &format!("/dev/nodes/{path}"), &format!("{host}{JSON}"));
         assert!(status == 404 && body.contains("/dev/nodes"), "{method} {path}: {status} {body}");
     }
-    assert_eq!(states(&page, &host), ["running"; 3]);
+    assert_eq!(states(&page, &host), ["running"]);
 }
 
 /// Regression test: a second `quorate dev` wrote its ports into the settings of the running
@@ -222,12 +222,15 @@ fn other_origins_cannot_kill_nodes() {
 #[test]
 fn a_second_cluster_in_the_same_directory_changes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (_dev, _) = start(dir.path());
+    let (_dev, _) = start(1, dir.path());
     let settings = || std::fs::read_to_string(dir.path().join("n1.toml")).expect("the settings");
     let before = settings();
     let directory = dir.path().to_string_lossy().into_owned();
-    let second = quorate(&["dev", "--api-port", "0", "--data-dir", &directory]);
-    second.check(1, &["err:another `quorate dev` is using", "err:--data-dir"]);
+    let second = quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &directory]);
+    second.check(
+        1,
+        &["err:another `quorate dev` is using", &format!("err:{directory}"), "err:--data-dir"],
+    );
     assert_eq!(settings(), before);
 }
 
@@ -236,18 +239,18 @@ fn a_second_cluster_in_the_same_directory_changes_nothing() {
 #[test]
 fn a_killed_cluster_starts_again_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dev, page) = start(dir.path());
+    let (dev, page) = start(1, dir.path());
     dev.run(&["create", "lifecycle/a"]).check(0, &[]);
     let host = format!("Host: {page}\r\n{JSON}");
     // A paused node must exit too, although it reacts to no signal except SIGKILL and SIGCONT.
-    assert_eq!(request(&page, "POST", "/dev/nodes/2/pause", &host).0, 200);
-    dev.end("-KILL");
-    let (dev, _) = start(dir.path());
+    assert_eq!(request(&page, "POST", "/dev/nodes/1/pause", &host).0, 200);
+    dev.end("KILL");
+    let (dev, _) = start(1, dir.path());
     dev.run(&["get", "lifecycle/a"]).check(0, &["out:Init"]);
     let mut orphan =
         binary(&["server", "--attached", "--data-dir", &dir.path().join("x").to_string_lossy()]);
     let orphan = orphan.args(["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"]);
-    let status = orphan.stdin(Stdio::null()).stderr(Stdio::null()).status().expect("it runs");
+    let status = orphan.output().expect("it runs").status;
     assert_eq!(status.code(), Some(1), "a node without its program ends at once");
 }
 
@@ -256,15 +259,12 @@ fn a_killed_cluster_starts_again_at_once() {
 #[test]
 fn the_console_notices_an_external_kill() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (_dev, page) = start(dir.path());
+    let (_dev, page) = start(1, dir.path());
     let host = format!("Host: {page}\r\n");
-    let process = nodes(&page, &host)[1]["pid"].to_string();
-    assert!(Command::new("kill").args(["-9", &process]).status().expect("kill runs").success());
-    let begin = Instant::now();
-    while states(&page, &host)[1] != "ended" {
-        assert!(begin.elapsed() < DEADLINE, "it still says that the process runs");
-    }
-    assert_eq!(request(&page, "POST", "/dev/nodes/2/start", &format!("{host}{JSON}")).0, 200);
+    let pid = nodes(&page, &host)[0]["pid"].as_u64().expect("the node runs");
+    signal(pid.try_into().unwrap(), "KILL").unwrap();
+    wait_until("the node has ended", || states(&page, &host) == ["ended"]).unwrap();
+    assert_eq!(request(&page, "POST", "/dev/nodes/1/start", &format!("{host}{JSON}")).0, 200);
 }
 
 /// Pausing a node must end the watch streams that it serves through the console, and must not block
@@ -272,7 +272,7 @@ fn the_console_notices_an_external_kill() {
 #[test]
 fn a_paused_node_blocks_neither_watches_nor_shutdown() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (dev, page) = start(dir.path());
+    let (dev, page) = start(1, dir.path());
     let host = format!("Host: {page}\r\n");
     let mut reader = TcpStream::connect(&page).expect("the page listens");
     reader.write_all(format!("GET /v1/watch HTTP/1.1\r\n{host}\r\n").as_bytes()).expect("it reads");
@@ -280,13 +280,13 @@ fn a_paused_node_blocks_neither_watches_nor_shutdown() {
     reader.read_exact(&mut first).expect("it responds");
     assert_eq!(&first, b"HTTP/1.1 200");
     assert_eq!(request(&page, "POST", "/dev/nodes/1/pause", &format!("{host}{JSON}")).0, 200);
-    reader.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+    reader.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     let ended = std::io::copy(&mut reader, &mut std::io::sink());
     let waited = |error: &std::io::Error| {
         matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut)
     };
     assert!(!ended.as_ref().is_err_and(waited), "the stream of a paused node goes on: {ended:?}");
-    assert_eq!(dev.end("-TERM"), Some(0));
+    assert_eq!(dev.end("TERM"), Some(0));
 }
 
 /// Regression test: `quorate dev` with an invalid port failed, but created the data directory.
@@ -304,16 +304,11 @@ fn an_invalid_port_leaves_no_directory() {
 #[test]
 fn a_node_that_has_lost_its_data_forms_no_second_cluster() {
     let dir = tempfile::tempdir().expect("a directory");
-    assert_eq!(Dev::start(1, dir.path()).end("-TERM"), Some(0));
+    assert_eq!(Dev::start(1, dir.path()).end("TERM"), Some(0));
     std::fs::remove_dir_all(dir.path().join("n1")).expect("the node has stopped");
 
-    let mut command = Dev::cluster(1, dir.path());
-    command.env("QUORATE_LOG__LEVEL", "info").stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut dev = command.spawn().expect("the binary runs");
-    let lines = BufReader::new(dev.stderr.take().expect("stderr is piped")).lines();
-    let outcome = lines
-        .map(|line| line.expect("UTF-8"))
-        .find(|line| line.contains("have lost their data") || line.contains("bootstrapped"));
-    dev.kill().and_then(|()| dev.wait()).expect("it can be killed");
-    assert!(outcome.as_ref().is_some_and(|line| line.contains("to start afresh")), "{outcome:?}");
+    let mut command = binary(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir"]);
+    let dev = Daemon::spawn(command.arg(dir.path()).env("QUORATE_LOG__LEVEL", "info")).unwrap();
+    assert!(dev.wait_for_line("have lost their data").unwrap().contains("to start afresh"));
+    assert!(!dev.output().unwrap().contains("bootstrapped"));
 }

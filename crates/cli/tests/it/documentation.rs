@@ -209,7 +209,7 @@ fn console_blocks_show_the_real_output() {
 #[test]
 fn cli_docs_match_the_output() {
     let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(3, &dir.path().join("data"));
+    let dev = Dev::start(1, &dir.path().join("data"));
     let examples = examples("reference/cli.md", dir.path());
     run(examples, dir.path(), &dev.endpoints);
 }
@@ -272,7 +272,7 @@ fn the_lost_quorum_guide_works() {
     // Wait until all nodes have all log entries, because the output in `docs/guides/lost-quorum.md`
     // assumes that.
     dev.settle();
-    dev.end("-INT");
+    dev.end("INT");
     let at = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
     let survey = quorate(&["-o", "json", "recover", &at("n4"), &at("n5")]).json();
     let old = survey["cluster"].as_str().expect("the survey names the cluster");

@@ -1,12 +1,13 @@
 //! Follows the README and the tutorials, and checks the scripts and settings in the other guides.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
+
+use quorate_e2e::process::Daemon;
 
 use crate::documentation::{examples, page, pages, run, shell};
-use crate::support::dev::{DEADLINE, Dev};
-use crate::support::run::{quorate, write};
+use crate::support::dev::Dev;
+use crate::support::run::{eventually, quorate, write};
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -36,16 +37,6 @@ fn the_first_tutorial_works() {
     run(examples, dir.path(), &dev.endpoints);
 }
 
-/// Kills its process when dropped.
-struct Worker(Child);
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Follows the worker tutorial in `dir`. The last script of the section `language` starts the
 /// worker, with `tools` in its `PATH`.
 fn follow_the_worker_tutorial(language: &str, dir: &Path, tools: &Path) {
@@ -69,13 +60,10 @@ fn follow_the_worker_tutorial(language: &str, dir: &Path, tools: &Path) {
     let mut command = Command::new("sh");
     command.args(["-c", &format!("exec {start}")]).current_dir(dir);
     command.env("PATH", path).env("QUORATE_ENDPOINTS", &dev.endpoints);
-    let _worker = Worker(command.spawn().expect("a shell runs"));
+    let _worker = Daemon::spawn(&mut command).expect("a shell runs");
     // A reader sees the worker's warning before going on.
-    let start = Instant::now();
-    while !dev.run(&["task", "list", "jobs", "--status", "failed"]).stdout.contains("empty") {
-        assert!(start.elapsed() < DEADLINE, "the second job did not fail");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let failed = || dev.run(&["task", "list", "jobs", "--status", "failed"]);
+    eventually(failed, |run| run.stdout.contains("empty"));
     run(after, dir, &dev.endpoints);
 }
 

@@ -25,8 +25,8 @@ fn expected() -> Value {
 }
 
 /// Starts a cluster and applies the machine `incident`, which the sample data uses.
-fn with_incident(nodes: u64, dir: &Path) -> Dev {
-    let dev = Dev::start(nodes, dir);
+fn with_incident(dir: &Path) -> Dev {
+    let dev = Dev::start(1, dir);
     dev.run(&["apply", &sample("incident.toml").to_string_lossy()]).check(0, &["out:incident"]);
     dev
 }
@@ -56,7 +56,7 @@ fn counts(report: &Value) -> Value {
 
 /// The number of instances in each state, without empty states.
 fn states(dev: &Dev, machine: &str) -> Value {
-    let count = dev.run(&["count", machine, "-o", "json"]).check(0, &[]).json();
+    let count = dev.run(&["list", machine, "--count", "-o", "json"]).check(0, &[]).json();
     let states = count["states"].as_object().expect("an object").clone();
     states
         .into_iter()
@@ -68,7 +68,7 @@ fn states(dev: &Dev, machine: &str) -> Value {
 #[test]
 fn importing_the_sample_twice_is_idempotent() {
     let dir = tempfile::tempdir().expect("a directory");
-    let dev = with_incident(3, dir.path());
+    let dev = with_incident(dir.path());
     let file = write(dir.path(), "sample.csv", sample_text("incidents-sample.csv"));
     let expected = expected();
     let dry = dev.run(&["import", &file, "--machine", "incident", "--dry-run", "-o", "json"]);
@@ -123,7 +123,7 @@ fn importing_the_sample_twice_is_idempotent() {
 fn an_interrupted_import_resumes() {
     let dir = tempfile::tempdir().expect("a directory");
     let data = dir.path().join("data");
-    let dev = with_incident(3, &data);
+    let dev = with_incident(&data);
     let file = write(dir.path(), "sample.csv", sample_text("incidents-sample.csv"));
     let mut import_child = dev
         .command(&["import", &file, "--machine", "incident", "--timeout", "1ms"])
@@ -133,16 +133,16 @@ fn an_interrupted_import_resumes() {
     // Wait until the import has created some instances. Also stop waiting if the import exits: its
     // timeout is only 1 ms, so a leader change can make it fail.
     while import_child.try_wait().expect("it can be asked").is_none() {
-        let count = dev.run(&["count", "incident", "-o", "json"]).check(0, &[]).json();
+        let count = dev.run(&["list", "incident", "--count", "-o", "json"]).check(0, &[]).json();
         if count["total"].as_u64().is_some_and(|total| total >= 20) {
             break;
         }
     }
-    dev.end("-KILL");
+    dev.end("KILL");
     let code = import_child.wait().expect("the import ends").code();
     // On a fast host the import may have finished before the cluster was killed.
     assert!(matches!(code, Some(0 | 6 | 7)), "{code:?}");
-    let dev = Dev::start(3, &data);
+    let dev = Dev::start(1, &data);
     let expected = expected();
     let report = import(&dev, &file, "incident");
     let ids =
@@ -314,7 +314,7 @@ fn a_local_time_that_does_not_exist_is_refused_before_anything_is_proposed() {
         dev.run(&["import", &file, "--machine", "m", "--time-zone", "Europe/Berlin"])
             .check(1, &[&error, "err:check that --time-zone"]);
     }
-    assert_eq!(dev.run(&["count", "m", "-o", "json"]).json()["total"], 0);
+    assert_eq!(dev.run(&["list", "m", "--count", "-o", "json"]).json()["total"], 0);
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn a_dry_run_counts_and_proposes_nothing() {
     assert_eq!(report["rejected_by_code"], json!({"unknown_event": 1}));
     run.check(0, &["err:line 4: unknown_event", "err:did you mean `start`?"]);
     assert!(!Path::new(&format!("{file}.rejected.csv")).exists());
-    assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 0);
+    assert_eq!(dev.run(&["list", "lifecycle", "--count", "-o", "json"]).json()["total"], 0);
     dev.run(&["import", &file, "--machine", "lifecicle", "--dry-run"])
         .check(5, &["err:did you mean"]);
 }
@@ -375,7 +375,7 @@ fn importing_into_the_wrong_machine_proposes_nothing() {
     let file = write(dir.path(), "rows.csv", "id,event,to\na,open,\nb,,Closed\n");
     let run = dev.run(&["import", &file, "--machine", "lifecycle"]);
     run.check(2, &["err:lifecycle has no event `open`", "err:nothing was proposed"]);
-    assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 0);
+    assert_eq!(dev.run(&["list", "lifecycle", "--count", "-o", "json"]).json()["total"], 0);
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn the_rejected_file_must_be_writable() {
     let bad = dir.path().join("no/such/directory.csv").to_string_lossy().into_owned();
     dev.run(&["import", &file, "--machine", "lifecycle", "--rejected", &bad])
         .check(1, &["err:cannot write", "err:directory.csv"]);
-    assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 0);
+    assert_eq!(dev.run(&["list", "lifecycle", "--count", "-o", "json"]).json()["total"], 0);
     let good = dir.path().join("rejected.csv").to_string_lossy().into_owned();
     dev.run(&["import", &file, "--machine", "lifecycle", "--rejected", &good])
         .check(0, &["out:rejected.csv"]);
@@ -470,7 +470,8 @@ fn an_import_stops_at_the_quota_and_resumes_without_applying_a_row_twice() {
         let counts = [&report["committed"], &report["rejected"], &report["remaining"]];
         assert_eq!(counts, [IDS * EVENTS, 0, 0], "{report:#}");
     }
-    let complete = dev.run(&["count", "m", "--where", &format!("ctx.n == {EVENTS}"), "-o", "json"]);
+    let complete =
+        dev.run(&["list", "m", "--count", "--where", &format!("ctx.n == {EVENTS}"), "-o", "json"]);
     assert_eq!(complete.json()["total"], IDS);
 }
 

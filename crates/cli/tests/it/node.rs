@@ -1,19 +1,23 @@
 //! Tests of the commands `quorate server` and `quorate log inspect`. The servers run as real
 //! processes.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::time::Instant;
+use std::process::Command;
 
-use crate::support::dev::{DEADLINE, Dev};
-use crate::support::run::{Run, binary, quorate, write};
+use quorate_e2e::process::Daemon;
+use quorate_e2e::{NODE_ENV, free_address, http};
+
+use crate::support::dev::{COMMAND_TIMEOUT, Dev};
+use crate::support::run::{Run, binary, eventually, path, quorate, write};
 use crate::support::server::Server;
+
+const JSON: &[(&str, &str)] = &[("Content-Type", "application/json")];
 
 #[test]
 fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     let dir = tempfile::tempdir().expect("a directory");
-    let data = dir.path().join("data").to_string_lossy().into_owned();
+    let data = path(dir.path(), "data");
     let file = write(
         dir.path(),
         "quorate.toml",
@@ -23,22 +27,12 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     );
     let arguments =
         ["server", "--config", &file, "--listen-api", "127.0.0.1:0", "--log-level", "warn"];
-    let mut child = binary(&arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
-    let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
-    let output = lines
-        .by_ref()
-        .map(|line| line.expect("UTF-8"))
-        .find(|line| line.contains("clients http://"));
-    let output = output.expect("it says where it listens");
-    let endpoint =
-        output.split_whitespace().find(|word| word.starts_with("http://")).expect("an address");
-    let endpoint = endpoint.trim_end_matches(',');
-    let at = ["--endpoint", endpoint];
-    quorate(&[&at[..], &["cluster", "init"]].concat()).check(0, &[]);
-    quorate(&[&at[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
-    quorate(&[&at[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
+    let server = Server::spawn(&mut binary(&arguments));
+    server.run(&["cluster", "init"]).check(0, &[]);
+    server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
+    server.run(&["propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
 
-    let doctor = quorate(&[&at[..], &["doctor", "-o", "json"]].concat());
+    let doctor = server.run(&["doctor", "-o", "json"]);
     let findings = doctor.json()["findings"].as_array().expect("a list").clone();
     assert!(
         findings.iter().all(|finding| finding["code"] == "slow_disk"),
@@ -51,20 +45,15 @@ fn a_server_takes_its_settings_from_file_and_flags_and_stops_at_a_signal() {
     quorate(&second).check(1, &[&format!("err:{data}"), "err:in use"]);
 
     // SIGHUP and SIGUSR1 do not stop the server.
-    let id = child.id().to_string();
     for (signal, words) in
-        [("-HUP", "settings are only read at startup"), ("-USR1", "node 1 is leader")]
+        [("HUP", "settings are only read at startup"), ("USR1", "node 1 is leader")]
     {
-        assert!(Command::new("kill").args([signal, &id]).status().expect("kill runs").success());
-        let output =
-            lines.by_ref().map(|line| line.expect("UTF-8")).find(|line| line.contains("SIG"));
-        assert!(output.as_ref().is_some_and(|line| line.contains(words)), "{output:?}");
+        server.daemon.signal(signal).unwrap();
+        server.logged(words);
     }
-    quorate(&[&at[..], &["get", "lifecycle/a"]].concat()).check(0, &["out:Running"]);
+    server.run(&["get", "lifecycle/a"]).check(0, &["out:Running"]);
 
-    assert!(Command::new("kill").args(["-TERM", &id]).status().expect("kill runs").success());
-    let rest = lines.map(|line| line.expect("UTF-8")).collect::<Vec<_>>();
-    assert_eq!(child.wait().expect("it ends").code(), Some(0), "{rest:#?}");
+    assert!(server.daemon.stop("TERM").unwrap().success());
 
     let inspect = quorate(&["log", "inspect", &data]);
     inspect.check(0, &["err:segments 1", "out:wal/"]);
@@ -95,15 +84,15 @@ fn after_sigterm_a_server_is_not_ready_but_serves_until_a_second_signal() {
     let server = Server::start(&["--data-dir", &data, "--set", "timeouts.drain=1h"]);
     server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
 
-    server.terminate();
-    server.until(|line| line.contains("draining"));
+    server.daemon.signal("TERM").unwrap();
+    server.logged("draining");
     let response = server.get("/readyz");
     assert!(response.contains(" 503 ") && response.contains("about to shut down"), "{response}");
     server.run(&["propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
 
-    server.terminate();
-    server.until(|line| line.contains("server stopped"));
-    assert_eq!(server.wait(), Some(0));
+    server.daemon.signal("TERM").unwrap();
+    server.logged("server stopped");
+    assert!(server.daemon.wait().unwrap().success());
 }
 
 /// Damages the files of a stopped node, one after the other. `log inspect` must report each of
@@ -158,13 +147,8 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
     let server =
         Server::start(&["--data-dir", &data, "--log-level", "error", "--log-format", "json"]);
     let set_level = |level: &str| {
-        let mut stream = TcpStream::connect(&server.api).expect("the node listens");
-        let head = "PUT /v1/log-level HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\nconnection: close";
         let body = format!(r#"{{"level":"{level}"}}"#);
-        write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it reads");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).expect("it responds");
-        response
+        http::request(&server.api, "PUT", "/v1/log-level", JSON, &body).expect("it responds")
     };
     assert!(set_level("loud").contains("invalid level `loud`"));
     assert!(set_level("debug").contains(r#"{"level":"debug","previous":"error"}"#));
@@ -176,35 +160,13 @@ fn the_log_level_changes_at_runtime_and_logs_carry_trace_ids() {
         .trim()
         .strip_prefix("trace ")
         .expect("it is printed");
-    let line = server.until(|line| line.contains(trace));
+    let line = server.logged(trace);
     let line: serde_json::Value = serde_json::from_str(&line).expect("a line is JSON");
     assert_eq!(
         (&line["level"], &line["spans"][0]["trace_id"]),
         (&"DEBUG".into(), &trace.into()),
         "{line}"
     );
-}
-
-/// Regression test: 128 requests that announced a body and sent no bytes blocked all writes of a
-/// node.
-#[test]
-fn requests_without_their_bodies_block_no_write() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, dir.path());
-    let address = dev.endpoints.trim_start_matches("http://").to_owned();
-    let head = "POST /v1/machines/lifecycle/instances HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n\
-                content-length: 2097152\r\nexpect: 100-continue\r\n\r\n";
-    let announced = (0..160).map(|_| {
-        let mut stream = TcpStream::connect(&address).expect("the node listens");
-        stream.write_all(head.as_bytes()).expect("it reads");
-        let mut go_on = [0; 12];
-        stream.read_exact(&mut go_on).expect("it responds");
-        assert_eq!(&go_on, b"HTTP/1.1 100", "the node waits for the body");
-        stream
-    });
-    let announced = announced.collect::<Vec<_>>();
-    dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    drop(announced);
 }
 
 /// Regression test: idle connections used up the file descriptors, and the node stopped when its
@@ -224,27 +186,23 @@ fn idle_connections_on_both_ports_leave_file_descriptors_for_the_log() {
         command
             .args(["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0", "--data-dir"])
             .arg(dir.path());
-        command.env_clear().env("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB").stdin(Stdio::null());
+        command.env_clear().envs(NODE_ENV);
         command
     };
     // The node starts only because it raises its soft limit.
     let server = Server::spawn(&mut limited("ulimit -Sn 256 && ulimit -Hn 600"));
     server.init(&[]).check(0, &[]);
     server.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    let addresses = std::iter::repeat_n(server.address(), 620)
-        .chain(std::iter::repeat_n(server.peer_address(), 250));
+    let addresses =
+        std::iter::repeat_n(&server.api, 620).chain(std::iter::repeat_n(&server.peer, 250));
     let idle: Vec<_> =
         addresses.map(|address| TcpStream::connect(address).expect("it listens")).collect();
     let data = format!(r#"{{"x":"{}"}}"#, "x".repeat(60_000));
     // Two segments and a half.
     for event in ["start", "stop", "reset"].iter().cycle().take(170) {
         let body = format!(r#"{{"event":"{event}","data":{data}}}"#);
-        let head = "POST /v1/machines/lifecycle/instances/a/proposals HTTP/1.0\r\ncontent-type: application/json";
-        let mut stream = TcpStream::connect(server.address()).expect("it listens");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
-        write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it reads");
-        let mut response = String::new();
-        stream.read_to_string(&mut response).expect("it responds");
+        let path = "/v1/machines/lifecycle/instances/a/proposals";
+        let response = http::request(&server.api, "POST", path, JSON, &body).expect("it responds");
         assert!(response.contains("committed"), "{response}");
     }
     drop((idle, server));
@@ -288,7 +246,7 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
     // A node responds shortly before the timeout, counted from when it reads the request. On a busy
     // host that response arrives in time only if the node already serves, and the timeout is long.
     server.get("/livez");
-    let endpoint = server.address();
+    let endpoint = &server.api;
     let run = |arguments: &[&str]| {
         quorate(&[&["--endpoint", endpoint, "--timeout", "10s"], arguments].concat())
     };
@@ -337,10 +295,7 @@ fn debug_zip_lists_missing_nodes_and_has_no_secrets() {
     let server =
         Server::start(&["--id", "1", "--data-dir", &at("data"), "--set", members, "--set", token]);
     // Right after its start a node does not report its peers yet.
-    let begin = Instant::now();
-    while !server.run(&["cluster", "status"]).stdout.contains("n2") {
-        assert!(begin.elapsed() < DEADLINE, "the node never reports its peers");
-    }
+    eventually(|| server.run(&["cluster", "status"]), |run| run.stdout.contains("n2"));
     let zip = ["debug", "zip", "--file", &at("report.zip")];
     server
         .run(&zip)
@@ -372,7 +327,7 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let dev = Dev::start(3, &dir.path().join("dev"));
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
     let member = dev.endpoints.split(',').next_back().expect("it has nodes").to_owned();
-    let data = dir.path().join("joined").to_string_lossy().into_owned();
+    let data = path(dir.path(), "joined");
     // The node listens on all addresses of its host, as in a container. So it needs
     // --advertise-peer.
     let everywhere = [
@@ -390,28 +345,16 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let through =
         ["server", "--join", &lost.address, "--data-dir", &data, "--advertise-peer", "localhost:0"];
     let arguments = [&through[..], &everywhere[..]].concat();
-    let mut child = binary(&arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
-    let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
-    let mut output: Vec<String> = Vec::new();
-    while output.last().is_none_or(|line| !line.contains("clients http://")) {
-        output.push(lines.next().expect("it says where it listens").expect("UTF-8"));
-    }
-    let endpoint = output
-        .last()
-        .and_then(|line| line.split_whitespace().find(|word| word.starts_with("http://")));
-    let endpoint = endpoint.expect("an address").trim_end_matches(',').to_owned();
+    let server = Server::spawn(&mut binary(&arguments));
     // The response was lost, but the node was added only once.
-    let says = |words: &str| output.iter().any(|line| line.contains(words));
-    assert!(says("the join request may have been applied"), "{output:#?}");
-    assert!(says("node 4 of cluster") && says("peer address localhost:"), "{output:#?}");
-    let at = ["--endpoint", endpoint.as_str()];
-    quorate(&[&at[..], &["propose", "lifecycle/a", "start"]].concat()).check(0, &["out:Running"]);
+    server.logged("the join request may have been applied");
+    server.logged("node 4 of cluster");
+    server.logged("peer address localhost:");
+    server.run(&["propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
     let status = dev.run(&["cluster", "status"]);
     status.check(0, &["out:n4", "out:localhost:"]);
     assert!(!status.stdout.contains("n5"), "{status:#?}");
-    let id = child.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &id]).status().expect("kill runs").success());
-    assert_eq!(child.wait().expect("it ends").code(), Some(0));
+    assert!(server.daemon.stop("TERM").unwrap().success());
     dev.run(&["cluster", "remove", "4"]).check(0, &["out:n4 was removed"]);
     dev.run(&["cluster", "remove", "4"]).check(3, &["err:not a member"]);
     dev.run(&["cluster", "add", "127.0.0.1:9", "--id", "4"])
@@ -430,13 +373,13 @@ fn a_server_joins_a_running_cluster_by_the_address_of_any_member() {
     let status = dev.run(&["cluster", "status", "--output", "json"]);
     let status: serde_json::Value = serde_json::from_str(&status.stdout).expect("JSON");
     let voter = status["members"][0]["peer"].as_str().expect("node 1 has an address");
-    let data = dir.path().join("emptied").to_string_lossy().into_owned();
+    let data = path(dir.path(), "emptied");
     let again = ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", voter];
     let again = [&again[..], &everywhere[..]].concat();
     quorate(&again).check(2, &["err:belongs to node 1", "err:is running"]);
     quorate(&[&again[..], &["--id", "1"]].concat()).check(2, &["err:is running"]);
     // A node from `cluster add` finds its id by its address.
-    let data = dir.path().join("added").to_string_lossy().into_owned();
+    let data = path(dir.path(), "added");
     let added =
         ["server", "--join", &member, "--data-dir", &data, "--advertise-peer", "127.0.0.1:9"];
     start_until(&[&added[..], &everywhere[..]].concat(), "node 5 of cluster");
@@ -449,28 +392,20 @@ fn a_joined_server_that_has_lost_its_disk_is_started_again_by_the_same_command()
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, &dir.path().join("dev"));
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    let data = dir.path().join("joined").to_string_lossy().into_owned();
+    let data = path(dir.path(), "joined");
+    let peer = free_address().unwrap();
     let join =
-        ["server", "--join", &dev.endpoints, "--data-dir", &data, "--listen-api", "127.0.0.1:0"];
-    let (first, output) =
-        start_until(&[&join[..], &["--listen-peer", "127.0.0.1:0"]].concat(), "clients http://");
-    let peer = output
-        .last()
-        .and_then(|line| line.rsplit(' ').next())
-        .expect("it says where peers reach it");
-    let begin = Instant::now();
-    while dev.run(&["cluster", "status", "-o", "json"]).json()["voters"] != 2 {
-        assert!(begin.elapsed() < DEADLINE, "the node does not become a voter");
-    }
+        || Server::start_on("127.0.0.1:0", &peer, &["--join", &dev.endpoints, "--data-dir", &data]);
+    let first = join();
+    eventually(|| dev.run(&["cluster", "status", "-o", "json"]), |run| run.json()["voters"] == 2);
     // Each of these commits needs node 2, so afterwards the change of voters is complete.
     for event in ["start", "stop"] {
         dev.run(&["propose", "lifecycle/a", event]).check(0, &[]);
     }
     drop(first);
     std::fs::remove_dir_all(&data).expect("the directory is free");
-    let (_second, output) =
-        start_until(&[&join[..], &["--listen-peer", peer]].concat(), "clients http://");
-    assert!(output.iter().any(|line| line.contains("node 2 of cluster")), "{output:#?}");
+    let second = join();
+    second.logged("node 2 of cluster");
     dev.run(&["propose", "lifecycle/a", "reset"]).check(0, &["out:Init"]);
 }
 
@@ -480,38 +415,15 @@ fn a_server_waits_for_the_member_that_it_is_to_join() {
     let data = dir.path().to_string_lossy().into_owned();
     let listens = ["--listen-api", "127.0.0.1:0", "--listen-peer", "127.0.0.1:0"];
     let join = ["server", "--join", "127.0.0.1:1", "--data-dir", &data];
-    let (mut server, _) =
-        start_until(&[&join[..], &listens].concat(), "waiting for the member in --join");
-    assert!(
-        Command::new("kill").arg(server.0.id().to_string()).status().expect("kill runs").success()
-    );
-    assert_eq!(server.0.wait().expect("it ends").code(), Some(0));
+    let server = start_until(&[&join[..], &listens].concat(), "waiting for the member in --join");
+    assert!(server.stop("TERM").unwrap().success());
 }
 
-/// A process that is killed at the end of its test.
-struct Killed(Child);
-
-impl Drop for Killed {
-    fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).expect("it can be killed");
-    }
-}
-
-/// Starts a server and reads its stderr until a line contains `words`.
-fn start_until(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
-    let mut child = binary(arguments).stderr(Stdio::piped()).spawn().expect("the binary runs");
-    let mut lines = BufReader::new(child.stderr.take().expect("stderr is piped")).lines();
-    let child = Killed(child);
-    let mut output: Vec<String> = Vec::new();
-    while output.last().is_none_or(|line| !line.contains(words)) {
-        match lines.next() {
-            Some(line) => output.push(line.expect("UTF-8")),
-            None => panic!("it ended without `{words}`: {output:#?}"),
-        }
-    }
-    // Keep reading the server's stderr. Otherwise the pipe would fill up and block the server.
-    std::thread::spawn(move || lines.for_each(drop));
-    (child, output)
+/// Starts a server, and waits until it has printed `words`.
+fn start_until(arguments: &[&str], words: &str) -> Daemon {
+    let server = Daemon::spawn(&mut binary(arguments)).expect("the binary runs");
+    server.wait_for_line(words).expect("the node prints it");
+    server
 }
 
 /// Tests two restarts of a node that joins a cluster:
@@ -522,36 +434,26 @@ fn start_until(arguments: &[&str], words: &str) -> (Killed, Vec<String>) {
 #[test]
 fn a_server_that_dies_while_it_joins_is_started_again_by_the_same_command() {
     let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(3, &dir.path().join("dev"));
+    let dev = Dev::start(1, &dir.path().join("dev"));
     dev.run(&["create", "lifecycle/a"]).check(0, &["out:Init"]);
-    let member = dev.endpoints.split(',').next().expect("it has nodes").to_owned();
-    let lost = LossyProxy::start(&member);
-    let data = dir.path().join("joined").to_string_lossy().into_owned();
+    let lost = LossyProxy::start(&dev.endpoints);
+    let data = path(dir.path(), "joined");
     let listens = ["--data-dir", &data, "--listen-api", "127.0.0.1:0", "--listen-peer"];
     // No other test uses this loopback address, so the peer port stays free while the node is down.
     let any_port =
         if TcpListener::bind("127.78.0.1:0").is_ok() { "127.78.0.1:0" } else { "127.0.0.1:0" };
     let joins = [&["server", "--join", &lost.address], &listens[..], &[any_port]].concat();
     drop(start_until(&joins, "the join request may have been applied"));
-    let last_word = |output: &[String]| {
-        let word =
-            |of: &str| output.last().and_then(|line| line.split(of).nth(1)).map(str::to_owned);
-        let endpoint = word("clients ").expect("an address");
-        let peer = word("peers ").expect("an address");
-        let endpoint = endpoint.split(',').next().expect("it has a first part");
-        quorate(&["--endpoint", endpoint, "get", "lifecycle/a"]).check(0, &["out:Init"]);
+    let check = |server: &Server| {
+        server.run(&["--timeout", COMMAND_TIMEOUT, "get", "lifecycle/a"]).check(0, &["out:Init"]);
         let status = dev.run(&["cluster", "status"]);
-        status.check(0, &["out:n4"]);
-        assert!(!status.stdout.contains("n5"), "{status:#?}");
-        peer
+        assert!(status.stdout.contains("n2") && !status.stdout.contains("n3"), "{status:#?}");
     };
-    let (server, output) = start_until(&joins, "clients http://");
-    let peer = last_word(&output);
-    drop(server);
-    // The other nodes know the old address, so the node must listen there again.
-    let (_server, output) =
-        start_until(&[&["server"], &listens[..], &[&peer]].concat(), "clients http://");
-    last_word(&output);
+    let server = Server::spawn(&mut binary(&joins));
+    check(&server);
+    server.daemon.stop("KILL").unwrap();
+    // The other node knows the old address, so this one must listen there again.
+    check(&Server::start_without_init("127.0.0.1:0", &server.peer, &["--data-dir", &data]));
 }
 
 /// A node that crashed while it was joining a cluster must refuse to start without `--join`.

@@ -1,28 +1,14 @@
 //! Situations that operators meet: moved hosts, restores with TLS, partial partitions and expiring
 //! certificates.
 
-use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
+use quorate_e2e::{free_address, free_addresses};
 use serde_json::Value;
 
-use crate::support::dev::{DEADLINE, Dev};
-use crate::support::run::{Run, quorate};
+use crate::support::dev::Dev;
+use crate::support::run::{Run, eventually, path, quorate};
 use crate::support::server::Server;
-
-/// Repeats a command until its outcome is the expected one.
-fn eventually(run: impl Fn() -> Run, predicate: impl Fn(&Run) -> bool) -> Run {
-    let begin = Instant::now();
-    loop {
-        let outcome = run();
-        if predicate(&outcome) {
-            return outcome;
-        }
-        assert!(begin.elapsed() < DEADLINE, "{outcome:#?}");
-        std::thread::sleep(Duration::from_millis(200));
-    }
-}
 
 /// Waits until `server` has a leader and reaches `voters` voters, and returns their ids.
 fn settled(server: &Server, flags: &[&str], voters: usize) -> Vec<u64> {
@@ -53,20 +39,6 @@ fn diagnosed(doctor: impl Fn(&[&str]) -> Run, codes: &[&str]) -> String {
     findings(&run).iter().map(|finding| finding["detail"].to_string()).collect()
 }
 
-/// A free address on a loopback host of its own, so that no other test takes the port while its
-/// node is down.
-fn address(host: u8) -> String {
-    let [.., high, low] = std::process::id().to_be_bytes();
-    let listener = TcpListener::bind((Ipv4Addr::new(127, host, high, low), 0));
-    // Some systems have only one loopback address.
-    let listener = listener.or_else(|_| TcpListener::bind("127.0.0.1:0")).expect("a free port");
-    listener.local_addr().expect("it is bound").to_string()
-}
-
-fn path(dir: &Path, name: &str) -> String {
-    dir.join(name).to_string_lossy().into_owned()
-}
-
 /// Makes a CA and certificates for the nodes 1 to 3, which name no host but the local one.
 fn certificates(dir: &Path, days: &str) -> [String; 3] {
     let certs = path(dir, "certs");
@@ -88,7 +60,7 @@ fn a_cluster_grown_by_join_comes_back_when_all_addresses_change() {
         )
     };
     let client = ["--certs", certs[0].as_str()];
-    let start_all = |peers: &[String; 3]| {
+    let start_all = |peers: &[String]| {
         let first = start(0, &peers[0], &[]);
         let second = start(1, &peers[1], &["--join", &first.api]);
         // Node 3 never asks node 1 itself.
@@ -97,11 +69,11 @@ fn a_cluster_grown_by_join_comes_back_when_all_addresses_change() {
         servers.iter().for_each(|server| drop(settled(server, &client, 3)));
         servers
     };
-    let servers = start_all(&[10, 11, 12].map(address));
+    let servers = start_all(&free_addresses(3).unwrap());
     servers[0].run(&[&client[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
     drop(servers);
 
-    let moved = [13, 14, 15].map(address);
+    let moved = free_addresses(3).unwrap();
     let servers = start_all(&moved);
     let read = |server: &Server| server.run(&[&client[..], &["get", "lifecycle/a"]].concat());
     eventually(|| read(&servers[2]), |run| run.stdout.contains("Init"));
@@ -125,14 +97,14 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
     let client = ["--certs", &at("certs/client-dev")];
     dev.run(&[&client[..], &["create", "lifecycle/a"]].concat()).check(0, &["out:Init"]);
     dev.run(&[&client[..], &["backup", "create", "--file", &at("backup")]].concat()).check(0, &[]);
-    dev.end("-KILL");
+    dev.end("KILL");
     std::fs::remove_file(at("certs/ca.key")).expect("it is there");
 
     let restore = ["backup", "restore", &at("backup"), "--data-dir"];
     quorate(&[&restore[..], &[&at("new")]].concat()).check(0, &["out:n1 as its only member"]);
     // The certificates do not name this host.
     let own = ["--config", &at("new/recovered.toml"), "--certs", &at("certs/node-1")];
-    let first = Server::start_on(&address(20), "127.0.0.1:0", &own);
+    let first = Server::start_on(&free_address().unwrap(), "127.0.0.1:0", &own);
     let join = |id: u64| {
         let (data, certs) = (at(&format!("new-{id}")), at(&format!("certs/node-{id}")));
         Server::start(&["--join", &first.api, "--data-dir", &data, "--certs", &certs])
@@ -154,7 +126,7 @@ fn after_a_restore_the_existing_certificates_join_in_any_order_on_new_hosts() {
 fn the_first_node_of_a_grown_cluster_waits_for_the_others_after_it_loses_its_disk() {
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);
-    let peers = [50, 51].map(address);
+    let peers = free_addresses(2).unwrap();
     let start = |node: usize, more: &[&str]| {
         let data = at(&node.to_string());
         let arguments = [&["--data-dir", &data], more].concat();
@@ -185,8 +157,8 @@ fn the_first_node_of_a_grown_cluster_waits_for_the_others_after_it_loses_its_dis
 #[test]
 fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
     let dir = tempfile::tempdir().expect("a directory");
-    let peers = [30, 31, 32].map(address);
-    let start = |id: usize, peers: &[String; 3]| {
+    let peers = free_addresses(3).unwrap();
+    let start = |id: usize, peers: &[String]| {
         let members = format!("cluster.members=1={},2={},3={}", peers[0], peers[1], peers[2]);
         let data = path(dir.path(), &id.to_string());
         Server::start_on(
@@ -199,7 +171,7 @@ fn doctor_finds_a_cut_between_two_nodes_through_any_one_endpoint() {
     third.init(&[]).check(0, &["out:initialized cluster"]);
     diagnosed(|doctor| second.run(doctor), &[]);
     drop(first);
-    let first = start(1, &[peers[0].clone(), peers[1].clone(), address(33)]);
+    let first = start(1, &[peers[0].clone(), peers[1].clone(), free_address().unwrap()]);
     for server in [&first, &second, &third] {
         let text = diagnosed(|doctor| server.run(doctor), &["partial_partition"]);
         assert!(text.contains("node 1 cannot reach node 3"), "{text}");
@@ -211,7 +183,7 @@ fn doctor_names_two_voters_another_cluster_a_dead_endpoint_and_a_rejected_node()
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| path(dir.path(), name);
     let first = Server::start(&["--data-dir", &at("1")]);
-    let peer = address(40);
+    let peer = free_address().unwrap();
     let second =
         Server::start_on("127.0.0.1:0", &peer, &["--data-dir", &at("2"), "--join", &first.api]);
     diagnosed(|doctor| first.run(doctor), &["two_voters"]);

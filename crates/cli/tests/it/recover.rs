@@ -27,7 +27,7 @@ fn a_survivor_becomes_a_new_cluster_that_refuses_old_nodes() {
     // Node 1 may still lack an acknowledged write, so wait until all nodes have applied all
     // entries.
     dev.settle();
-    dev.end("-INT");
+    dev.end("INT");
 
     quorate(&["recover", &n1, &n2, &n3])
         .check(1, &["err:no quorum is lost", "out:best", "out:1,2,3"]);
@@ -127,11 +127,11 @@ fn returns_and_is_refused(dir: &Path, data: &str, first: &Server) {
         format!(
             "[node]\nid = 3\ndata_dir = \"{data}\"\n[cluster]\ntoken = \"quorate-dev\"\nmembers = [\n  \
              {{ id = 1, peer = \"{}\" }},\n  {{ id = 2, peer = \"127.0.0.1:1\" }},\n  {{ id = 3, peer = \"127.0.0.1:2\" }},\n]\n",
-            first.peer_address()
+            first.peer
         ),
     );
     let _dead = Server::start(&["--config", &settings]);
-    let output = first.until(|line| line.contains("wrong cluster"));
+    let output = first.logged("wrong cluster");
     assert!(output.contains("a different cluster than n3"), "{output}");
     assert_eq!(output.matches(" node=").count(), 1, "each line names its node once: {output}");
     assert_eq!(output.matches(" address=").count(), 1, "and the peer address: {output}");

@@ -1,13 +1,13 @@
 //! `quorate task`, and tasks in the other commands. The workers are real processes.
 
-use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
+use quorate_e2e::process::Daemon;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::documentation::shell;
-use crate::support::dev::{DEADLINE, Dev};
+use crate::support::dev::Dev;
 use crate::support::run::{Run, write};
 
 const JOB: &str = r#"
@@ -38,9 +38,6 @@ struct Fixture {
     dev: Dev,
     dir: TempDir,
 }
-
-/// A command in the background. Killed when dropped.
-struct Background(Child);
 
 impl Fixture {
     fn start() -> Fixture {
@@ -76,18 +73,19 @@ impl Fixture {
         self.task(id)["id"].as_str().expect("the instance has a task").to_owned()
     }
 
-    /// Starts a worker that runs a shell script. Its stderr goes to the file `log`.
-    fn worker(&self, flags: &str, script: &str) -> Background {
-        let log = std::fs::File::create(self.dir.path().join("log")).expect("a file");
+    /// Starts a worker that runs a shell script.
+    fn worker(&self, flags: &str, script: &str) -> Daemon {
         let mut command = self.dev.command(&["task", "run", "job/work"]);
         command.args(flags.split_whitespace()).args(["--", "sh", "-c", script]);
-        command.env("PATH", "/usr/bin:/bin").current_dir(self.dir.path()).stderr(log);
-        Background(command.spawn().expect("the binary runs"))
+        command.env("PATH", "/usr/bin:/bin").current_dir(self.dir.path());
+        Daemon::spawn(&mut command).expect("the binary runs")
     }
 
-    /// Runs the script for exactly one attempt.
-    fn work(&self, script: &str) {
-        assert_eq!(self.worker("--max-tasks 1", script).wait(), Some(0), "{}", self.read("log"));
+    /// Runs the script for exactly one attempt, and returns the output of the worker.
+    fn work(&self, script: &str) -> String {
+        let worker = self.worker("--max-tasks 1", script);
+        assert_eq!(exit_code(&worker), Some(0));
+        worker.output().expect("it can be read")
     }
 
     fn read(&self, name: &str) -> String {
@@ -101,31 +99,12 @@ impl Fixture {
     }
 }
 
-impl Background {
-    fn terminate(&self) {
-        let sent = Command::new("kill").arg(self.0.id().to_string()).status();
-        assert!(sent.expect("kill runs").success(), "the signal was not sent");
-    }
-
-    fn wait(mut self) -> Option<i32> {
-        wait_until("the command exits", || self.0.try_wait().expect("it is our child").is_some());
-        self.0.wait().expect("it has exited").code()
-    }
+fn exit_code(worker: &Daemon) -> Option<i32> {
+    worker.wait().expect("the worker exits").code()
 }
 
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !condition() {
-        assert!(begin.elapsed() < DEADLINE, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(25));
-    }
+fn wait_until(what: &str, condition: impl FnMut() -> bool) {
+    quorate_e2e::wait_until(what, condition).expect("it happens in time");
 }
 
 fn wait_until_dead(pid: &str) {
@@ -157,23 +136,23 @@ fn a_program_gets_its_task_and_its_success_is_never_repeated() {
         assert!(job.read("env").contains(&format!("QUORATE_TASK_{variable}")), "{variable}");
     }
 
-    let without_output =
-        ["true", "echo '[1]'", r"printf '\377{'", "yes | head -c 1100000", "echo sent"];
+    let without_output = ["true", "echo '[1]'", r"printf '\377{'", "yes | head -c 1100000"];
     for (id, script) in without_output.iter().enumerate() {
         job.create(&id.to_string());
         job.work(script);
         assert_eq!(job.instance(&id.to_string())["context"]["result"], "none", "{script}");
     }
-    assert!(job.read("log").contains("sent\njob/4: attempt 1 succeeded without an output"));
+    job.create("4");
+    assert!(job.work("echo sent").contains("sent\njob/4: attempt 1 succeeded without an output"));
 
     let too_large = r#"printf '{"text":"'; head -c 1100000 /dev/zero | tr '\0' x; echo '"}'"#;
     for (id, script) in [("large", too_large), ("wrong", r#"echo '{"text":5}'"#)] {
         job.create(id);
-        job.work(script);
+        let log = job.work(script);
+        assert!(log.contains("output_invalid"), "{log}");
         assert_eq!(job.task(id)["status"], "failed");
         assert_eq!(job.task(id)["error"]["code"], "output_invalid");
     }
-    assert!(job.read("log").contains("output_invalid"), "{}", job.read("log"));
 
     // A process in the background keeps the pipes open, but does not hold up the task.
     job.create("daemon");
@@ -186,13 +165,13 @@ fn a_program_gets_its_task_and_its_success_is_never_repeated() {
 fn the_exit_code_chooses_between_a_retry_a_permanent_error_and_a_release() {
     let job = Fixture::start();
     job.create("a");
-    job.work("seq 30000 >&2; echo 'disk full' >&2; exit 3");
+    let log = job.work("seq 30000 >&2; echo 'disk full' >&2; exit 3");
     let error = &job.task("a")["error"];
     assert_eq!(error["code"], "exit_3");
     assert_eq!(error["message"], "disk full");
     let stack = error["stack"].as_str().expect("the end of stderr");
     assert!(stack.ends_with("30000\ndisk full") && stack.len() <= 4096, "{stack}");
-    assert!(job.read("log").contains("1\n2\n3\n"), "the worker's log has all of stderr");
+    assert!(log.contains("1\n2\n3\n"), "the worker's log has all of stderr");
 
     job.work(r#"echo '{"delay_ms":0}'; exit 75"#);
     job.work(r"printf 'at \033[2Jmain\nabort\n' >&2; kill -9 $$");
@@ -249,7 +228,7 @@ fn a_cancellation_and_a_timeout_end_the_whole_process_group() {
     let worker = job.worker("--max-tasks 1 --kill-after 10m", script);
     job.wait_for_file("started");
     job.sh("quorate propose job/polite hold").check(0, &[]);
-    assert_eq!(worker.wait(), Some(0));
+    assert_eq!(exit_code(&worker), Some(0));
     assert_eq!(job.read("cleaned"), "\n");
     assert_eq!(job.task("polite"), Value::Null, "the worker has confirmed the cancellation");
 
@@ -258,15 +237,15 @@ fn a_cancellation_and_a_timeout_end_the_whole_process_group() {
         .worker("--max-tasks 1 --kill-after 50ms", "trap '' TERM; sleep 600 & echo $! > pid; wait");
     let pid = job.wait_for_file("pid");
     job.sh("quorate propose job/deaf hold").check(0, &[]);
-    assert_eq!(worker.wait(), Some(0));
+    assert_eq!(exit_code(&worker), Some(0));
     wait_until_dead(&pid);
 
     let impatient =
         JOB.replace("version = 1", "version = 2").replace("attempts = 2", "attempts = 99");
     job.apply(&format!("{impatient}timeout = \"1s\""));
     job.create("slow");
-    job.work("sleep 600");
-    assert!(job.read("log").contains("was stopped (signal: 15"), "{}", job.read("log"));
+    let log = job.work("sleep 600");
+    assert!(log.contains("was stopped (signal: 15"), "{log}");
     wait_until("the attempt has failed", || !job.task("slow")["error"].is_null());
     assert_eq!(job.task("slow")["error"]["code"], "timeout");
 }
@@ -274,15 +253,15 @@ fn a_cancellation_and_a_timeout_end_the_whole_process_group() {
 #[test]
 fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
     let job = Fixture::start();
-    let stop = |worker: &Background| {
-        worker.terminate();
-        wait_until("the worker stops", || job.read("log").contains("stopping"));
+    let stop = |worker: &Daemon| {
+        worker.signal("TERM").unwrap();
+        worker.wait_for_line("stopping").unwrap();
     };
     for id in ["a", "b", "c"] {
         job.create(id);
     }
     let script =
-        "echo > $QUORATE_TASK_INSTANCE; while [ -e log ] && [ ! -e go ]; do sleep 0.05; done";
+        "echo > $QUORATE_TASK_INSTANCE; while [ -e job.toml ] && [ ! -e go ]; do sleep 0.05; done";
     let worker = job.worker("--concurrency 2 --name mailer --stop-timeout 10m", script);
     job.wait_for_file("a");
     job.wait_for_file("b");
@@ -290,7 +269,7 @@ fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
     job.sh("quorate get job/a").check(0, &["out:running", "out:mailer:", "out:lease ends"]);
     stop(&worker);
     write(job.dir.path(), "go", "");
-    assert_eq!(worker.wait(), Some(0));
+    assert_eq!(exit_code(&worker), Some(0));
     assert_eq!(
         ["a", "b", "c"].map(|id| job.instance(id)["state"].clone()),
         ["Done", "Done", "Pending"]
@@ -299,15 +278,15 @@ fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
     let worker = job.worker("--stop-timeout 50ms", "sleep 600 & echo $! > first; wait");
     let pid = job.wait_for_file("first");
     stop(&worker);
-    assert_eq!(worker.wait(), Some(0));
+    assert_eq!(exit_code(&worker), Some(0));
     wait_until_dead(&pid);
     assert_eq!(job.task("c")["attempts"][0]["outcome"], "released");
 
     let worker = job.worker("--stop-timeout 10m", "sleep 600 & echo $! > second; wait");
     let pid = job.wait_for_file("second");
     stop(&worker);
-    worker.terminate();
-    assert_eq!(worker.wait(), Some(1));
+    worker.signal("TERM").unwrap();
+    assert_eq!(exit_code(&worker), Some(1));
     wait_until_dead(&pid);
 }
 
@@ -350,10 +329,8 @@ fn an_operator_retries_and_completes_failed_tasks_and_learns_what_was_skipped() 
     job.sh("quorate export job --history").check(0, &["out:(done work)", "out:bad_c", "out:,ann,"]);
     job.sh("quorate statistics job | tr -s ' '")
         .check(0, &["out:WAIT MEDIAN", "out:\nwork 5 3 4 "]);
-    let feed = std::fs::File::create(job.dir.path().join("feed")).expect("a file");
-    let watch = job.dev.command(&["watch", "job/c", "--from", "oldest"]).stdout(feed).spawn();
-    let _watch = Background(watch.expect("the binary runs"));
-    wait_until("the feed shows the attempt", || job.read("feed").contains("(bad_c: "));
+    let watch = Daemon::spawn(&mut job.dev.command(&["watch", "job/c", "--from", "oldest"]));
+    watch.unwrap().wait_for_line("(bad_c: ").unwrap();
 }
 
 #[test]
@@ -380,7 +357,7 @@ fn queues_can_be_limited_and_no_command_starts_tasks_by_surprise() {
     job.sh("quorate task resume job").check(0, &["out:active"]);
     write(job.dir.path(), "new.csv", "id,state,tenant\nd,Pending,zeta\n");
     job.sh("quorate import new.csv --machine job --tasks start").check(0, &[]);
-    assert_eq!(job.worker("--max-tasks 1 --key zeta", "true").wait(), Some(0));
+    assert_eq!(exit_code(&job.worker("--max-tasks 1 --key zeta", "true")), Some(0));
     assert_eq!(job.instance("d")["state"], "Done");
 
     job.sh("quorate propose job/b --to Pending --force --reason test")

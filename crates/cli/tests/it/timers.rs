@@ -1,7 +1,7 @@
 //! How `quorate get` and `quorate history` show timers, and where the rules of time zones come from.
 
 use crate::support::dev::Dev;
-use crate::support::run::{quorate, write};
+use crate::support::run::{binary, quorate, write};
 
 const CHART: &str = r#"
 format = 1
@@ -60,7 +60,10 @@ fn two_hours_ahead() -> Vec<u8> {
 #[test]
 fn a_cluster_uses_the_bundled_time_zones_until_an_operator_adopts_those_of_the_host() {
     let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::spawn(Dev::cluster(1, &dir.path().join("data")).env("TZDIR", dir.path()));
+    let dev = Dev::spawn(
+        binary(&["dev", "--nodes", "1"]).env("TZDIR", dir.path()),
+        &dir.path().join("data"),
+    );
     let hour_in_utc = |instance| {
         dev.run(&["create", instance]).check(0, &[]);
         let deadline_ms = dev.run(&["get", instance, "-o", "json"]).json()["deadline_ms"].as_u64();

@@ -2,18 +2,13 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 
 use crate::support::dev::Dev;
-use crate::support::run::{Run, quorate};
+use crate::support::run::{Run, path, quorate};
 use crate::support::server::Server;
 
 fn cert(dir: &str, arguments: &[&str]) -> Run {
     quorate(&[&["cert"], arguments, &["--dir", dir]].concat())
-}
-
-fn path(dir: &Path, name: &str) -> String {
-    dir.join(name).to_string_lossy().into_owned()
 }
 
 #[test]
@@ -35,7 +30,7 @@ fn tls_requires_a_valid_client_certificate() {
 
     let waits_briefly = "timeouts.header=3s";
     let server = Server::start(&["--data-dir", &data, "--certs", &own, "--set", waits_briefly]);
-    server.until(|line| line.contains("every client certificate has full access"));
+    server.logged("every client certificate has full access");
     let with = |directory: &str| server.run(&["--certs", directory, "create", "lifecycle/a"]);
     with(&format!("{certs}/client-alice")).check(0, &["out:Init"]);
     with(&format!("{other}/client-alice")).check(6, &["err:is not signed by the CA"]);
@@ -47,7 +42,7 @@ fn tls_requires_a_valid_client_certificate() {
     server.run(&["get", "lifecycle/a"]).check(2, &["err:this node requires TLS", "err:https://"]);
 
     // The node disconnects a client that never finishes its TLS handshake.
-    let mut slow = TcpStream::connect(server.address()).expect("the node listens");
+    let mut slow = TcpStream::connect(&server.api).expect("the node listens");
     slow.write_all(&[0x16, 3, 1]).expect("the node reads");
     assert_eq!(slow.read(&mut [0; 64]).unwrap_or(0), 0, "the node closes the connection");
 }
@@ -55,15 +50,14 @@ fn tls_requires_a_valid_client_certificate() {
 #[test]
 fn a_node_joins_with_the_id_in_its_certificate() {
     let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start_with(3, dir.path(), &["--tls"]);
+    let dev = Dev::start_with(1, dir.path(), &["--tls"]);
     let certs = path(dir.path(), "certs");
     let client = format!("{certs}/client-dev");
     dev.run(&["--certs", &client, "create", "lifecycle/a"]).check(0, &["out:Init"]);
     cert(&certs, &["node", "7"]).check(0, &["out:node-7"]);
     let own = format!("{certs}/node-7");
     let data = path(dir.path(), "joined");
-    let member = dev.endpoints.split(',').next().expect("it has nodes").to_owned();
-    let joined = Server::start(&["--join", &member, "--data-dir", &data, "--certs", &own]);
+    let joined = Server::start(&["--join", &dev.endpoints, "--data-dir", &data, "--certs", &own]);
     joined.run(&["--certs", &client, "propose", "lifecycle/a", "start"]).check(0, &["out:Running"]);
     dev.run(&["--certs", &client, "cluster", "status"]).check(0, &["out:n7"]);
 }

@@ -50,13 +50,13 @@ fn tokens_that_a_restore_has_undone_are_rejected_and_older_ones_still_hold() {
     }
     let kept = start(&|arguments| dev.run(arguments), "job/kept");
     dev.run(&["backup", "create", "--file", &at("backup")]).check(0, &[]);
-    dev.end("-INT");
+    dev.end("INT");
     let copied = Command::new("cp").args(["-a", &at("data"), &at("copy")]).status();
     assert!(copied.expect("cp runs").success(), "the directory was not copied");
 
     let dev = Dev::start(1, &dir.path().join("data"));
     let undone = start(&|arguments| dev.run(arguments), "job/undone");
-    dev.end("-INT");
+    dev.end("INT");
 
     let complete = |run: Cli<'_>, lease: &str| {
         let steps = json!({"steps": [{"machine": "job", "complete": {"lease": lease}}]});

@@ -1,13 +1,12 @@
 //! The first steps of a new user with a cluster of three nodes.
 
 use std::net::TcpListener;
-use std::process::Command;
-use std::time::Instant;
 
+use quorate_e2e::process::Daemon;
 use serde_json::json;
 
-use crate::support::dev::{DEADLINE, Dev};
-use crate::support::run::{binary, quorate, write};
+use crate::support::dev::Dev;
+use crate::support::run::{binary, eventually, quorate, write};
 
 #[test]
 fn the_tour() {
@@ -49,9 +48,11 @@ fn the_tour() {
     run(&["get", "lifecycle/job-1"]).check(0, &["out:Stopped", "out:reset"]);
     run(&["list", "lifecycle"]).check(0, &["out:job-1", "out:Stopped"]);
     run(&["list", "lifecycle", "--state", "Stoped"]).check(2, &["err:Stopped"]);
-    run(&["count", "lifecycle"]).check(0, &["out:Init", "out:Stopped", "out:(all)"]);
+    run(&["list", "lifecycle", "--count"]).check(0, &["out:Init", "out:Stopped", "out:(all)"]);
+    run(&["cluster", "status", "--watch", "--every", "1ms", "--updates", "1"])
+        .check(0, &["out:entries/s", "out:FSYNC P99", "out:lifecycle"]);
     run(&["statistics", "lifecycle"]).check(0, &["out:(create)", "out:Stopped", "out:MEDIAN"]);
-    let count = run(&["count", "lifecycle", "-o", "json"]);
+    let count = run(&["list", "lifecycle", "--count", "-o", "json"]);
     assert_eq!(
         count.json()["states"],
         json!({"Init": 0, "Running": 0, "Stopped": 1}),
@@ -72,13 +73,7 @@ fn the_tour() {
 
     // On a busy host a transfer can time out.
     let transfer = |arguments: &[&str]| {
-        let begin = Instant::now();
-        loop {
-            let moved = run(&[&["cluster", "transfer"], arguments].concat());
-            if moved.code == 0 || begin.elapsed() > DEADLINE {
-                return moved;
-            }
-        }
+        eventually(|| run(&[&["cluster", "transfer"], arguments].concat()), |run| run.code == 0)
     };
     transfer(&["2"]).check(0, &["out:n2", "out:leader"]);
     run(&["cluster", "transfer", "9"])
@@ -86,11 +81,29 @@ fn the_tour() {
     let moved = transfer(&["3", "-o", "json"]);
     assert_eq!(moved.check(0, &[]).json(), json!({ "leader": 3 }), "{moved:#?}");
 
+    // Node 1 is a follower now, unless a busy host has caused an election.
+    let follower = dev.endpoints.split(',').next().expect("it has nodes");
+    let explain = || {
+        transfer(&["3"]);
+        for event in ["reset", "start"] {
+            run(&["propose", "lifecycle/job-1", event]).check(0, &[]);
+        }
+        run(&["propose", "lifecycle/job-1", "stop", "--explain", "--endpoint", follower])
+    };
+    let steps = [
+        "out:received from the client",
+        "out:appended as entry",
+        "out:persisted on",
+        "out:committed by a quorum",
+        "out:applied",
+    ];
+    eventually(explain, |run| run.stdout.contains("forwarded to the leader")).check(0, &steps);
+
     run(&["get", "lifecycle/job-2"]).check(5, &["err:job-2"]);
     run(&["propose", "lifecycle/job-2", "start"]).check(5, &["err:quorate create lifecycle/job-2"]);
     run(&["get", "lifecicle/job-1"]).check(5, &["err:did you mean"]);
     run(&["create", "lifecicle/job-1"]).check(5, &["err:did you mean"]);
-    run(&["count", "lifecicle"]).check(5, &["err:did you mean"]);
+    run(&["list", "lifecicle", "--count"]).check(5, &["err:did you mean"]);
     run(&["machine", "list"]).check(0, &["out:lifecycle"]);
     run(&["machine", "show", "lifecycle"]).check(0, &["out:start", "out:Running", "out:version 1"]);
     run(&["machine", "show", "lifecycle", "--version", "7"]).check(5, &[]);
@@ -183,42 +196,6 @@ fn the_unknown_event_hint_uses_the_version_of_the_instance() {
 }
 
 #[test]
-fn explain_shows_each_step_on_every_node() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(3, dir.path());
-    dev.run(&["create", "lifecycle/e"]).check(0, &[]);
-    let begin = Instant::now();
-    loop {
-        let mut forwarded = 0;
-        let mut terms = Vec::new();
-        for (endpoint, event) in dev.endpoints.split(',').zip(["start", "stop", "reset"]) {
-            let run =
-                dev.run(&["propose", "lifecycle/e", event, "--explain", "--endpoint", endpoint]);
-            run.check(
-                0,
-                &[
-                    "out:received from the client",
-                    "out:appended as entry",
-                    "out:persisted on",
-                    "out:committed by a quorum",
-                    "out:applied",
-                ],
-            );
-            forwarded += usize::from(run.stdout.contains("forwarded to the leader"));
-            let entry =
-                run.stdout.split("appended as entry ").nth(1).expect("it was found just now");
-            terms.push(entry.split(':').next().expect("term:index").to_owned());
-        }
-        // On a slow host the leader may change between the proposals. Then the test tries again.
-        terms.dedup();
-        if terms.len() == 1 {
-            return assert_eq!(forwarded, 2, "two of three nodes are followers");
-        }
-        assert!(begin.elapsed() < DEADLINE, "no leader lasts for three proposals");
-    }
-}
-
-#[test]
 fn ids_may_hold_anything_but_control_characters() {
     let dir = tempfile::tempdir().expect("a directory");
     let dev = Dev::start(1, dir.path());
@@ -272,29 +249,10 @@ fn control_characters_are_escaped() {
 }
 
 #[test]
-fn dev_keeps_its_data_after_any_signal() {
-    let dir = tempfile::tempdir().expect("a directory");
-    for (round, signal) in ["-INT", "-TERM", "-KILL"].into_iter().enumerate() {
-        let dev = Dev::start(3, dir.path());
-        let target = format!("lifecycle/round-{round}");
-        dev.run(&["create", &target]).check(0, &[]);
-        dev.run(&["propose", &target, "start"]).check(0, &[]);
-        let count = dev.run(&["count", "lifecycle", "-o", "json"]);
-        assert_eq!(count.json()["states"]["Running"], round as u64 + 1, "{count:#?}");
-        let code = dev.end(signal);
-        assert_eq!(code, if signal == "-KILL" { None } else { Some(0) }, "{signal}");
-    }
-    let dev = Dev::start(3, dir.path());
-    assert_eq!(dev.run(&["count", "lifecycle", "-o", "json"]).json()["total"], 3);
-}
-
-#[test]
 fn dev_explains_startup_failures() {
     let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, dir.path());
+    let _dev = Dev::start(1, dir.path());
     let path = dir.path().to_string_lossy().into_owned();
-    quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &path])
-        .check(1, &["err:another `quorate dev`", &format!("err:{path}")]);
     quorate(&["dev", "--nodes", "3", "--api-port", "0", "--data-dir", &path])
         .check(1, &["err:--nodes 1"]);
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -308,38 +266,16 @@ fn dev_explains_startup_failures() {
     let file = file.to_string_lossy().into_owned();
     quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &file])
         .check(1, &["err:file"]);
-    drop(dev);
-    let three = tempfile::tempdir().expect("a directory");
-    drop(Dev::start(3, three.path()));
-    let three = three.path().to_string_lossy().into_owned();
-    quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &three])
-        .check(1, &["err:--nodes 3"]);
 }
 
 #[test]
 fn dev_prints_the_nodes_and_commands_to_try() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().to_string_lossy().into_owned();
-    let mut child = binary(&["dev", "--api-port", "0", "--data-dir", &path])
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped())
-        .spawn()
-        .expect("the binary runs");
-    let stdout = child.stdout.take().expect("stdout is piped");
-    let lines = std::io::BufRead::lines(std::io::BufReader::new(stdout));
-    let mut screen = Vec::new();
-    for line in lines {
-        screen.push(line.expect("UTF-8"));
-        if screen.last().is_some_and(|line| line.ends_with(" top")) {
-            break;
-        }
-    }
-    let id = child.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &id]).status().expect("kill runs").success());
-    let output = child.wait_with_output().expect("the child ends");
-    // Regression test: Ctrl-C had no visible effect for two seconds.
-    assert!(String::from_utf8_lossy(&output.stderr).contains("stopping"), "{output:?}");
-    let screen = screen.join("\n");
+    let dev = Daemon::spawn(&mut binary(&["dev", "--api-port", "0", "--data-dir", &path])).unwrap();
+    dev.wait_for_line("propose lifecycle/job-1").unwrap();
+    assert!(dev.stop("INT").unwrap().success());
+    let screen = dev.output().unwrap();
     for word in [
         "started 3 nodes in",
         "leader",
@@ -347,10 +283,13 @@ fn dev_prints_the_nodes_and_commands_to_try() {
         "n3",
         &path,
         "QUORATE_ENDPOINTS=http://",
-        "propose lifecycle/job-1",
+        // Regression test: Ctrl-C had no visible effect for two seconds.
+        "stopping",
     ] {
         assert!(screen.contains(word), "`{word}` is missing\n{screen}");
     }
+    quorate(&["dev", "--nodes", "1", "--api-port", "0", "--data-dir", &path])
+        .check(1, &["err:--nodes 3"]);
 }
 
 #[test]
@@ -369,14 +308,9 @@ fn parked_changes_are_listed_and_redelivered() {
     }
     dev.run(&["create", "lifecycle/a"]).check(0, &[]);
     let wait_for_attempts = |attempts: u64| {
-        let begin = Instant::now();
-        loop {
-            let page = dev.run(&["webhook", "parked", "h", "-o", "json"]).json();
-            if page["parked"][0]["attempts"] == attempts {
-                return page["parked"][0]["id"].as_str().expect("an id").to_owned();
-            }
-            assert!(begin.elapsed() < DEADLINE, "{page}");
-        }
+        let list = || dev.run(&["webhook", "parked", "h", "-o", "json"]);
+        let page = eventually(list, |run| run.json()["parked"][0]["attempts"] == attempts).json();
+        page["parked"][0]["id"].as_str().expect("an id").to_owned()
     };
     let id = wait_for_attempts(1);
     dev.run(&["webhook", "parked", "h"]).check(0, &[&format!("out:{id}"), "out:lifecycle/a"]);

@@ -16,7 +16,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::{check_committed, definition, guide_block, here};
-use crate::support::dev::{DEADLINE, Dev};
+use crate::support::dev::Dev;
 use crate::support::run::write;
 
 fn start(definitions: &[&str]) -> (TempDir, Dev, Client) {
@@ -24,7 +24,11 @@ fn start(definitions: &[&str]) -> (TempDir, Dev, Client) {
     let dev = Dev::start(1, &dir.path().join("data"));
     dev.run(&[&["apply"], definitions].concat()).check(0, &[]);
     let config = ClientConfig::new(Endpoint::parse_list(&dev.endpoints).expect("valid endpoints"));
-    (dir, dev, Client::new(config.with_call_timeout(DEADLINE)).expect("a valid configuration"))
+    (
+        dir,
+        dev,
+        Client::new(config.with_call_timeout(quorate_e2e::TIMEOUT)).expect("a valid configuration"),
+    )
 }
 
 #[tokio::test]
@@ -155,7 +159,7 @@ async fn the_example_of_the_guide_works() -> Result<(), ClientError> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    worker.run_until(tokio::time::timeout(DEADLINE, task_has_ended)).await?;
+    worker.run_until(tokio::time::timeout(quorate_e2e::TIMEOUT, task_has_ended)).await?;
     assert_eq!(client.task_queues(Some("ticket")).await?.queues[0].completed, 1);
     Ok(())
 }

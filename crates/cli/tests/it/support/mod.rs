@@ -1,4 +1,5 @@
-//! Helpers that run the binary: once, as a `dev` cluster, or as a single server.
+//! Runs the binary that Cargo has built for these tests, and checks its output. The processes of nodes
+//! belong to `quorate_e2e`.
 
 pub(crate) mod dev;
 pub(crate) mod run;

@@ -3,6 +3,9 @@
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+
+use quorate_e2e::{NODE_ENV, wait_for};
 
 /// The output and the exit code of one run.
 #[derive(Debug)]
@@ -12,22 +15,32 @@ pub(crate) struct Run {
     pub(crate) stderr: String,
 }
 
-/// The command that runs `quorate` with `arguments`. Its environment sets only a small segment
-/// size, because each node preallocates a segment, and lets nodes stop without draining.
+/// The command that runs `quorate` with `arguments`. It inherits no environment variables.
 pub(crate) fn binary<A: AsRef<OsStr>>(arguments: &[A]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
-    command
-        .args(arguments)
-        .env_clear()
-        .env("QUORATE_LIMITS__SEGMENT_BYTES", "4MiB")
-        .env("QUORATE_TIMEOUTS__DRAIN", "0s")
-        .stdin(Stdio::null());
+    command.args(arguments).env_clear().envs(NODE_ENV).stdin(Stdio::null());
+    // Clearing huge pages would take a sixth of the time of a short command.
+    command.env("MIMALLOC_ALLOW_THP", "0");
     command
 }
 
 /// Runs the binary to its end.
 pub(crate) fn quorate<A: AsRef<OsStr>>(arguments: &[A]) -> Run {
     Run::of(&binary(arguments).output().expect("the binary runs"))
+}
+
+/// Repeats a command until its outcome is the expected one.
+pub(crate) fn eventually(run: impl Fn() -> Run, is_expected: impl Fn(&Run) -> bool) -> Run {
+    let mut last = None;
+    let expected = wait_for("the outcome is the expected one", || {
+        // Each attempt starts a process, which takes the CPU from what the test waits for.
+        if last.is_some() {
+            std::thread::sleep(Duration::from_millis(150));
+        }
+        last = Some(run());
+        Ok(last.take_if(|run| is_expected(run)))
+    });
+    expected.unwrap_or_else(|error| panic!("{error}: {last:#?}"))
 }
 
 impl Run {
@@ -66,4 +79,9 @@ pub(crate) fn write(dir: &Path, name: &str, text: impl AsRef<[u8]>) -> String {
     let path = dir.join(name);
     std::fs::write(&path, text).expect("the test's directory can be written");
     path.to_string_lossy().into_owned()
+}
+
+/// The path of `name` in `dir`, for use as an argument.
+pub(crate) fn path(dir: &Path, name: &str) -> String {
+    dir.join(name).to_string_lossy().into_owned()
 }

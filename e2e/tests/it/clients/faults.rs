@@ -4,14 +4,13 @@
 use std::collections::HashMap;
 use std::io::Write;
 use std::path::Path;
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_e2e::fault::process::{pause, signal};
-use quorate_e2e::process::{Daemon, output};
-use quorate_e2e::{Cluster, free_address, quorate, wait_until};
+use quorate_e2e::process::output;
+use quorate_e2e::{Cluster, free_address, wait_until};
 use serde_json::json;
 
 use super::harness::driver::each;
@@ -99,7 +98,7 @@ fn a_rotated_ca(clients: &[&'static str]) {
     let api = free_address().unwrap();
     let peer = free_address().unwrap();
     let command = |args: &str| {
-        let mut command = Command::new(quorate().unwrap());
+        let mut command = quorate_e2e::command().unwrap();
         command.args(args.split(' ')).current_dir(&dir);
         command
     };
@@ -114,8 +113,8 @@ fn a_rotated_ca(clients: &[&'static str]) {
         install(dir.path(), "client-app", trusted, issuer);
         install(dir.path(), "node-1", trusted, issuer);
         let listen = format!("--listen-api {api} --listen-peer {peer}");
-        let args = "--certs node-1 --data-dir data --set limits.segment_bytes=4MiB";
-        Daemon::spawn(&mut command(&format!("server {listen} {args}"))).unwrap()
+        let args = "--certs node-1 --data-dir data";
+        quorate_e2e::Server::spawn(&mut command(&format!("server {listen} {args}"))).unwrap()
     };
     let settings = |certs: &str| json!({ "endpoints": api, "certs": dir.path().join(certs) });
 

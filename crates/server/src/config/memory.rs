@@ -8,6 +8,8 @@ use super::LimitSettings;
 const DEFAULT_MEMORY_BYTES: u64 = 1 << 30;
 /// Below this, the caches are a small part of what the process needs anyway.
 const MIN_USEFUL_MEMORY_BYTES: u64 = 128 << 20;
+/// Leaves room for the largest page of a list, however small the bodies of requests are.
+const MIN_HTTP_BYTES: usize = 8 << 20;
 /// The most that the library accepts for a leader's uncommitted entries.
 const MAX_QUEUE_BYTES: usize = 256 << 20;
 
@@ -45,7 +47,7 @@ impl LimitSettings {
     /// of it, and the largest body must fit in that.
     pub(crate) fn http_bytes(&self) -> usize {
         let share = usize::try_from(self.memory_bytes() / 4).unwrap_or(usize::MAX);
-        share.max(self.max_body_bytes.saturating_mul(4))
+        share.max(self.max_body_bytes.saturating_mul(4)).max(MIN_HTTP_BYTES)
     }
 
     /// The share of each place where commands wait: the inbox, the pending proposals, the
@@ -79,6 +81,7 @@ mod tests {
         ] {
             let mut config = ServerConfig::default();
             config.limits.memory = Some(memory_mib << 20);
+            config.limits.max_body_bytes = 1 << 20;
             config.limits.detect_memory();
             config.validate().unwrap();
             let shares = [

@@ -223,11 +223,7 @@ fn proposals_whose_entries_were_overwritten_are_retried() {
         }
         cluster.run(590, 0);
         assert_eq!(cluster.clients.counted("proposals succeeded"), 20, "the majority serves");
-        assert_eq!(
-            cluster.clients.counted("reads served"),
-            0,
-            "an isolated node serves no read"
-        );
+        assert_eq!(cluster.clients.counted("reads served"), 0, "an isolated node serves no read");
         cluster.run(400, 0);
         assert_eq!(cluster.clients.counted("proposals succeeded"), 30, "all complete, seed {seed}");
         assert_eq!(cluster.clients.counted("reads served"), 10);

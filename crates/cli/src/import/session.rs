@@ -364,6 +364,16 @@ mod tests {
         assert_eq!(outcomes, [None, Some(serde_json::from_str(rejected).unwrap())]);
     }
 
+    /// When the leader dies, a line times out or the response ends before it.
+    #[tokio::test]
+    async fn lines_with_an_unknown_outcome_are_retried() {
+        let cut_off = r#"{"line":1,"code":"timed_out","applied":"unknown"}"#;
+        let decided = r#"{"line":1,"outcome":"rejected","code":"final","detail":"no"}
+            {"line":2,"outcome":"rejected","code":"final","detail":"no"}"#;
+        let outcomes = import(cut_off, decided, Duration::from_secs(180)).await.unwrap();
+        assert!(matches!(outcomes[..], [Some(_), Some(_)]), "{outcomes:?}");
+    }
+
     #[test]
     fn only_a_temporary_rejection_leaves_its_row_for_the_next_run() {
         for (code, is_left) in

@@ -269,6 +269,28 @@ fn a_fetch_is_abandoned_if_the_source_is_silent_or_lacks_the_snapshot() {
     );
 }
 
+#[test]
+fn an_abandoned_fetch_resumes_under_the_next_leader_after_the_stored_chunks() {
+    let mut driver = SingleNode::follower(often);
+    let last = EntryId::new(1, 50);
+    driver.turn(vec![raft(PEER, 1, Message::SnapshotOffer { last })]);
+    driver.turn(vec![chunk(PEER, last, 0), stored(last, 1, 6)]);
+    driver.turn(vec![chunk(PEER, last, 1), chunk(PEER, last, 2), stored(last, 3, 6)]);
+    // The source stays silent through all retries.
+    for _ in 0..4 {
+        driver.tick(10);
+    }
+    wanted(&mut driver);
+
+    driver.turn(vec![raft(OTHER, 2, Message::SnapshotOffer { last })]);
+    assert_eq!(wanted(&mut driver), [(3, 0)]);
+    assert!(!driver.snapshots.drain(..).any(|effect| matches!(effect, Effect::DiscardSnapshot)));
+    driver.turn(vec![chunk(OTHER, last, 0), stored(last, 3, 6)]);
+    assert_eq!(wanted(&mut driver), [(3, 3), (3, 4), (3, 5)]);
+    driver.turn(vec![chunk(OTHER, last, 3)]);
+    assert_eq!(kept(&mut driver), [0, 3]);
+}
+
 /// Tests a node that sends a snapshot to a peer. The node limits the snapshot bytes per tick and
 /// the number of queued requests for chunks. If it finds a damaged chunk, it takes a new snapshot.
 #[test]

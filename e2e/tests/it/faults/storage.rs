@@ -240,26 +240,47 @@ fn expect(cluster: &Cluster, node: usize, path: &str, expected: u16) -> String {
     response
 }
 
-/// The node has no peer that could repair the bit before everyone has found it.
+/// Every record still has two good copies. A read, the scrub and `storage verify` each find one bit.
 #[test]
-fn a_flipped_bit_fails_a_read_and_verify_names_its_file() {
-    let mut cluster = start(1);
+fn a_cluster_with_a_flipped_bit_on_each_node_repairs_itself() {
+    let mut cluster = start(3);
     fill(&cluster);
-    cluster.stop(0).unwrap();
-    let verify = || offline(&[], &["storage", "verify", cluster.data_dir(0).to_str().unwrap()]);
-    assert!(verify().status.success());
-    let name = flip_bit(&cluster, 0, 1, true);
-    let output = verify();
-    assert!(!output.status.success() && text(&output).contains(&name), "{}", text(&output));
+    let ids = [1, 9, 17];
+    let history = |node: usize| format!("{DOCUMENTS}/document-{}/history", ids[node]);
+    (0..3).for_each(|node| cluster.stop(node).unwrap());
+    let names: Vec<String> = (0..3).map(|node| flip_bit(&cluster, node, ids[node], true)).collect();
+    let verify_directory = |cluster: &Cluster| {
+        offline(&[], &["storage", "verify", cluster.data_dir(0).to_str().unwrap()])
+    };
+    let output = verify_directory(&cluster);
+    assert!(!output.status.success() && text(&output).contains(&names[0]), "{}", text(&output));
+    (0..3).for_each(|node| cluster.start_node(node).unwrap());
+    (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
+    let wait_for_repair = |cluster: &Cluster, node: usize| {
+        cluster.wait_log(node, &format!("{} is damaged", names[node])).unwrap();
+        cluster.wait_log(node, "repaired the store").unwrap();
+        expect(cluster, node, &history(node), 200);
+    };
 
-    cluster.start_node(0).unwrap();
-    cluster.wait_ready(0).unwrap();
-    let output = cluster.cli(&["storage", "verify"]).unwrap();
-    assert!(!output.status.success() && text(&output).contains(&name), "{}", text(&output));
-    let response = expect(&cluster, 0, &format!("{DOCUMENTS}/document-1/history"), 503);
+    let response = expect(&cluster, 0, &history(0), 503);
     assert!(response.contains("not_ready") && response.contains("storage"), "{response}");
-    cluster.wait_log(0, &format!("{name} is damaged")).unwrap();
-    wait_until("it is reported", || cluster.metric(0, "quorate_store_damaged").unwrap() == 1);
+    wait_for_repair(&cluster, 0);
+
+    let scrubbing = SETTINGS.replace(r#"scrub_rate = "1""#, r#"scrub_rate = "64MiB""#);
+    cluster.reconfigure(1, scrubbing.leak()).unwrap();
+    wait_for_repair(&cluster, 1);
+
+    let output = cluster.cli(&["storage", "verify"]).unwrap();
+    assert!(!output.status.success() && text(&output).contains(&names[2]), "{}", text(&output));
+    wait_for_repair(&cluster, 2);
+
+    run(&cluster.endpoints(), &["storage", "verify"]);
+    for node in 0..3 {
+        wait_until("all is well", || cluster.metric(node, "quorate_store_damaged").unwrap() == 0);
+        assert_eq!(count_in_log(&cluster, node, "fetching a snapshot"), 0);
+    }
+    cluster.stop(0).unwrap();
+    assert!(verify_directory(&cluster).status.success());
 }
 
 #[test]

@@ -150,6 +150,35 @@ async fn wiped_node_rejoins_from_the_files_of_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_catches_up_although_its_source_dies_during_the_transfer() {
+    let mut cluster = new_cluster(3);
+    let full_rate = cluster.config().snapshot_send_bytes_per_second;
+    // At this rate, the transfer would take minutes.
+    cluster.config_mut().snapshot_send_bytes_per_second = 1_000;
+    let nodes = start_all(&mut cluster).await;
+    put(&nodes[0], 0..400).await;
+    compact(&nodes).await;
+    let expected = entries(&nodes[0]).await;
+    bounded(cluster.stop_node(n(3))).await.expect("the node stops cleanly");
+    fs::remove_dir_all(cluster.data_dir(n(3))).expect("it is writable");
+    let receiver = bounded(cluster.start_node(n(3))).await.expect("the node starts");
+    let snapshots = cluster.data_dir(n(3)).join("snapshot");
+    until(|| {
+        let mut files = fs::read_dir(&snapshots).into_iter().flatten().flatten();
+        files.any(|file| file.file_name().to_string_lossy().contains("incoming"))
+    })
+    .await;
+
+    // Either peer may be the source.
+    cluster.config_mut().snapshot_send_bytes_per_second = full_rate;
+    for id in [n(1), n(2)] {
+        bounded(cluster.restart_node(id)).await.expect("the node restarts");
+    }
+    wait(&receiver, |status| status.applied_index > 400 && !status.catching_up).await;
+    assert_eq!(entries(&receiver).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_on_each_node_heals_by_itself() {
     let mut cluster = new_cluster(3);
     let nodes = start_all(&mut cluster).await;

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[allow(dead_code, reason = "the tests of `quorate` use the rest")]
+#[path = "../../../crates/quorate/tests/it/support/attacker.rs"]
+mod attacker;
 mod clients;
 mod disks;
 mod faults;

@@ -3,6 +3,8 @@
 mod clock;
 mod disk;
 mod failover;
+#[cfg(target_os = "linux")]
+mod hostile_peer;
 mod mixed;
 mod packet_loss;
 mod rollback;

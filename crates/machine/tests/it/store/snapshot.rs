@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "9951208c78bb59f046dd690bc70ef9556b0c6d132ae39a19e68c252d2ea54194",
+        "6a479fff6d9144dd4ae7f74d9812b90662f88b377befaf41d7dda1f452e9dfb9",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

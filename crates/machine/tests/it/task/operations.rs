@@ -253,7 +253,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "1a6077a3f1cccfac80aa88ff9921c1037618c40fc5ee7e311f820a92caa908de",
+        "e61ca955cf452e6a4692d5749eb73fb5b5254166b0bdfbccc49423a4c74639b9",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn json_in_another_encoding_is_refused_with_the_position() {
-        let latin_1 = b"{\n\"caf\xe9\": 1}";
+        let latin_1 = b"{\n\"ros\xe9\": 1}";
         let error = super::parse_json::<serde_json::Value>("body", latin_1).unwrap_err();
         assert_eq!(error.0.location.map(|at| (at.line, at.column)), Some((2, 5)));
     }

@@ -87,18 +87,22 @@ async fn anonymous_clients_with_too_many_streams_are_disconnected() {
 async fn incomplete_messages_count_against_the_memory_budget() {
     for path in [METHODS[0], METHODS[3]] {
         let cluster = Cluster::one_with(|config| {
-            config.limits.max_body_bytes = 256 << 10;
+            config.limits.max_body_bytes = 2 << 20;
             // Requests get a quarter of the memory.
-            config.limits.memory = Some(4 << 20);
+            config.limits.memory = Some(32 << 20);
             config.timeouts.body = HOUR;
         })
         .await;
         let client = H2::plain(&cluster.servers[0]).await;
-        client.open("POST", path, GRPC, prefix(257 << 10)).ends_with("too_large", path).await;
+        client.open("POST", path, GRPC, prefix(2_049 << 10)).ends_with("too_large", path).await;
         let mut calls = JoinSet::new();
         for _ in 0..16 {
-            let mut call =
-                client.open("POST", path, GRPC, [prefix(200 << 10), vec![0; 199 << 10]].concat());
+            let mut call = client.open(
+                "POST",
+                path,
+                GRPC,
+                [prefix(1_600 << 10), vec![0; 1_599 << 10]].concat(),
+            );
             calls.spawn(async move { call.ends_with("overloaded", path).await });
         }
         // The budget fits five of these messages at most.

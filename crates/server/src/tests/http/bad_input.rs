@@ -129,15 +129,16 @@ async fn announced_bodies_take_no_memory_and_block_no_write() {
 #[tokio::test]
 async fn a_connection_gets_at_most_half_of_the_body_budget() {
     let cluster = Cluster::one_with(|config| {
-        config.limits.max_body_bytes = 256 << 10;
+        config.limits.max_body_bytes = 2 << 20;
         // Requests get a quarter of the memory.
-        config.limits.memory = Some(4 << 20);
+        config.limits.memory = Some(32 << 20);
     })
     .await;
     let mut responses = tokio::task::JoinSet::new();
     for _ in 0..16 {
-        let mut holder = begin_body(&cluster, 256 << 10).await;
-        holder.write_all(&[b' '; 200 << 10]).await.unwrap();
+        let mut holder = begin_body(&cluster, 2 << 20).await;
+        // This fails if the server has refused the body already.
+        let _ = holder.write_all(&vec![b' '; 1_600 << 10]).await;
         responses.spawn(async move {
             let mut response = [0; 12];
             // The server may reset the connection, because it does not read the rest of a refused
@@ -145,7 +146,7 @@ async fn a_connection_gets_at_most_half_of_the_body_budget() {
             (holder.read_exact(&mut response).await.is_ok(), response)
         });
     }
-    // Only a few bodies of 200 KiB fit into the budget of 1 MiB, so the server must refuse at least
+    // Only a few bodies of 1.6 MiB fit into the budget of 8 MiB, so the server must refuse at least
     // 8 of the 16 requests.
     for _ in 0..8 {
         let refused = bounded(responses.join_next()).await;

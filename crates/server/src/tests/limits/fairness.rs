@@ -62,16 +62,16 @@ async fn a_principal_with_all_connections_yields_one_to_another() {
 #[tokio::test]
 async fn a_principal_with_many_connections_leaves_memory_for_another() {
     let secure = Cluster::secure(|config| {
-        config.limits.max_body_bytes = 256 << 10;
+        config.limits.max_body_bytes = 2 << 20;
         // Requests get a quarter of the memory.
-        config.limits.memory = Some(4 << 20);
+        config.limits.memory = Some(32 << 20);
         config.timeouts.body = HOUR;
     })
     .await;
     let mut uploads = JoinSet::new();
     for _ in 0..24 {
         let mut upload =
-            secure.connect(Some("ann")).await.open("POST", INSTANCES, JSON, vec![b' '; 80 << 10]);
+            secure.connect(Some("ann")).await.open("POST", INSTANCES, JSON, vec![b' '; 640 << 10]);
         uploads.spawn(async move { upload.status().await });
     }
     // Half of the budget holds at most eight of these uploads; the whole budget would hold
@@ -79,7 +79,7 @@ async fn a_principal_with_many_connections_leaves_memory_for_another() {
     for _ in 0..16 {
         assert_eq!(bounded(uploads.join_next()).await.unwrap().unwrap(), 429);
     }
-    let padded = format!("{}{}", json!({ "id": "a" }), " ".repeat(120 << 10));
+    let padded = format!("{}{}", json!({ "id": "a" }), " ".repeat(960 << 10));
     assert_eq!(secure.connect(Some("bob")).await.post(INSTANCES, &padded).status().await, 201);
 }
 

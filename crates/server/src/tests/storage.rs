@@ -6,7 +6,7 @@ use quorate_api::feed::Start;
 use quorate_machine::{Command, Limits, Registry, WebhookChange, WebhookSettings};
 use quorate_store::{MemoryStore, Reader, Slice, Store};
 
-use super::http::webhooks::Receiver;
+use super::http::changes::webhooks::Receiver;
 use crate::query;
 use crate::tests::support::Cluster;
 

@@ -1,0 +1,4 @@
+//! The change feed and webhooks.
+
+mod feed;
+pub(crate) mod webhooks;

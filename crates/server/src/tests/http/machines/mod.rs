@@ -1,0 +1,12 @@
+//! Machines, their instances and their tasks.
+
+mod batches;
+mod bulk;
+mod definitions;
+mod instances;
+mod nested;
+mod proposals;
+mod simulate;
+mod tasks;
+mod wait;
+mod workflows;

@@ -136,23 +136,26 @@ impl IdentityStore {
     }
 
     /// Decides whether to accept a connection with `peer`, and records a member's identity in
-    /// `PEERS`.
+    /// `PEERS`. For an outbound link, `was_member` says whether `peer` was a member when the link
+    /// got its address.
     pub(super) fn check(
         &self,
         peer: NodeId,
         claimed: StorageIdentity,
         direction: Direction,
+        was_member: bool,
     ) -> Result<(), PeerError> {
         if !self.members.may_connect(peer) {
             return Err(PeerError::UnknownNode);
         }
-        let dialed = direction == Direction::Outbound;
         let admitted = self.with_identity(|identity| {
+            let is_member = self.members.contains(peer);
+            // If the peer became a member during the handshake, the address is still the one that
+            // another peer suggested. Reaching it proves no more than an inbound connection does.
+            let dialed = direction == Direction::Outbound && (was_member || !is_member);
             // An impostor could claim the id of a future member. So an identity is first recorded
             // when this node dials a member, at an address from the log or the configuration.
-            if !(dialed && self.members.contains(peer))
-                && identity.known_incarnation(peer).is_none()
-            {
+            if !(dialed && is_member) && identity.known_incarnation(peer).is_none() {
                 return Ok(());
             }
             let StorageIdentity { incarnation, start, rolled_back } = claimed;
@@ -216,12 +219,38 @@ fn random_error(error: getrandom::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use quorate_raft::types::NodeId;
+    use quorate_raft::entry::Membership;
+    use quorate_wal::{DataDir, Owner};
+
+    use super::*;
+
+    /// Regression test: the impostor's identity was recorded, and the real node was refused forever.
+    #[test]
+    fn handshake_at_a_false_address_records_nothing_if_the_peer_joins_meanwhile() {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = DataDir::open(RealDisk::open(directory.path()).unwrap()).unwrap();
+        let owner = Owner { cluster: ClusterId([1; 16]), node: NodeId::new(1) };
+        let store = IdentityStore::new();
+        store.attach(Identity::open_or_create(&data_dir, owner, 1).unwrap().0, false);
+        let peer = NodeId::new(2);
+        store
+            .members
+            .set(&Membership { voters: [owner.node, peer].into(), ..Membership::default() });
+
+        let start = StartId { number: 1, value: 1 };
+        let real = StorageIdentity { incarnation: 2, start, rolled_back: false };
+        let impostor = StorageIdentity { incarnation: 7, start, rolled_back: true };
+        let dial =
+            |claimed, was_member| store.check(peer, claimed, Direction::Outbound, was_member);
+        assert_eq!(dial(impostor, false), Ok(()));
+        assert_eq!(dial(real, true), Ok(()));
+        assert_eq!(dial(impostor, false), Err(PeerError::OtherIncarnation { known: 2 }));
+    }
 
     /// Peers store both values, and would reject a node whose new version computed different ones.
     #[test]
     fn hashes_are_stable() {
-        assert_eq!(super::token_hash("shop").to_le_bytes()[..4], [0x8d, 0x90, 0x1, 0xd3]);
-        assert_eq!(super::incarnation_for(7, NodeId::new(2)), 0xb94052c2cd8e3ea96becf0400ad153b7);
+        assert_eq!(token_hash("shop").to_le_bytes()[..4], [0x8d, 0x90, 0x1, 0xd3]);
+        assert_eq!(incarnation_for(7, NodeId::new(2)), 0xb94052c2cd8e3ea96becf0400ad153b7);
     }
 }

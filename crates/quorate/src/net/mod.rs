@@ -50,9 +50,14 @@ impl Network {
     ) -> Result<Network, ConfigError> {
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();
-        let endpoint =
-            endpoint(options, incarnation, bootstrap, identities, tasks.clone(), stop.clone())?;
-        let endpoint = Arc::new(endpoint);
+        let new_endpoint = |dials_members| {
+            let tasks = tasks.clone();
+            let stop = stop.clone();
+            endpoint(options, incarnation, bootstrap, identities, dials_members, tasks, stop)
+                .map(Arc::new)
+        };
+        let member_endpoint = new_endpoint(true)?;
+        let endpoint = new_endpoint(false)?;
         if let Some(tls) = options.tls.clone() {
             links.spawn(tls.reload_periodically());
         }
@@ -61,11 +66,11 @@ impl Network {
             let inbox = inbox.clone();
             let tasks = tasks.clone();
             let links = links.clone();
-            Box::new(move |peer, class, address, stop| {
+            Box::new(move |peer, is_member, class, address, stop| {
                 let _runtime = links.enter();
                 let to_event = move |event| link_event(class, &event, incarnation);
                 Link::start(
-                    Arc::clone(&endpoint),
+                    Arc::clone(if is_member { &member_endpoint } else { &endpoint }),
                     peer,
                     class,
                     address,
@@ -105,11 +110,13 @@ pub(crate) async fn listen(
     bound.map_err(|source| StartError::Listen { address, source })
 }
 
+/// `dials_members` is for the links to peers that are already members when the link is opened.
 fn endpoint(
     options: &NodeOptions,
     incarnation: u128,
     bootstrap: &Arc<SharedBootstrap>,
     identities: &Arc<IdentityStore>,
+    dials_members: bool,
     tasks: TaskTracker,
     stop: CancellationToken,
 ) -> Result<Endpoint, ConfigError> {
@@ -141,7 +148,7 @@ fn endpoint(
             if stop.is_cancelled() {
                 return Err(PeerError::CheckFailed("the node is stopping".to_owned()));
             }
-            for_check.check(peer, claimed, direction)
+            for_check.check(peer, claimed, direction, dials_members)
         }),
         is_member: Arc::new(move |peer| members.may_be_member(peer)),
     })

@@ -17,9 +17,10 @@ use tokio_util::sync::CancellationToken;
 /// How long the link to a removed node stays open, so that the node can learn of its removal.
 const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Starts a link that keeps reconnecting until its token is cancelled.
+/// Starts a link that keeps reconnecting until its token is cancelled. The flag says whether the
+/// peer is a member.
 pub(super) type Connect =
-    dyn Fn(NodeId, ConnectionClass, String, CancellationToken) -> Link + Send + Sync;
+    dyn Fn(NodeId, bool, ConnectionClass, String, CancellationToken) -> Link + Send + Sync;
 
 pub(crate) struct Peers {
     links: RwLock<BTreeMap<NodeId, PeerLinks>>,
@@ -48,6 +49,10 @@ pub(super) struct KnownMembers(Mutex<Membership>);
 impl KnownMembers {
     fn lock(&self) -> MutexGuard<'_, Membership> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set(&self, membership: &Membership) {
+        self.lock().clone_from(membership);
     }
 
     pub(super) fn contains(&self, node: NodeId) -> bool {
@@ -101,7 +106,7 @@ impl Peers {
     /// came from another peer and may have been false, and an identity is only recorded in a
     /// handshake with a member.
     pub(crate) fn update(&self, membership: &Membership, peers: &BTreeMap<NodeId, String>) {
-        self.members.lock().clone_from(membership);
+        self.members.set(membership);
         let mut links = self.write();
         for (node, address) in peers {
             let is_member = self.members.contains(*node);
@@ -123,7 +128,8 @@ impl Peers {
 
     fn open(&self, node: NodeId, address: &str, is_member: bool) -> PeerLinks {
         let stop = self.stop.child_token();
-        let connect = |class| (self.connect)(node, class, address.to_owned(), stop.clone());
+        let connect =
+            |class| (self.connect)(node, is_member, class, address.to_owned(), stop.clone());
         let messages = connect(ConnectionClass::Messages);
         let bulk = connect(ConnectionClass::Bulk);
         PeerLinks {
@@ -142,6 +148,7 @@ impl Peers {
             // Dropping the old link ends its task.
             peer.bulk = (self.connect)(
                 *node,
+                peer.is_member,
                 ConnectionClass::Bulk,
                 peer.address.clone(),
                 peer.stop.clone(),

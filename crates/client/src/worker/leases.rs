@@ -45,8 +45,8 @@ impl Leases {
         let left = Duration::from_millis(task.expires_in_ms);
         // The response may have been on its way for long, as when this process was paused. The
         // renewal is then due at once, and the handler does not start before its result.
-        let validity =
-            Validity { renew_at: sent + length.min(left) / 3, expires_at: Instant::now() + left };
+        let renew_at = sent + length.min(left) / 3;
+        let validity = Validity { fresh_until: renew_at, expires_at: Instant::now() + left };
         let held = Arc::new(HeldLease {
             lease: task.lease,
             length,
@@ -62,7 +62,7 @@ impl Leases {
             held.cancellation.cancel();
         }
         table.held.insert(task.lease, Arc::clone(&held));
-        self.next_renewal.ring_by(validity.renew_at);
+        self.next_renewal.ring_by(renew_at);
         self.inserted.notify_one();
         held
     }
@@ -101,13 +101,15 @@ pub(super) struct HeldLease {
 /// The server's last word on a lease, by the local clock. It includes the attempt's timeout.
 #[derive(Clone, Copy, Debug)]
 struct Validity {
-    renew_at: Instant,
+    /// Until then, the lease certainly has not run out, and the word is recent.
+    fresh_until: Instant,
+    /// By then, the lease has certainly run out.
     expires_at: Instant,
 }
 
 impl Validity {
     fn is_fresh(&self) -> bool {
-        Instant::now() < self.renew_at.min(self.expires_at)
+        Instant::now() < self.fresh_until
     }
 }
 
@@ -121,21 +123,25 @@ impl HeldLease {
         lock(&self.unsent_progress).is_some()
     }
 
-    fn on_renewal(&self, sent: &Renewal, result: &RenewalResult) {
+    /// Takes the result of a renewal that was first sent at `sent_at`.
+    fn on_renewal(&self, sent: &Renewal, sent_at: Instant, result: &RenewalResult) {
         lock(&self.unsent_progress).take_if(|newest| sent.progress.as_ref() == Some(newest));
         if result.status != LeaseStatus::Held {
             self.cancellation.cancel();
         }
         let now = Instant::now();
-        let renew_at = now + self.length / 3;
-        let expires_at = now + Duration::from_millis(result.expires_in_ms);
-        self.validity.send_replace(Validity { renew_at, expires_at });
+        let left = Duration::from_millis(result.expires_in_ms);
+        // The server measured `left` at some time since `sent_at`, which is long ago if this process
+        // was paused. The next renewal is then due at once, and tells whether the lease still holds.
+        let renew_at = sent_at + self.length / 3;
+        let fresh_until = (sent_at + left).min(now + self.length / 3);
+        self.validity.send_replace(Validity { fresh_until, expires_at: now + left });
         if result.status != LeaseStatus::Lost {
             self.next_renewal.ring_by(renew_at);
         }
     }
 
-    /// Whether the lease is valid and not due for renewal.
+    /// Whether the lease was confirmed recently, and cannot have run out.
     pub(super) fn is_fresh(&self) -> bool {
         self.validity.borrow().is_fresh()
     }
@@ -225,9 +231,10 @@ impl Run {
             let renewals = first_renewals(rest);
             let (batch, later) = rest.split_at(renewals.len());
             rest = later;
+            let sent_at = Instant::now();
             let results = self.renew(&renewals).await?;
             for ((held, sent), result) in batch.iter().zip(&renewals).zip(results) {
-                held.on_renewal(sent, &result);
+                held.on_renewal(sent, sent_at, &result);
                 if let Some(error) = result.error {
                     self.warn(WorkerError::ProgressDropped { id: held.id, message: error.message });
                 }
@@ -288,4 +295,37 @@ fn first_renewals(leases: &[Arc<HeldLease>]) -> Vec<Renewal> {
         renewals.push(renewal);
     }
     renewals
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_renewal_counts_from_its_request() {
+        let length = Duration::from_secs(3_600);
+        for (delay, is_fresh) in [(length / 2, true), (length, false)] {
+            let sent_at = Instant::now() - delay;
+            let held = HeldLease {
+                lease: Lease { number: 1, serial: 1, epoch: 1 },
+                length,
+                id: TaskId { number: 1, epoch: 1 },
+                instance: "a".to_owned(),
+                cancellation: CancellationToken::new(),
+                validity: watch::Sender::new(Validity {
+                    fresh_until: sent_at,
+                    expires_at: sent_at,
+                }),
+                unsent_progress: Mutex::new(None),
+                next_renewal: Alarm::default(),
+            };
+            let renewal = Renewal { lease: held.lease, progress: None };
+            let result = json!({ "status": "held", "expires_in_ms": length.as_millis() });
+            held.on_renewal(&renewal, sent_at, &from_value(result).unwrap());
+            assert_eq!(held.is_fresh(), is_fresh, "a response after {delay:?}");
+            assert_eq!(*held.next_renewal.0.borrow(), Some(sent_at + length / 3));
+        }
+    }
 }

@@ -209,9 +209,6 @@ async fn handle(task: Task) -> Result<Value, TaskError> {
     println!("{}", json!(started));
     if task.input["stall"] == true && task.attempt == 1 {
         task.cancelled().await;
-        // A renewal that was answered during the pause makes the lease look fresh for a third of its
-        // length, and the worker does not warn about the loss of such a lease.
-        sleep(Duration::from_millis(1_500)).await;
     }
     // Handlers of different lengths spread the requests, so that a fault hits some in each phase.
     sleep(Duration::from_millis(task.id.number % 80)).await;

@@ -80,6 +80,7 @@ impl ServerConfig {
         config.default_id_from_certificate()?;
         config.default_listen_from_members();
         config.validate()?;
+        config.limits.check_memory_unit()?;
         Ok(config)
     }
 }

@@ -2,12 +2,14 @@
 
 use sysinfo::System;
 
-use super::LimitSettings;
+use super::{ConfigError, LimitSettings};
 
 /// The default of `limits.memory` wherever that much is available, in bytes.
 const DEFAULT_MEMORY_BYTES: u64 = 1 << 30;
 /// Below this, the caches are a small part of what the process needs anyway.
 const MIN_USEFUL_MEMORY_BYTES: u64 = 128 << 20;
+/// A smaller number was surely meant as MiB or GiB.
+const MIN_PLAUSIBLE_MEMORY_BYTES: u64 = 32 << 10;
 /// Leaves room for the largest page of a list, however small the bodies of requests are.
 const MIN_HTTP_BYTES: usize = 8 << 20;
 /// The most that the library accepts for a leader's uncommitted entries.
@@ -28,6 +30,17 @@ impl LimitSettings {
         });
         if bytes < MIN_USEFUL_MEMORY_BYTES {
             tracing::warn!(bytes, "limits.memory is below 128MiB, which is slow and saves little");
+        }
+    }
+
+    /// Refuses a `memory` that seems to have been written without its unit.
+    pub(super) fn check_memory_unit(&self) -> Result<(), ConfigError> {
+        match self.memory {
+            Some(bytes) if bytes < MIN_PLAUSIBLE_MEMORY_BYTES => Err(ConfigError::new(
+                "limits.memory",
+                format!("{bytes} bytes is too little; give a size with a unit, such as \"512MiB\""),
+            )),
+            Some(_) | None => Ok(()),
         }
     }
 

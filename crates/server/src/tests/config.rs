@@ -156,6 +156,7 @@ fn invalid_and_inconsistent_settings_are_rejected() {
         ("[listen]\napi = \"0.0.0.0:7480\"\n".to_owned(), "listen.insecure"),
         ("[timeouts]\nheartbeat = \"5s\"\n".to_owned(), "timeouts.election"),
         ("[limits]\nmax_body_bytes = \"1GiB\"\n".to_owned(), "needs a limits.memory"),
+        ("[limits]\nmemory = \"128\"\n".to_owned(), "128 bytes is too little"),
         ("[limits]\nmax_http_bytes = 1\n".to_owned(), "a share of `limits.memory`"),
         ("[limits]\nmax_body_bytes = \"99999999999GiB\"\n".to_owned(), "invalid size"),
         ("[limits]\nmax_connections = 0\n".to_owned(), "at least 1"),

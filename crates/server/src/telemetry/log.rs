@@ -46,7 +46,8 @@ pub(crate) fn set_log_level(level: &str) -> Result<LogLevelChanged, SetLogLevelE
     let handle = FILTER.get().ok_or(SetLogLevelError::NotInstalled)?;
     let previous =
         handle.with_current(Targets::to_string).map_err(|_| SetLogLevelError::NotInstalled)?;
-    // Log first: the new filter may suppress this line.
+    // A change of the filter can silence the audit log, so it must leave a trace. This line therefore
+    // comes before the change, and has the only level that passes every filter but `off`.
     tracing::error!(target: "audit", level, previous, "log level changed");
     handle.reload(filter).map_err(|_| SetLogLevelError::NotInstalled)?;
     Ok(LogLevelChanged { level: level.to_owned(), previous })

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use hyper_util::client::proxy::matcher::Matcher;
 use quorate_api::webhooks::{Message, MessageId, Secret};
 use quorate_machine::{DeliveryFailure, FailureKind, FeedEvent, MAX_WEBHOOK_ERROR_BYTES, Webhook};
 use quorate_tls::ClientTls;
@@ -27,6 +28,8 @@ pub(super) const MAX_RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
 pub(super) struct WebhookClient {
     loopback: Client,
     remote: Client,
+    /// The rules by which `remote` chooses a proxy. Its errors do not say whether it used one.
+    proxies: Matcher,
 }
 
 #[derive(Debug)]
@@ -59,7 +62,11 @@ impl WebhookClient {
                 .build()
                 .expect("reqwest uses the same version of rustls")
         };
-        WebhookClient { loopback: client(Route::Loopback), remote: client(Route::Remote) }
+        WebhookClient {
+            loopback: client(Route::Loopback),
+            remote: client(Route::Remote),
+            proxies: Matcher::from_system(),
+        }
     }
 
     pub(super) async fn send(&self, webhook: &Webhook, event: &FeedEvent) -> Result<(), SendError> {
@@ -68,7 +75,8 @@ impl WebhookClient {
         match request.send().await.map_err(reqwest::Error::without_url) {
             Ok(response) => check_response(response.status(), response.headers()),
             Err(error) if error.is_connect() => {
-                Err(SendError::new(FailureKind::Unavailable, root_cause(&error)))
+                let error = name_proxy(&self.proxies, &webhook.settings.url, root_cause(&error));
+                Err(SendError::new(FailureKind::Unavailable, error))
             }
             Err(error) if error.is_timeout() => {
                 Err(failed(format!("no response within {REQUEST_TIMEOUT:?}")))
@@ -104,6 +112,15 @@ impl WebhookClient {
     }
 }
 
+/// Adds the proxy for `url`, if there is one, to the cause of a failure to connect.
+fn name_proxy(proxies: &Matcher, url: &str, cause: String) -> String {
+    let remote = Url::parse(url).ok().filter(|url| Route::to(url) == Route::Remote);
+    match remote.and_then(|url| proxies.intercept(&url.as_str().parse().ok()?)) {
+        Some(proxy) => format!("cannot connect through the proxy {}: {cause}", proxy.uri()),
+        None => cause,
+    }
+}
+
 fn sign(secret: &Secret, id: &str, timestamp_s: u64, body: &[u8]) -> String {
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()));
     mac.update(format!("{id}.{timestamp_s}.").as_bytes());
@@ -115,11 +132,12 @@ fn check_response(status: StatusCode, headers: &HeaderMap) -> Result<(), SendErr
     let kind = match status {
         _ if status.is_success() => return Ok(()),
         StatusCode::GONE => FailureKind::Gone,
-        StatusCode::TOO_MANY_REQUESTS
+        // A forward or reverse proxy reports an unreachable receiver with 502, 503 or 504.
+        StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE
+        | StatusCode::GATEWAY_TIMEOUT
+        | StatusCode::TOO_MANY_REQUESTS
         | StatusCode::PROXY_AUTHENTICATION_REQUIRED => FailureKind::Unavailable,
-        // This includes 502 and 504, which a proxy also sends if the event crashes or hangs its
-        // handler.
         _ => FailureKind::Failed,
     };
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
@@ -149,9 +167,20 @@ mod tests {
             checked.err().map(|error| error.failure.kind)
         };
         assert_eq!([200, 204, 299].map(kind), [None; 3]);
-        assert_eq!([407, 429, 503].map(kind), [Some(FailureKind::Unavailable); 3]);
-        assert_eq!([301, 400, 404, 500, 502, 504].map(kind), [Some(FailureKind::Failed); 6]);
+        assert_eq!([407, 429, 502, 503, 504].map(kind), [Some(FailureKind::Unavailable); 5]);
+        assert_eq!([301, 400, 404, 500].map(kind), [Some(FailureKind::Failed); 4]);
         assert_eq!(kind(410), Some(FailureKind::Gone));
+    }
+
+    #[test]
+    fn a_failure_to_connect_names_the_proxy_without_its_credentials() {
+        let proxies = Matcher::builder().all("http://ann:secret@gate:3128").no("exempt").build();
+        let error = |url| name_proxy(&proxies, url, "refused".to_owned());
+        assert_eq!(
+            error("http://remote/"),
+            "cannot connect through the proxy http://gate:3128/: refused"
+        );
+        assert_eq!(["http://exempt/", "http://localhost/"].map(error), ["refused"; 2]);
     }
 
     #[test]

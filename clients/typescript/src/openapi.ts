@@ -1263,8 +1263,9 @@ export interface paths {
         get?: never;
         /**
          * Set a webhook
-         * @description Adds it or replaces its settings, which can pause or resume it. If it is new, the response has
-         *     its `secret`, which cannot be read later.
+         * @description Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the other
+         *     settings that are left out. If it is new, the response has its `secret`, which cannot be read
+         *     later.
          *
          *     Fails with `invalid_argument` if the URL or the filter is invalid, `machine_not_found`,
          *     `compacted` if the feed no longer has the events at which it would start, or `limit_reached`.
@@ -6076,10 +6077,9 @@ export interface components {
             /** @description The session id. */
             id: string;
         };
-        /** @description The body of `PUT /v1/webhooks/{name}`: adds a webhook or replaces its settings. */
+        /** @description The body of `PUT /v1/webhooks/{name}`: adds a webhook or changes it. */
         SetWebhook: {
-            /** @description Selects the events that the webhook receives; by default all events. */
-            filter?: components["schemas"]["EventFilter"];
+            filter?: components["schemas"]["EventFilter"] | null;
             from?: components["schemas"]["Start"] | null;
             /**
              * @description Headers to send with each message, such as `Authorization`. No response shows their values.
@@ -6090,11 +6090,12 @@ export interface components {
             } | null;
             /**
              * Format: int32
-             * @description The number of failed attempts after which an event is parked; by default 10. With 0, no
-             *     event is ever parked, and later events wait.
+             * @description The number of failed attempts after which an event is parked. With 0, no event is ever
+             *     parked, and later events wait. By default an existing webhook keeps its number, and a new
+             *     one gets 10.
              */
             max_attempts?: number | null;
-            /** @description Whether delivery to the webhook is paused. */
+            /** @description Whether to pause delivery. Otherwise a webhook that has stopped is resumed. */
             paused?: boolean;
             /**
              * @description The signing secret: `whsec_` and 24 to 64 bytes in base64. It replaces all earlier secrets

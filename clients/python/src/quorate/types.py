@@ -5830,7 +5830,7 @@ class Resolve(TypedDict):
 SetWebhook = TypedDict(
     "SetWebhook",
     {
-        "filter": NotRequired[EventFilter],
+        "filter": NotRequired[EventFilter | None],
         "from": NotRequired[Start | None],
         "headers": NotRequired[dict[str, str]],
         "max_attempts": NotRequired[int | None],

@@ -563,8 +563,9 @@ export class GeneratedWebhooks extends Group {
   /**
    * Sets a webhook.
    *
-   * Adds it or replaces its settings, which can pause or resume it. If it is new, the response has
-   * its `secret`, which cannot be read later.
+   * Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the
+   * other settings that are left out. If it is new, the response has its `secret`, which cannot be
+   * read later.
    *
    * It needs the role `operator`. An idempotency key makes its retries safe.
    *

@@ -14,30 +14,32 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::feed::{Event, EventFilter, Position, Start};
 use crate::history::HistoryKind;
 
-/// The default of [`SetWebhook::max_attempts`].
+/// The default of [`SetWebhook::max_attempts`] for a new webhook.
 pub const DEFAULT_MAX_ATTEMPTS: u32 = 10;
 /// The default of [`RotateSecret::overlap_ms`]: one day.
 pub const DEFAULT_OVERLAP_MS: u64 = 24 * 60 * 60 * 1_000;
 
-/// The body of `PUT /v1/webhooks/{name}`: adds a webhook or replaces its settings.
+/// The body of `PUT /v1/webhooks/{name}`: adds a webhook or changes it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetWebhook {
     /// The URL to which events are sent: `http://` or `https://`.
     pub url: String,
-    /// Selects the events that the webhook receives; by default all events.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub filter: EventFilter,
-    /// Whether delivery to the webhook is paused.
+    /// Selects the events that the webhook receives; an empty filter selects all. By default an
+    /// existing webhook keeps its filter, and a new one gets all events.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<EventFilter>,
+    /// Whether to pause delivery. Otherwise a webhook that has stopped is resumed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub paused: bool,
     /// Where delivery starts: after a position, at `oldest`, or at an RFC 3339 time in UTC. By
     /// default an existing webhook keeps its position, and a new webhook gets only future events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<Start>,
-    /// The number of failed attempts after which an event is parked; by default 10. With 0, no
-    /// event is ever parked, and later events wait.
+    /// The number of failed attempts after which an event is parked. With 0, no event is ever
+    /// parked, and later events wait. By default an existing webhook keeps its number, and a new
+    /// one gets 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
     /// The signing secret: `whsec_` and 24 to 64 bytes in base64. It replaces all earlier secrets

@@ -162,23 +162,17 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
                 warn_if_headers_are_dropped(context, &name, &url).await;
             }
             let secret = secret_file.as_deref().map(read_secret).transpose()?;
-            // An existing webhook keeps the settings that are not given.
-            let before = match current_settings(context, &name).await {
-                Err(failure) if failure.exit == Exit::NotFound => SetWebhook::default(),
-                before => before?,
-            };
-            let filter = match of.is_none() && state.is_none() {
-                true => before.filter,
-                false => filter(of.as_deref(), state)?,
-            };
-            let max_attempts = max_attempts.or(before.max_attempts);
+            let has_filter = of.is_some() || state.is_some();
+            let filter = has_filter.then(|| filter(of.as_deref(), state)).transpose()?;
             (name, SetWebhook { url, filter, paused: false, from, max_attempts, secret, headers })
         }
         WebhookCommand::Pause { name } => {
-            (name.clone(), SetWebhook { paused: true, ..current_settings(context, &name).await? })
+            let url = current_url(context, &name).await?;
+            (name, SetWebhook { url, paused: true, ..SetWebhook::default() })
         }
         WebhookCommand::Resume { name, from } => {
-            (name.clone(), SetWebhook { from, ..current_settings(context, &name).await? })
+            let url = current_url(context, &name).await?;
+            (name, SetWebhook { url, from, ..SetWebhook::default() })
         }
     };
     let changed = context.client.set_webhook(&name, &set).await.map_err(CliError::from_write)?;
@@ -261,15 +255,14 @@ fn print_result<T: serde::Serialize>(
     Ok(Exit::Ok)
 }
 
-async fn current_settings(context: &Context, name: &str) -> Result<SetWebhook, CliError> {
+async fn current_url(context: &Context, name: &str) -> Result<String, CliError> {
     let list = context.client.webhooks().await?;
     let found = list.webhooks.into_iter().find(|webhook| webhook.name == name);
     let webhook = found.ok_or_else(|| {
         CliError::new(Exit::NotFound, format!("webhook {name} not found"))
             .hint("run `quorate webhook list` to see all webhooks")
     })?;
-    let WebhookStatus { url, filter, max_attempts, .. } = webhook;
-    Ok(SetWebhook { url, filter, max_attempts: Some(max_attempts), ..SetWebhook::default() })
+    Ok(webhook.url)
 }
 
 fn row(webhook: &WebhookStatus) -> Vec<String> {

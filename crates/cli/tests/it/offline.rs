@@ -316,26 +316,6 @@ fn rejected_rows_never_replace_the_imported_file() {
     assert_eq!(std::fs::read_to_string(&import).expect("read"), "id,event\na,start\n");
 }
 
-/// Regression test: if the present filter could not be read, `webhook set` replaced it by an empty
-/// filter, and the webhook got all changes.
-#[test]
-fn a_webhook_is_not_changed_if_its_filter_cannot_be_read() {
-    let (address, requests) = hanging_node();
-    quorate(&[
-        "--endpoint",
-        &address,
-        "--timeout",
-        "1s",
-        "webhook",
-        "set",
-        "mail",
-        "http://localhost/mail",
-    ])
-    .check(6, &[]);
-    let requests = requests.lock().expect("no panic holds it").clone();
-    assert!(requests.iter().all(|line| line.starts_with("GET ")), "{requests:#?}");
-}
-
 #[test]
 fn a_deletion_with_an_unknown_outcome_names_its_key() {
     let (address, _) = hanging_node();

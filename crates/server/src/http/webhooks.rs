@@ -37,8 +37,9 @@ async fn list_webhooks(
 
 /// Set a webhook
 ///
-/// Adds it or replaces its settings, which can pause or resume it. If it is new, the response has
-/// its `secret`, which cannot be read later.
+/// Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the other
+/// settings that are left out. If it is new, the response has its `secret`, which cannot be read
+/// later.
 ///
 /// Fails with `invalid_argument` if the URL or the filter is invalid, `machine_not_found`,
 /// `compacted` if the feed no longer has the events at which it would start, or `limit_reached`.

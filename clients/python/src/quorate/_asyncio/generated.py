@@ -613,24 +613,27 @@ class AsyncGenerated(AsyncBase):
     ) -> types.WebhookChanged:
         """Sets a webhook.
 
-        Adds it or replaces its settings, which can pause or resume it. If it is new, the response
-        has its `secret`, which cannot be read later.
+        Adds it or changes it, and resumes it unless `paused` is set. An existing webhook keeps the
+        other settings that are left out. If it is new, the response has its `secret`, which cannot
+        be read later.
 
         It needs the role `operator`. An idempotency key makes its retries safe.
 
         Args:
             name: The name of the principal or webhook.
             url: The URL to which events are sent: `http://` or `https://`.
-            filter: Selects the events that the webhook receives; by default all events.
+            filter: Selects the events that the webhook receives; an empty filter selects all. By
+                default an existing webhook keeps its filter, and a new one gets all events.
             from_: Where delivery starts: after a position, at `oldest`, or at an RFC 3339 time in
                 UTC. By default an existing webhook keeps its position, and a new webhook gets only
                 future events.
             headers: Headers to send with each message, such as `Authorization`. No response shows
                 their values. By default an existing webhook keeps its headers, unless its URL
                 changes.
-            max_attempts: The number of failed attempts after which an event is parked; by default
-                10. With 0, no event is ever parked, and later events wait.
-            paused: Whether delivery to the webhook is paused.
+            max_attempts: The number of failed attempts after which an event is parked. With 0, no
+                event is ever parked, and later events wait. By default an existing webhook keeps
+                its number, and a new one gets 10.
+            paused: Whether to pause delivery. Otherwise a webhook that has stopped is resumed.
             secret: The signing secret: `whsec_` and 24 to 64 bytes in base64. It replaces all
                 earlier secrets at once. By default an existing webhook keeps its secret, and a new
                 one gets a random one.

@@ -45,11 +45,11 @@ async fn receive(State(requests): State<Arc<AtomicU32>>, _message: Bytes) -> Sta
 pub(super) async fn register(client: &Client, url: &str) -> Result<(), ClientError> {
     let webhook = SetWebhook {
         url: url.to_owned(),
-        filter: EventFilter {
+        filter: Some(EventFilter {
             machine: Some(ORDERS.to_owned()),
             state: Some("Delivered".to_owned()),
             ..EventFilter::default()
-        },
+        }),
         max_attempts: Some(MAX_ATTEMPTS),
         ..SetWebhook::default()
     };

@@ -34,7 +34,7 @@ impl Service {
         .await
     }
 
-    /// Adds a webhook or replaces its settings.
+    /// Adds a webhook or changes the settings that `request` has.
     pub(crate) async fn set_webhook(
         &self,
         context: &RequestContext,
@@ -45,6 +45,9 @@ impl Service {
         let SetWebhook { url, filter, paused, from, max_attempts, secret, headers } = request;
         check_url(&url)?;
         let view = self.feed.current_view().await?;
+        let current = view.webhooks().get(&name).map(|webhook| webhook.settings.clone());
+        let max_attempts = max_attempts.or(current.as_ref().map(|it| it.max_attempts));
+        let filter = filter.or(current.map(|it| it.filter)).unwrap_or_default();
         let check = {
             let name = name.clone();
             let filter = filter.clone();

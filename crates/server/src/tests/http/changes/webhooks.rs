@@ -104,6 +104,22 @@ async fn status_when(cluster: &Cluster, wanted: impl Fn(&Value) -> bool) -> Valu
 }
 
 #[tokio::test]
+async fn a_webhook_keeps_the_settings_that_a_change_leaves_out() {
+    let cluster = Cluster::one().await;
+    let change = async |mut body: Value| {
+        body["url"] = json!("http://127.0.0.1:1/");
+        assert_eq!(cluster.check(put("/v1/webhooks/h", &body.to_string())).await.0, 200);
+        let webhook = cluster.get("/v1/webhooks").await.1["webhooks"][0].take();
+        json!([webhook["state"], webhook["filter"]["machine"], webhook["max_attempts"]])
+    };
+    assert_eq!(change(json!({})).await, json!(["active", null, 10]));
+    change(json!({ "filter": { "machine": "lifecycle" }, "max_attempts": 0 })).await;
+    assert_eq!(change(json!({ "paused": true })).await, json!(["paused", "lifecycle", 0]));
+    assert_eq!(change(json!({})).await, json!(["active", "lifecycle", 0]));
+    assert_eq!(change(json!({ "filter": {} })).await, json!(["active", null, 0]));
+}
+
+#[tokio::test]
 async fn a_secret_is_shown_only_to_the_request_that_made_it_and_to_its_retries() {
     let cluster = Cluster::one().await;
     let put = |key: &str| {

@@ -123,12 +123,11 @@ fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
         .args(["build", "--locked", "--package", env!("CARGO_PKG_NAME"), "--target-dir"])
         .arg(target)
         .envs([("CARGO_INCREMENTAL", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")])
-        .args([
-            "--config",
-            "profile.dev.opt-level=1",
-            "--config",
-            "profile.dev.package.'*'.opt-level=0",
-        ])
+        .args(["--config", "profile.dev.opt-level=1"])
+        .args(["--config", "profile.dev.package.'*'.opt-level=0"])
+        // With small units, a patch of one line leaves most of the compiled code valid.
+        .args(["--config", "profile.dev.codegen-units=256"])
+        .args(["--config", "profile.dev.package.'*'.codegen-units=16"])
         .current_dir(workspace)
         .output()
         .context("cannot run cargo")?;

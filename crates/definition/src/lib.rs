@@ -1,7 +1,7 @@
 //! The language in which Quorate state machines are declared: parser, checker, expressions and
 //! diagrams.
 //!
-//! [`parse`](fn@parse) turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s
+//! [`parse`] turns TOML or JSON into an immutable [`Definition`], or into [`Diagnostic`]s
 //! that point into the source. The language is described in `docs/reference/machines.md` and
 //! `docs/reference/statecharts.md`, and its expressions in `docs/reference/expressions.md`. This
 //! crate does no I/O and does not depend on the replication engine.
@@ -26,52 +26,41 @@
 //! draft), which compiles guards and assignments with [`expr`]. At run time, [`object`] reads the
 //! JSON of a proposal, [`field`] validates its values, and [`meter`] bounds the work.
 
-mod chart;
 mod check;
-mod cron;
-mod definition;
-mod diagnostic;
 pub mod diagram;
 pub mod expr;
-pub mod fan_out;
-pub mod field;
-mod footprint;
-mod hash;
+mod foundation;
 pub mod link;
-pub mod message;
-pub mod meter;
-mod names;
-pub mod object;
-mod parse;
-mod paths;
-mod suggest;
+mod model;
 mod syntax;
-pub mod task;
 pub mod xstate;
 
-pub use chart::{
-    Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerId, TimerKind,
-    Transition,
-};
-pub use check::document::{
+pub use check::parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
+pub use check::read::chart::timers::MAX_RUNNING_TIMERS;
+pub use check::read::chart::transitions::MAX_TIMEOUT_MS;
+pub use check::read::document::{
     MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATE_DEPTH, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS,
     MAX_WILDCARDS,
 };
-pub use check::timers::MAX_RUNNING_TIMERS;
-pub use check::transitions::MAX_TIMEOUT_MS;
-pub use check::wording::quoted;
-pub use cron::{Cron, CronError, MAX_CRON_BYTES};
-pub use definition::{BUILT_IN, Definition, InvalidDefinition, Migration};
-pub use diagnostic::{Diagnostic, Severity, Span};
-pub use hash::Hash;
-pub use names::{
+pub use expr::{field, object};
+pub use foundation::hash::Hash;
+pub use foundation::meter;
+pub use foundation::names::{
     MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PATH_BYTES, NameError, check_event, check_id, check_name,
     check_path, is_built_in_event, is_wildcard, is_within_path,
 };
-pub use parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
-pub use paths::ancestor_paths;
-pub use suggest::did_you_mean;
+pub use foundation::suggest::did_you_mean;
+pub use model::chart::{
+    Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerId, TimerKind,
+    Transition,
+};
+pub use model::cron::{Cron, CronError, MAX_CRON_BYTES};
+pub use model::definition::{BUILT_IN, Definition, InvalidDefinition, Migration};
+pub use model::paths::ancestor_paths;
+pub use model::{fan_out, message, task};
+pub use syntax::diagnostic::{Diagnostic, Severity, Span};
 pub use syntax::format::Format;
+pub use syntax::wording::quoted;
 
 /// A [JSON Schema](https://json-schema.org) (draft 7) of definition files, for editors. It checks
 /// their structure, but not their targets or expressions.

@@ -24,15 +24,15 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::chart::{State, Transition};
-use crate::check::wording::join;
-use crate::definition::Definition;
+use crate::expr::field::{self, Field};
 use crate::expr::{Expression, Type};
-use crate::fan_out::{Child, FanOut, FinalResult};
-use crate::field::{self, Field};
-use crate::message::SendAction;
-use crate::suggest::did_you_mean;
-use crate::task::Input;
+use crate::foundation::suggest::did_you_mean;
+use crate::model::chart::{State, Transition};
+use crate::model::definition::Definition;
+use crate::model::fan_out::{Child, FanOut, FinalResult};
+use crate::model::message::SendAction;
+use crate::model::task::Input;
+use crate::syntax::wording::join;
 
 /// Something that a definition expects of another machine, and that this machine does not offer.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

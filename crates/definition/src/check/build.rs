@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16};
 use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
-use crate::check::events::with_type;
-use crate::definition::Definition;
-use crate::fan_out::{FanOut, FanOutId};
-use crate::hash::Hash;
-use crate::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
-use crate::names::is_wildcard;
+use crate::check::read::chart::events::with_type;
+use crate::foundation::hash::Hash;
+use crate::foundation::names::is_wildcard;
+use crate::model::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16};
+use crate::model::definition::Definition;
+use crate::model::fan_out::{FanOut, FanOutId};
+use crate::model::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
+use crate::model::task::event::stopped_fields;
+use crate::model::task::{Invoke, STOPPED_EVENT};
 use crate::syntax::canonical::canonical;
-use crate::task::event::stopped_fields;
-use crate::task::{Invoke, STOPPED_EVENT};
 
 pub(crate) fn build(draft: &Draft) -> Definition {
     let canonical_json = canonical(&draft.to_value());
@@ -107,7 +107,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         tree,
     };
     definition.reached_machines = definition.find_reached_machines();
-    definition.footprint = crate::footprint::footprint(&definition);
+    definition.footprint = crate::model::footprint::footprint(&definition);
     definition
 }
 

@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::chart::{Assignments, Limit, Schedule, StateId, TimerKind, Transition, Tree};
-use crate::check::keys::{
+use crate::check::read::chart::send;
+use crate::check::read::data::fields;
+use crate::check::read::invocation::{fan_out, tasks};
+use crate::check::schema::keys::{
     EventTable, InvokeTable, LimitTable, MachineTable, MigrationTable, StateTable, TimerTable,
     TransitionTable,
 };
-use crate::check::members::find;
-use crate::check::{fan_out, fields, send, tasks};
-use crate::definition::Migration;
-use crate::diagnostic::Span;
-use crate::fan_out::{FanOut, FinalResult};
-use crate::field::Field;
+use crate::expr::field::Field;
+use crate::model::chart::{Assignments, Limit, Schedule, StateId, TimerKind, Transition, Tree};
+use crate::model::definition::Migration;
+use crate::model::fan_out::{FanOut, FinalResult};
+use crate::model::task::{Input, Task};
+use crate::syntax::diagnostic::Span;
+use crate::syntax::members::find;
 use crate::syntax::tree::{Item, Member, Value, member};
-use crate::task::{Input, Task};
 
 /// The events that a state handles: pairs of an event name and its effect.
 pub(crate) type Handlers = Vec<(String, DraftHandler)>;

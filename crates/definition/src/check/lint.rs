@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::chart::{Handler, Repeat, Schedule, Setting, StateId, TimerKind, Transition};
 use crate::check::draft::{Draft, DraftHandler, DraftState};
-use crate::check::members::find;
-use crate::check::wording::{assignment, join, quoted};
-use crate::definition::Definition;
-use crate::diagnostic::{Report, Span};
 use crate::expr::Data;
-use crate::names::{is_built_in_event, is_wildcard};
+use crate::foundation::names::{is_built_in_event, is_wildcard};
+use crate::model::chart::{Handler, Repeat, Schedule, Setting, StateId, TimerKind, Transition};
+use crate::model::definition::Definition;
+use crate::model::task::{Invoke, STOPPED_EVENT};
+use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::members::find;
 use crate::syntax::tree::{Item, KeyPath, Value};
-use crate::task::{Invoke, STOPPED_EVENT};
+use crate::syntax::wording::{assignment, join, quoted};
 
 /// A handler: its state (`None` for the root), and its event or wildcard.
 type HandlerKey = (Option<StateId>, u16);

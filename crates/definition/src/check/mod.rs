@@ -1,32 +1,21 @@
-//! Validates a syntax tree and turns it into a [`draft`], reporting every error instead of stopping
-//! at the first.
+//! Compiles a source into a definition, reporting every error instead of stopping at the first.
 //!
-//! [`document`] is the entry point. [`outline`] finds the tree of states; [`fields`],
-//! [`transitions`], [`timers`], [`tasks`], [`invoke`], [`fan_out`], [`send`], [`events`],
-//! [`indexes`] and [`migration`] read one part each.
-//! [`build`] makes the definition, and [`lint`] examines it. [`keys`], [`members`] and [`wording`]
-//! are their helpers.
+//! A module uses only those above it in this table, and `cargo xtask tidy` checks that.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`schema`] | the keys that each part of a definition accepts |
+//! | [`draft`] | a validated definition, as it was written |
+//! | [`read`], [`write`](mod@write) | from a syntax tree to a draft; from a draft to its canonical tree |
+//! | [`build`], [`lint`] | from a draft to a definition; likely mistakes in that definition |
+//! | [`parse`] | the entry points, which run these steps |
 //!
 //! Every node repeats these checks when it applies a definition. A stricter rule therefore changes
-//! what `apply` does (`docs/reference/compatibility.md`), unless it is a warning.
+//! what `apply` does (`docs/reference/compatibility.md`), unless the rule is only a warning.
 
 pub(crate) mod build;
-pub(crate) mod document;
-pub(crate) mod draft;
-pub(crate) mod events;
-pub(crate) mod fan_out;
-pub(crate) mod fields;
-pub(crate) mod indexes;
-pub(crate) mod invoke;
-pub(crate) mod keys;
-pub(crate) mod lint;
-pub(crate) mod members;
-pub(crate) mod migration;
-pub(crate) mod outline;
-#[cfg(test)]
-mod schema;
-pub(crate) mod send;
-pub(crate) mod tasks;
-pub(crate) mod timers;
-pub(crate) mod transitions;
-pub(crate) mod wording;
+mod draft;
+mod lint;
+pub(crate) mod parse;
+pub(crate) mod read;
+pub(crate) mod schema;

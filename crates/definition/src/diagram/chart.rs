@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use quorate_api::text::escape;
 
-use crate::chart::{
+use crate::diagram::Counts;
+use crate::model::chart::{
     Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerKind, Transition,
 };
-use crate::check::wording::format_duration;
-use crate::definition::Definition;
-use crate::diagram::Counts;
+use crate::model::definition::Definition;
+use crate::syntax::wording::format_duration;
 
 /// Longer labels are cut, in characters. A transition with `from` repeats its guard for each state.
 const MAX_LABEL_CHARS: usize = 200;

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::definition::Definition;
 use crate::diagram::Counts;
 use crate::diagram::chart::Chart;
+use crate::model::definition::Definition;
 
 /// Returns a [DOT](https://graphviz.org/doc/info/lang.html) graph, in which parents are clusters.
 pub fn dot(definition: &Definition, counts: &Counts) -> String {

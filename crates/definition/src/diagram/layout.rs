@@ -7,7 +7,7 @@ use graphlay::{Direction, Edge, GraphBuilder, LayoutOptions, Node, NodeId, Point
 use unicode_width::UnicodeWidthStr as _;
 
 use crate::diagram::chart::Chart;
-use crate::names::MAX_NAME_BYTES;
+use crate::foundation::names::MAX_NAME_BYTES;
 
 /// A chart with more states or arrows than this is too dense to read, and is not laid out.
 const MAX_STATES: usize = 64;

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::definition::Definition;
 use crate::diagram::Counts;
 use crate::diagram::chart::Chart;
+use crate::model::definition::Definition;
 
 /// Returns a Mermaid [`stateDiagram-v2`](https://mermaid.js.org/syntax/stateDiagram.html).
 pub fn mermaid(definition: &Definition, counts: &Counts) -> String {

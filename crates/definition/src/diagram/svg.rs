@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use crate::definition::Definition;
 use crate::diagram::Counts;
 use crate::diagram::chart::{Chart, Node};
 use crate::diagram::layout::{Cell, Kind, Layout, Route, Shape, layout};
+use crate::model::definition::Definition;
 
 /// The size of a character, in pixels.
 const COLUMN: usize = 8;

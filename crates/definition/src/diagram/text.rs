@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 
-use crate::definition::Definition;
 use crate::diagram::Counts;
 use crate::diagram::chart::Chart;
 use crate::diagram::layout::{Cell, Kind, Layout, Route, Shape, cells_along, layout};
+use crate::model::definition::Definition;
 
 /// Draws a machine for a terminal. `▶` marks initial states and `■` final ones. A machine with more
 /// than 64 states or 30 arrows is listed instead.

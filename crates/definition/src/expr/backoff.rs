@@ -2,7 +2,7 @@
 //! Marc Brooker in "Exponential Backoff And Jitter" (AWS Architecture Blog, 2015). Unlike full
 //! jitter, it never retries at once.
 
-use crate::hash::Hash;
+use crate::foundation::hash::Hash;
 
 /// The cost of one call, which computes a hash.
 pub(super) const BACKOFF_COST: usize = 16;

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 
 use crate::expr::{Double, Duration, Timestamp};
-use crate::meter::ITEMS_PER_UNIT;
+use crate::foundation::meter::ITEMS_PER_UNIT;
 
 /// What a scalar, a key or a nested container adds to [`Data::bytes`].
 const SLOT_BYTES: usize = 8;

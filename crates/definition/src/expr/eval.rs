@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::expr::field::Field;
 use crate::expr::function::Function;
 use crate::expr::parser::{CompileError, Declarations};
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::{Data, Timestamp, Type};
-use crate::field::Field;
-use crate::meter::{COPY_BYTES_PER_UNIT, FILTER_TYPES_BUDGET, Meter};
+use crate::foundation::meter::{COPY_BYTES_PER_UNIT, FILTER_TYPES_BUDGET, Meter};
 
 /// The maximum length of an expression, in bytes.
 pub const MAX_EXPRESSION_BYTES: usize = 4 * 1024;

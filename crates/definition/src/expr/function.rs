@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use crate::expr::backoff::{BACKOFF_COST, backoff};
 use crate::expr::eval::{EvalErrorKind, Scope};
+use crate::expr::field::{MAX_CONTEXT_BYTES, MAX_ITEMS};
 use crate::expr::time::SECOND;
 use crate::expr::tree::BinaryOp;
 use crate::expr::{Data, Double, Duration, Timestamp, Type};
-use crate::field::{MAX_CONTEXT_BYTES, MAX_ITEMS};
-use crate::meter::Meter;
+use crate::foundation::meter::Meter;
 
 /// The cost of a conversion or of a calendar function.
 const CONVERSION_COST: usize = 4;

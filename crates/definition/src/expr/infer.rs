@@ -6,9 +6,9 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "the other operations compute a new value")]
 
+use crate::expr::field::Field;
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::{Data, Member, Type};
-use crate::field::Field;
 
 impl Node {
     /// Declares a field for the value of this node, whose static type is `kind`.

@@ -18,18 +18,19 @@
 
 mod backoff;
 pub(crate) mod data;
-mod double;
 pub(crate) mod eval;
+pub mod field;
 mod function;
 mod infer;
 mod lexer;
+pub mod object;
 pub(crate) mod parser;
 mod time;
 mod tree;
 pub(crate) mod types;
 
+pub use crate::foundation::double::Double;
 pub use data::Data;
-pub use double::Double;
 pub use eval::{EvalError, EvalErrorKind, Expression, MAX_EXPRESSION_BYTES, Scope};
 pub use parser::{CompileError, Declarations};
 pub use time::{Duration, Timestamp};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::check::wording::quoted;
 use crate::expr::data::Data;
-use crate::expr::double::MAX_EXACT;
+use crate::expr::field::Field;
 use crate::expr::function::Function;
 use crate::expr::parser::CompileError;
-use crate::field::Field;
+use crate::foundation::double::MAX_EXACT;
+use crate::syntax::wording::quoted;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Node {

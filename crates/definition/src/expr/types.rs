@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::meter::{COPY_BYTES_PER_UNIT, Meter};
+use crate::foundation::meter::{COPY_BYTES_PER_UNIT, Meter};
 
 /// The static type of a field or an expression. A value of any type may also be null, if it comes
 /// from an optional field.

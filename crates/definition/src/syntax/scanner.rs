@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use crate::diagnostic::Span;
+use crate::syntax::diagnostic::Span;
 
 /// A JSON syntax error. Scanning cannot continue after it.
 pub(crate) struct SyntaxError {

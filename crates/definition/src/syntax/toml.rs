@@ -4,8 +4,8 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::diagnostic::{Report, Span};
 use crate::expr::Double;
+use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
 
 /// Parses a TOML document. Returns `None` after a syntax error, because validating a partial tree

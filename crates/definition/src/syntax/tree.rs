@@ -1,10 +1,10 @@
 //! The syntax tree for both TOML and JSON. Every key and value has its source position, so one
 //! validator can report errors for both formats.
 
-use crate::check::wording::join;
-use crate::diagnostic::Span;
 use crate::expr::Double;
+use crate::syntax::diagnostic::Span;
 use crate::syntax::format::Format;
+use crate::syntax::wording::join;
 
 /// The maximum nesting of arrays and objects.
 pub(crate) const MAX_DEPTH: usize = 64;

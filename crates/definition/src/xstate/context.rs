@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::wording::{join, quoted};
-use crate::diagnostic::{Report, Span};
-use crate::field::{MAX_FIELDS, is_identifier};
-use crate::names::MAX_NAME_BYTES;
+use crate::expr::field::{MAX_FIELDS, is_identifier};
+use crate::foundation::names::MAX_NAME_BYTES;
 use crate::syntax::canonical::canonical;
+use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, Member, Value};
+use crate::syntax::wording::{join, quoted};
 use crate::xstate::table::{Table, as_object, get, get_bool, has_function, text};
 use crate::xstate::tree::Names;
 

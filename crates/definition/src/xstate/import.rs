@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::members::{find, object};
-use crate::check::timers::SCHEDULE_KEYS;
-use crate::check::transitions::duration_ms;
-use crate::check::wording::{format_duration, join, quoted};
-use crate::diagnostic::{Report, Span};
-use crate::names::{check_event, check_name};
-use crate::parse::MAX_SOURCE_BYTES;
+use crate::check::parse::MAX_SOURCE_BYTES;
+use crate::check::read::chart::timers::SCHEDULE_KEYS;
+use crate::check::read::chart::transitions::duration_ms;
+use crate::foundation::names::{check_event, check_name};
 use crate::syntax::canonical::canonical;
+use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::members::{find, object};
 use crate::syntax::tree::{Item, Member, Value};
+use crate::syntax::wording::{format_duration, join, quoted};
 use crate::xstate::invoke::{actor_name, constant_input};
 use crate::xstate::table::{
     FUNCTION_MARKER, Table, as_list, as_object, as_str, get, get_bool, get_object, get_str,

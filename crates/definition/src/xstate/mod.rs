@@ -30,10 +30,10 @@ mod tree;
 
 use std::sync::Arc;
 
-use crate::check::document;
-use crate::definition::Definition;
-use crate::diagnostic::{Diagnostic, Report, Span};
-use crate::parse::{Checked, MAX_SOURCE_BYTES, parse};
+use crate::check::parse::{Checked, MAX_SOURCE_BYTES, parse};
+use crate::check::read::document;
+use crate::model::definition::Definition;
+use crate::syntax::diagnostic::{Diagnostic, Report, Span};
 use crate::syntax::format::Format;
 use crate::syntax::pretty::pretty;
 use crate::syntax::tree::{Item, Value};

@@ -1,7 +1,7 @@
 //! Reads and builds syntax trees. What is built keeps the position of what it was made from.
 
-use crate::check::members::find;
-use crate::diagnostic::Span;
+use crate::syntax::diagnostic::Span;
+use crate::syntax::members::find;
 use crate::syntax::tree::{Item, Member, Value};
 
 /// The export code in `docs/guides/xstate.md` replaces each function by a string with this prefix.

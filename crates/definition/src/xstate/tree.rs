@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::document::MAX_STATES;
-use crate::check::wording::{join, quoted};
-use crate::diagnostic::{Report, Span};
-use crate::names::{MAX_NAME_BYTES, check_state_name};
+use crate::check::read::document::MAX_STATES;
+use crate::foundation::names::{MAX_NAME_BYTES, check_state_name};
+use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, Member};
+use crate::syntax::wording::{join, quoted};
 use crate::xstate::table::{as_object, get, get_object, get_str, is_blank};
 
 /// The index of the machine itself.

@@ -1,0 +1,183 @@
+//! Decides which fields of `event` a wildcard handler or an `entry` assignment can read.
+//!
+//! Both run for more than one event, so they see only what all of those have in common.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::check::draft::{DraftState, DraftTransition};
+use crate::check::read::chart::outline::Source;
+use crate::check::read::document::StateReader;
+use crate::expr::field::{self, Field};
+use crate::expr::parser::Declarations;
+use crate::expr::{Data, Type};
+use crate::foundation::names::{is_wildcard, matches_wildcard};
+use crate::model::chart::{StateId, Tree};
+use crate::model::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
+use crate::model::task::STOPPED_EVENT;
+use crate::model::task::event::ERROR_FIELDS;
+use crate::syntax::diagnostic::Span;
+use crate::syntax::members::find;
+use crate::syntax::tree::{Item, Value};
+use crate::syntax::wording::{join, quoted};
+
+/// The keys under `on` and the events of tasks by which each state can be entered. `None` stands
+/// for all ways that have no event.
+type Causes<'d> = Vec<BTreeSet<Option<&'d str>>>;
+
+/// Adds the field `type`, which holds the name of the event, unless `payload` declares its own.
+pub(crate) fn with_type(payload: &[Field]) -> Vec<Field> {
+    let mut all = payload.to_vec();
+    if let Err(index) = all.binary_search_by(|field| field.name.as_str().cmp("type")) {
+        all.insert(index, Field::new("type", Type::String));
+    }
+    all
+}
+
+impl StateReader<'_, '_> {
+    /// Checks that an event with a payload of its own has the fields of the wildcards that match it.
+    pub(crate) fn check_wildcard_payloads(&mut self, span: Span) {
+        for (wildcard, needed) in self.payloads.iter().filter(|(key, _)| is_wildcard(key)) {
+            let matches = |event: &str| !is_wildcard(event) && matches_wildcard(event, wildcard);
+            for (event, declared) in self.payloads.iter().filter(|(event, _)| matches(event)) {
+                if let Some(field) = needed.iter().find(|field| same_in(declared, field).is_none())
+                {
+                    let field = quoted(&field.name);
+                    let wildcard = quoted(wildcard);
+                    let message = format!("the payload lacks the field {field} of {wildcard}");
+                    let hint = Some("declare it here too, with the same type".to_owned());
+                    self.report.error(span, &join("events", event), message, hint);
+                }
+            }
+        }
+    }
+
+    /// Reads the `entry` of each state, once all transitions are known.
+    pub(crate) fn entries(
+        &mut self,
+        root: &DraftState,
+        states: &mut [DraftState],
+        sources: &[Source<'_>],
+    ) {
+        let entry = |id: StateId| find(sources[usize::from(id.0)].members, "entry");
+        let reads_event = |id| entry(id).is_some_and(|found| mentions(&found.item, "event"));
+        let readers: Vec<StateId> = self.tree.ids().filter(|id| reads_event(*id)).collect();
+        let mut readable = BTreeMap::new();
+        if !readers.is_empty() {
+            let causes = causes(self.tree, root, states);
+            for (id, found) in readers.into_iter().filter_map(|id| Some((id, entry(id)?))) {
+                readable.insert(id, self.common_fields(&causes[usize::from(id.0)], &found.item));
+            }
+        }
+        for (id, state) in self.tree.ids().zip(states) {
+            let Some(found) = entry(id) else { continue };
+            state.entry_event = readable.remove(&id).unwrap_or_default();
+            let names = Declarations { context: self.context, event: Some(&state.entry_event) };
+            self.event_hint = Some(
+                "`entry` can read a field only if the state is always entered by an event, and each such event declares it; otherwise use `assign` in the transition",
+            );
+            state.entry = self.tables(found, &state.key_path, names);
+            self.event_hint = None;
+        }
+    }
+
+    /// Returns the fields of an event that a caller proposes or a task causes.
+    fn event_fields(&self, event: &str) -> &[Field] {
+        if let Some(fields) = self.fan_out_fields.get(event) {
+            fields
+        } else if event == SEND_REJECTED_EVENT {
+            &*SEND_REJECTED_FIELDS
+        } else if let Some(name) = event.strip_prefix("(done ").and_then(|it| it.strip_suffix(')'))
+        {
+            let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name));
+            index.map_or(&[], |index| self.tasks[index].done_fields())
+        } else if event.starts_with("(error ") {
+            &*ERROR_FIELDS
+        } else if event == STOPPED_EVENT {
+            &self.stopped_fields
+        } else {
+            self.payloads.get(event).map_or(&[], Vec::as_slice)
+        }
+    }
+
+    /// The fields that `entry` mentions and that each of the `causes` supplies.
+    fn common_fields(&self, causes: &BTreeSet<Option<&str>>, entry: &Item) -> Vec<Field> {
+        let (Some(Some(first)), name) = (causes.first(), with_type(&[])) else { return Vec::new() };
+        if !causes.iter().flatten().all(|event| self.charge_types(self.event_fields(event))) {
+            return Vec::new();
+        }
+        let in_all = |field: &Field| {
+            causes.iter().flatten().try_fold(field.clone(), |common, event| {
+                let declared = self.event_fields(event);
+                let has_own = field::position(declared, &field.name).is_some();
+                let found = same_in(if has_own { declared } else { &name }, field)?;
+                // If it is optional for one event, it is optional here.
+                let is_looser =
+                    found.default == Some(Data::Null) && common.default != found.default;
+                Some(if is_looser { found.clone() } else { common })
+            })
+        };
+        let candidates = with_type(self.event_fields(first));
+        let common =
+            candidates.iter().filter(|field| mentions(entry, &field.name)).filter_map(in_all);
+        // Each state would keep its own copy of a description.
+        common.map(|field| Field { description: None, ..field }).collect()
+    }
+}
+
+fn causes<'d>(tree: &Tree, root: &'d DraftState, states: &'d [DraftState]) -> Causes<'d> {
+    let mut causes = vec![BTreeSet::new(); states.len()];
+    let mut add = |domain, target, cause| {
+        for state in tree.entered(domain, target) {
+            causes[usize::from(state.0)].insert(cause);
+        }
+    };
+    if let Some(initial) = tree.root.initial {
+        add(None, initial, None);
+    }
+    for state in std::iter::once(root).chain(states) {
+        let on = state.on.iter().flat_map(|(event, handler)| {
+            handler.transitions().iter().map(|it| (it, Some(event.as_str()), false))
+        });
+        let timers = state.timers.iter().flat_map(|timer| {
+            timer.transitions.iter().map(|it| (it, None, timer.always_reenters()))
+        });
+        let eventless = state.always.iter().chain(&state.on_done).map(|it| (it, None, false));
+        let outcomes = state.invoke.iter().flat_map(|invoke| {
+            let done = invoke.on_done.iter().map(|it| (it, Some(&*invoke.task.done_name), false));
+            done.chain(invoke.on_error.iter().map(|it| (it, Some(&*invoke.task.error_name), false)))
+        });
+        let fan_outs = state.fan_outs.iter().flat_map(|draft| {
+            let done = draft.on_done.iter().map(|it| (it, Some(&*draft.done_cause), false));
+            done.chain(
+                draft.on_error.iter().map(|it| (it, Some(draft.fan_out.error_name()), false)),
+            )
+        });
+        for (draft, cause, reenter) in
+            on.chain(outcomes).chain(fan_outs).chain(timers).chain(eventless)
+        {
+            let DraftTransition { transition, from, .. } = draft;
+            let Some(target) = transition.target else { continue };
+            let own = from.is_empty().then_some(transition.source);
+            for source in from.iter().copied().map(Some).chain(own) {
+                add(tree.domain(source, target, reenter || transition.reenter), target, cause);
+            }
+        }
+    }
+    causes
+}
+
+/// Finds a field with the same name and type.
+fn same_in<'f>(fields: &'f [Field], field: &Field) -> Option<&'f Field> {
+    Some(&fields[field::position(fields, &field.name)?]).filter(|found| found.kind == field.kind)
+}
+
+/// Whether an expression in `item` contains `word`.
+fn mentions(item: &Item, word: &str) -> bool {
+    if let Value::String(text) = &item.value {
+        text.contains(word)
+    } else if let Value::Array(items) = &item.value {
+        items.iter().any(|item| mentions(item, word))
+    } else {
+        item.value.members().unwrap_or_default().iter().any(|it| mentions(&it.item, word))
+    }
+}

@@ -1,0 +1,217 @@
+//! Finds the states of a definition and how they are nested, so that the rest of the check can
+//! resolve their names.
+
+use crate::check::read::document::{MAX_STATE_DEPTH, MAX_STATES, root_span};
+use crate::foundation::names::{MAX_PATH_BYTES, NameError, check_state_name};
+use crate::model::chart::{State, StateId, Tree};
+use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::format::Format;
+use crate::syntax::members::{find, object, string};
+use crate::syntax::tree::{Item, Member};
+use crate::syntax::wording::{assignment, join, quoted};
+
+/// Where a state is declared.
+pub(crate) struct Source<'a> {
+    /// The path of the state, such as `A.B`.
+    path: String,
+    parent: Option<String>,
+    /// The path of its key, such as `states.A.states.B`.
+    pub(crate) key_path: String,
+    pub(crate) key_span: Span,
+    pub(crate) members: &'a [Member],
+}
+
+/// Returns a tree in which only the structure is filled in, and the source of each state.
+pub(crate) fn outline<'a>(
+    root: &Item,
+    members: &'a [Member],
+    report: &mut Report,
+) -> Option<(Tree, Vec<Source<'a>>)> {
+    let top = Source {
+        path: String::new(),
+        parent: None,
+        key_path: String::new(),
+        key_span: root_span(root),
+        members,
+    };
+    let Some(sources) = collect_all(&top, report) else {
+        initial(&top, None, report);
+        return None;
+    };
+    let state =
+        |source: &Source<'_>| State { path: source.path.as_str().into(), ..State::default() };
+    let mut tree = Tree { root: State::default(), states: sources.iter().map(state).collect() };
+    for (id, source) in tree.ids().zip(&sources) {
+        let parent = source.parent.as_ref().and_then(|parent| tree.find(parent));
+        tree.node_mut(Some(id)).parent = parent;
+        tree.node_mut(parent).children.push(id);
+    }
+    tree.root.initial = initial(&top, Some((&tree, None)), report);
+    for (id, source) in tree.ids().zip(&sources) {
+        let is_parent = !tree.get(id).children.is_empty();
+        tree.node_mut(Some(id)).is_final = is_final(source, is_parent, report);
+        if is_parent {
+            tree.node_mut(Some(id)).initial = initial(source, Some((&tree, Some(id))), report);
+        } else if let Some(found) = find(source.members, "initial")
+            // Children that were left out have errors of their own.
+            && declared_children(source).is_empty()
+        {
+            let hint = Some("remove it, or declare the children under `states`".to_owned());
+            let path = join(&source.key_path, "initial");
+            report.error(found.key_span, &path, "`initial` requires child states", hint);
+        }
+    }
+    Some((tree, sources))
+}
+
+/// Returns all states, sorted by path.
+fn collect_all<'a>(top: &Source<'a>, report: &mut Report) -> Option<Vec<Source<'a>>> {
+    let found = find(top.members, "states");
+    let declared = found.map_or(Some(&[][..]), |found| object(&found.item, "states", report))?;
+    let span = found.map_or(top.key_span, |found| found.key_span);
+    if declared.is_empty() {
+        let hint = match report.format {
+            Format::Toml => "add at least one state, for example [states.Init]",
+            Format::Json => "add at least one state, for example \"states\": {\"Init\": {}}",
+        };
+        report.error(span, "states", "machine has no states", Some(hint.to_owned()));
+        return None;
+    }
+    let mut sources = Vec::new();
+    let count = collect(top, 1, &mut sources, report);
+    if count > MAX_STATES {
+        report.error(
+            span,
+            "states",
+            format!("too many states: {count} (limit {MAX_STATES})"),
+            None,
+        );
+        return None;
+    }
+    sources.sort_by(|a, b| a.path.cmp(&b.path));
+    Some(sources)
+}
+
+/// Adds the descendants of `parent` to `sources` until there are too many, and counts them.
+fn collect<'a>(
+    parent: &Source<'a>,
+    depth: usize,
+    sources: &mut Vec<Source<'a>>,
+    report: &mut Report,
+) -> usize {
+    let Some(found) = find(parent.members, "states") else { return 0 };
+    let states_path = join(&parent.key_path, "states");
+    let declared = object(&found.item, &states_path, report).unwrap_or_default();
+    if depth > MAX_STATE_DEPTH && !declared.is_empty() {
+        let message = format!("states are nested too deeply (limit {MAX_STATE_DEPTH} levels)");
+        report.error(found.key_span, &states_path, message, None);
+        return 0;
+    }
+    let mut count = declared.len();
+    for Member { key, key_span, item } in declared {
+        if sources.len() > MAX_STATES {
+            break;
+        }
+        let key_path = join(&states_path, key);
+        let parent = (depth > 1).then(|| parent.path.clone());
+        let path = parent.as_ref().map_or_else(|| key.clone(), |parent| format!("{parent}.{key}"));
+        if let Err(error) = check_state_name(key) {
+            let hint = key.contains('.').then(|| "declare a child under `states`".to_owned());
+            report.error(*key_span, &key_path, error.to_string(), hint);
+        } else if key == "ignore" || key == "defer" {
+            let effect = if key == "ignore" { "ignored" } else { "deferred" };
+            let hint = Some(format!("`{key}` marks an event as {effect}; choose another name"));
+            report.error(*key_span, &key_path, format!("`{key}` is a reserved name"), hint);
+        } else if path.len() > MAX_PATH_BYTES {
+            report.error(
+                *key_span,
+                &key_path,
+                NameError::PathTooLong(path.len()).to_string(),
+                None,
+            );
+        }
+        // Such a name could pose as another state, or make the paths below it huge.
+        if key.contains('.') || path.len() > MAX_PATH_BYTES {
+            continue;
+        }
+        let members = object(item, &key_path, report).unwrap_or_default();
+        let source = Source { path, parent, key_path, key_span: *key_span, members };
+        count += collect(&source, depth + 1, sources, report);
+        sources.push(source);
+    }
+    count
+}
+
+/// Reads the `initial` of a state in a tree. Without a tree, only its presence is checked.
+fn initial(
+    source: &Source<'_>,
+    state: Option<(&Tree, Option<StateId>)>,
+    report: &mut Report,
+) -> Option<StateId> {
+    let path = join(&source.key_path, "initial");
+    let children = state.into_iter().flat_map(|(tree, state)| {
+        tree.node(state).children.iter().map(move |child| (*child, tree.get(*child).name()))
+    });
+    let Some(found) = find(source.members, "initial") else {
+        let first = declared_children(source).first().map_or("Init", |first| &first.key);
+        let assignment = assignment(report, "initial", &quoted(first));
+        let what = match source.key_path.as_str() {
+            "" => "the state in which instances start",
+            _ => "the child that is entered first",
+        };
+        let hint = format!("set {what}, for example {assignment}");
+        report.error(source.key_span, &path, "missing key `initial`", Some(hint));
+        return None;
+    };
+    let name = string(&found.item, &path, report)?;
+    let child = children.clone().find(|(_, child)| *child == name);
+    if child.is_none() && state.is_some() {
+        let hint = report.suggestion(name, children.map(|(_, child)| child)).or_else(|| {
+            name.contains('.')
+                .then(|| "name a direct child, which has its own `initial`".to_owned())
+        });
+        report.error(
+            found.item.span,
+            &path,
+            format!("unknown initial state {}", quoted(name)),
+            hint,
+        );
+    }
+    child.map(|(child, _)| child)
+}
+
+fn declared_children<'a>(source: &Source<'a>) -> &'a [Member] {
+    find(source.members, "states").and_then(|found| found.item.value.members()).unwrap_or_default()
+}
+
+fn is_final(source: &Source<'_>, is_parent: bool, report: &mut Report) -> bool {
+    let Some(found) = find(source.members, "type") else { return false };
+    let path = join(&source.key_path, "type");
+    let Some(kind) = string(&found.item, &path, report) else { return false };
+    let unsupported = || format!("unsupported state type {kind:?}");
+    let (message, hint) = match (kind, is_parent) {
+        ("final", false) => return true,
+        ("atomic", false) | ("compound", true) => return false,
+        ("final" | "atomic", true) => {
+            (format!("a state of type {kind:?} cannot have child states"), "remove `type`".into())
+        }
+        ("compound", false) => {
+            ("a compound state requires child states".into(), "declare them under `states`".into())
+        }
+        ("parallel", _) => {
+            (unsupported(), "use one machine per region, or a context field for each".into())
+        }
+        ("history", _) => {
+            (unsupported(), "store the last child in the context, and return with `always`".into())
+        }
+        ("choice", _) => (unsupported(), "use a state with `always` transitions".into()),
+        _ => {
+            let hint = report.suggestion(kind, ["final", "atomic", "compound"]);
+            let hint =
+                hint.unwrap_or_else(|| "use \"final\" for a final state, or omit `type`".into());
+            (format!("unknown state type {}", quoted(kind)), hint)
+        }
+    };
+    report.error(found.item.span, &path, message, Some(hint));
+    false
+}

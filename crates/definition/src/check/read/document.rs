@@ -1,0 +1,458 @@
+//! Reads the top level of a definition and its states.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::check::draft::{Draft, DraftState};
+use crate::check::read::chart::outline::{Source, outline};
+use crate::check::read::chart::transitions::check_event_key;
+use crate::check::read::data::fields;
+use crate::check::read::invocation::fan_out::is_fan_out;
+use crate::check::schema::keys::{EventTable, MachineTable, StateTable, check_keys};
+use crate::expr::field::Field;
+use crate::expr::parser::{Declarations, TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
+use crate::foundation::names::{
+    MAX_NAME_BYTES, check_name, is_built_in_event, is_wildcard, matches_wildcard,
+};
+use crate::model::chart::{StateId, Tree};
+use crate::model::task::Task;
+use crate::model::task::event::stopped_fields;
+use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::format::Format;
+use crate::syntax::members::{find, object, string, type_mismatch};
+use crate::syntax::tree::{Item, Member, Value, object_kind};
+use crate::syntax::wording::{assignment, join, quoted};
+
+/// The maximum number of states of a machine, including parents.
+pub const MAX_STATES: usize = 1_024;
+/// The maximum number of names in the path of a state.
+pub const MAX_STATE_DEPTH: usize = 16;
+/// The maximum number of different events of a machine.
+pub const MAX_EVENTS: usize = 1_024;
+/// How many of those may be wildcards.
+pub const MAX_WILDCARDS: usize = 64;
+/// The maximum number of entries in all `on` tables and `from` lists of a definition.
+pub const MAX_TRANSITIONS: usize = 16_384;
+/// The maximum length of a description, in bytes.
+pub const MAX_DESCRIPTION_BYTES: usize = 4_096;
+/// The maximum number of tags of a machine or a state.
+pub const MAX_TAGS: usize = 64;
+
+/// Validates the document `root`. The result is usable only if `report` has no errors afterwards.
+pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
+    let Value::Object(members) = &root.value else {
+        type_mismatch(root, "", object_kind(report.format), report);
+        return None;
+    };
+    check_keys(members, "", &MachineTable::KEYS, report);
+    format_number(root, members, report);
+    let machine = machine_name(root, members, report);
+    let version = version(root, members, report);
+    let history = history(members, report);
+    let context = find(members, "context")
+        .map_or_else(Vec::new, |found| fields::read(found, "context", report));
+    let payloads = payloads(members, report);
+    let mut top = annotated(members, "", report);
+    let (tree, sources) = outline(root, members, report)?;
+    let mut reader = StateReader {
+        tree: &tree,
+        names: tree.states.iter().map(|state| &*state.path).collect(),
+        context: &context,
+        payloads: &payloads,
+        tasks: Vec::new(),
+        stopped_fields: Arc::default(),
+        fan_out_fields: BTreeMap::new(),
+        item_variables: None,
+        event_hint: None,
+        report: &mut *report,
+    };
+    reader.tasks = reader.read_tasks(members, &sources);
+    // Invocations come first, because the fields of `invoke.stopped` depend on all of them.
+    let mut states: Vec<_> =
+        tree.ids().zip(&sources).map(|(id, source)| reader.invoking_state(id, source)).collect();
+    let fan_outs = states.iter().flat_map(|state| &state.fan_outs).map(|it| &it.fan_out);
+    reader.stopped_fields = stopped_fields(&reader.tasks, fan_outs).into();
+    reader.behavior(members, "", &mut top);
+    if let Some(found) = find(members, "entry") {
+        top.entry = reader.tables(found, "", Declarations { context: &context, event: None });
+    }
+    states.iter_mut().zip(&sources).for_each(|(state, source)| reader.finish_state(state, source));
+    let send_roles = find(members, "sendRoles").map(|found| reader.roles(found, ""));
+    // The checks across states take time in proportion to these numbers.
+    if reader.check_sizes(root, members, &top, &states) {
+        reader.entries(&top, &mut states, &sources);
+        reader.check_timers(&top, &states);
+        reader.check_inferred_inputs(&states);
+    }
+    let migration = find(members, "migrate").and_then(|found| reader.migration(found));
+    let indexes = reader.indexes(members);
+    let tasks = reader.tasks;
+    if report.meter.is_exhausted() && !report.is_blocked() {
+        report.error(root_span(root), "", TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
+    }
+    if let (Some(migration), Some(version), Some(found)) =
+        (&migration, version, find(members, "migrate"))
+        && migration.from >= version
+    {
+        let message =
+            format!("cannot migrate from version {} to version {version}", migration.from);
+        let hint = Some("`from` must be lower than `version`".to_owned());
+        report.error(found.key_span, "migrate.from", message, hint);
+    }
+    Some(Draft {
+        machine: machine?,
+        version: version?,
+        history,
+        context,
+        indexes,
+        tasks,
+        send_roles: send_roles.unwrap_or_default(),
+        payloads,
+        tree,
+        root: top,
+        states,
+        migration,
+    })
+}
+
+/// Reads the `events` section of a definition. Returns the declared payload fields of each event,
+/// by event name.
+fn payloads(members: &[Member], report: &mut Report) -> BTreeMap<String, Vec<Field>> {
+    let Some(events) = find(members, "events") else { return BTreeMap::new() };
+    let declared = object(&events.item, "events", report).unwrap_or_default();
+    let mut payloads = BTreeMap::new();
+    for event in declared {
+        let path = join("events", &event.key);
+        check_event_key(event, &path, report);
+        if is_built_in_event(&event.key) {
+            let hint = Some("remove this; its payload is fixed".to_owned());
+            report.error(event.key_span, &path, "a built-in event cannot be declared", hint);
+            continue;
+        }
+        let Some(members) = object(&event.item, &path, report) else { continue };
+        check_keys(members, &path, &EventTable::KEYS, report);
+        if let Some(payload) = find(members, "payload") {
+            payloads
+                .insert(event.key.clone(), fields::read(payload, &join(&path, "payload"), report));
+        }
+    }
+    payloads
+}
+
+fn format_number(root: &Item, members: &[Member], report: &mut Report) {
+    let Some(found) = find(members, "format") else {
+        let mut hint = format!("add {} at the top", assignment(report, "format", "1"));
+        let has = |key| find(members, key).is_some();
+        if report.format == Format::Json && has("initial") && !has("machine") {
+            hint = format!("if this is an XState config, use `quorate convert`; otherwise {hint}");
+        }
+        report.error(root_span(root), "format", "missing key `format`", Some(hint));
+        return;
+    };
+    match found.item.value {
+        Value::Int(1) | Value::Invalid => {}
+        Value::Int(other) => {
+            let message = format!("unsupported format {other}");
+            let hint = format!("this release supports {}", assignment(report, "format", "1"));
+            report.error(found.item.span, "format", message, Some(hint));
+        }
+        Value::Null
+        | Value::Bool(_)
+        | Value::Double(_)
+        | Value::String(_)
+        | Value::Array(_)
+        | Value::Object(_) => {
+            type_mismatch(&found.item, "format", "the integer 1", report);
+        }
+    }
+}
+
+fn machine_name(root: &Item, members: &[Member], report: &mut Report) -> Option<String> {
+    let Some(found) = find(members, "machine") else {
+        let hint =
+            format!("name the machine, for example {}", assignment(report, "machine", "\"job\""));
+        report.error(root_span(root), "machine", "missing key `machine`", Some(hint));
+        return None;
+    };
+    let name = string(&found.item, "machine", report)?;
+    named(name, found.item.span, "machine", report).then(|| name.to_owned())
+}
+
+fn version(root: &Item, members: &[Member], report: &mut Report) -> Option<u64> {
+    let Some(found) = find(members, "version") else {
+        let hint =
+            format!("add {} and increase it with every change", assignment(report, "version", "1"));
+        report.error(root_span(root), "version", "missing key `version`", Some(hint));
+        return None;
+    };
+    match found.item.value {
+        Value::Int(number) if number >= 1 => u64::try_from(number).ok(),
+        Value::Int(number) => {
+            let hint = Some("versions start at 1".to_owned());
+            report.error(found.item.span, "version", format!("invalid version {number}"), hint);
+            None
+        }
+        Value::Invalid => None,
+        Value::Null
+        | Value::Bool(_)
+        | Value::Double(_)
+        | Value::String(_)
+        | Value::Array(_)
+        | Value::Object(_) => {
+            type_mismatch(&found.item, "version", "a positive integer", report);
+            None
+        }
+    }
+}
+
+fn history(members: &[Member], report: &mut Report) -> Option<u64> {
+    let found = find(members, "history")?;
+    let Value::Int(number) = found.item.value else {
+        type_mismatch(&found.item, "history", "a positive integer", report);
+        return None;
+    };
+    let limit = u64::try_from(number).ok().filter(|limit| *limit >= 1);
+    if limit.is_none() {
+        let message = format!("`history` must be at least 1, found {number}");
+        let hint = Some("omit `history` to keep all transitions".to_owned());
+        report.error(found.item.span, "history", message, hint);
+    }
+    limit
+}
+
+/// Reads and validates the states and transitions in the source of a definition.
+pub(crate) struct StateReader<'a, 'r> {
+    pub(crate) tree: &'a Tree,
+    /// The paths of all states.
+    pub(crate) names: BTreeSet<&'a str>,
+    pub(crate) context: &'a [Field],
+    pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
+    /// The tasks that the states invoke, sorted by name.
+    pub(crate) tasks: Vec<Arc<Task>>,
+    /// The fields of the event `invoke.stopped`.
+    pub(crate) stopped_fields: Arc<[Field]>,
+    /// The fields of `event` in the `onDone` of each fan-out, by its `done_cause`.
+    pub(crate) fan_out_fields: BTreeMap<String, Vec<Field>>,
+    /// The declarations of `index` and `item`, while expressions for an item are read.
+    pub(crate) item_variables: Option<[Field; 2]>,
+    /// The hint for an expression that reads a field of `event` that does not exist here.
+    pub(crate) event_hint: Option<&'static str>,
+    pub(crate) report: &'r mut Report,
+}
+
+impl StateReader<'_, '_> {
+    /// Charges for one pass over the types of `fields`. Returns false if the budget is spent.
+    pub(crate) fn charge_types(&self, fields: &[Field]) -> bool {
+        let meter = &self.report.meter;
+        if !meter.is_exhausted() {
+            meter.charge(fields.iter().map(|field| 1 + field.kind.cost()).sum());
+        }
+        !meter.is_exhausted()
+    }
+
+    /// Starts the draft of a state with its annotations and its `invoke`.
+    fn invoking_state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
+        let members = source.members;
+        let path = source.key_path.as_str();
+        let node = self.tree.get(id);
+        check_keys(members, path, &StateTable::KEYS, self.report);
+        let mut draft = DraftState {
+            id: Some(id),
+            name: node.path.to_string(),
+            key_span: source.key_span,
+            is_final: node.is_final,
+            ..annotated(members, path, self.report)
+        };
+        self.invoke(members, &mut draft);
+        draft
+    }
+
+    /// Reads the rest of a state, except for its children and its `entry`.
+    fn finish_state(&mut self, draft: &mut DraftState, source: &Source<'_>) {
+        let members = source.members;
+        let path = source.key_path.as_str();
+        let node = self.tree.node(draft.id);
+        self.behavior(members, path, draft);
+        for (key, is_used, message) in [
+            ("on", !draft.on.is_empty(), "a final state cannot handle events"),
+            ("always", !draft.always.is_empty(), "a final state cannot have transitions"),
+            ("after", !draft.timers.is_empty(), "a final state cannot have timers"),
+        ] {
+            if let Some(found) = find(members, key).filter(|_| node.is_final && is_used) {
+                let hint = format!("remove `{key}`, or remove `type` if the state is not final");
+                self.report.error(found.key_span, &join(path, key), message, Some(hint));
+            }
+        }
+        if let Some(found) = find(members, "onDone") {
+            let path = join(path, "onDone");
+            draft.on_done = self.eventless(found, &path, draft.id);
+            let invoke = find(members, "invoke");
+            if node.children.is_empty() && !invoke.is_some_and(|it| is_fan_out(&it.item)) {
+                let hint = match invoke {
+                    Some(_) => "to react to the task, move it into `invoke`",
+                    None => "it is taken when a final child of this state is entered",
+                };
+                let hint = Some(hint.to_owned());
+                self.report.error(found.key_span, &path, "`onDone` requires child states", hint);
+            }
+        }
+        self.timeout(members, path, draft);
+        self.retain(members, path, draft);
+        self.limit(members, path, draft);
+        draft.result = self.final_result(members, draft);
+    }
+
+    /// Reads the keys that the top level has in common with states.
+    fn behavior(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
+        if let Some(found) = find(members, "on") {
+            draft.on = self.handlers(found, &join(path, "on"), draft.id);
+        }
+        if let Some(found) = find(members, "always") {
+            draft.always = self.eventless(found, &join(path, "always"), draft.id);
+        }
+        if let Some(found) = find(members, "exit") {
+            draft.exit =
+                self.tables(found, path, Declarations { context: self.context, event: None });
+        }
+        self.after(members, path, draft);
+    }
+
+    /// Checks the numbers of transitions and events. If they are within their limits, also checks
+    /// the declared events and returns true.
+    fn check_sizes(
+        &mut self,
+        root: &Item,
+        members: &[Member],
+        top: &DraftState,
+        states: &[DraftState],
+    ) -> bool {
+        let span = |key| find(members, key).map_or(root_span(root), |found| found.key_span);
+        let handlers = || states.iter().chain([top]).flat_map(|state| &state.on);
+        let sources = handlers().flat_map(|(_, it)| it.transitions()).map(|it| it.from.len());
+        let handled: BTreeSet<&str> = handlers().map(|(event, _)| event.as_str()).collect();
+        let declared = self.payloads.keys().map(String::as_str);
+        let events: BTreeSet<&str> = handled.iter().copied().chain(declared.clone()).collect();
+        let mut fits = true;
+        for (what, count, max) in [
+            ("transitions", handlers().count() + sources.sum::<usize>(), MAX_TRANSITIONS),
+            ("events", events.len(), MAX_EVENTS),
+            ("wildcards", events.iter().filter(|it| is_wildcard(it)).count(), MAX_WILDCARDS),
+        ] {
+            if count > max {
+                let message = format!("too many {what}: {count} (limit {max})");
+                self.report.error(span("states"), "states", message, None);
+                fits = false;
+            }
+        }
+        if !fits {
+            return false;
+        }
+        let wildcards: Vec<&str> = handled.iter().copied().filter(|it| is_wildcard(it)).collect();
+        for event in declared.filter(|event| !handled.contains(event)) {
+            if is_wildcard(event) || !wildcards.iter().any(|it| matches_wildcard(event, it)) {
+                let hint = self.report.suggestion(event, handled.iter().copied());
+                let message = "event is declared but never handled";
+                self.report.error(span("events"), &join("events", event), message, hint);
+            }
+        }
+        self.check_wildcard_payloads(span("events"));
+        true
+    }
+}
+
+/// Starts the draft of a state with its `description`, `tags` and `meta`.
+fn annotated(members: &[Member], path: &str, report: &mut Report) -> DraftState {
+    DraftState {
+        key_path: path.to_owned(),
+        description: description(members, path, report),
+        tags: tags(members, path, report),
+        meta: meta(members, path, report),
+        ..DraftState::default()
+    }
+}
+
+pub(crate) fn description(members: &[Member], path: &str, report: &mut Report) -> Option<String> {
+    let found = find(members, "description")?;
+    let path = join(path, "description");
+    let text = string(&found.item, &path, report)?;
+    if text.len() > MAX_DESCRIPTION_BYTES {
+        let message = format!(
+            "description is too long: {} bytes (limit {MAX_DESCRIPTION_BYTES})",
+            text.len()
+        );
+        report.error(found.item.span, &path, message, None);
+    }
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
+    let Some(found) = find(members, "tags") else { return Vec::new() };
+    let path = join(path, "tags");
+    let Value::Array(items) = &found.item.value else {
+        type_mismatch(&found.item, &path, "an array of strings", report);
+        return Vec::new();
+    };
+    if items.len() > MAX_TAGS {
+        let message = format!("too many tags: {} (limit {MAX_TAGS})", items.len());
+        report.error(found.key_span, &path, message, None);
+    }
+    let mut seen = BTreeSet::new();
+    for (index, item) in items.iter().enumerate() {
+        let path = format!("{path}[{index}]");
+        let Some(tag) = string(item, &path, report) else { continue };
+        if tag.is_empty() || tag.len() > MAX_NAME_BYTES {
+            let message =
+                format!("a tag must be 1 to {MAX_NAME_BYTES} bytes long, found {}", tag.len());
+            report.error(item.span, &path, message, None);
+        } else if !seen.insert(tag) {
+            report.error(item.span, &path, format!("duplicate tag {}", quoted(tag)), None);
+        }
+    }
+    items
+        .iter()
+        .filter_map(
+            |item| if let Value::String(tag) = &item.value { Some(tag.clone()) } else { None },
+        )
+        .collect()
+}
+
+pub(crate) fn meta(members: &[Member], path: &str, report: &mut Report) -> Option<Value> {
+    let found = find(members, "meta")?;
+    let content = object(&found.item, &join(path, "meta"), report)?;
+    check_reserved_keys(&found.item, &join(path, "meta"), report);
+    (!content.is_empty()).then(|| found.item.value.clone())
+}
+
+/// The API returns definitions as `serde_json::Value`, which would misread these keys.
+fn check_reserved_keys(item: &Item, path: &str, report: &mut Report) {
+    if let Value::Array(items) = &item.value {
+        items.iter().for_each(|item| check_reserved_keys(item, path, report));
+    } else if let Value::Object(members) = &item.value {
+        for member in members {
+            if member.key.starts_with(quorate_api::strict::RESERVED_KEY_PREFIX) {
+                report.error(
+                    member.key_span,
+                    path,
+                    format!("reserved key {}", quoted(&member.key)),
+                    None,
+                );
+            }
+            check_reserved_keys(&member.item, path, report);
+        }
+    }
+}
+
+pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> bool {
+    match check_name(name) {
+        Ok(()) => true,
+        Err(error) => {
+            report.error(span, path, error.to_string(), None);
+            false
+        }
+    }
+}
+
+/// The position at which missing top-level keys are reported: the start of the document.
+pub(crate) fn root_span(root: &Item) -> Span {
+    Span { start: root.span.start, end: root.span.start }
+}

@@ -1,0 +1,338 @@
+//! Reads the invocations that have `machine` or `forEach` or are part of a list, and the `output`
+//! and `error` of final states. Writes them back in canonical form.
+
+use std::sync::Arc;
+
+use crate::check::draft::{DraftFanOut, DraftState, input_value};
+use crate::check::read::data::fields;
+use crate::check::read::document::{StateReader, named};
+use crate::check::read::invocation::tasks::declared_output;
+use crate::check::schema::keys::{ErrorTable, InvokeTable, check_keys};
+use crate::expr::field::Field;
+use crate::expr::{Declarations, Expression, Type};
+use crate::foundation::names::check_name;
+use crate::model::fan_out::{
+    Child, DEFAULT_CANCEL_EVENT, FanOut, FinalResult, MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE,
+    Work,
+};
+use crate::model::task::Input;
+use crate::model::task::event::ERROR_FIELDS;
+use crate::syntax::diagnostic::Span;
+use crate::syntax::members::{boolean, find, object, string};
+use crate::syntax::tree::{Item, Member, Value};
+use crate::syntax::wording::{assignment, join};
+
+/// The keys of `invoke` that only make sense together with another one.
+const DEPENDENT_KEYS: [(&str, &str); 7] = [
+    ("id", "machine"),
+    ("output", "machine"),
+    ("cancelEvent", "machine"),
+    ("abandon", "machine"),
+    ("maxConcurrency", "forEach"),
+    ("failFast", "forEach"),
+    ("collect", "forEach"),
+];
+
+/// Whether the value of `invoke` is more than a single task.
+pub(crate) fn is_fan_out(invoke: &Item) -> bool {
+    let has = |key| invoke.value.members().is_some_and(|parts| find(parts, key).is_some());
+    matches!(invoke.value, Value::Array(_)) || has("machine") || has("forEach")
+}
+
+impl StateReader<'_, '_> {
+    /// Reads the value of an `invoke` for which [`is_fan_out`] holds.
+    pub(crate) fn fan_outs(&mut self, found: &Member, state: &DraftState) -> Vec<DraftFanOut> {
+        let path = join(&state.key_path, "invoke");
+        let Value::Array(items) = &found.item.value else {
+            return self.fan_out(&found.item, found.key_span, path, state).into_iter().collect();
+        };
+        if items.is_empty() || items.len() > MAX_INVOCATIONS_PER_STATE {
+            let message = format!(
+                "expected 1 to {MAX_INVOCATIONS_PER_STATE} invocations, found {}",
+                items.len()
+            );
+            let hint = "to run the same work many times, use `forEach`".to_owned();
+            self.report.error(found.key_span, &path, message, Some(hint));
+            return Vec::new();
+        }
+        let read = |(index, item): (usize, &Item)| {
+            self.fan_out(item, item.span, format!("{path}[{index}]"), state)
+        };
+        items.iter().enumerate().filter_map(read).collect()
+    }
+
+    /// Reports the keys of an `invoke` that have no effect without another key.
+    pub(crate) fn check_invoke_keys(&mut self, parts: &[Member], path: &str) {
+        check_keys(parts, path, &InvokeTable::KEYS, self.report);
+        for (key, needed) in DEPENDENT_KEYS {
+            if let Some(found) = find(parts, key).filter(|_| find(parts, needed).is_none()) {
+                let hint = match key {
+                    "output" => "this is a setting of the task; move it to `tasks.NAME`".to_owned(),
+                    _ => format!("remove `{key}`, or add `{needed}`"),
+                };
+                let message = format!("`{key}` requires `{needed}`");
+                self.report.error(found.key_span, &join(path, key), message, Some(hint));
+            }
+        }
+    }
+
+    fn fan_out(
+        &mut self,
+        item: &Item,
+        key_span: Span,
+        path: String,
+        state: &DraftState,
+    ) -> Option<DraftFanOut> {
+        let parts = object(item, &path, self.report)?;
+        self.check_invoke_keys(parts, &path);
+        let for_each = match find(parts, "forEach") {
+            Some(found) => Some(self.for_each(found, &path)?),
+            None => None,
+        };
+        self.item_variables = for_each.as_ref().map(|it| item_variables(it, self.context));
+        let work = self.work(parts, key_span, &path);
+        let input = work.as_ref().and_then(|work| self.item_input(parts, key_span, &path, work));
+        self.item_variables = None;
+        let work = work?;
+
+        let mut flag = |key| find(parts, key).is_none_or(|it| boolean(it, &path, self.report));
+        let fail_fast = flag("failFast");
+        let collect = flag("collect");
+        let mut fan_out = FanOut {
+            state: state.id?,
+            for_each,
+            max_concurrency: self.max_concurrency(parts, &path),
+            fail_fast,
+            collect,
+            input,
+            on_done: Vec::new(),
+            on_error: Vec::new(),
+            output: match &work {
+                Work::Task(task) => task.output.clone(),
+                Work::Machine(_) => declared_output(parts, &path, self.report),
+            },
+            done_fields: Vec::new(),
+            done_name: format!("(done {})", work.name()).into(),
+            error_name: format!("(error {})", work.name()).into(),
+            work,
+        };
+        fan_out.done_fields = fan_out.declare_done_fields();
+
+        self.event_hint = Some(if fan_out.for_each.is_none() {
+            "`onDone` reads `event.output.FIELD`; declare the field under `output`"
+        } else {
+            "`onDone` reads `event.completed` and `event.failed`; unless `collect` is false, it \
+             also gets `event.outputs` if an `output` is declared, or `event.outcomes` if \
+             `failFast` is false"
+        });
+        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, &fan_out.done_fields);
+        self.event_hint = Some("`onError` reads `event.error.code` and `event.error.message`");
+        let on_error = self.outcome(find(parts, "onError"), &path, state.id, &*ERROR_FIELDS);
+        self.event_hint = None;
+        let done_cause = format!("({path})");
+        self.fan_out_fields.insert(done_cause.clone(), fan_out.done_fields.clone());
+        Some(DraftFanOut { key_span, key_path: path, done_cause, fan_out, on_done, on_error })
+    }
+
+    fn for_each(&mut self, found: &Member, path: &str) -> Option<Arc<Expression>> {
+        let names = Declarations { context: self.context, event: None };
+        let expected = [Type::List(Type::Json.into()), Type::Int];
+        // A constant count needs no quotes.
+        let mut item = found.item.clone();
+        if let Value::Int(count) = item.value {
+            item.value = Value::String(count.to_string());
+        }
+        self.expression(&item, &join(path, "forEach"), &expected, names)
+    }
+
+    fn max_concurrency(&mut self, parts: &[Member], path: &str) -> Option<u32> {
+        let found = find(parts, "maxConcurrency")?;
+        if let Value::Int(number) = found.item.value
+            && let Ok(max @ 1..=MAX_FAN_OUT_ITEMS) = u32::try_from(number)
+        {
+            return Some(max);
+        }
+        let message =
+            format!("`maxConcurrency` must be an integer between 1 and {MAX_FAN_OUT_ITEMS}");
+        let hint = "omit it to start all items at once".to_owned();
+        self.report.error(found.key_span, &join(path, "maxConcurrency"), message, Some(hint));
+        None
+    }
+
+    fn work(&mut self, parts: &[Member], span: Span, path: &str) -> Option<Work> {
+        let Some(found) = find(parts, "machine") else {
+            return self.invoked_task(parts, span, path).map(Work::Task);
+        };
+        if let Some(task) = find(parts, "task") {
+            let hint = "to run both, make `invoke` a list of two tables".to_owned();
+            let message = "an invocation has either `task` or `machine`";
+            self.report.error(task.key_span, &join(path, "task"), message, Some(hint));
+        }
+        let id = find(parts, "id").and_then(|id| self.instance_id(id, path, None));
+        let cancel_event = self.cancel_event(parts, path);
+        Some(Work::Machine(Child { machine: self.machine_name(found, path)?, id, cancel_event }))
+    }
+
+    /// Reads the key `machine` of an `invoke` or a `send`.
+    pub(crate) fn machine_name(&mut self, found: &Member, path: &str) -> Option<Arc<str>> {
+        let path = join(path, "machine");
+        let name = string(&found.item, &path, self.report)?;
+        named(name, found.item.span, &path, self.report).then(|| name.into())
+    }
+
+    /// Reads the key `id` of an `invoke` or a `send`.
+    pub(crate) fn instance_id(
+        &mut self,
+        found: &Member,
+        path: &str,
+        event: Option<&[Field]>,
+    ) -> Option<Arc<Expression>> {
+        let names = Declarations { context: self.context, event };
+        self.expression(&found.item, &join(path, "id"), &[Type::String, Type::Int], names)
+    }
+
+    fn cancel_event(&mut self, parts: &[Member], path: &str) -> Option<Arc<str>> {
+        let abandons = find(parts, "abandon").is_some_and(|it| boolean(it, path, self.report));
+        let Some(found) = find(parts, "cancelEvent") else {
+            return (!abandons).then(|| DEFAULT_CANCEL_EVENT.into());
+        };
+        let path = join(path, "cancelEvent");
+        if abandons {
+            let hint = "remove `cancelEvent` or `abandon`".to_owned();
+            self.report.error(
+                found.key_span,
+                &path,
+                "an abandoned child gets no event",
+                Some(hint),
+            );
+        }
+        self.sent_event(found, &path)
+    }
+
+    fn item_input(
+        &mut self,
+        parts: &[Member],
+        span: Span,
+        path: &str,
+        work: &Work,
+    ) -> Option<Input> {
+        match (find(parts, "input"), work) {
+            (Some(input), Work::Task(task)) => Some(self.input(input, path, task)),
+            (Some(input), Work::Machine(_)) => {
+                Some(self.expressions(input, path, None)).filter(|input| !input.is_empty())
+            }
+            (None, Work::Task(_)) if self.item_variables.is_some() => {
+                let example = assignment(self.report, "chunk", "\"item\"");
+                let hint = format!("tell each task its item, with a field such as {example}");
+                self.report.error(span, path, "tasks with `forEach` require `input`", Some(hint));
+                None
+            }
+            (None, Work::Task(task)) => {
+                self.check_context_as_input(task, span, path);
+                None
+            }
+            (None, Work::Machine(_)) => None,
+        }
+    }
+
+    /// Reads the `output` or the `error` of a state.
+    pub(crate) fn final_result(
+        &mut self,
+        members: &[Member],
+        state: &DraftState,
+    ) -> Option<FinalResult> {
+        let error = find(members, "error");
+        let found = error.or_else(|| find(members, "output"))?;
+        let path = join(&state.key_path, &found.key);
+        if !state.is_final || state.name.contains('.') {
+            let message = format!("only a final state at the top level can have `{}`", found.key);
+            let hint = "it is what the parent of the instance gets when that ends".to_owned();
+            self.report.error(found.key_span, &path, message, Some(hint));
+            return None;
+        }
+        if error.is_none() {
+            let output = self.expressions(found, &state.key_path, None);
+            return (!output.is_empty()).then_some(FinalResult::Output(output));
+        }
+        if let Some(output) = find(members, "output") {
+            let message = "a final state has either `output` or `error`";
+            self.report.error(output.key_span, &join(&state.key_path, "output"), message, None);
+        }
+        let Some(parts) = found.item.value.members() else {
+            return Some(FinalResult::Error {
+                code: self.error_code(found, &path)?,
+                message: None,
+            });
+        };
+        check_keys(parts, &path, &ErrorTable::KEYS, self.report);
+        let names = Declarations { context: self.context, event: None };
+        let message = find(parts, "message").and_then(|it| {
+            self.expression(&it.item, &join(&path, "message"), &[Type::String], names)
+        });
+        let Some(code) = find(parts, "code") else {
+            self.report.error(
+                found.key_span,
+                &path,
+                "missing key `code`",
+                Some(ErrorTable::KEYS.hint()),
+            );
+            return None;
+        };
+        Some(FinalResult::Error { code: self.error_code(code, &join(&path, "code"))?, message })
+    }
+
+    fn error_code(&mut self, found: &Member, path: &str) -> Option<Arc<str>> {
+        let code = string(&found.item, path, self.report)?;
+        if let Err(error) = check_name(code) {
+            let hint = "the parent's guards compare this code, such as \"out_of_stock\"".to_owned();
+            self.report.error(found.item.span, path, error.to_string(), Some(hint));
+            return None;
+        }
+        Some(code.into())
+    }
+}
+
+/// Declares `index` and `item`, in the order of [`Items::variables`](crate::fan_out::Items).
+fn item_variables(for_each: &Expression, context: &[Field]) -> [Field; 2] {
+    let list = for_each.to_field("", context);
+    let mut item = list.item().cloned().unwrap_or_else(|| Field::new("", Type::Int));
+    "item".clone_into(&mut item.name);
+    [Field::new("index", Type::Int), item]
+}
+
+/// Returns the canonical form of a fan-out, given that of its transitions.
+pub(crate) fn to_value(fan_out: &FanOut, on_done: Option<Value>, on_error: Option<Value>) -> Value {
+    let text = |expression: &Arc<Expression>| Value::string(expression.text());
+    let child = fan_out.work.child();
+    let cancel_event = child.and_then(|child| child.cancel_event.as_deref());
+    let output = child.map(|_| fan_out.output()).filter(|output| !output.is_empty());
+    InvokeTable {
+        task: fan_out.work.task().map(|task| Value::string(&task.name)),
+        machine: child.map(|child| Value::string(&child.machine)),
+        input: fan_out.input.as_ref().map(input_value),
+        on_done,
+        on_error,
+        for_each: fan_out.for_each.as_ref().map(text),
+        max_concurrency: fan_out.max_concurrency.map(|max| Value::Int(max.into())),
+        fail_fast: (!fan_out.fail_fast).then_some(Value::Bool(false)),
+        collect: (!fan_out.collect).then_some(Value::Bool(false)),
+        id: child.and_then(|child| child.id.as_ref()).map(text),
+        output: output.map(fields::to_value),
+        cancel_event: cancel_event.filter(|it| *it != DEFAULT_CANCEL_EVENT).map(Value::string),
+        abandon: (child.is_some() && cancel_event.is_none()).then_some(Value::Bool(true)),
+    }
+    .into_value()
+}
+
+/// Returns the canonical form of the `output` of a final state.
+pub(crate) fn output_value(result: &FinalResult) -> Option<Value> {
+    let FinalResult::Output(output) = result else { return None };
+    Some(input_value(output))
+}
+
+/// Returns the canonical form of the `error` of a final state.
+pub(crate) fn error_value(result: &FinalResult) -> Option<Value> {
+    let FinalResult::Error { code, message } = result else { return None };
+    let message = message.as_ref().map(|it| Value::string(it.text()));
+    Some(ErrorTable { code: Some(Value::string(code)), message }.into_value())
+}

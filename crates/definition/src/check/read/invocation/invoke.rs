@@ -1,0 +1,269 @@
+//! Reads the `invoke` of a state, and checks that each task gets the input that it expects.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::check::draft::{DraftInvoke, DraftState, DraftTransition};
+use crate::check::read::chart::transitions::Trigger;
+use crate::check::read::data::fields::check_field_name;
+use crate::check::read::document::StateReader;
+use crate::check::read::invocation::fan_out::is_fan_out;
+use crate::check::schema::keys::unfinished;
+use crate::expr::field::{self, Field, MAX_FIELDS, MAX_TYPE_PARTS};
+use crate::expr::{Declarations, Expression, Type};
+use crate::foundation::meter::Meter;
+use crate::foundation::names::check_name;
+use crate::model::chart::StateId;
+use crate::model::task::event::ERROR_FIELDS;
+use crate::model::task::{Input, Task};
+use crate::syntax::diagnostic::Span;
+use crate::syntax::members::{find, string};
+use crate::syntax::tree::{Member, Value};
+use crate::syntax::wording::{assignment, join, quoted};
+
+/// The maximum number of declarations in `event.tasks`. It is the limit for any expression's type.
+const MAX_STOPPED_PARTS: usize = 2 * MAX_TYPE_PARTS;
+
+impl StateReader<'_, '_> {
+    /// Reads the key `invoke` among the `members` of a state into its draft.
+    pub(crate) fn invoke(&mut self, members: &[Member], state: &mut DraftState) {
+        let Some(found) = find(members, "invoke") else { return };
+        let path = join(&state.key_path, "invoke");
+        if state.is_final {
+            let hint = "invoke it in a state before this one, whose `onDone` leads here".to_owned();
+            let message = "a final state cannot invoke a task";
+            self.report.error(found.key_span, &path, message, Some(hint));
+        }
+        if is_fan_out(&found.item) {
+            state.fan_outs = self.fan_outs(found, state);
+        } else {
+            state.invoke = self.single_task(found, state);
+        }
+    }
+
+    fn single_task(&mut self, found: &Member, state: &DraftState) -> Option<DraftInvoke> {
+        let path = join(&state.key_path, "invoke");
+        let parts = found.item.value.members().unwrap_or_default();
+        self.check_invoke_keys(parts, &path);
+        let task = self.invoked_task(parts, found.key_span, &path)?;
+
+        let input = find(parts, "input").map(|input| self.input(input, &path, &task));
+        if input.is_none() {
+            self.check_context_as_input(&task, found.key_span, &path);
+        }
+        self.event_hint = Some(
+            "`onDone` reads `event.output.FIELD`; declare the field under the task's `output`",
+        );
+        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, task.done_fields());
+        self.event_hint = Some("`onError` reads `event.error.code` and `event.error.message`");
+        let on_error = self.outcome(find(parts, "onError"), &path, state.id, &*ERROR_FIELDS);
+        self.event_hint = None;
+        Some(DraftInvoke { key_span: found.key_span, task, input, on_done, on_error })
+    }
+
+    /// Reads the transitions for `invoke.stopped`.
+    pub(crate) fn stopped_handler(
+        &mut self,
+        found: &Member,
+        path: &str,
+        source: Option<StateId>,
+    ) -> Vec<DraftTransition> {
+        let fields = Arc::clone(&self.stopped_fields);
+        if !fields.iter().all(|it| it.kind.is_within(usize::MAX, &mut { MAX_STOPPED_PARTS })) {
+            let message = format!(
+                "too many declarations in the outputs of all tasks (limit {MAX_STOPPED_PARTS})"
+            );
+            let hint = "this event can carry any of them; declare only what the machine reads";
+            self.report.error(found.key_span, path, message, Some(hint.to_owned()));
+            return Vec::new();
+        }
+        let names = Declarations { context: self.context, event: Some(&fields) };
+        self.event_hint =
+            Some("this event has `event.tasks`, a list of `{id, task, outcome, output}`");
+        let transitions = self.transitions(found, path, source, names, Trigger::BuiltIn);
+        self.event_hint = None;
+        transitions
+    }
+
+    /// Checks that all invocations of a task without a declared input pass the same fields, because
+    /// one handler serves them all.
+    pub(crate) fn check_inferred_inputs(&mut self, states: &[DraftState]) {
+        // An invalid expression is missing from its input, which would look like a disagreement.
+        if self.report.has_faults() {
+            return;
+        }
+        let mut agreed: BTreeMap<&str, InputTypes<'_>> = BTreeMap::new();
+        let invocations = states.iter().flat_map(|state| {
+            let single = state.invoke.iter().map(|it| (&it.task, &it.input, it.key_span));
+            let fan_outs = state
+                .fan_outs
+                .iter()
+                .filter_map(|it| Some((it.fan_out.work.task()?, &it.fan_out.input, it.key_span)));
+            single.chain(fan_outs).map(move |invocation| (state, invocation))
+        });
+        for (state, (task, input, key_span)) in invocations {
+            if task.declared_input.is_some() || self.report.meter.is_exhausted() {
+                continue;
+            }
+            let name = &*task.name;
+            let types = input_types(input.as_ref(), self.context);
+            let Some(others) = agreed.get_mut(name) else {
+                agreed.insert(name, types);
+                continue;
+            };
+            if let Err(problem) = merge(others, &types, &self.report.meter) {
+                let message = format!("the states that invoke {name:?} disagree: {problem}");
+                let hint = format!("pass the same fields, or declare `tasks.{name}.input`");
+                let path = join(&state.key_path, "invoke");
+                self.report.error(key_span, &path, message, Some(hint));
+            }
+        }
+    }
+
+    pub(crate) fn invoked_task(
+        &mut self,
+        parts: &[Member],
+        span: Span,
+        path: &str,
+    ) -> Option<Arc<Task>> {
+        let Some(found) = find(parts, "task") else {
+            let example = assignment(self.report, "task", "\"charge\"");
+            let hint = format!("`invoke` is a table that names a task, as in {example}");
+            self.report.error(span, path, "missing key `task`", Some(hint));
+            return None;
+        };
+        let path = join(path, "task");
+        let name = string(&found.item, &path, self.report)?;
+        if let Err(error) = check_name(name) {
+            let hint = "workers ask for the task by this name, such as \"send_mail\"".to_owned();
+            self.report.error(found.item.span, &path, error.to_string(), Some(hint));
+            return None;
+        }
+        self.tasks.iter().find(|task| *task.name == *name).cloned()
+    }
+
+    /// Reads `onDone` or `onError`, whose expressions see `fields` as `event`.
+    pub(crate) fn outcome(
+        &mut self,
+        found: Option<&Member>,
+        path: &str,
+        source: Option<StateId>,
+        fields: &[Field],
+    ) -> Vec<DraftTransition> {
+        let Some(found) = found else { return Vec::new() };
+        let path = join(path, &found.key);
+        if found.item.value == Value::string("ignore") {
+            let hint = "to end the task and stay in the state, write `{}`".to_owned();
+            self.report.error(found.item.span, &path, "`ignore` is not a state", Some(hint));
+            return Vec::new();
+        }
+        let names = Declarations { context: self.context, event: Some(fields) };
+        self.transitions(found, &path, source, names, Trigger::Internal)
+    }
+
+    pub(crate) fn input(&mut self, found: &Member, path: &str, task: &Task) -> Input {
+        let path = join(path, "input");
+        let Some(members) = found.item.value.members().filter(|it| it.len() <= MAX_FIELDS) else {
+            let message = format!("`input` must be a table of at most {MAX_FIELDS} expressions");
+            let example = assignment(self.report, "card", "\"ctx.card\"");
+            let hint = format!("write each field as in {example}, or omit `input` to pass `ctx`");
+            self.report.error(found.key_span, &path, message, Some(hint));
+            return Vec::new();
+        };
+        self.event_hint = Some("`input` reads only the context; `assign` the value to it first");
+        let mut input = Vec::new();
+        for member in members {
+            let expression = self.input_field(member, &join(&path, &member.key), task);
+            input.extend(expression.map(|expression| (member.key.clone(), expression)));
+        }
+        self.event_hint = None;
+        for field in task.declared_input.iter().flatten() {
+            if field.default.is_none() && find(members, &field.name).is_none() {
+                let message = format!("missing input field {:?}", field.name);
+                let hint = format!("pass it, or make it optional in `tasks.{}.input`", task.name);
+                self.report.error(found.key_span, &path, message, Some(hint));
+            }
+        }
+        input.sort_by(|a, b| a.0.cmp(&b.0));
+        input
+    }
+
+    fn input_field(&mut self, found: &Member, path: &str, task: &Task) -> Option<Arc<Expression>> {
+        if found.key == "TODO" {
+            unfinished(found.key_span, path, self.report);
+            return None;
+        }
+        let names = Declarations { context: self.context, event: None };
+        let Some(declared) = &task.declared_input else {
+            check_field_name(found, path, self.report)?;
+            // A field of the type `json` accepts any expression.
+            return self.expression(&found.item, path, &[Type::Json], names);
+        };
+        let Some(index) = field::position(declared, &found.key) else {
+            let known = declared.iter().map(|field| field.name.as_str());
+            let hint = self.report.suggestion(&found.key, known);
+            let hint = hint.unwrap_or_else(|| format!("declare it in `tasks.{}.input`", task.name));
+            let message = format!("unknown input field {}", quoted(&found.key));
+            self.report.error(found.key_span, path, message, Some(hint));
+            return None;
+        };
+        let value = self.field_value(&found.item, path, &declared[index], names)?;
+        if value.kind == Type::Null && declared[index].default.is_none() {
+            let hint = format!("make it optional in `tasks.{}.input`", task.name);
+            self.report.error(found.item.span, path, "a required field cannot be null", Some(hint));
+        }
+        Some(value)
+    }
+
+    /// Without `input`, each declared field gets the context field of the same name.
+    pub(crate) fn check_context_as_input(&mut self, task: &Task, span: Span, path: &str) {
+        let Some(declared) = &task.declared_input else { return };
+        if !self.charge_types(declared) || !self.charge_types(self.context) {
+            return;
+        }
+        for Field { name, kind, default, .. } in declared {
+            let given = field::position(self.context, name).map(|index| &self.context[index].kind);
+            let message = match given {
+                None if default.is_none() => format!("the context lacks the input field {name:?}"),
+                Some(given) if !kind.accepts(given) => format!(
+                    "the input field {name:?} is {}, but the context has {}",
+                    kind.name(),
+                    given.name()
+                ),
+                Some(_) | None => continue,
+            };
+            let hint = "add `input`, with an expression for each field".to_owned();
+            self.report.error(span, path, message, Some(hint));
+        }
+    }
+}
+
+/// The type of each field that an invocation passes.
+type InputTypes<'a> = BTreeMap<&'a str, Type>;
+
+fn input_types<'a>(input: Option<&'a Input>, context: &'a [Field]) -> InputTypes<'a> {
+    match input {
+        Some(input) => input.iter().map(|(name, it)| (name.as_str(), it.kind.clone())).collect(),
+        None => context.iter().map(|field| (field.name.as_str(), field.kind.clone())).collect(),
+    }
+}
+
+/// Widens the types in `all` to cover `next`, or describes why they cannot.
+fn merge(all: &mut InputTypes<'_>, next: &InputTypes<'_>, meter: &Meter) -> Result<(), String> {
+    if let Some(name) = next.keys().find(|name| !all.contains_key(**name)) {
+        return Err(format!("another one does not pass {name:?}"));
+    }
+    for (name, kind) in all {
+        let here = next.get(*name).ok_or_else(|| format!("this one does not pass {name:?}"))?;
+        meter.charge(here.cost());
+        if here == kind {
+            continue;
+        }
+        // Objects with different members can be unified too, but then neither type is the result.
+        let wider = kind.unify(here, meter).filter(|wider| wider == kind || wider == here);
+        *kind = wider.ok_or_else(|| {
+            format!("{name:?} is {} here, and {} elsewhere", here.name(), kind.name())
+        })?;
+    }
+    Ok(())
+}

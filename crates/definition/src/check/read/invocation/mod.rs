@@ -1,0 +1,5 @@
+//! Reads the work that states invoke: tasks and child machines.
+
+pub(crate) mod fan_out;
+mod invoke;
+pub(crate) mod tasks;

@@ -1,0 +1,63 @@
+//! Reads the `migrate` section.
+
+use std::collections::BTreeMap;
+
+use crate::check::read::data::fields;
+use crate::check::read::document::StateReader;
+use crate::check::schema::keys::{MigrationTable, check_keys};
+use crate::expr::field::Field;
+use crate::expr::parser::Declarations;
+use crate::model::definition::Migration;
+use crate::syntax::members::{find, object, string};
+use crate::syntax::tree::{Member, Value};
+use crate::syntax::wording::join;
+
+impl StateReader<'_, '_> {
+    /// Reads the `migrate` section: the rules for moving instances of an older version to this
+    /// version.
+    pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
+        let members = object(&found.item, "migrate", self.report)?;
+        check_keys(members, "migrate", &MigrationTable::KEYS, self.report);
+        let from = match find(members, "from").map(|from| &from.item.value) {
+            Some(Value::Int(from @ 1..)) => from.unsigned_abs(),
+            _ => {
+                let hint =
+                    Some("set `from` to an older version, for example `from = 1`".to_owned());
+                self.report.error(
+                    found.key_span,
+                    "migrate",
+                    "`migrate` requires a `from` of at least 1",
+                    hint,
+                );
+                return None;
+            }
+        };
+        let mut states = BTreeMap::new();
+        let renamed = find(members, "states")
+            .and_then(|states| object(&states.item, "migrate.states", self.report));
+        for member in renamed.unwrap_or_default() {
+            let path = join("migrate.states", &member.key);
+            if matches!(member.item.value, Value::Object(_)) {
+                let hint = r#"put a path in quotes, as in `"Active.Trial" = "Trial"`"#.to_owned();
+                self.report.error(member.item.span, &path, "expected a state", Some(hint));
+                continue;
+            }
+            let Some(target) = string(&member.item, &path, self.report) else { continue };
+            // A nested state that keeps its path may be an exception to the entry of its parent.
+            let has_effect = target != member.key || target.contains('.');
+            if self.is_target(target, member.item.span, &path) && has_effect {
+                states.insert(member.key.clone(), target.to_owned());
+            }
+        }
+        let context = find(members, "context")
+            .map_or_else(Vec::new, |context| fields::read(context, "migrate.context", self.report));
+        let is_own = |field: &&Field| context.iter().all(|old| old.name != field.name);
+        let mut readable: Vec<Field> =
+            context.iter().chain(self.context.iter().filter(is_own)).cloned().collect();
+        readable.sort_by(|a, b| a.name.cmp(&b.name));
+        let names = Declarations { context: &readable, event: None };
+        let assign = find(members, "assign")
+            .map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
+        Some(Migration { from, states, context, readable, assign })
+    }
+}

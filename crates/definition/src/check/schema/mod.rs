@@ -1,0 +1,5 @@
+//! The keys that a definition may have, for the checker and for editors.
+
+#[cfg(test)]
+mod generate;
+pub(crate) mod keys;

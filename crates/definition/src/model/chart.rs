@@ -1,0 +1,311 @@
+//! The parts of a statechart: a tree of states with their transitions and timers.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::expr::field::Field;
+use crate::expr::{Data, Expression};
+use crate::model::fan_out::{FanOutId, FinalResult};
+use crate::model::message::SendAction;
+use crate::model::task::Invoke;
+
+/// The index of a state in its definition, where all states, including parents, are sorted by the
+/// bytes of their paths. A parent therefore comes before its descendants.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct StateId(pub u16);
+
+/// The index of a timer in its definition. Of the timers that expire together, the one with the
+/// lowest index fires first: a parent's before its child's, `after` by key, and then `timeout`.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub struct TimerId(pub u16);
+
+/// One table of assignments: pairs of a context field index and the expression for its new value.
+/// All of them read the context as it was before the table.
+pub type Assignments = Vec<(usize, Arc<Expression>)>;
+
+/// What a state declares. The top level of a definition is a state too: the root.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct State {
+    /// The names from the top level down to the state, joined by dots. Empty for the root.
+    pub path: Arc<str>,
+    /// `None` for a top-level state, and for the root.
+    pub parent: Option<StateId>,
+    /// In ascending order. Empty for a leaf.
+    pub children: Vec<StateId>,
+    /// The child that is entered by default. `None` for a leaf.
+    pub initial: Option<StateId>,
+    /// Whether its `type` is `"final"`. Only at the top level does that end the instance.
+    pub is_final: bool,
+    /// The events and wildcards that the state itself handles, sorted by number. This includes the
+    /// transitions that name it in `from`.
+    pub handlers: Vec<(u16, Handler)>,
+    /// The transitions that need no event.
+    pub always: Vec<Transition>,
+    /// The transitions that are tried when a final child has been entered, or in a leaf, when all
+    /// its `fan_outs` have ended.
+    pub on_done: Vec<Transition>,
+    /// The task that runs while the state is active. The root and final states have none.
+    pub invoke: Option<Invoke>,
+    /// The invocations of the state if it has more than a single task. `invoke` is then `None`.
+    pub fan_outs: Vec<FanOutId>,
+    /// The `output` or the `error` of a final state at the top level.
+    pub result: Option<FinalResult>,
+    /// The tables that are applied in turn when the state is entered.
+    pub entry: Vec<Assignments>,
+    /// The fields of `event` that `entry` was parsed with.
+    pub entry_event: Vec<Field>,
+    /// The tables that are applied in turn when the state is exited.
+    pub exit: Vec<Assignments>,
+    /// The timers that start when the state is entered, in ascending order.
+    pub timers: Vec<TimerId>,
+    /// The `description`.
+    pub description: Option<Arc<str>>,
+    /// The `tags`.
+    pub tags: Vec<String>,
+    /// The `meta` table, as canonical JSON.
+    pub meta: Option<Arc<str>>,
+    pub(crate) limit: Option<Limit>,
+}
+
+impl State {
+    /// Returns the last name of the path.
+    pub fn name(&self) -> &str {
+        self.path.rsplit_once('.').map_or(&self.path, |(_, name)| name)
+    }
+
+    /// Returns the state's own handler for an event or a wildcard.
+    pub fn handler(&self, event: u16) -> Option<&Handler> {
+        let index = self.handlers.binary_search_by_key(&event, |(event, _)| *event).ok()?;
+        Some(&self.handlers[index].1)
+    }
+}
+
+/// What a state does with an event.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Handler {
+    /// Takes the first permitted transition in this list, which is never empty. If none is
+    /// permitted, the next handler is tried.
+    Transitions(Vec<Transition>),
+    /// The state ignores the event: nothing changes.
+    Ignore,
+    /// The instance keeps the event, and gets it again after each change of state.
+    Defer,
+}
+
+impl Handler {
+    /// Returns the transitions, of which [`Handler::Ignore`] and [`Handler::Defer`] have none.
+    pub fn transitions(&self) -> &[Transition] {
+        match self {
+            Handler::Transitions(all) => all,
+            Handler::Ignore | Handler::Defer => &[],
+        }
+    }
+}
+
+/// A transition: its target state, its conditions and its assignments. A clone is cheap.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Transition {
+    /// The state that declares the transition, or that its `from` names. `None` for the root.
+    pub source: Option<StateId>,
+    /// The state to enter, which may be a parent. Without one, no state is exited or entered.
+    pub target: Option<StateId>,
+    /// A boolean expression that must be true.
+    pub guard: Option<Arc<Expression>>,
+    /// The tables that are applied in turn, after `exit` and before `entry`.
+    pub assign: Arc<[Assignments]>,
+    /// The messages that are sent. Their expressions read the context after `assign`.
+    pub send: Arc<[SendAction]>,
+    /// The caller needs one of these roles. If the list is empty, no role is needed.
+    pub roles: Arc<[String]>,
+    /// Whether the source is exited and entered again even if it contains the target. Always true
+    /// in `onTimeout`.
+    pub reenter: bool,
+    /// The `description`.
+    pub description: Option<Arc<str>>,
+    /// The `meta` table, as canonical JSON.
+    pub meta: Option<Arc<str>>,
+}
+
+impl Transition {
+    /// Whether the transition has no guard and needs no role.
+    pub fn is_unconditional(&self) -> bool {
+        self.guard.is_none() && self.roles.is_empty()
+    }
+}
+
+/// A timer, which starts when its state is entered and stops when that is exited.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Timer {
+    /// The state that declares the timer. `None` for the root.
+    pub state: Option<StateId>,
+    /// Which key declares it.
+    pub kind: TimerKind,
+    /// The key under `after`, or else `timeout` or `retain`. Unique within the state.
+    pub name: Arc<str>,
+    /// When it expires.
+    pub schedule: Schedule,
+    /// The transitions that are then tried in order. Empty for [`TimerKind::Retain`].
+    pub transitions: Vec<Transition>,
+}
+
+/// What happens when a timer expires.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum TimerKind {
+    /// `after`: a transition is taken if one is possible.
+    After,
+    /// `timeout`: a transition is always taken. The last one has a target and no guard.
+    Timeout,
+    /// `retain`: the instance is deleted.
+    Retain,
+}
+
+/// When a timer expires.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Schedule {
+    /// This many milliseconds after its start.
+    Fixed(u64),
+    /// After the duration that an expression yields.
+    Delay(Arc<Expression>),
+    /// At the time that an expression yields.
+    At(Arc<Expression>),
+    /// Again and again, for as long as its state is active.
+    Repeat(Repeat),
+}
+
+/// When a repeating timer fires.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Repeat {
+    /// `every`: at a fixed rate. The period is a duration or a number of milliseconds.
+    Every(Setting),
+    /// `cron`: at certain times of the calendar.
+    Cron {
+        /// The text of a [`Cron`](crate::Cron) schedule.
+        cron: Setting,
+        /// The IANA name of a time zone. `None` stands for UTC.
+        zone: Option<Setting>,
+    },
+}
+
+/// A part of the schedule of a repeating timer. It is displayed as a definition would write it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Setting {
+    /// The same for all instances: a string, or a number of milliseconds.
+    Literal(Data),
+    /// Computed from the context of each instance.
+    Computed(Arc<Expression>),
+}
+
+impl fmt::Display for Setting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Setting::Literal(Data::String(text)) => f.write_str(text),
+            Setting::Literal(value) => value.fmt(f),
+            Setting::Computed(expression) => f.write_str(expression.text()),
+        }
+    }
+}
+
+/// A limit on the number of instances that may be in one state at the same time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Limit {
+    pub(crate) max: u64,
+    /// The index of a context field. If set, `max` applies to each of its values separately.
+    pub(crate) per: Option<usize>,
+}
+
+/// The root and its descendants.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Tree {
+    pub(crate) root: State,
+    /// Indexed by [`StateId`].
+    pub(crate) states: Vec<State>,
+}
+
+impl Tree {
+    pub(crate) fn get(&self, state: StateId) -> &State {
+        &self.states[usize::from(state.0)]
+    }
+
+    /// `None` stands for the root.
+    pub(crate) fn node(&self, state: Option<StateId>) -> &State {
+        state.map_or(&self.root, |state| self.get(state))
+    }
+
+    pub(crate) fn node_mut(&mut self, state: Option<StateId>) -> &mut State {
+        state.map_or(&mut self.root, |state| &mut self.states[usize::from(state.0)])
+    }
+
+    pub(crate) fn ids(&self) -> impl DoubleEndedIterator<Item = StateId> + use<> {
+        (0..index_u16(self.states.len())).map(StateId)
+    }
+
+    pub(crate) fn find(&self, path: &str) -> Option<StateId> {
+        let index = self.states.binary_search_by(|state| (*state.path).cmp(path)).ok()?;
+        Some(StateId(index_u16(index)))
+    }
+
+    pub(crate) fn ancestors(&self, state: StateId) -> impl Iterator<Item = StateId> + Clone {
+        std::iter::successors(Some(state), |state| self.get(*state).parent)
+    }
+
+    pub(crate) fn is_within(&self, state: StateId, ancestor: StateId) -> bool {
+        self.ancestors(state).any(|state| state == ancestor)
+    }
+
+    pub(crate) fn initial_leaf(&self, mut state: StateId) -> StateId {
+        while let Some(child) = self.get(state).initial {
+            state = child;
+        }
+        state
+    }
+
+    /// See [`Definition::domain`](crate::Definition::domain).
+    pub(crate) fn domain(
+        &self,
+        source: Option<StateId>,
+        target: StateId,
+        reenter: bool,
+    ) -> Option<StateId> {
+        let source = source?;
+        if !reenter && self.is_within(target, source) {
+            return Some(source);
+        }
+        self.ancestors(source).skip(1).find(|it| *it != target && self.is_within(target, *it))
+    }
+
+    /// The states below `domain` that a transition to `target` enters, innermost first.
+    pub(crate) fn entered(
+        &self,
+        domain: Option<StateId>,
+        target: StateId,
+    ) -> impl Iterator<Item = StateId> {
+        self.ancestors(self.initial_leaf(target)).take_while(move |state| Some(*state) != domain)
+    }
+
+    /// Finds the state that a `target` means where `source` declares it: `#A.B` is a full path,
+    /// `.B` starts among the children, and `A.B` at the nearest level that has an `A`.
+    pub(crate) fn resolve(&self, source: Option<StateId>, target: &str) -> Option<StateId> {
+        let below = |state: Option<StateId>, rest: &str| match state {
+            Some(state) => self.find(&format!("{}.{rest}", self.get(state).path)),
+            None => self.find(rest),
+        };
+        if let Some(path) = target.strip_prefix('#') {
+            return self.find(path);
+        }
+        if let Some(rest) = target.strip_prefix('.') {
+            return below(source, rest);
+        }
+        let first = target.split_once('.').map_or(target, |(first, _)| first);
+        let outer = source.into_iter().flat_map(|source| self.ancestors(source).skip(1));
+        let level = outer.map(Some).find(|level| below(*level, first).is_some());
+        below(level.flatten(), target)
+    }
+}
+
+/// Converts the position of a state, an event or a timer to `u16`.
+pub(crate) fn index_u16(index: usize) -> u16 {
+    u16::try_from(index).expect("validation bounds states, events and timers below 2^16")
+}

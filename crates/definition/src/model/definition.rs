@@ -1,0 +1,550 @@
+//! A validated, immutable machine definition.
+//!
+//! States and events are identified by their index in the order of their names. A version never
+//! changes, so the indexes are the same on every node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::check::build::build;
+use crate::check::read::document;
+use crate::expr::data::Data;
+use crate::expr::field::Field;
+use crate::foundation::hash::Hash;
+use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
+use crate::model::chart::{
+    Assignments, Handler, Repeat, Schedule, State, StateId, Timer, TimerId, Transition, Tree,
+    index_u16,
+};
+use crate::model::fan_out::{FanOut, FanOutId};
+use crate::model::task::{Invoke, STOPPED_EVENT, Task};
+use crate::syntax::diagnostic::Report;
+use crate::syntax::format::Format;
+use crate::syntax::json;
+
+/// The name of the built-in machine.
+pub const BUILT_IN: &str = "lifecycle";
+
+const LIFECYCLE: &str = concat!(
+    r#"{"description":"The built-in sample machine: something is started, stopped and reset.","#,
+    r#""format":1,"initial":"Init","machine":"lifecycle","states":{"#,
+    r#""Init":{"on":{"start":{"target":"Running"}}},"#,
+    r#""Running":{"on":{"stop":{"target":"Stopped"}}},"#,
+    r#""Stopped":{"on":{"reset":{"target":"Init"}}}},"version":1}"#,
+);
+
+/// The `migrate` section: how instances of an older version move to this one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Migration {
+    /// The version to which these rules apply.
+    pub from: u64,
+    /// Maps old state names to new ones. Other states keep their names.
+    pub states: BTreeMap<String, String>,
+    /// The fields of the older version that `migrate.context` declares.
+    pub(crate) context: Vec<Field>,
+    /// The fields that `assign` can read: those in `migrate.context`, plus the context of the new
+    /// version.
+    pub readable: Vec<Field>,
+    /// Pairs of a context field index and the expression for its new value.
+    pub assign: Assignments,
+}
+
+/// The text is not a definition in canonical form.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{detail}")]
+pub struct InvalidDefinition {
+    /// The first error in the text.
+    pub detail: String,
+}
+
+/// One version of a state machine: its states, events, transitions and fields.
+///
+/// Methods that take a [`StateId`] or an event index panic if it does not belong to this
+/// definition.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Definition {
+    pub(crate) name: Arc<str>,
+    pub(crate) version: u64,
+    pub(crate) hash: Hash,
+    pub(crate) canonical_json: Arc<str>,
+    pub(crate) history_limit: Option<u64>,
+    pub(crate) tree: Tree,
+    pub(crate) has_actions: bool,
+    pub(crate) has_limits: bool,
+    pub(crate) has_stopped_event: bool,
+    pub(crate) footprint: u64,
+    /// Indexed by [`TimerId`].
+    pub(crate) timers: Vec<Timer>,
+    /// The names of the events and the wildcards, sorted by their bytes.
+    pub(crate) events: Vec<Arc<str>>,
+    /// The numbers of the wildcards, longest first, each with the fields that its handlers read.
+    pub(crate) wildcards: Vec<(u16, Vec<Field>)>,
+    /// The declared context fields, which hold the data of each instance, sorted by name.
+    pub(crate) context: Vec<Field>,
+    pub(crate) indexes: Vec<usize>,
+    /// Sorted by name.
+    pub(crate) tasks: Vec<Arc<Task>>,
+    /// Indexed by [`FanOutId`].
+    pub(crate) fan_outs: Vec<FanOut>,
+    pub(crate) send_roles: Vec<String>,
+    /// Sorted.
+    pub(crate) reached_machines: Vec<Arc<str>>,
+    /// The declared payload fields of each event, by event number.
+    pub(crate) payloads: BTreeMap<u16, Vec<Field>>,
+    pub(crate) migration: Option<Migration>,
+}
+
+impl Definition {
+    /// Parses a definition in canonical form.
+    ///
+    /// # Errors
+    /// If the text is not exactly the canonical form of a definition.
+    pub fn from_canonical_json(text: &str) -> Result<Definition, InvalidDefinition> {
+        let mut report = Report::new(Format::Json);
+        report.suggests = false;
+        let draft =
+            json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
+        let definition = match (report.first_error(), draft) {
+            (None, Some(draft)) => build(&draft),
+            (error, _) => {
+                let detail = error.unwrap_or_else(|| "invalid definition".to_owned());
+                return Err(InvalidDefinition { detail });
+            }
+        };
+        if definition.canonical_json() != text {
+            return Err(InvalidDefinition {
+                detail: "definition is not in canonical form".to_owned(),
+            });
+        }
+        Ok(definition)
+    }
+
+    /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset->
+    /// Init.
+    pub fn lifecycle() -> Definition {
+        Definition::from_canonical_json(LIFECYCLE).expect("the built-in machine is valid")
+    }
+
+    /// Returns the context fields, sorted by name.
+    pub fn context(&self) -> &[Field] {
+        &self.context
+    }
+
+    /// Returns the payload fields of an event, or `None` if it declares no payload.
+    pub fn payload(&self, event: u16) -> Option<&[Field]> {
+        self.payloads.get(&event).map(Vec::as_slice)
+    }
+
+    /// Returns the fields of `event` with which the handlers of a wildcard were parsed: its payload
+    /// and `type`. `None` if `event` is not a wildcard.
+    pub fn wildcard_fields(&self, event: u16) -> Option<&[Field]> {
+        self.wildcards.iter().find(|(number, _)| *number == event).map(|(_, fields)| &fields[..])
+    }
+
+    /// Returns the `limit.max` of `state`, if it has one, and the value of its `limit.per` field in
+    /// `context`.
+    pub fn limit(&self, state: StateId, context: &[Data]) -> Option<(u64, Option<Data>)> {
+        let limit = self.get(state).limit.as_ref()?;
+        Some((limit.max, limit.per.map(|field| context[field].clone())))
+    }
+
+    /// Returns the `limit.max` of `state`, if it has one, and the index of its `limit.per` field.
+    pub fn declared_limit(&self, state: StateId) -> Option<(u64, Option<usize>)> {
+        self.get(state).limit.as_ref().map(|limit| (limit.max, limit.per))
+    }
+
+    /// Returns the [`ancestors`](Self::ancestors) of `state` that have a `limit`, each with its
+    /// [`declared_limit`](Self::declared_limit).
+    #[inline]
+    pub fn limits(&self, state: StateId) -> impl Iterator<Item = (StateId, u64, Option<usize>)> {
+        // Every transition asks several times, and most machines have no limit.
+        let states = self.ancestors(state).take_while(|_| self.has_limits);
+        states.filter_map(|state| self.declared_limit(state).map(|(max, per)| (state, max, per)))
+    }
+
+    /// Returns the indexes of the context fields in `indexes`, in ascending order.
+    pub fn indexes(&self) -> &[usize] {
+        &self.indexes
+    }
+
+    /// Returns all tasks, sorted by name. Each is invoked by at least one state.
+    pub fn tasks(&self) -> &[Arc<Task>] {
+        &self.tasks
+    }
+
+    /// Looks up a task by its name.
+    pub fn task(&self, name: &str) -> Option<&Arc<Task>> {
+        let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name)).ok()?;
+        Some(&self.tasks[index])
+    }
+
+    /// Returns the `invoke` of the state itself.
+    pub fn invoke(&self, state: StateId) -> Option<&Invoke> {
+        self.get(state).invoke.as_ref()
+    }
+
+    /// Returns the [`ancestors`](Self::ancestors) of `state` that invoke a task, innermost first.
+    pub fn invocations(&self, state: StateId) -> impl Iterator<Item = (StateId, &Invoke)> + Clone {
+        self.ancestors(state).filter_map(|state| Some((state, self.invoke(state)?)))
+    }
+
+    /// Returns all fan-outs, in the order of their ids.
+    pub fn fan_outs(&self) -> &[FanOut] {
+        &self.fan_outs
+    }
+
+    /// Returns the declaration of a fan-out.
+    pub fn fan_out(&self, id: FanOutId) -> &FanOut {
+        &self.fan_outs[usize::from(id.0)]
+    }
+
+    /// Returns the fan-outs of `state` and its [`ancestors`](Self::ancestors), outermost first.
+    pub fn active_fan_outs(&self, state: StateId) -> Vec<FanOutId> {
+        let all = self.ancestors(state).flat_map(|state| &self.get(state).fan_outs);
+        let mut ids: Vec<FanOutId> = all.copied().collect();
+        ids.sort_unstable();
+        ids
+    }
+
+    /// Returns whether `state` has [`transitions`](Self::transitions) for [`STOPPED_EVENT`], of its
+    /// own or from an ancestor.
+    pub fn handles_stopped(&self, state: StateId) -> bool {
+        self.transitions(state, STOPPED_EVENT).next().is_some()
+    }
+
+    /// Whether any state handles `invoke.stopped`.
+    pub fn has_stopped_event(&self) -> bool {
+        self.has_stopped_event
+    }
+
+    /// Whether any state has a `limit`.
+    pub fn has_limits(&self) -> bool {
+        self.has_limits
+    }
+
+    /// An upper bound for the memory that this compiled definition takes, in bytes. It follows a fixed
+    /// formula, so it is the same on every platform.
+    ///
+    /// ```
+    /// let lifecycle = quorate_definition::Definition::lifecycle();
+    /// assert!(lifecycle.footprint() > lifecycle.canonical_json().len() as u64);
+    /// ```
+    pub fn footprint(&self) -> u64 {
+        self.footprint
+    }
+
+    /// The rules for migrating instances of an older version to this version.
+    pub fn migration(&self) -> Option<&Migration> {
+        self.migration.as_ref()
+    }
+
+    /// Returns the declaration of a timer.
+    pub fn timer(&self, timer: TimerId) -> &Timer {
+        &self.timers[usize::from(timer.0)]
+    }
+
+    /// Whether a timer has a `zone`, so that instances need the rules of time zones.
+    pub fn uses_time_zones(&self) -> bool {
+        self.timers.iter().any(|timer| {
+            matches!(timer.schedule, Schedule::Repeat(Repeat::Cron { zone: Some(_), .. }))
+        })
+    }
+
+    /// Returns the number of timers.
+    pub fn timer_count(&self) -> usize {
+        self.timers.len()
+    }
+
+    /// Returns the timers of all [active](Self::active) states, innermost first.
+    pub fn timers(&self, state: StateId) -> impl Iterator<Item = TimerId> {
+        self.active(state).flat_map(|state| state.timers.iter().copied())
+    }
+
+    /// The machine's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the name of the machine without copying it.
+    pub fn shared_name(&self) -> Arc<str> {
+        Arc::clone(&self.name)
+    }
+
+    /// Returns the version, which is at least 1.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The SHA-256 of the canonical JSON.
+    pub fn hash(&self) -> Hash {
+        self.hash
+    }
+
+    /// The canonical form (RFC 8785). It is replicated, and the hash is computed from it.
+    pub fn canonical_json(&self) -> &str {
+        &self.canonical_json
+    }
+
+    /// The description of the machine, if there is one.
+    pub fn description(&self) -> Option<&str> {
+        self.tree.root.description.as_deref()
+    }
+
+    /// Returns how many of its latest transitions an instance keeps in its history (at least 1), or
+    /// `None` if it keeps all.
+    pub fn history_limit(&self) -> Option<u64> {
+        self.history_limit
+    }
+
+    /// The top-level state that new instances enter. It may be a parent.
+    pub fn initial(&self) -> StateId {
+        self.tree.root.initial.expect("validation requires `initial`")
+    }
+
+    /// The number of states, including parents.
+    pub fn state_count(&self) -> usize {
+        self.tree.states.len()
+    }
+
+    /// All states, including parents, in byte order of their paths.
+    pub fn states(&self) -> impl Iterator<Item = StateId> + use<> {
+        self.tree.ids()
+    }
+
+    /// Looks up a state by its full path. Returns `None` if the definition has no such state.
+    pub fn state(&self, path: &str) -> Option<StateId> {
+        self.tree.find(path)
+    }
+
+    /// Returns what the top level declares for all states.
+    pub fn root(&self) -> &State {
+        &self.tree.root
+    }
+
+    /// Returns what a state declares.
+    pub fn node(&self, state: StateId) -> &State {
+        self.get(state)
+    }
+
+    /// Returns the parent of a state, or `None` at the top level.
+    pub fn parent(&self, state: StateId) -> Option<StateId> {
+        self.get(state).parent
+    }
+
+    /// Returns the state itself, and then its ancestors up to the top level.
+    pub fn ancestors(&self, state: StateId) -> impl Iterator<Item = StateId> + Clone {
+        self.tree.ancestors(state)
+    }
+
+    /// Returns the states whose transitions and timers apply in `state`: its
+    /// [`ancestors`](Self::ancestors), and then the root unless the instance has ended.
+    pub fn active(&self, state: StateId) -> impl Iterator<Item = &State> + Clone {
+        let root = (!self.is_final(state)).then_some(&self.tree.root);
+        self.ancestors(state).map(|state| self.get(state)).chain(root)
+    }
+
+    /// Returns the children of a state in ascending order.
+    pub fn children(&self, state: StateId) -> &[StateId] {
+        &self.get(state).children
+    }
+
+    /// Returns whether a state has no children. An instance is always in a leaf.
+    pub fn is_leaf(&self, state: StateId) -> bool {
+        self.children(state).is_empty()
+    }
+
+    /// Returns whether `state` is `ancestor` or one of its descendants.
+    pub fn is_within(&self, state: StateId, ancestor: StateId) -> bool {
+        self.tree.is_within(state, ancestor)
+    }
+
+    /// Follows `initial` from a state down to a leaf.
+    pub fn initial_leaf(&self, state: StateId) -> StateId {
+        self.tree.initial_leaf(state)
+    }
+
+    /// Returns the innermost state that a transition neither exits nor enters, or `None` for the
+    /// root. All active states below it are exited (`getTransitionDomain` in appendix D of SCXML).
+    ///
+    /// That is the source itself if it contains the target and `reenter` is false. Otherwise it is
+    /// the nearest state above both.
+    pub fn domain(
+        &self,
+        source: Option<StateId>,
+        target: StateId,
+        reenter: bool,
+    ) -> Option<StateId> {
+        self.tree.domain(source, target, reenter)
+    }
+
+    /// Returns whether an `always` or `onDone` transition may follow a transition into `leaf`.
+    pub fn may_continue(&self, leaf: StateId) -> bool {
+        let is_done = self.get(leaf).is_final
+            && self.parent(leaf).is_some_and(|parent| !self.get(parent).on_done.is_empty());
+        is_done || self.active(leaf).any(|state| !state.always.is_empty())
+    }
+
+    /// Returns whether any state has an `entry` or `exit` assignment.
+    pub fn has_actions(&self) -> bool {
+        self.has_actions
+    }
+
+    /// The full path of a state.
+    ///
+    /// # Panics
+    /// If the state does not belong to this definition.
+    pub fn state_name(&self, state: StateId) -> &str {
+        &self.get(state).path
+    }
+
+    /// Returns the path of a state without copying it.
+    pub fn shared_state(&self, state: StateId) -> Arc<str> {
+        Arc::clone(&self.get(state).path)
+    }
+
+    /// Returns the name of an event without copying it.
+    pub fn shared_event(&self, event: u16) -> Arc<str> {
+        Arc::clone(&self.events[usize::from(event)])
+    }
+
+    /// Whether the state ends an instance: it is final, and at the top level.
+    ///
+    /// # Panics
+    /// If the state does not belong to this definition.
+    pub fn is_final(&self, state: StateId) -> bool {
+        let state = self.get(state);
+        state.is_final && state.parent.is_none()
+    }
+
+    /// The names of all events and wildcards, including ignored ones and [`STOPPED_EVENT`], sorted
+    /// by their bytes.
+    pub fn events(&self) -> impl Iterator<Item = &str> {
+        self.events.iter().map(AsRef::as_ref)
+    }
+
+    /// Returns the handlers of all [active](Self::active) states, innermost first, each with the
+    /// number of its event or wildcard. An inner one may hide an outer one.
+    pub fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
+        self.active(state).flat_map(|state| &state.handlers).map(|(event, it)| (*event, it))
+    }
+
+    /// Returns the handlers that an event meets in `state`, in the order in which they are tried:
+    /// the one for its name, the wildcards from the longest to `*`, and then those of the parent.
+    ///
+    /// ```
+    /// # use quorate_definition::{Format, parse};
+    /// let source = r#"
+    ///     format = 1
+    ///     machine = "billing"
+    ///     version = 1
+    ///     initial = "Open"
+    ///     on."invoice.paid" = "Open"
+    ///     states.Open.on = { "*" = "ignore", "invoice.*" = "Open" }
+    /// "#;
+    /// let billing = parse(source, Format::Toml).definition.ok_or("invalid definition")?;
+    /// let keys = billing.matching(billing.initial(), "invoice.paid");
+    /// assert!(keys.map(|(key, _)| billing.event_name(key)).eq(["invoice.*", "*", "invoice.paid"]));
+    /// # Ok::<(), &str>(())
+    /// ```
+    pub fn matching<'a>(
+        &'a self,
+        state: StateId,
+        event: &str,
+    ) -> impl Iterator<Item = (u16, &'a Handler)> + Clone + use<'a> {
+        let named = self.event(event);
+        let wildcards = self.wildcards_of(event);
+        let mut active = self.active(state);
+        let mut current = None::<&State>;
+        // The wildcards that the current state has yet to be asked for.
+        let mut left = 0_u64;
+        std::iter::from_fn(move || {
+            loop {
+                let key = if left == 0 {
+                    current = Some(active.next()?);
+                    left = wildcards;
+                    named
+                } else {
+                    let index = left.trailing_zeros() as usize;
+                    left &= left - 1;
+                    Some(self.wildcards[index].0)
+                };
+                if let Some(found) = key.and_then(|key| Some((key, current?.handler(key)?))) {
+                    return Some(found);
+                }
+            }
+        })
+    }
+
+    /// Returns the transitions of the [matching](Self::matching) handlers, up to the first one that
+    /// ignores or defers the event.
+    pub fn transitions<'a>(
+        &'a self,
+        state: StateId,
+        event: &str,
+    ) -> impl Iterator<Item = &'a Transition> + Clone + use<'a> {
+        let lists = self.matching(state, event).map(|(_, handler)| handler.transitions());
+        lists.take_while(|list| !list.is_empty()).flatten()
+    }
+
+    /// Returns the events and wildcards that have a transition in `state`, sorted by name. Guards
+    /// and roles are not considered. Built-in events are left out, because nobody can propose them.
+    pub fn allowed(&self, state: StateId) -> impl Iterator<Item = &str> {
+        let mut handlers: Vec<_> = self.handlers(state).collect();
+        // The sort is stable, so the innermost handler of each event remains.
+        handlers.sort_by_key(|(event, _)| *event);
+        handlers.dedup_by_key(|(event, _)| *event);
+        handlers.into_iter().filter_map(move |(event, handler)| {
+            let name = self.event_name(event);
+            let is_allowed = if self.wildcards.is_empty() {
+                !handler.transitions().is_empty()
+            } else {
+                self.transitions(state, name).next().is_some()
+            };
+            (is_allowed && !is_built_in_event(name)).then_some(name)
+        })
+    }
+
+    /// Returns whether callers can propose this event: the definition names it or has a wildcard
+    /// that matches it, and it is not built in.
+    pub fn knows_event(&self, name: &str) -> bool {
+        !is_wildcard(name)
+            && !is_built_in_event(name)
+            && (self.event(name).is_some() || self.wildcards_of(name) != 0)
+    }
+
+    /// Returns the number of `event` if the definition names it, and then those of the wildcards that
+    /// match it, longest first.
+    pub(crate) fn keys_for(&self, event: &str) -> impl Iterator<Item = u16> + use<'_> {
+        let matching = self.wildcards_of(event);
+        let all = self.wildcards.iter().enumerate();
+        let wildcards = all.filter(move |(index, _)| matching & (1 << index) != 0);
+        self.event(event).into_iter().chain(wildcards.map(|(_, (number, _))| *number))
+    }
+
+    /// The wildcards that match an event, as a set of bits that index `wildcards`.
+    fn wildcards_of(&self, event: &str) -> u64 {
+        const _: () = assert!(document::MAX_WILDCARDS <= u64::BITS as usize);
+        let all = self.wildcards.iter().map(|(number, _)| self.event_name(*number)).enumerate();
+        let matching = all.filter(|(_, it)| *it != event && matches_wildcard(event, it));
+        matching.fold(0, |set, (index, _)| set | (1 << index))
+    }
+
+    /// Returns the index of the event or the wildcard called `name`.
+    pub fn event(&self, name: &str) -> Option<u16> {
+        self.events.binary_search_by(|event| (**event).cmp(name)).ok().map(index_u16)
+    }
+
+    /// The name of an event.
+    pub fn event_name(&self, event: u16) -> &str {
+        &self.events[usize::from(event)]
+    }
+
+    /// The number of events.
+    pub fn event_count(&self) -> usize {
+        self.events.len()
+    }
+
+    fn get(&self, state: StateId) -> &State {
+        self.tree.get(state)
+    }
+}

@@ -1,0 +1,239 @@
+//! The memory that a compiled definition takes, by a fixed formula.
+//!
+//! The size of its text says little: one character of an expression can become a node of 48 bytes,
+//! and a payload is copied to every state whose `entry` reads it. The real allocations cannot be used
+//! either, because the limit on definitions must give the same answer on every node. So each part has
+//! a fixed price, which a test compares with the allocator. Changing a price changes what `apply`
+//! does.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::expr::field::Field;
+use crate::expr::{Data, Expression, Type};
+use crate::model::fan_out::{FanOut, FinalResult};
+use crate::model::task::{Input, Task};
+use crate::{Assignments, Definition, Handler, Repeat, Schedule, Setting, State, Transition};
+
+const DEFINITION_BYTES: usize = 1_024;
+const STATE_BYTES: usize = 576;
+/// A task or a fan-out.
+const TASK_BYTES: usize = 1_024;
+const FIELD_BYTES: usize = 256;
+const TRANSITION_BYTES: usize = 192;
+/// An expression without its nodes and its text, a timer, or a handler without its transitions.
+const PART_BYTES: usize = 384;
+/// A node of an expression, an item of a value or of a type, or a text without its characters.
+const ITEM_BYTES: usize = 64;
+
+pub(crate) fn footprint(definition: &Definition) -> u64 {
+    let mut sum = Sum { bytes: DEFINITION_BYTES, shared: BTreeSet::new() };
+    sum.text(&definition.canonical_json);
+    sum.state(&definition.tree.root);
+    definition.tree.states.iter().for_each(|state| sum.state(state));
+    definition.events.iter().for_each(|event| sum.text(event));
+    definition.tasks.iter().for_each(|task| sum.task(task));
+    definition.fan_outs.iter().for_each(|fan_out| sum.fan_out(fan_out));
+    definition.reached_machines.iter().for_each(|name| sum.text(name));
+    definition.send_roles.iter().for_each(|role| sum.text(role));
+    sum.fields(&definition.context);
+    for fields in definition.payloads.values().chain(definition.wildcards.iter().map(|it| &it.1)) {
+        sum.bytes += ITEM_BYTES;
+        sum.fields(fields);
+    }
+    for timer in &definition.timers {
+        sum.bytes += PART_BYTES;
+        sum.schedule(&timer.schedule);
+        sum.transitions(&timer.transitions);
+    }
+    if let Some(migration) = &definition.migration {
+        migration.states.iter().flat_map(|(old, new)| [old, new]).for_each(|path| sum.text(path));
+        sum.fields(&migration.context);
+        sum.fields(&migration.readable);
+        sum.assignments(std::slice::from_ref(&migration.assign));
+    }
+    sum.bytes as u64
+}
+
+struct Sum {
+    bytes: usize,
+    /// The addresses of the shared parts that were counted. For example, a transition that `from`
+    /// gives to many states has its guard only once.
+    shared: BTreeSet<usize>,
+}
+
+impl Sum {
+    fn is_new<T: ?Sized>(&mut self, part: &Arc<T>) -> bool {
+        self.shared.insert(Arc::as_ptr(part).addr())
+    }
+
+    fn text(&mut self, text: &str) {
+        self.bytes += ITEM_BYTES + text.len();
+    }
+
+    fn shared_text(&mut self, text: &Arc<str>) {
+        if self.is_new(text) {
+            self.text(text);
+        }
+    }
+
+    fn state(&mut self, state: &State) {
+        self.bytes += STATE_BYTES + state.path.len();
+        state.description.iter().chain(&state.meta).for_each(|text| self.text(text));
+        state.tags.iter().for_each(|tag| self.text(tag));
+        for (_, handler) in &state.handlers {
+            self.bytes += PART_BYTES;
+            if let Handler::Transitions(transitions) = handler {
+                self.transitions(transitions);
+            }
+        }
+        self.transitions(&state.always);
+        self.transitions(&state.on_done);
+        self.assignments(&state.entry);
+        self.assignments(&state.exit);
+        self.fields(&state.entry_event);
+        if let Some(invoke) = &state.invoke {
+            invoke.input.iter().for_each(|input| self.input(input));
+            self.transitions(&invoke.on_done);
+            self.transitions(&invoke.on_error);
+        }
+        match &state.result {
+            Some(FinalResult::Output(output)) => self.input(output),
+            Some(FinalResult::Error { code, message }) => {
+                self.text(code);
+                message.iter().for_each(|message| self.expression(message));
+            }
+            None => {}
+        }
+    }
+
+    fn input(&mut self, input: &Input) {
+        for (name, value) in input {
+            self.text(name);
+            self.expression(value);
+        }
+    }
+
+    fn fan_out(&mut self, fan_out: &FanOut) {
+        self.bytes += TASK_BYTES;
+        let id = fan_out.work.child().and_then(|child| child.id.as_ref());
+        fan_out.for_each.iter().chain(id).for_each(|expression| self.expression(expression));
+        fan_out.input.iter().for_each(|input| self.input(input));
+        self.fields(std::slice::from_ref(&fan_out.output));
+        self.fields(&fan_out.done_fields);
+        self.transitions(&fan_out.on_done);
+        self.transitions(&fan_out.on_error);
+    }
+
+    fn transitions(&mut self, transitions: &[Transition]) {
+        for transition in transitions {
+            self.bytes += TRANSITION_BYTES;
+            transition.guard.iter().for_each(|guard| self.expression(guard));
+            let texts = transition.description.iter().chain(&transition.meta);
+            texts.for_each(|text| self.shared_text(text));
+            if self.is_new(&transition.assign) {
+                self.assignments(&transition.assign);
+            }
+            if self.is_new(&transition.send) {
+                for action in transition.send.iter() {
+                    self.bytes += PART_BYTES;
+                    self.expression(&action.id);
+                    action.create.iter().chain([&action.data]).for_each(|input| self.input(input));
+                }
+            }
+            if self.is_new(&transition.roles) {
+                transition.roles.iter().for_each(|role| self.text(role));
+            }
+        }
+    }
+
+    fn assignments(&mut self, tables: &[Assignments]) {
+        self.bytes += ITEM_BYTES * tables.len();
+        tables.iter().flatten().for_each(|(_, value)| self.expression(value));
+    }
+
+    fn schedule(&mut self, schedule: &Schedule) {
+        let settings = match schedule {
+            Schedule::Fixed(_) => return,
+            Schedule::Delay(expression) | Schedule::At(expression) => {
+                return self.expression(expression);
+            }
+            Schedule::Repeat(Repeat::Every(period)) => [Some(period), None],
+            Schedule::Repeat(Repeat::Cron { cron, zone }) => [Some(cron), zone.as_ref()],
+        };
+        for setting in settings.into_iter().flatten() {
+            match setting {
+                Setting::Literal(value) => self.value(value),
+                Setting::Computed(expression) => self.expression(expression),
+            }
+        }
+    }
+
+    fn task(&mut self, task: &Task) {
+        self.bytes += TASK_BYTES;
+        task.description.iter().for_each(|text| self.text(text));
+        task.priority.iter().chain(&task.key).for_each(|expression| self.expression(expression));
+        task.declared_input.iter().for_each(|fields| self.fields(fields));
+        self.fields(std::slice::from_ref(&task.output));
+    }
+
+    fn fields(&mut self, fields: &[Field]) {
+        for field in fields {
+            self.bytes += FIELD_BYTES + field.name.len();
+            self.kind(&field.kind);
+            field.default.iter().for_each(|value| self.value(value));
+            field.computed_default.iter().for_each(|expression| self.expression(expression));
+            field.description.iter().for_each(|text| self.text(text));
+            if self.is_new(&field.values) {
+                field.values.iter().for_each(|text| self.text(text));
+            }
+            if self.is_new(&field.parts) {
+                self.fields(&field.parts);
+            }
+        }
+    }
+
+    fn expression(&mut self, expression: &Arc<Expression>) {
+        self.bytes += ITEM_BYTES;
+        if self.is_new(expression) {
+            // String literals are copies of parts of the text.
+            self.bytes += PART_BYTES + 2 * expression.text.len() + ITEM_BYTES * expression.nodes();
+            self.kind(&expression.kind);
+        }
+    }
+
+    fn kind(&mut self, kind: &Type) {
+        if let Type::List(item) | Type::Map(item) = kind
+            && self.is_new(item)
+        {
+            self.bytes += ITEM_BYTES;
+            self.kind(item);
+        } else if let Type::Object(members) = kind
+            && self.is_new(members)
+        {
+            for member in members.iter() {
+                self.bytes += ITEM_BYTES;
+                self.text(&member.name);
+                self.kind(&member.kind);
+            }
+        }
+    }
+
+    fn value(&mut self, value: &Data) {
+        self.bytes += ITEM_BYTES;
+        if let Data::String(text) | Data::Json(text) = value {
+            self.shared_text(text);
+        } else if let Data::List(items) = value
+            && self.is_new(items)
+        {
+            items.iter().for_each(|item| self.value(item));
+        } else if let Data::Map(entries) = value
+            && self.is_new(entries)
+        {
+            for (key, item) in entries.iter() {
+                self.shared_text(key);
+                self.value(item);
+            }
+        }
+    }
+}

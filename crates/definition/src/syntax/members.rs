@@ -1,0 +1,45 @@
+//! Typed access to the syntax tree. A value of the wrong type is reported as an error.
+
+use crate::syntax::diagnostic::Report;
+use crate::syntax::tree::{Item, Member, Value, object_kind};
+use crate::syntax::wording::join;
+
+pub(crate) fn find<'a>(members: &'a [Member], key: &str) -> Option<&'a Member> {
+    members.iter().find(|member| member.key == key)
+}
+
+pub(crate) fn object<'a>(item: &'a Item, path: &str, report: &mut Report) -> Option<&'a [Member]> {
+    if let Value::Object(members) = &item.value {
+        return Some(members);
+    }
+    type_mismatch(item, path, object_kind(report.format), report);
+    None
+}
+
+pub(crate) fn string<'a>(item: &'a Item, path: &str, report: &mut Report) -> Option<&'a str> {
+    if let Value::String(text) = &item.value {
+        return Some(text);
+    }
+    type_mismatch(item, path, "a string", report);
+    None
+}
+
+/// Reads the boolean `member` of the table at `path`. Any other value is reported and counts as
+/// `false`.
+pub(crate) fn boolean(member: &Member, path: &str, report: &mut Report) -> bool {
+    if !matches!(member.item.value, Value::Bool(_)) {
+        type_mismatch(&member.item, &join(path, &member.key), "true or false", report);
+    }
+    member.item.value == Value::Bool(true)
+}
+
+pub(crate) fn type_mismatch(item: &Item, path: &str, expected: &str, report: &mut Report) {
+    if item.value != Value::Invalid {
+        report.error(
+            item.span,
+            path,
+            format!("expected {expected}, found {}", item.value.kind(report.format)),
+            None,
+        );
+    }
+}

@@ -22,9 +22,16 @@
 //! # Ok::<(), &str>(())
 //! ```
 //!
-//! A source passes through `syntax` (text to a tree with spans) and `check` (tree to a validated
-//! draft), which compiles guards and assignments with [`expr`]. At run time, [`object`] reads the
-//! JSON of a proposal, [`field`] validates its values, and [`meter`] bounds the work.
+//! A module uses only those above it in this table, and `cargo xtask tidy` checks that.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `foundation` | names, limits, hashes, and the [`meter`] that bounds the work of `apply` |
+//! | `syntax` | TOML and JSON as one tree with source positions; [`Diagnostic`]s |
+//! | [`expr`] | values, types and expressions; [`field`] validates values, and [`object`] reads them from JSON |
+//! | `model` | the compiled [`Definition`]: its states, [`task`]s, [`fan_out`]s and [`message`]s |
+//! | `check` | validates a syntax tree and builds the model; [`parse`] starts here |
+//! | [`link`], [`diagram`], [`xstate`] | checks between machines; drawings; conversion from and to XState |
 
 mod check;
 pub mod diagram;
@@ -35,33 +42,30 @@ mod model;
 mod syntax;
 pub mod xstate;
 
-pub use check::parse::{Checked, MAX_SOURCE_BYTES, parse, parse_bytes};
-pub use check::read::chart::timers::MAX_RUNNING_TIMERS;
-pub use check::read::chart::transitions::MAX_TIMEOUT_MS;
-pub use check::read::document::{
-    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_STATE_DEPTH, MAX_STATES, MAX_TAGS, MAX_TRANSITIONS,
-    MAX_WILDCARDS,
+pub use check::parse::{
+    BUILT_IN, Checked, InvalidDefinition, MAX_SOURCE_BYTES, parse, parse_bytes,
 };
+pub use check::schema::JSON_SCHEMA;
 pub use expr::{field, object};
 pub use foundation::hash::Hash;
+pub use foundation::limits::{
+    MAX_DESCRIPTION_BYTES, MAX_EVENTS, MAX_RUNNING_TIMERS, MAX_STATE_DEPTH, MAX_STATES, MAX_TAGS,
+    MAX_TIMEOUT_MS, MAX_TRANSITIONS, MAX_WILDCARDS,
+};
 pub use foundation::meter;
 pub use foundation::names::{
     MAX_ID_BYTES, MAX_NAME_BYTES, MAX_PATH_BYTES, NameError, check_event, check_id, check_name,
     check_path, is_built_in_event, is_wildcard, is_within_path,
 };
+pub use foundation::quote::quoted;
 pub use foundation::suggest::did_you_mean;
 pub use model::chart::{
     Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerId, TimerKind,
     Transition,
 };
 pub use model::cron::{Cron, CronError, MAX_CRON_BYTES};
-pub use model::definition::{BUILT_IN, Definition, InvalidDefinition, Migration};
+pub use model::definition::{Definition, Migration};
 pub use model::paths::ancestor_paths;
 pub use model::{fan_out, message, task};
 pub use syntax::diagnostic::{Diagnostic, Severity, Span};
 pub use syntax::format::Format;
-pub use syntax::wording::quoted;
-
-/// A [JSON Schema](https://json-schema.org) (draft 7) of definition files, for editors. It checks
-/// their structure, but not their targets or expressions.
-pub const JSON_SCHEMA: &str = include_str!("../schema.json");

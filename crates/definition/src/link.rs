@@ -24,6 +24,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::check::parse::{Checked, read};
 use crate::expr::field::{self, Field};
 use crate::expr::{Expression, Type};
 use crate::foundation::suggest::did_you_mean;
@@ -31,7 +32,11 @@ use crate::model::chart::{State, Transition};
 use crate::model::definition::Definition;
 use crate::model::fan_out::{Child, FanOut, FinalResult};
 use crate::model::message::SendAction;
+use crate::model::references::Reference;
 use crate::model::task::Input;
+use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::format::Format;
+use crate::syntax::tree::Item;
 use crate::syntax::wording::join;
 
 /// Something that a definition expects of another machine, and that this machine does not offer.
@@ -43,81 +48,6 @@ pub struct LinkError {
     pub message: String,
     /// How to fix it.
     pub hint: String,
-}
-
-/// One place in a definition that names another machine.
-enum Reference<'a> {
-    Invoke(&'a FanOut, &'a Child),
-    Send(&'a SendAction),
-}
-
-impl Reference<'_> {
-    fn machine(&self) -> &str {
-        match self {
-            Reference::Invoke(_, child) => &child.machine,
-            Reference::Send(action) => &action.machine,
-        }
-    }
-}
-
-impl Definition {
-    /// Returns the machines that this one invokes or sends messages to. That may include itself.
-    pub fn reached_machines(&self) -> BTreeSet<&str> {
-        self.reached_machines.iter().map(AsRef::as_ref).collect()
-    }
-
-    /// Finds the value of `reached_machines`.
-    pub(crate) fn find_reached_machines(&self) -> Vec<Arc<str>> {
-        let references = self.references();
-        let names: BTreeSet<&str> = references.iter().map(|(_, it)| it.machine()).collect();
-        names.into_iter().map(Into::into).collect()
-    }
-
-    /// Returns all transitions that `state` itself declares.
-    pub fn transitions_of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Transition> {
-        let handlers = state.handlers.iter().flat_map(|(_, handler)| handler.transitions());
-        let timers = state.timers.iter().flat_map(|timer| &self.timer(*timer).transitions);
-        let task = state.invoke.iter().flat_map(|invoke| invoke.transitions());
-        let fan_outs = state.fan_outs.iter().flat_map(|id| self.fan_out(*id).transitions());
-        handlers
-            .chain(timers)
-            .chain(task)
-            .chain(fan_outs)
-            .chain(&state.always)
-            .chain(&state.on_done)
-    }
-
-    fn references(&self) -> Vec<(&State, Reference<'_>)> {
-        let mut all = Vec::new();
-        for state in self.tree.states.iter().chain([self.root()]) {
-            for fan_out in state.fan_outs.iter().map(|id| self.fan_out(*id)) {
-                all.extend(fan_out.work.child().map(|it| (state, Reference::Invoke(fan_out, it))));
-            }
-            let actions = self.transitions_of(state).flat_map(|transition| transition.send.iter());
-            all.extend(actions.map(|action| (state, Reference::Send(action))));
-        }
-        all
-    }
-
-    /// Whether a caller with `roles` may take some transition for `event`, in some state. True if
-    /// there is no transition, which is no matter of roles.
-    fn may_permit(&self, event: &str, roles: &[String]) -> bool {
-        let permits = |it: &Transition| {
-            it.roles.is_empty() || it.roles.iter().any(|role| roles.contains(role))
-        };
-        let mut transitions = self.transitions_anywhere(event).peekable();
-        transitions.peek().is_none() || transitions.any(permits)
-    }
-
-    /// Returns the transitions of all states for `event`, including those of wildcards.
-    pub fn transitions_anywhere(&self, event: &str) -> impl Iterator<Item = &Transition> {
-        let keys: Vec<u16> = self.keys_for(event).collect();
-        let states = self.tree.states.iter().chain([self.root()]);
-        let handlers = states.flat_map(move |state| {
-            keys.iter().filter_map(|key| state.handler(*key)).collect::<Vec<_>>()
-        });
-        handlers.flat_map(|handler| handler.transitions())
-    }
 }
 
 /// Checks the places at which `definition` names the machine of `other`.
@@ -240,7 +170,7 @@ impl Link<'_> {
             return self
                 .error(format!("machine {name:?} does not handle the event {event:?}"), hint);
         }
-        if !other.may_permit(event, self.definition.send_roles()) {
+        if !may_permit(other, event, self.definition.send_roles()) {
             let message = format!("the event {event:?} of machine {name:?} requires a role");
             self.error(message, "a message has only the roles in `sendRoles`; list one there");
         }
@@ -287,4 +217,42 @@ impl Link<'_> {
             }
         }
     }
+}
+
+/// Whether a caller with `roles` may take some transition for `event`, in some state. True if
+/// there is no transition, which is no matter of roles.
+fn may_permit(definition: &Definition, event: &str, roles: &[String]) -> bool {
+    let permits =
+        |it: &Transition| it.roles.is_empty() || it.roles.iter().any(|role| roles.contains(role));
+    let mut transitions = definition.transitions_anywhere(event).peekable();
+    transitions.peek().is_none() || transitions.any(permits)
+}
+
+impl Checked {
+    /// Adds the results of [`link`](crate::link) as errors. `source` is the text that was parsed.
+    pub fn add_link_errors(&mut self, source: &str, format: Format, errors: Vec<LinkError>) {
+        if errors.is_empty() {
+            return;
+        }
+        let root = read(source, format, &mut Report::new(format));
+        let mut report = Report::new(format);
+        for LinkError { path, message, hint } in errors {
+            let span = root.as_ref().and_then(|root| find_key(root, "", &path));
+            report.error(span.unwrap_or_default(), &path, message, Some(hint));
+        }
+        self.errors.extend(report.finish(source).0);
+        self.definition = None;
+    }
+}
+
+/// Finds the position of the key with the path `wanted`, below the `item` at `path`.
+fn find_key(item: &Item, path: &str, wanted: &str) -> Option<Span> {
+    item.value.members()?.iter().find_map(|member| {
+        let path = join(path, &member.key);
+        match wanted.strip_prefix(&path)? {
+            "" => Some(member.key_span),
+            rest if rest.starts_with('.') => find_key(&member.item, &path, wanted),
+            _ => None,
+        }
+    })
 }

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
-use crate::check::read::chart::events::with_type;
 use crate::foundation::hash::Hash;
-use crate::foundation::names::is_wildcard;
-use crate::model::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16};
+use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard};
+use crate::model::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16, with_type};
 use crate::model::definition::Definition;
 use crate::model::fan_out::{FanOut, FanOutId};
-use crate::model::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
+use crate::model::message::SEND_REJECTED_FIELDS;
+use crate::model::task::Invoke;
 use crate::model::task::event::stopped_fields;
-use crate::model::task::{Invoke, STOPPED_EVENT};
 use crate::syntax::canonical::canonical;
 
 pub(crate) fn build(draft: &Draft) -> Definition {

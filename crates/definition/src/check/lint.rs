@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 
 use crate::check::draft::{Draft, DraftHandler, DraftState};
 use crate::expr::Data;
-use crate::foundation::names::{is_built_in_event, is_wildcard};
+use crate::foundation::names::{STOPPED_EVENT, is_built_in_event, is_wildcard};
+use crate::foundation::quote::quoted;
 use crate::model::chart::{Handler, Repeat, Schedule, Setting, StateId, TimerKind, Transition};
 use crate::model::definition::Definition;
-use crate::model::task::{Invoke, STOPPED_EVENT};
+use crate::model::task::Invoke;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::members::find;
 use crate::syntax::tree::{Item, KeyPath, Value};
-use crate::syntax::wording::{assignment, join, quoted};
+use crate::syntax::wording::{assignment, join};
 
 /// A handler: its state (`None` for the root), and its event or wildcard.
 type HandlerKey = (Option<StateId>, u16);

@@ -13,9 +13,10 @@
 //! Every node repeats these checks when it applies a definition. A stricter rule therefore changes
 //! what `apply` does (`docs/reference/compatibility.md`), unless the rule is only a warning.
 
-pub(crate) mod build;
+mod build;
 mod draft;
 mod lint;
 pub(crate) mod parse;
 pub(crate) mod read;
 pub(crate) mod schema;
+mod write;

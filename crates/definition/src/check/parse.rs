@@ -6,12 +6,10 @@ use std::sync::Arc;
 use crate::check::build::build;
 use crate::check::lint::lint;
 use crate::check::read::document;
-use crate::link::LinkError;
 use crate::model::definition::Definition;
 use crate::syntax::diagnostic::{Diagnostic, Report, Severity, Span};
 use crate::syntax::format::Format;
 use crate::syntax::tree::Item;
-use crate::syntax::wording::join;
 use crate::syntax::{json, toml};
 
 /// The maximum size of the source of a definition, in bytes.
@@ -41,40 +39,13 @@ impl Checked {
         }
         self
     }
-
-    /// Adds the results of [`link`](crate::link) as errors. `source` is the text that was parsed.
-    pub fn add_link_errors(&mut self, source: &str, format: Format, errors: Vec<LinkError>) {
-        if errors.is_empty() {
-            return;
-        }
-        let root = read(source, format, &mut Report::new(format));
-        let mut report = Report::new(format);
-        for LinkError { path, message, hint } in errors {
-            let span = root.as_ref().and_then(|root| find_key(root, "", &path));
-            report.error(span.unwrap_or_default(), &path, message, Some(hint));
-        }
-        self.errors.extend(report.finish(source).0);
-        self.definition = None;
-    }
 }
 
-fn read(text: &str, format: Format, report: &mut Report) -> Option<Item> {
+pub(crate) fn read(text: &str, format: Format, report: &mut Report) -> Option<Item> {
     match format {
         Format::Toml => toml::read(text, report),
         Format::Json => json::read(text, report),
     }
-}
-
-/// Finds the position of the key with the path `wanted`, below the `item` at `path`.
-fn find_key(item: &Item, path: &str, wanted: &str) -> Option<Span> {
-    item.value.members()?.iter().find_map(|member| {
-        let path = join(path, &member.key);
-        match wanted.strip_prefix(&path)? {
-            "" => Some(member.key_span),
-            rest if rest.starts_with('.') => find_key(&member.item, &path, wanted),
-            _ => None,
-        }
-    })
 }
 
 /// Parses and checks a definition of at most [`MAX_SOURCE_BYTES`]. Never panics, whatever the
@@ -119,4 +90,54 @@ pub fn parse_bytes(bytes: &[u8], format: Format) -> Checked {
 fn finish(definition: Option<Arc<Definition>>, report: Report, source: &str) -> Checked {
     let (errors, warnings) = report.finish(source);
     Checked { definition, errors, warnings }
+}
+
+/// The text is not a definition in canonical form.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{detail}")]
+pub struct InvalidDefinition {
+    /// The first error in the text.
+    pub detail: String,
+}
+
+/// The name of the built-in machine.
+pub const BUILT_IN: &str = "lifecycle";
+const LIFECYCLE: &str = concat!(
+    r#"{"description":"The built-in sample machine: something is started, stopped and reset.","#,
+    r#""format":1,"initial":"Init","machine":"lifecycle","states":{"#,
+    r#""Init":{"on":{"start":{"target":"Running"}}},"#,
+    r#""Running":{"on":{"stop":{"target":"Stopped"}}},"#,
+    r#""Stopped":{"on":{"reset":{"target":"Init"}}}},"version":1}"#,
+);
+
+impl Definition {
+    /// Parses a definition in canonical form.
+    ///
+    /// # Errors
+    /// If the text is not exactly the canonical form of a definition.
+    pub fn from_canonical_json(text: &str) -> Result<Definition, InvalidDefinition> {
+        let mut report = Report::new(Format::Json);
+        report.suggests = false;
+        let draft =
+            json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
+        let definition = match (report.first_error(), draft) {
+            (None, Some(draft)) => build(&draft),
+            (error, _) => {
+                let detail = error.unwrap_or_else(|| "invalid definition".to_owned());
+                return Err(InvalidDefinition { detail });
+            }
+        };
+        if definition.canonical_json() != text {
+            return Err(InvalidDefinition {
+                detail: "definition is not in canonical form".to_owned(),
+            });
+        }
+        Ok(definition)
+    }
+
+    /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset->
+    /// Init.
+    pub fn lifecycle() -> Definition {
+        Definition::from_canonical_json(LIFECYCLE).expect("the built-in machine is valid")
+    }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quorate_api::text::escape;
 
 use crate::diagram::Counts;
+use crate::foundation::duration::format_duration;
 use crate::model::chart::{
     Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerKind, Transition,
 };
 use crate::model::definition::Definition;
-use crate::syntax::wording::format_duration;
 
 /// Longer labels are cut, in characters. A transition with `from` repeats its guard for each state.
 const MAX_LABEL_CHARS: usize = 200;

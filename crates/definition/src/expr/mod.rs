@@ -5,6 +5,9 @@
 //! computes its [`Data`]. Evaluation is deterministic and charged to a
 //! [`Meter`](crate::meter::Meter), so every node gets the same result or the same error.
 //!
+//! [`field`] belongs to this module because fields and expressions refer to each other: an
+//! expression reads fields, and the default of a field can be an expression.
+//!
 //! ```
 //! use quorate_definition::expr::{Declarations, Expression, Scope};
 //! use quorate_definition::meter::Meter;

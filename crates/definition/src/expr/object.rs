@@ -14,9 +14,9 @@ use quorate_api::strict::RESERVED_KEY_PREFIX;
 use crate::expr::data::Data;
 use crate::expr::field::FieldErrorKind;
 use crate::foundation::meter::{JSON_BYTES_PER_UNIT, Meter};
+use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::scanner::{Scanner, SyntaxError};
-use crate::syntax::wording::quoted;
 
 /// serde_json reads 127 levels, and a response adds some of its own around the data of an event.
 const MAX_NESTING: usize = 100;

@@ -12,7 +12,6 @@
 
 use std::sync::Arc;
 
-use crate::check::read::chart::transitions::duration_ms;
 use crate::expr::eval::{MAX_EXPRESSION_BYTES, MAX_EXPRESSION_DEPTH};
 use crate::expr::field::{Field, MAX_TYPE_DEPTH, MAX_TYPE_PARTS};
 use crate::expr::function::{FUNCTIONS, Function, METHODS};
@@ -20,9 +19,10 @@ use crate::expr::lexer::{self, Token};
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::types::{self, Member, Type};
 use crate::expr::{Data, Duration, Timestamp};
+use crate::foundation::duration::duration_ms;
 use crate::foundation::meter::Meter;
+use crate::foundation::quote::quoted;
 use crate::foundation::suggest::did_you_mean;
-use crate::syntax::wording::quoted;
 
 pub(crate) const TOO_MUCH_WORK: &str = "checking the types takes too much work";
 pub(crate) const TOO_MUCH_WORK_HINT: &str =

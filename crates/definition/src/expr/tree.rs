@@ -7,7 +7,7 @@ use crate::expr::field::Field;
 use crate::expr::function::Function;
 use crate::expr::parser::CompileError;
 use crate::foundation::double::MAX_EXACT;
-use crate::syntax::wording::quoted;
+use crate::foundation::quote::quoted;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Node {

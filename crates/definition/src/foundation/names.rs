@@ -1,14 +1,19 @@
 //! Validation of names and instance ids.
 
-use crate::model::message::SEND_REJECTED_EVENT;
-use crate::model::task::STOPPED_EVENT;
-
 /// The maximum length of a machine, state or event name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of the dotted path of a state, in bytes.
 pub const MAX_PATH_BYTES: usize = 255;
 /// The maximum length of an instance id, in bytes.
 pub const MAX_ID_BYTES: usize = 256;
+
+/// The event that a state gets once no cancelled task or child of its instance is running any more.
+/// Callers cannot propose it, and it matches no wildcard.
+pub const STOPPED_EVENT: &str = "invoke.stopped";
+
+/// The event that an instance gets if one of its messages is rejected. Callers cannot propose it,
+/// and it matches no wildcard.
+pub const SEND_REJECTED_EVENT: &str = "send.rejected";
 
 /// Why a name or an instance id is invalid.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]

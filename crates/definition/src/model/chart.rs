@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::expr::field::Field;
-use crate::expr::{Data, Expression};
+use crate::expr::{Data, Expression, Type};
 use crate::model::fan_out::{FanOutId, FinalResult};
 use crate::model::message::SendAction;
 use crate::model::task::Invoke;
@@ -308,4 +308,13 @@ impl Tree {
 /// Converts the position of a state, an event or a timer to `u16`.
 pub(crate) fn index_u16(index: usize) -> u16 {
     u16::try_from(index).expect("validation bounds states, events and timers below 2^16")
+}
+
+/// Adds the field `type`, which holds the name of the event, unless `payload` declares its own.
+pub(crate) fn with_type(payload: &[Field]) -> Vec<Field> {
+    let mut all = payload.to_vec();
+    if let Err(index) = all.binary_search_by(|field| field.name.as_str().cmp("type")) {
+        all.insert(index, Field::new("type", Type::String));
+    }
+    all
 }

@@ -10,7 +10,7 @@ use jiff::civil::{Date, Time};
 
 use crate::expr::Timestamp;
 use crate::foundation::meter::Meter;
-use crate::syntax::wording::quoted;
+use crate::foundation::quote::quoted;
 
 /// The maximum length of a cron schedule, in bytes.
 pub const MAX_CRON_BYTES: usize = 256;

@@ -6,32 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::check::build::build;
-use crate::check::read::document;
-use crate::expr::data::Data;
+use crate::expr::Data;
 use crate::expr::field::Field;
 use crate::foundation::hash::Hash;
-use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
+use crate::foundation::limits::MAX_WILDCARDS;
+use crate::foundation::names::{STOPPED_EVENT, is_built_in_event, is_wildcard, matches_wildcard};
 use crate::model::chart::{
     Assignments, Handler, Repeat, Schedule, State, StateId, Timer, TimerId, Transition, Tree,
     index_u16,
 };
 use crate::model::fan_out::{FanOut, FanOutId};
-use crate::model::task::{Invoke, STOPPED_EVENT, Task};
-use crate::syntax::diagnostic::Report;
-use crate::syntax::format::Format;
-use crate::syntax::json;
-
-/// The name of the built-in machine.
-pub const BUILT_IN: &str = "lifecycle";
-
-const LIFECYCLE: &str = concat!(
-    r#"{"description":"The built-in sample machine: something is started, stopped and reset.","#,
-    r#""format":1,"initial":"Init","machine":"lifecycle","states":{"#,
-    r#""Init":{"on":{"start":{"target":"Running"}}},"#,
-    r#""Running":{"on":{"stop":{"target":"Stopped"}}},"#,
-    r#""Stopped":{"on":{"reset":{"target":"Init"}}}},"version":1}"#,
-);
+use crate::model::task::{Invoke, Task};
 
 /// The `migrate` section: how instances of an older version move to this one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,14 +32,6 @@ pub struct Migration {
     pub readable: Vec<Field>,
     /// Pairs of a context field index and the expression for its new value.
     pub assign: Assignments,
-}
-
-/// The text is not a definition in canonical form.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{detail}")]
-pub struct InvalidDefinition {
-    /// The first error in the text.
-    pub detail: String,
 }
 
 /// One version of a state machine: its states, events, transitions and fields.
@@ -95,36 +72,6 @@ pub struct Definition {
 }
 
 impl Definition {
-    /// Parses a definition in canonical form.
-    ///
-    /// # Errors
-    /// If the text is not exactly the canonical form of a definition.
-    pub fn from_canonical_json(text: &str) -> Result<Definition, InvalidDefinition> {
-        let mut report = Report::new(Format::Json);
-        report.suggests = false;
-        let draft =
-            json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
-        let definition = match (report.first_error(), draft) {
-            (None, Some(draft)) => build(&draft),
-            (error, _) => {
-                let detail = error.unwrap_or_else(|| "invalid definition".to_owned());
-                return Err(InvalidDefinition { detail });
-            }
-        };
-        if definition.canonical_json() != text {
-            return Err(InvalidDefinition {
-                detail: "definition is not in canonical form".to_owned(),
-            });
-        }
-        Ok(definition)
-    }
-
-    /// The built-in machine `lifecycle`, version 1: Init -start-> Running -stop-> Stopped -reset->
-    /// Init.
-    pub fn lifecycle() -> Definition {
-        Definition::from_canonical_json(LIFECYCLE).expect("the built-in machine is valid")
-    }
-
     /// Returns the context fields, sorted by name.
     pub fn context(&self) -> &[Field] {
         &self.context
@@ -523,7 +470,7 @@ impl Definition {
 
     /// The wildcards that match an event, as a set of bits that index `wildcards`.
     fn wildcards_of(&self, event: &str) -> u64 {
-        const _: () = assert!(document::MAX_WILDCARDS <= u64::BITS as usize);
+        const _: () = assert!(MAX_WILDCARDS <= u64::BITS as usize);
         let all = self.wildcards.iter().map(|(number, _)| self.event_name(*number)).enumerate();
         let matching = all.filter(|(_, it)| *it != event && matches_wildcard(event, it));
         matching.fold(0, |set, (index, _)| set | (1 << index))
@@ -546,5 +493,29 @@ impl Definition {
 
     fn get(&self, state: StateId) -> &State {
         self.tree.get(state)
+    }
+
+    /// Returns all transitions that `state` itself declares.
+    pub fn transitions_of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Transition> {
+        let handlers = state.handlers.iter().flat_map(|(_, handler)| handler.transitions());
+        let timers = state.timers.iter().flat_map(|timer| &self.timer(*timer).transitions);
+        let task = state.invoke.iter().flat_map(|invoke| invoke.transitions());
+        let fan_outs = state.fan_outs.iter().flat_map(|id| self.fan_out(*id).transitions());
+        handlers
+            .chain(timers)
+            .chain(task)
+            .chain(fan_outs)
+            .chain(&state.always)
+            .chain(&state.on_done)
+    }
+
+    /// Returns the transitions of all states for `event`, including those of wildcards.
+    pub fn transitions_anywhere(&self, event: &str) -> impl Iterator<Item = &Transition> {
+        let keys: Vec<u16> = self.keys_for(event).collect();
+        let states = self.tree.states.iter().chain([self.root()]);
+        let handlers = states.flat_map(move |state| {
+            keys.iter().filter_map(|key| state.handler(*key)).collect::<Vec<_>>()
+        });
+        handlers.flat_map(|handler| handler.transitions())
     }
 }

@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use crate::expr::field::Field;
 use crate::expr::{Data, Expression, Type};
+use crate::model::chart::{Assignments, Handler, Repeat, Schedule, Setting, State, Transition};
+use crate::model::definition::Definition;
 use crate::model::fan_out::{FanOut, FinalResult};
 use crate::model::task::{Input, Task};
-use crate::{Assignments, Definition, Handler, Repeat, Schedule, Setting, State, Transition};
 
 const DEFINITION_BYTES: usize = 1_024;
 const STATE_BYTES: usize = 576;

@@ -23,14 +23,13 @@ use std::sync::{Arc, LazyLock};
 
 use crate::expr::field::Field;
 use crate::expr::{Data, Expression, Scope, Type};
+
 use crate::model::definition::Definition;
 use crate::model::task::event::{ERROR_FIELDS, error_value};
 use crate::model::task::input::{eval_fields, eval_id};
 use crate::model::task::{Input, InputError, TaskEvent};
 
-/// The event that an instance gets if one of its messages is rejected. Callers cannot propose it,
-/// and it matches no wildcard.
-pub const SEND_REJECTED_EVENT: &str = "send.rejected";
+pub use crate::foundation::names::SEND_REJECTED_EVENT;
 
 /// The maximum number of messages of one transition.
 pub const MAX_MESSAGES_PER_TRANSITION: usize = 16;

@@ -10,4 +10,5 @@ pub mod fan_out;
 pub(crate) mod footprint;
 pub mod message;
 pub(crate) mod paths;
+pub(crate) mod references;
 pub mod task;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::expr::Double;
+use crate::foundation::double::Double;
+use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::scanner::{Scanner, SyntaxError};
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
-use crate::syntax::wording::quoted;
 
 /// Parses one JSON document. Returns `None` after a syntax error.
 ///

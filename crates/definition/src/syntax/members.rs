@@ -1,6 +1,7 @@
 //! Typed access to the syntax tree. A value of the wrong type is reported as an error.
 
-use crate::syntax::diagnostic::Report;
+use crate::foundation::names::check_name;
+use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, Member, Value, object_kind};
 use crate::syntax::wording::join;
 
@@ -42,4 +43,23 @@ pub(crate) fn type_mismatch(item: &Item, path: &str, expected: &str, report: &mu
             None,
         );
     }
+}
+
+pub(crate) fn one_or_many(item: &Item) -> &[Item] {
+    if let Value::Array(items) = &item.value { items } else { std::slice::from_ref(item) }
+}
+
+pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> bool {
+    match check_name(name) {
+        Ok(()) => true,
+        Err(error) => {
+            report.error(span, path, error.to_string(), None);
+            false
+        }
+    }
+}
+
+/// The position at which missing top-level keys are reported: the start of the document.
+pub(crate) fn root_span(root: &Item) -> Span {
+    Span { start: root.span.start, end: root.span.start }
 }

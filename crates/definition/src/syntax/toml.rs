@@ -4,7 +4,7 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use crate::expr::Double;
+use crate::foundation::double::Double;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, KeyPath, MAX_DEPTH, Member, Value};
 

@@ -1,7 +1,7 @@
 //! The syntax tree for both TOML and JSON. Every key and value has its source position, so one
 //! validator can report errors for both formats.
 
-use crate::expr::Double;
+use crate::foundation::double::Double;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::format::Format;
 use crate::syntax::wording::join;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use crate::expr::field::{MAX_FIELDS, is_identifier};
 use crate::foundation::names::MAX_NAME_BYTES;
+use crate::foundation::quote::quoted;
 use crate::syntax::canonical::canonical;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, Member, Value};
-use crate::syntax::wording::{join, quoted};
+use crate::syntax::wording::join;
 use crate::xstate::table::{Table, as_object, get, get_bool, has_function, text};
 use crate::xstate::tree::Names;
 

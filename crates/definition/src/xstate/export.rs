@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::read::chart::timers::SCHEDULE_KEYS;
-use crate::check::read::chart::transitions::duration_ms;
 use crate::check::read::invocation::fan_out::is_fan_out;
-use crate::model::message::SEND_REJECTED_EVENT;
-use crate::model::task::STOPPED_EVENT;
+use crate::check::schema::keys::SCHEDULE_KEYS;
+use crate::foundation::duration::{duration_ms, format_duration};
+use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT};
 use crate::syntax::canonical::canonical;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::members::find;
 use crate::syntax::tree::{Item, Member, Value};
-use crate::syntax::wording::{format_duration, join};
+use crate::syntax::wording::join;
 use crate::xstate::import::{fixed_ms, is_timer_name};
 use crate::xstate::table::{
     Table, as_list, as_object, as_str, get, get_bool, get_object, get_str, text,

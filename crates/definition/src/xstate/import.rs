@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 
 use crate::check::parse::MAX_SOURCE_BYTES;
-use crate::check::read::chart::timers::SCHEDULE_KEYS;
-use crate::check::read::chart::transitions::duration_ms;
+use crate::check::schema::keys::SCHEDULE_KEYS;
+use crate::foundation::duration::{duration_ms, format_duration};
 use crate::foundation::names::{check_event, check_name};
+use crate::foundation::quote::quoted;
 use crate::syntax::canonical::canonical;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::members::{find, object};
 use crate::syntax::tree::{Item, Member, Value};
-use crate::syntax::wording::{format_duration, join, quoted};
+use crate::syntax::wording::join;
 use crate::xstate::invoke::{actor_name, constant_input};
 use crate::xstate::table::{
     FUNCTION_MARKER, Table, as_list, as_object, as_str, get, get_bool, get_object, get_str,

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::check::read::document::MAX_STATES;
+use crate::foundation::limits::MAX_STATES;
 use crate::foundation::names::{MAX_NAME_BYTES, check_state_name};
+use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Item, Member};
-use crate::syntax::wording::{join, quoted};
+use crate::syntax::wording::join;
 use crate::xstate::table::{as_object, get, get_object, get_str, is_blank};
 
 /// The index of the machine itself.

@@ -4,39 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::check::draft::{Draft, DraftState};
+use crate::check::read::annotations::annotated;
 use crate::check::read::chart::outline::{Source, outline};
 use crate::check::read::chart::transitions::check_event_key;
 use crate::check::read::data::fields;
 use crate::check::read::invocation::fan_out::is_fan_out;
+use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{EventTable, MachineTable, StateTable, check_keys};
+use crate::expr::Declarations;
 use crate::expr::field::Field;
-use crate::expr::parser::{Declarations, TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
-use crate::foundation::names::{
-    MAX_NAME_BYTES, check_name, is_built_in_event, is_wildcard, matches_wildcard,
-};
-use crate::model::chart::{StateId, Tree};
-use crate::model::task::Task;
+use crate::expr::parser::{TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
+use crate::foundation::limits::{MAX_EVENTS, MAX_TRANSITIONS, MAX_WILDCARDS};
+use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
+use crate::model::chart::StateId;
 use crate::model::task::event::stopped_fields;
-use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::diagnostic::Report;
 use crate::syntax::format::Format;
-use crate::syntax::members::{find, object, string, type_mismatch};
+use crate::syntax::members::{find, named, object, root_span, string, type_mismatch};
 use crate::syntax::tree::{Item, Member, Value, object_kind};
-use crate::syntax::wording::{assignment, join, quoted};
-
-/// The maximum number of states of a machine, including parents.
-pub const MAX_STATES: usize = 1_024;
-/// The maximum number of names in the path of a state.
-pub const MAX_STATE_DEPTH: usize = 16;
-/// The maximum number of different events of a machine.
-pub const MAX_EVENTS: usize = 1_024;
-/// How many of those may be wildcards.
-pub const MAX_WILDCARDS: usize = 64;
-/// The maximum number of entries in all `on` tables and `from` lists of a definition.
-pub const MAX_TRANSITIONS: usize = 16_384;
-/// The maximum length of a description, in bytes.
-pub const MAX_DESCRIPTION_BYTES: usize = 4_096;
-/// The maximum number of tags of a machine or a state.
-pub const MAX_TAGS: usize = 64;
+use crate::syntax::wording::{assignment, join};
 
 /// Validates the document `root`. The result is usable only if `report` has no errors afterwards.
 pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
@@ -54,7 +40,7 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let payloads = payloads(members, report);
     let mut top = annotated(members, "", report);
     let (tree, sources) = outline(root, members, report)?;
-    let mut reader = StateReader {
+    let mut reader = Reader {
         tree: &tree,
         names: tree.states.iter().map(|state| &*state.path).collect(),
         context: &context,
@@ -220,36 +206,7 @@ fn history(members: &[Member], report: &mut Report) -> Option<u64> {
     limit
 }
 
-/// Reads and validates the states and transitions in the source of a definition.
-pub(crate) struct StateReader<'a, 'r> {
-    pub(crate) tree: &'a Tree,
-    /// The paths of all states.
-    pub(crate) names: BTreeSet<&'a str>,
-    pub(crate) context: &'a [Field],
-    pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
-    /// The tasks that the states invoke, sorted by name.
-    pub(crate) tasks: Vec<Arc<Task>>,
-    /// The fields of the event `invoke.stopped`.
-    pub(crate) stopped_fields: Arc<[Field]>,
-    /// The fields of `event` in the `onDone` of each fan-out, by its `done_cause`.
-    pub(crate) fan_out_fields: BTreeMap<String, Vec<Field>>,
-    /// The declarations of `index` and `item`, while expressions for an item are read.
-    pub(crate) item_variables: Option<[Field; 2]>,
-    /// The hint for an expression that reads a field of `event` that does not exist here.
-    pub(crate) event_hint: Option<&'static str>,
-    pub(crate) report: &'r mut Report,
-}
-
-impl StateReader<'_, '_> {
-    /// Charges for one pass over the types of `fields`. Returns false if the budget is spent.
-    pub(crate) fn charge_types(&self, fields: &[Field]) -> bool {
-        let meter = &self.report.meter;
-        if !meter.is_exhausted() {
-            meter.charge(fields.iter().map(|field| 1 + field.kind.cost()).sum());
-        }
-        !meter.is_exhausted()
-    }
-
+impl Reader<'_, '_> {
     /// Starts the draft of a state with its annotations and its `invoke`.
     fn invoking_state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
         let members = source.members;
@@ -358,101 +315,4 @@ impl StateReader<'_, '_> {
         self.check_wildcard_payloads(span("events"));
         true
     }
-}
-
-/// Starts the draft of a state with its `description`, `tags` and `meta`.
-fn annotated(members: &[Member], path: &str, report: &mut Report) -> DraftState {
-    DraftState {
-        key_path: path.to_owned(),
-        description: description(members, path, report),
-        tags: tags(members, path, report),
-        meta: meta(members, path, report),
-        ..DraftState::default()
-    }
-}
-
-pub(crate) fn description(members: &[Member], path: &str, report: &mut Report) -> Option<String> {
-    let found = find(members, "description")?;
-    let path = join(path, "description");
-    let text = string(&found.item, &path, report)?;
-    if text.len() > MAX_DESCRIPTION_BYTES {
-        let message = format!(
-            "description is too long: {} bytes (limit {MAX_DESCRIPTION_BYTES})",
-            text.len()
-        );
-        report.error(found.item.span, &path, message, None);
-    }
-    (!text.is_empty()).then(|| text.to_owned())
-}
-
-fn tags(members: &[Member], path: &str, report: &mut Report) -> Vec<String> {
-    let Some(found) = find(members, "tags") else { return Vec::new() };
-    let path = join(path, "tags");
-    let Value::Array(items) = &found.item.value else {
-        type_mismatch(&found.item, &path, "an array of strings", report);
-        return Vec::new();
-    };
-    if items.len() > MAX_TAGS {
-        let message = format!("too many tags: {} (limit {MAX_TAGS})", items.len());
-        report.error(found.key_span, &path, message, None);
-    }
-    let mut seen = BTreeSet::new();
-    for (index, item) in items.iter().enumerate() {
-        let path = format!("{path}[{index}]");
-        let Some(tag) = string(item, &path, report) else { continue };
-        if tag.is_empty() || tag.len() > MAX_NAME_BYTES {
-            let message =
-                format!("a tag must be 1 to {MAX_NAME_BYTES} bytes long, found {}", tag.len());
-            report.error(item.span, &path, message, None);
-        } else if !seen.insert(tag) {
-            report.error(item.span, &path, format!("duplicate tag {}", quoted(tag)), None);
-        }
-    }
-    items
-        .iter()
-        .filter_map(
-            |item| if let Value::String(tag) = &item.value { Some(tag.clone()) } else { None },
-        )
-        .collect()
-}
-
-pub(crate) fn meta(members: &[Member], path: &str, report: &mut Report) -> Option<Value> {
-    let found = find(members, "meta")?;
-    let content = object(&found.item, &join(path, "meta"), report)?;
-    check_reserved_keys(&found.item, &join(path, "meta"), report);
-    (!content.is_empty()).then(|| found.item.value.clone())
-}
-
-/// The API returns definitions as `serde_json::Value`, which would misread these keys.
-fn check_reserved_keys(item: &Item, path: &str, report: &mut Report) {
-    if let Value::Array(items) = &item.value {
-        items.iter().for_each(|item| check_reserved_keys(item, path, report));
-    } else if let Value::Object(members) = &item.value {
-        for member in members {
-            if member.key.starts_with(quorate_api::strict::RESERVED_KEY_PREFIX) {
-                report.error(
-                    member.key_span,
-                    path,
-                    format!("reserved key {}", quoted(&member.key)),
-                    None,
-                );
-            }
-            check_reserved_keys(&member.item, path, report);
-        }
-    }
-}
-
-pub(crate) fn named(name: &str, span: Span, path: &str, report: &mut Report) -> bool {
-    match check_name(name) {
-        Ok(()) => true,
-        Err(error) => {
-            report.error(span, path, error.to_string(), None);
-            false
-        }
-    }
-}
-
-/// The position at which missing top-level keys are reported: the start of the document.
-pub(crate) fn root_span(root: &Item) -> Span {
-    Span { start: root.span.start, end: root.span.start }
 }

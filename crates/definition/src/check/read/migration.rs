@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::check::read::data::fields;
-use crate::check::read::document::StateReader;
+use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{MigrationTable, check_keys};
 use crate::expr::field::Field;
 use crate::expr::parser::Declarations;
@@ -12,7 +12,7 @@ use crate::syntax::members::{find, object, string};
 use crate::syntax::tree::{Member, Value};
 use crate::syntax::wording::join;
 
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Reads the `migrate` section: the rules for moving instances of an older version to this
     /// version.
     pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {

@@ -4,8 +4,10 @@
 //! build on each other: [`invocation`] uses [`chart`] for transitions, and both use [`data`] for
 //! fields and expressions.
 
-pub(crate) mod chart;
-pub(crate) mod data;
+mod annotations;
+mod chart;
+mod data;
 pub(crate) mod document;
 pub(crate) mod invocation;
 mod migration;
+mod reader;

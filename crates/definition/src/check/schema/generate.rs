@@ -6,22 +6,22 @@
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
-pub(super) use serde_json::json;
 
-pub(super) use crate::check::read::chart::timers::SCHEDULE_KEYS;
-pub(super) use crate::check::read::chart::transitions::MAX_ROLES;
-use crate::check::read::chart::transitions::{MAX_ALTERNATIVES, MAX_TABLES};
-pub(super) use crate::check::read::data::fields::MAX_VALUES;
-use crate::check::read::data::fields::TYPES;
-pub(super) use crate::check::read::data::indexes::MAX_INDEXES;
-use crate::check::read::document::{MAX_DESCRIPTION_BYTES, MAX_TAGS};
-use crate::check::schema::keys::{ITEM_KEYS, TransitionTable, schemas};
-pub(super) use crate::expr::field::MAX_CONTEXT_BYTES;
+use crate::check::schema::keys::{ITEM_KEYS, TYPES, TransitionTable, schemas};
 use crate::expr::field::MAX_FIELDS;
+use crate::foundation::limits::{MAX_ALTERNATIVES, MAX_DESCRIPTION_BYTES, MAX_TABLES, MAX_TAGS};
 use crate::foundation::names::MAX_NAME_BYTES;
-pub(super) use crate::model::fan_out::{MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE};
 use crate::model::message::MAX_MESSAGES_PER_TRANSITION;
 use crate::model::task::MAX_COUNT;
+
+pub(super) use serde_json::json;
+
+pub(super) use crate::check::schema::keys::SCHEDULE_KEYS;
+pub(super) use crate::expr::field::MAX_CONTEXT_BYTES;
+pub(super) use crate::foundation::limits::MAX_INDEXES;
+pub(super) use crate::foundation::limits::MAX_ROLES;
+pub(super) use crate::foundation::limits::MAX_VALUES;
+pub(super) use crate::model::fan_out::{MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE};
 
 pub(super) const NAME: &str = "^[A-Za-z0-9_-]{1,64}$";
 pub(super) const DURATION: &str = "^([0-9]+(ms|s|m|h|d))+$";
@@ -36,7 +36,7 @@ fn the_schema_file_is_up_to_date() {
         std::fs::write(concat!(env!("CARGO_MANIFEST_DIR"), "/schema.json"), expected).unwrap();
     } else {
         assert!(
-            crate::JSON_SCHEMA == expected,
+            crate::check::schema::JSON_SCHEMA == expected,
             "schema.json is out of date; rerun this test with QUORATE_PAGE_UPDATE=1"
         );
     }

@@ -4,9 +4,28 @@
 //! a struct with one field for each key. The canonical form is written through these structs, so it
 //! does not compile until it handles a new key.
 
+use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::tree::{Member, Value, member};
-use crate::syntax::wording::{join, quoted};
+use crate::syntax::wording::join;
+
+/// The values of `type`.
+pub(crate) const TYPES: [&str; 11] = [
+    "string",
+    "int",
+    "double",
+    "bool",
+    "timestamp",
+    "duration",
+    "enum",
+    "list",
+    "map",
+    "object",
+    "json",
+];
+
+/// The keys that say when a named timer fires. It has exactly one of them.
+pub(crate) const SCHEDULE_KEYS: [&str; 4] = ["at", "delay", "every", "cron"];
 
 /// The keys of one kind of table.
 pub(crate) struct Keys {
@@ -40,7 +59,7 @@ macro_rules! first {
 /// Declares the kinds of tables in a definition.
 ///
 /// A key has a description for editors, a field name, its spelling if that differs, and the schema
-/// of its value, built with the functions in `schema.rs`. A key with a `shared` schema may leave
+/// of its value, built with the functions in `generate.rs`. A key with a `shared` schema may leave
 /// the description to it. `rules` are further JSON Schema keywords for the whole table.
 macro_rules! tables {
     ($(

@@ -17,7 +17,7 @@ use crate::expr::object::{MAX_OPAQUE_DEPTH, Object, parse_value};
 use crate::expr::{Data, Double, Expression, Kind, Timestamp, Type};
 use crate::foundation::meter::{FIELD_COST, Meter};
 use crate::foundation::names::MAX_NAME_BYTES;
-use crate::syntax::wording::quoted;
+use crate::foundation::quote::quoted;
 
 /// The maximum number of fields in a context, a payload or an object.
 pub const MAX_FIELDS: usize = 64;

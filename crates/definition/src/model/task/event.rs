@@ -7,13 +7,10 @@ use crate::expr::field::{self, Field, FieldError};
 use crate::expr::object::{JsonError, Object, parse_object};
 use crate::expr::{Data, Type};
 use crate::foundation::meter::{FIELD_COST, Meter};
+use crate::foundation::names::STOPPED_EVENT;
 use crate::model::definition::Definition;
 use crate::model::fan_out::FanOut;
 use crate::model::task::Task;
-
-/// The event that a state gets once no cancelled task or child of its instance is running any more.
-/// Callers cannot propose it, and it matches no wildcard.
-pub const STOPPED_EVENT: &str = "invoke.stopped";
 
 /// The size of the outputs in a list of `invoke.stopped` after which further ones are left out. The
 /// 512 KiB of JSON that an instance keeps for the event can exceed it only through defaults.

@@ -7,9 +7,9 @@ use crate::expr::object::Object;
 use crate::expr::{Data, EvalError, Expression, Scope, Type};
 use crate::foundation::meter::{FIELD_COST, JSON_BYTES_PER_UNIT};
 use crate::foundation::names::check_id;
+use crate::foundation::quote::quoted;
 use crate::model::definition::Definition;
 use crate::model::task::{Input, Invoke, Task};
-use crate::syntax::wording::quoted;
 
 /// The maximum length of the key of a task, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;

@@ -30,7 +30,8 @@ pub(crate) mod input;
 
 use std::sync::Arc;
 
-pub use event::{OutputError, STOPPED_EVENT, StoppedOutcome, StoppedTask, TaskEvent};
+pub use crate::foundation::names::STOPPED_EVENT;
+pub use event::{OutputError, StoppedOutcome, StoppedTask, TaskEvent};
 pub use input::{InputError, MAX_KEY_BYTES};
 
 use crate::expr::Expression;
@@ -41,6 +42,13 @@ use crate::model::chart::Transition;
 pub const MAX_TASKS: usize = 256;
 /// The upper bound of `retry.attempts`, and of each number in `concurrency` and `rate`.
 pub const MAX_COUNT: u32 = 1_000_000;
+
+pub(crate) const DEFAULT_RETRY: Retry =
+    Retry { attempts: 5, delay_ms: 1_000, max_delay_ms: 5 * 60_000 };
+
+pub(crate) const DEFAULT_TIMEOUT_MS: u64 = 10 * 60_000;
+
+pub(crate) const DEFAULT_LEASE_MS: u64 = 30_000;
 
 /// The settings of a task, with the defaults filled in. A task that is only invoked has them too.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,34 +6,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::draft::{DraftState, DraftTransition};
 use crate::check::read::chart::outline::Source;
-use crate::check::read::document::StateReader;
+use crate::check::read::reader::Reader;
 use crate::expr::field::{self, Field};
-use crate::expr::parser::Declarations;
-use crate::expr::{Data, Type};
-use crate::foundation::names::{is_wildcard, matches_wildcard};
-use crate::model::chart::{StateId, Tree};
-use crate::model::message::{SEND_REJECTED_EVENT, SEND_REJECTED_FIELDS};
-use crate::model::task::STOPPED_EVENT;
+use crate::expr::{Data, Declarations};
+use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard, matches_wildcard};
+use crate::foundation::quote::quoted;
+use crate::model::chart::{StateId, Tree, with_type};
+use crate::model::message::SEND_REJECTED_FIELDS;
 use crate::model::task::event::ERROR_FIELDS;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::find;
 use crate::syntax::tree::{Item, Value};
-use crate::syntax::wording::{join, quoted};
+use crate::syntax::wording::join;
 
 /// The keys under `on` and the events of tasks by which each state can be entered. `None` stands
 /// for all ways that have no event.
 type Causes<'d> = Vec<BTreeSet<Option<&'d str>>>;
 
-/// Adds the field `type`, which holds the name of the event, unless `payload` declares its own.
-pub(crate) fn with_type(payload: &[Field]) -> Vec<Field> {
-    let mut all = payload.to_vec();
-    if let Err(index) = all.binary_search_by(|field| field.name.as_str().cmp("type")) {
-        all.insert(index, Field::new("type", Type::String));
-    }
-    all
-}
-
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Checks that an event with a payload of its own has the fields of the wildcards that match it.
     pub(crate) fn check_wildcard_payloads(&mut self, span: Span) {
         for (wildcard, needed) in self.payloads.iter().filter(|(key, _)| is_wildcard(key)) {

@@ -1,7 +1,8 @@
 //! Reads the statechart: the tree of states, and their transitions, timers and limits.
 
-pub(crate) mod events;
+mod events;
+mod limit;
 pub(crate) mod outline;
-pub(crate) mod send;
-pub(crate) mod timers;
+mod send;
+mod timers;
 pub(crate) mod transitions;

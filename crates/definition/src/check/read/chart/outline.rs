@@ -1,14 +1,15 @@
 //! Finds the states of a definition and how they are nested, so that the rest of the check can
 //! resolve their names.
 
-use crate::check::read::document::{MAX_STATE_DEPTH, MAX_STATES, root_span};
+use crate::foundation::limits::{MAX_STATE_DEPTH, MAX_STATES};
 use crate::foundation::names::{MAX_PATH_BYTES, NameError, check_state_name};
+use crate::foundation::quote::quoted;
 use crate::model::chart::{State, StateId, Tree};
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::format::Format;
-use crate::syntax::members::{find, object, string};
+use crate::syntax::members::{find, object, root_span, string};
 use crate::syntax::tree::{Item, Member};
-use crate::syntax::wording::{assignment, join, quoted};
+use crate::syntax::wording::{assignment, join};
 
 /// Where a state is declared.
 pub(crate) struct Source<'a> {

@@ -1,22 +1,19 @@
-//! Reads the `send` of a transition, and writes it back in canonical form.
+//! Reads the `send` of a transition.
 
 use std::sync::Arc;
 
-use crate::check::draft::input_value;
-use crate::check::read::chart::transitions::one_or_many;
-use crate::check::read::data::fields::check_field_name;
-use crate::check::read::document::StateReader;
+use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{MessageTable, check_keys};
-use crate::expr::field::{Field, MAX_FIELDS};
-use crate::expr::{Declarations, Type};
+use crate::expr::field::Field;
+use crate::expr::{Declarations, Expression, Type};
 use crate::foundation::names::{check_event, is_built_in_event};
 use crate::model::message::{MAX_MESSAGES_PER_TRANSITION, SendAction};
 use crate::model::task::Input;
-use crate::syntax::members::{find, object, string};
+use crate::syntax::members::{find, named, object, one_or_many, string};
 use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::{assignment, join};
 
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Reads one message, or an array of them. Their expressions see `event` like the transition.
     pub(crate) fn send_actions(
         &mut self,
@@ -91,42 +88,21 @@ impl StateReader<'_, '_> {
         None
     }
 
-    /// Reads a table of expressions whose fields another machine declares.
-    pub(crate) fn expressions(
+    /// Reads the key `machine` of an `invoke` or a `send`.
+    pub(crate) fn machine_name(&mut self, found: &Member, path: &str) -> Option<Arc<str>> {
+        let path = join(path, "machine");
+        let name = string(&found.item, &path, self.report)?;
+        named(name, found.item.span, &path, self.report).then(|| name.into())
+    }
+
+    /// Reads the key `id` of an `invoke` or a `send`.
+    pub(crate) fn instance_id(
         &mut self,
         found: &Member,
         path: &str,
         event: Option<&[Field]>,
-    ) -> Input {
-        let path = join(path, &found.key);
-        let Some(members) = found.item.value.members().filter(|it| it.len() <= MAX_FIELDS) else {
-            let message =
-                format!("`{}` must be a table of at most {MAX_FIELDS} expressions", found.key);
-            let example = assignment(self.report, "sku", "\"ctx.sku\"");
-            let hint = format!("write each field as in {example}");
-            self.report.error(found.key_span, &path, message, Some(hint));
-            return Vec::new();
-        };
+    ) -> Option<Arc<Expression>> {
         let names = Declarations { context: self.context, event };
-        let read = |member: &Member| {
-            let path = join(&path, &member.key);
-            check_field_name(member, &path, self.report)?;
-            // A field of the type `json` accepts any expression.
-            Some((member.key.clone(), self.expression(&member.item, &path, &[Type::Json], names)?))
-        };
-        let mut fields: Input = members.iter().filter_map(read).collect();
-        fields.sort_by(|a, b| a.0.cmp(&b.0));
-        fields
+        self.expression(&found.item, &join(path, "id"), &[Type::String, Type::Int], names)
     }
-}
-
-pub(crate) fn to_value(action: &SendAction) -> Value {
-    MessageTable {
-        machine: Some(Value::string(&action.machine)),
-        id: Some(Value::string(action.id.text())),
-        event: Some(Value::string(&action.event)),
-        data: input_value(&action.data).non_empty(),
-        create: action.create.as_ref().map(input_value),
-    }
-    .into_value()
 }

@@ -1,25 +1,21 @@
 //! Reads the timers of a state: `after`, `timeout` with `onTimeout`, and `retain`.
 
 use crate::check::draft::{DraftState, DraftTimer, DraftTransition};
-use crate::check::read::chart::transitions::{MAX_TIMEOUT_MS, duration_ms};
-use crate::check::read::document::StateReader;
-use crate::check::schema::keys::{TimerTable, check_keys};
-use crate::expr::parser::Declarations;
-use crate::expr::{Data, Type};
+use crate::check::read::reader::Reader;
+use crate::check::schema::keys::{SCHEDULE_KEYS, TimerTable, check_keys};
+use crate::expr::{Data, Declarations, Type};
+use crate::foundation::duration::duration_ms;
+use crate::foundation::limits::{MAX_RUNNING_TIMERS, MAX_TIMEOUT_MS};
 use crate::foundation::names::check_name;
+use crate::foundation::quote::quoted;
 use crate::model::chart::{Repeat, Schedule, Setting, StateId, TimerKind};
 use crate::model::cron::Cron;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::{find, object, string};
 use crate::syntax::tree::{Item, Member, Value};
-use crate::syntax::wording::{join, quoted};
+use crate::syntax::wording::join;
 
-/// The maximum number of timers of a state and its ancestors, which all run at the same time.
-pub const MAX_RUNNING_TIMERS: usize = 32;
-/// The keys that say when a named timer fires. It has exactly one of them.
-pub(crate) const SCHEDULE_KEYS: [&str; 4] = ["at", "delay", "every", "cron"];
-
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Reads the key `after`, and sorts its timers by key.
     pub(crate) fn after(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
         let Some(found) = find(members, "after") else { return };

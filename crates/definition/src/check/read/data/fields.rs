@@ -1,38 +1,25 @@
-//! Reads the field declarations of a context or a payload, and writes them back in canonical form.
+//! Reads the field declarations of a context or a payload.
 
 use std::sync::Arc;
 
-use crate::check::read::chart::transitions::report_compile_error;
-use crate::check::read::document::description;
-use crate::check::schema::keys::{FieldTable, ITEM_KEYS, check_keys};
+use crate::check::read::annotations::description;
+use crate::check::read::data::expressions::report_compile_error;
+use crate::check::schema::keys::{FieldTable, ITEM_KEYS, TYPES, check_keys};
 use crate::expr::field::{
     Field, FieldError, MAX_CONTEXT_BYTES, MAX_FIELDS, MAX_ITEMS, MAX_TYPE_DEPTH, MAX_TYPE_PARTS,
     is_identifier, position,
 };
 use crate::expr::{Data, Declarations, Expression, Kind, Type};
+use crate::foundation::limits::MAX_VALUES;
 use crate::foundation::meter::Meter;
 use crate::foundation::names::MAX_NAME_BYTES;
+use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::format::Format;
-use crate::syntax::json;
 use crate::syntax::members::{boolean, find, object, string, type_mismatch};
-use crate::syntax::tree::{Item, Member, Value, member};
-use crate::syntax::wording::{assignment, join, quoted};
+use crate::syntax::tree::{Item, Member, Value};
+use crate::syntax::wording::{assignment, join};
 
-/// The values of `type`.
-pub(crate) const TYPES: [&str; 11] = [
-    "string",
-    "int",
-    "double",
-    "bool",
-    "timestamp",
-    "duration",
-    "enum",
-    "list",
-    "map",
-    "object",
-    "json",
-];
 /// The keys that only some types accept.
 const TYPED_KEYS: [(&str, &[&str]); 6] = [
     ("min", &["int", "double", "timestamp", "duration"]),
@@ -42,43 +29,9 @@ const TYPED_KEYS: [(&str, &[&str]); 6] = [
     ("items", &["list", "map"]),
     ("fields", &["object"]),
 ];
-/// The maximum number of `values` of an enum.
-pub(crate) const MAX_VALUES: usize = 256;
 /// What the defaults of its members may add to a default, beyond the most that its text could hold.
 /// Otherwise a short definition could describe huge values.
 const MAX_FILLED_BYTES: usize = 4 * 1024;
-
-impl Field {
-    /// The declaration of the field in normalized form.
-    fn to_value(&self) -> Value {
-        let keyword = if self.values.is_empty() { self.kind.kind().keyword() } else { "enum" };
-        let items = self.item().map(|item| {
-            let declaration = item.to_value();
-            let is_plain = matches!(&declaration, Value::Object(keys) if keys.len() == 1);
-            if is_plain { Value::string(item.kind.kind().keyword()) } else { declaration }
-        });
-        let is_optional = matches!(self.default, Some(Data::Null));
-        FieldTable {
-            kind: Some(Value::string(keyword)),
-            items,
-            fields: matches!(self.kind, Type::Object(_)).then(|| to_value(&self.parts)),
-            values: Value::strings(self.values.iter()).non_empty(),
-            default: self.default.as_ref().filter(|_| !is_optional).map(source_of),
-            default_expr: self.computed_default.as_ref().map(|it| Value::string(it.text())),
-            optional: is_optional.then_some(Value::Bool(true)),
-            min: self.min.as_ref().map(source_of),
-            max: self.max.as_ref().map(source_of),
-            max_length: self.max_length.map(Value::Int),
-            description: self.description.as_deref().map(Value::string),
-        }
-        .into_value()
-    }
-}
-
-/// Converts field declarations to their form in the canonical definition.
-pub(crate) fn to_value(fields: &[Field]) -> Value {
-    Value::Object(fields.iter().map(|field| member(&field.name, field.to_value())).collect())
-}
 
 /// Reads the field declarations in `found`, and sorts them by name. Only those at the path
 /// `context` may have a `defaultExpr`.
@@ -374,9 +327,4 @@ fn data_of(value: &Value) -> Option<Data> {
             Data::Map(entries.into())
         }
     })
-}
-
-fn source_of(data: &Data) -> Value {
-    let item = json::read(&data.to_string(), &mut Report::new(Format::Json));
-    item.expect("a valid value is shallow enough to be read back").value
 }

@@ -1,16 +1,14 @@
 //! Reads the key `indexes`.
 
-use crate::check::read::document::StateReader;
+use crate::check::read::reader::Reader;
 use crate::expr::field;
+use crate::foundation::limits::MAX_INDEXES;
+use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::{find, string, type_mismatch};
 use crate::syntax::tree::{Member, Value};
-use crate::syntax::wording::quoted;
 
-/// The maximum number of fields in `indexes`.
-pub(crate) const MAX_INDEXES: usize = 8;
-
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Reads the key `indexes`. Returns the positions of the fields in ascending order.
     pub(crate) fn indexes(&mut self, members: &[Member]) -> Vec<usize> {
         let Some(found) = find(members, "indexes") else { return Vec::new() };

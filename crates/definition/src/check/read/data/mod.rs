@@ -1,4 +1,6 @@
 //! Reads the data of a machine: fields, indexes, expressions and assignments.
 
+mod assignments;
+pub(crate) mod expressions;
 pub(crate) mod fields;
-pub(crate) mod indexes;
+mod indexes;

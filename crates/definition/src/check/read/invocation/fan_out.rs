@@ -1,12 +1,11 @@
 //! Reads the invocations that have `machine` or `forEach` or are part of a list, and the `output`
-//! and `error` of final states. Writes them back in canonical form.
+//! and `error` of final states.
 
 use std::sync::Arc;
 
-use crate::check::draft::{DraftFanOut, DraftState, input_value};
-use crate::check::read::data::fields;
-use crate::check::read::document::{StateReader, named};
+use crate::check::draft::{DraftFanOut, DraftState};
 use crate::check::read::invocation::tasks::declared_output;
+use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{ErrorTable, InvokeTable, check_keys};
 use crate::expr::field::Field;
 use crate::expr::{Declarations, Expression, Type};
@@ -39,7 +38,7 @@ pub(crate) fn is_fan_out(invoke: &Item) -> bool {
     matches!(invoke.value, Value::Array(_)) || has("machine") || has("forEach")
 }
 
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Reads the value of an `invoke` for which [`is_fan_out`] holds.
     pub(crate) fn fan_outs(&mut self, found: &Member, state: &DraftState) -> Vec<DraftFanOut> {
         let path = join(&state.key_path, "invoke");
@@ -173,24 +172,6 @@ impl StateReader<'_, '_> {
         Some(Work::Machine(Child { machine: self.machine_name(found, path)?, id, cancel_event }))
     }
 
-    /// Reads the key `machine` of an `invoke` or a `send`.
-    pub(crate) fn machine_name(&mut self, found: &Member, path: &str) -> Option<Arc<str>> {
-        let path = join(path, "machine");
-        let name = string(&found.item, &path, self.report)?;
-        named(name, found.item.span, &path, self.report).then(|| name.into())
-    }
-
-    /// Reads the key `id` of an `invoke` or a `send`.
-    pub(crate) fn instance_id(
-        &mut self,
-        found: &Member,
-        path: &str,
-        event: Option<&[Field]>,
-    ) -> Option<Arc<Expression>> {
-        let names = Declarations { context: self.context, event };
-        self.expression(&found.item, &join(path, "id"), &[Type::String, Type::Int], names)
-    }
-
     fn cancel_event(&mut self, parts: &[Member], path: &str) -> Option<Arc<str>> {
         let abandons = find(parts, "abandon").is_some_and(|it| boolean(it, path, self.report));
         let Some(found) = find(parts, "cancelEvent") else {
@@ -298,41 +279,4 @@ fn item_variables(for_each: &Expression, context: &[Field]) -> [Field; 2] {
     let mut item = list.item().cloned().unwrap_or_else(|| Field::new("", Type::Int));
     "item".clone_into(&mut item.name);
     [Field::new("index", Type::Int), item]
-}
-
-/// Returns the canonical form of a fan-out, given that of its transitions.
-pub(crate) fn to_value(fan_out: &FanOut, on_done: Option<Value>, on_error: Option<Value>) -> Value {
-    let text = |expression: &Arc<Expression>| Value::string(expression.text());
-    let child = fan_out.work.child();
-    let cancel_event = child.and_then(|child| child.cancel_event.as_deref());
-    let output = child.map(|_| fan_out.output()).filter(|output| !output.is_empty());
-    InvokeTable {
-        task: fan_out.work.task().map(|task| Value::string(&task.name)),
-        machine: child.map(|child| Value::string(&child.machine)),
-        input: fan_out.input.as_ref().map(input_value),
-        on_done,
-        on_error,
-        for_each: fan_out.for_each.as_ref().map(text),
-        max_concurrency: fan_out.max_concurrency.map(|max| Value::Int(max.into())),
-        fail_fast: (!fan_out.fail_fast).then_some(Value::Bool(false)),
-        collect: (!fan_out.collect).then_some(Value::Bool(false)),
-        id: child.and_then(|child| child.id.as_ref()).map(text),
-        output: output.map(fields::to_value),
-        cancel_event: cancel_event.filter(|it| *it != DEFAULT_CANCEL_EVENT).map(Value::string),
-        abandon: (child.is_some() && cancel_event.is_none()).then_some(Value::Bool(true)),
-    }
-    .into_value()
-}
-
-/// Returns the canonical form of the `output` of a final state.
-pub(crate) fn output_value(result: &FinalResult) -> Option<Value> {
-    let FinalResult::Output(output) = result else { return None };
-    Some(input_value(output))
-}
-
-/// Returns the canonical form of the `error` of a final state.
-pub(crate) fn error_value(result: &FinalResult) -> Option<Value> {
-    let FinalResult::Error { code, message } = result else { return None };
-    let message = message.as_ref().map(|it| Value::string(it.text()));
-    Some(ErrorTable { code: Some(Value::string(code)), message }.into_value())
 }

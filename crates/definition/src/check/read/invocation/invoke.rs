@@ -6,25 +6,23 @@ use std::sync::Arc;
 use crate::check::draft::{DraftInvoke, DraftState, DraftTransition};
 use crate::check::read::chart::transitions::Trigger;
 use crate::check::read::data::fields::check_field_name;
-use crate::check::read::document::StateReader;
 use crate::check::read::invocation::fan_out::is_fan_out;
+use crate::check::read::reader::Reader;
 use crate::check::schema::keys::unfinished;
-use crate::expr::field::{self, Field, MAX_FIELDS, MAX_TYPE_PARTS};
+use crate::expr::field::{self, Field, MAX_FIELDS};
 use crate::expr::{Declarations, Expression, Type};
 use crate::foundation::meter::Meter;
 use crate::foundation::names::check_name;
+use crate::foundation::quote::quoted;
 use crate::model::chart::StateId;
 use crate::model::task::event::ERROR_FIELDS;
 use crate::model::task::{Input, Task};
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::{find, string};
 use crate::syntax::tree::{Member, Value};
-use crate::syntax::wording::{assignment, join, quoted};
+use crate::syntax::wording::{assignment, join};
 
-/// The maximum number of declarations in `event.tasks`. It is the limit for any expression's type.
-const MAX_STOPPED_PARTS: usize = 2 * MAX_TYPE_PARTS;
-
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Reads the key `invoke` among the `members` of a state into its draft.
     pub(crate) fn invoke(&mut self, members: &[Member], state: &mut DraftState) {
         let Some(found) = find(members, "invoke") else { return };
@@ -59,30 +57,6 @@ impl StateReader<'_, '_> {
         let on_error = self.outcome(find(parts, "onError"), &path, state.id, &*ERROR_FIELDS);
         self.event_hint = None;
         Some(DraftInvoke { key_span: found.key_span, task, input, on_done, on_error })
-    }
-
-    /// Reads the transitions for `invoke.stopped`.
-    pub(crate) fn stopped_handler(
-        &mut self,
-        found: &Member,
-        path: &str,
-        source: Option<StateId>,
-    ) -> Vec<DraftTransition> {
-        let fields = Arc::clone(&self.stopped_fields);
-        if !fields.iter().all(|it| it.kind.is_within(usize::MAX, &mut { MAX_STOPPED_PARTS })) {
-            let message = format!(
-                "too many declarations in the outputs of all tasks (limit {MAX_STOPPED_PARTS})"
-            );
-            let hint = "this event can carry any of them; declare only what the machine reads";
-            self.report.error(found.key_span, path, message, Some(hint.to_owned()));
-            return Vec::new();
-        }
-        let names = Declarations { context: self.context, event: Some(&fields) };
-        self.event_hint =
-            Some("this event has `event.tasks`, a list of `{id, task, outcome, output}`");
-        let transitions = self.transitions(found, path, source, names, Trigger::BuiltIn);
-        self.event_hint = None;
-        transitions
     }
 
     /// Checks that all invocations of a task without a declared input pass the same fields, because

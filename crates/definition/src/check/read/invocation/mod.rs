@@ -2,4 +2,4 @@
 
 pub(crate) mod fan_out;
 mod invoke;
-pub(crate) mod tasks;
+mod tasks;

@@ -1,31 +1,33 @@
-//! Reads the settings under `tasks`, and writes them back in canonical form.
+//! Reads the settings under `tasks`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::check::read::annotations::description;
 use crate::check::read::chart::outline::Source;
-use crate::check::read::chart::transitions::{MAX_TIMEOUT_MS, duration_ms, one_or_many};
 use crate::check::read::data::fields;
-use crate::check::read::document::{StateReader, description, named};
+use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{
     ConcurrencyTable, Keys, RateTable, RetryTable, TaskTable, check_keys,
 };
 use crate::expr::field::{Field, MAX_TYPE_PARTS};
 use crate::expr::{Declarations, Expression, Type};
+use crate::foundation::duration::{duration_ms, format_duration};
+use crate::foundation::limits::MAX_TIMEOUT_MS;
 use crate::foundation::names::check_name;
-use crate::model::task::{Concurrency, MAX_COUNT, MAX_TASKS, Rate, Retry, Task};
+use crate::model::task::{
+    Concurrency, DEFAULT_LEASE_MS, DEFAULT_RETRY, DEFAULT_TIMEOUT_MS, MAX_COUNT, MAX_TASKS, Rate,
+    Retry, Task,
+};
 use crate::syntax::diagnostic::Report;
-use crate::syntax::members::{boolean, find, object};
-use crate::syntax::tree::{Member, Value, member};
-use crate::syntax::wording::{assignment, format_duration, join};
+use crate::syntax::members::{boolean, find, named, object, one_or_many};
+use crate::syntax::tree::{Member, Value};
+use crate::syntax::wording::{assignment, join};
 
-const DEFAULT_RETRY: Retry = Retry { attempts: 5, delay_ms: 1_000, max_delay_ms: 5 * 60_000 };
-const DEFAULT_TIMEOUT_MS: u64 = 10 * 60_000;
-const DEFAULT_LEASE_MS: u64 = 30_000;
 /// A renewal is a write, and an election can hold that up for longer than a lease below this length.
 const SHORT_LEASE_MS: u64 = 1_000;
 
-impl StateReader<'_, '_> {
+impl Reader<'_, '_> {
     /// Returns each task that one of the states in `sources` invokes, sorted by name. `top` is the
     /// top level of the definition.
     pub(crate) fn read_tasks(&mut self, top: &[Member], sources: &[Source<'_>]) -> Vec<Arc<Task>> {
@@ -265,43 +267,4 @@ impl<'a> Settings<'a> {
         let hint = "only tasks with a different `key` can overlap or overtake each other";
         report.warning(found.key_span, &join(&self.path, "ordered"), message, Some(hint.into()));
     }
-}
-
-/// Returns the canonical form of `tasks`. Settings that equal their defaults are left out, and so
-/// are tasks that have no others.
-pub(crate) fn to_value(tasks: &[Arc<Task>]) -> Option<Value> {
-    let members = tasks.iter().filter_map(|task| Some(member(&task.name, settings_value(task)?)));
-    Value::Object(members.collect()).non_empty()
-}
-
-fn settings_value(task: &Task) -> Option<Value> {
-    let count = |count: Option<u32>| count.map(|count| Value::Int(count.into()));
-    let duration = |length_ms| Some(Value::String(format_duration(length_ms)));
-    let text = |it: &Option<Arc<Expression>>| it.as_ref().map(|it| Value::string(it.text()));
-    let retry = RetryTable {
-        attempts: count(Some(task.retry.attempts)),
-        delay: duration(task.retry.delay_ms),
-        max_delay: duration(task.retry.max_delay_ms),
-    };
-    let concurrency =
-        |it: Concurrency| ConcurrencyTable { max: count(it.max), per_key: count(it.per_key) };
-    let rate = |it: Rate| RateTable {
-        max: count(it.max),
-        per_key: count(it.per_key),
-        per: duration(it.per_ms),
-    };
-    let table = TaskTable {
-        description: task.description.as_deref().map(Value::string),
-        input: task.declared_input.as_deref().map(fields::to_value),
-        output: fields::to_value(task.output()).non_empty(),
-        retry: (task.retry != DEFAULT_RETRY).then(|| retry.into_value()),
-        timeout: duration(task.timeout_ms).filter(|_| task.timeout_ms != DEFAULT_TIMEOUT_MS),
-        lease: duration(task.lease_ms).filter(|_| task.lease_ms != DEFAULT_LEASE_MS),
-        priority: text(&task.priority),
-        key: text(&task.key),
-        concurrency: task.concurrency.map(|it| concurrency(it).into_value()),
-        rate: task.rate.map(|it| rate(it).into_value()),
-        ordered: task.ordered.then_some(Value::Bool(true)),
-    };
-    table.into_value().non_empty()
 }

@@ -1,0 +1,135 @@
+//! Compiles the expressions in a definition, and reports their errors at the right position.
+
+use std::sync::Arc;
+
+use crate::check::read::reader::Reader;
+use crate::check::schema::keys::unfinished;
+use crate::expr::field::Field;
+use crate::expr::parser::{CompileError, TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
+use crate::expr::{Declarations, Expression, Type};
+use crate::foundation::quote::quoted;
+use crate::syntax::canonical::canonical;
+use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::members::string;
+use crate::syntax::tree::{Item, Value};
+
+impl Reader<'_, '_> {
+    /// Parses an expression that must have one of the `expected` types. An error names the first.
+    pub(crate) fn expression(
+        &mut self,
+        item: &Item,
+        path: &str,
+        expected: &[Type],
+        names: Declarations<'_>,
+    ) -> Option<Arc<Expression>> {
+        if let Value::Int(_) | Value::Double(_) | Value::Bool(_) = item.value {
+            let message =
+                format!("expected a string, found {}", item.value.kind(self.report.format));
+            let hint = format!("an expression is quoted, as in \"{}\"", canonical(&item.value));
+            self.report.error(item.span, path, message, Some(hint));
+            return None;
+        }
+        let text = string(item, path, self.report)?;
+        if text.starts_with("TODO:") {
+            unfinished(item.span, path, self.report);
+            return None;
+        }
+        if self.report.meter.is_exhausted() {
+            self.report.error(item.span, path, TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
+            return None;
+        }
+        let variables = self.item_variables.as_ref().map_or(&[][..], |fields| fields);
+        match Expression::parse_with(text, names, variables, &self.report.meter) {
+            Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
+                // A migration also sees the states of an older version.
+                if !path.starts_with("migrate.") {
+                    self.check_compared_states(&found, item.span, path);
+                }
+                Some(Arc::new(found))
+            }
+            Ok(found) => {
+                let message =
+                    format!("expected {}, found {}", expected[0].name(), found.kind.name());
+                let hint = if found.kind.is_scalar()
+                    && expected[0].is_scalar()
+                    && expected[0] != Type::Bool
+                {
+                    format!("use another value, or convert it with {}()", expected[0])
+                } else {
+                    format!("write an expression that yields {}", expected[0].name())
+                };
+                self.report.error(item.span, path, message, Some(hint));
+                None
+            }
+            Err(mut error) => {
+                let (before, rest) = text.split_at_checked(error.start).unwrap_or_default();
+                if let Some(hint) = self.event_hint
+                    && (before.ends_with("event.")
+                        || before.ends_with("event.output.")
+                        || rest.starts_with("event."))
+                {
+                    error.hint = Some(hint.to_owned());
+                }
+                report_compile_error(self.report, item, text, path, error);
+                None
+            }
+        }
+    }
+
+    /// Parses an expression for the value of `field`. `null` leaves an optional field unset.
+    pub(crate) fn field_value(
+        &mut self,
+        item: &Item,
+        path: &str,
+        field: &Field,
+        names: Declarations<'_>,
+    ) -> Option<Arc<Expression>> {
+        let value = self.expression(item, path, &[field.kind.clone(), Type::Null], names)?;
+        if let Err(error) = value.check_enums(field) {
+            report_compile_error(self.report, item, value.text(), path, error);
+        }
+        Some(value)
+    }
+
+    /// Warns of each literal that `state` is compared with and can never be equal to.
+    fn check_compared_states(&mut self, expression: &Expression, span: Span, path: &str) {
+        for name in expression.compared_states() {
+            let (problem, hint) = match self.tree.find(name) {
+                Some(state) if self.tree.get(state).children.is_empty() => continue,
+                Some(_) => (
+                    "it is always the path of a leaf",
+                    Some(format!("for any state inside, write `state.startsWith('{name}.')`")),
+                ),
+                None => (
+                    "there is no such state",
+                    self.report.keeps_warnings().then(|| self.state_hint(name, "")).flatten(),
+                ),
+            };
+            let message = format!("`state` is never {}: {problem}", quoted(name));
+            self.report.warning(span, path, message, hint);
+        }
+    }
+}
+
+/// Reports an error in an expression at its position in the source. If the string has escape
+/// sequences, the whole string is marked.
+pub(crate) fn report_compile_error(
+    report: &mut Report,
+    item: &Item,
+    text: &str,
+    path: &str,
+    error: CompileError,
+) {
+    let CompileError { start, end, .. } = error;
+    let is_verbatim = item.span.end.saturating_sub(item.span.start) == text.len() + 2;
+    let span = if is_verbatim {
+        Span { start: item.span.start + 1 + start, end: item.span.start + 1 + end.max(start + 1) }
+    } else {
+        item.span
+    };
+    let suggestion = report.suggestion(
+        text.get(start..end).unwrap_or(""),
+        error.candidates.iter().map(String::as_str),
+    );
+    report.error(span, path, error.what, suggestion.or(error.hint));
+}

@@ -1,0 +1,203 @@
+//! The canonical form of the top level, the states and their transitions.
+
+use crate::check::draft::{
+    Draft, DraftFanOut, DraftHandler, DraftState, DraftTimer, DraftTransition,
+};
+use crate::check::schema::keys::{
+    EventTable, InvokeTable, LimitTable, MachineTable, MigrationTable, StateTable, TimerTable,
+    TransitionTable,
+};
+use crate::check::write::work::{self, input_value};
+use crate::check::write::{fields, tasks};
+use crate::expr::field::Field;
+use crate::model::chart::{Assignments, Limit, StateId, TimerKind};
+use crate::model::definition::Migration;
+use crate::syntax::members::find;
+use crate::syntax::tree::{Item, Member, Value, member};
+
+impl Draft {
+    /// Converts the draft to the tree from which its canonical JSON and hash are computed. A
+    /// transition always has the long form `{"target": ...}`. Empty parts and the default `type`
+    /// are left out, so that optional keys added by later releases do not change existing hashes.
+    pub(crate) fn to_value(&self) -> Value {
+        let name = |field| self.field_name(field);
+        let indexes = self.indexes.iter().map(|field| self.field_path(*field));
+        let event = |(event, payload): (&String, &Vec<Field>)| {
+            member(event, EventTable { payload: Some(fields::to_value(payload)) }.into_value())
+        };
+        let root = self.state(&self.root);
+        MachineTable {
+            schema: None,
+            format: Some(Value::Int(1)),
+            machine: Some(Value::string(&self.machine)),
+            version: Some(integer(self.version)),
+            initial: root.initial,
+            description: root.description,
+            tags: root.tags,
+            meta: root.meta,
+            history: self.history.map(integer),
+            context: fields::to_value(&self.context).non_empty(),
+            indexes: Value::strings(indexes).non_empty(),
+            events: Value::Object(self.payloads.iter().map(event).collect()).non_empty(),
+            tasks: tasks::to_value(&self.tasks),
+            send_roles: Value::strings(&self.send_roles).non_empty(),
+            on: root.on,
+            after: root.after,
+            always: root.always,
+            entry: root.entry,
+            exit: root.exit,
+            states: root.states,
+            migrate: self.migration.as_ref().map(|migration| migration_value(migration, &name)),
+        }
+        .into_value()
+    }
+
+    fn field_name(&self, field: usize) -> &str {
+        &self.context[field].name
+    }
+
+    fn field_path(&self, field: usize) -> String {
+        format!("ctx.{}", self.field_name(field))
+    }
+
+    fn state(&self, state: &DraftState) -> StateTable {
+        let node = self.tree.node(state.id);
+        let child = |child: &StateId| {
+            let table = self.state(&self.states[usize::from(child.0)]);
+            member(self.tree.get(*child).name(), table.into_value())
+        };
+        let handler = |(event, handler): &(String, DraftHandler)| {
+            let word = if matches!(handler, DraftHandler::Defer) { "defer" } else { "ignore" };
+            let transitions = self.transitions(handler.transitions());
+            member(event, transitions.unwrap_or_else(|| Value::string(word)))
+        };
+        let timers = |kind: TimerKind| state.timers.iter().filter(move |timer| timer.kind == kind);
+        let after = timers(TimerKind::After).filter_map(|timer| self.timer(timer));
+        let duration = |kind| Some(timers(kind).next()?.written.first()?.item.value.clone());
+        StateTable {
+            description: state.description.as_deref().map(Value::string),
+            tags: Value::strings(&state.tags).non_empty(),
+            meta: state.meta.clone(),
+            kind: state.is_final.then(|| Value::string("final")),
+            initial: node.initial.map(|initial| Value::string(self.tree.get(initial).name())),
+            states: node.initial.map(|_| Value::Object(node.children.iter().map(child).collect())),
+            on: Value::Object(state.on.iter().map(handler).collect()).non_empty(),
+            after: Value::Object(after.collect()).non_empty(),
+            always: self.transitions(&state.always),
+            on_done: self.transitions(&state.on_done),
+            entry: self.tables(&state.entry),
+            exit: self.tables(&state.exit),
+            timeout: duration(TimerKind::Timeout),
+            on_timeout: timers(TimerKind::Timeout).find_map(|it| self.transitions(&it.transitions)),
+            retain: duration(TimerKind::Retain),
+            limit: state.limit.as_ref().map(|limit| self.limit(limit)),
+            invoke: self.invoke(state),
+            output: state.result.as_ref().and_then(work::output_value),
+            error: state.result.as_ref().and_then(work::error_value),
+        }
+    }
+
+    fn limit(&self, limit: &Limit) -> Value {
+        let per = limit.per.map(|field| Value::String(self.field_path(field)));
+        LimitTable { max: Some(integer(limit.max)), per }.into_value()
+    }
+
+    fn invoke(&self, state: &DraftState) -> Option<Value> {
+        let Some(invoke) = &state.invoke else {
+            // Always an array, because a table with only a `task` is not a fan-out.
+            let fan_outs = state.fan_outs.iter().map(|it| self.fan_out(it).into());
+            return Value::Array(fan_outs.collect()).non_empty();
+        };
+        let table = InvokeTable {
+            task: Some(Value::string(&invoke.task.name)),
+            input: invoke.input.as_ref().map(input_value),
+            on_done: self.transitions(&invoke.on_done),
+            on_error: self.transitions(&invoke.on_error),
+            ..InvokeTable::default()
+        };
+        Some(table.into_value())
+    }
+
+    fn fan_out(&self, draft: &DraftFanOut) -> Value {
+        let on_done = self.transitions(&draft.on_done);
+        let on_error = self.transitions(&draft.on_error);
+        work::fan_out_value(&draft.fan_out, on_done, on_error)
+    }
+
+    /// Returns the entry of a timer under `after`.
+    fn timer(&self, timer: &DraftTimer) -> Option<Member> {
+        let transitions = self.transitions(&timer.transitions);
+        if timer.written.is_empty() {
+            return Some(member(&timer.name, transitions?));
+        }
+        let written = |key| find(&timer.written, key).map(|found| found.item.value.clone());
+        let table = TimerTable {
+            at: written("at"),
+            delay: written("delay"),
+            every: written("every"),
+            cron: written("cron"),
+            zone: written("zone"),
+            transitions,
+        };
+        Some(member(&timer.name, table.into_value()))
+    }
+
+    fn transitions(&self, all: &[DraftTransition]) -> Option<Value> {
+        one_or_many(all.iter().map(|transition| self.transition(transition)).collect())
+    }
+
+    fn tables(&self, all: &[Assignments]) -> Option<Value> {
+        let name = |field| self.field_name(field);
+        one_or_many(all.iter().map(|assignments| table(assignments, &name)).collect())
+    }
+
+    fn transition(&self, DraftTransition { transition, from, meta }: &DraftTransition) -> Value {
+        let target = transition.target.map(|target| {
+            let path = &self.tree.get(target).path;
+            let is_hidden = self.tree.resolve(transition.source, path) != Some(target);
+            let prefix = if is_hidden { "#" } else { "" };
+            Value::String(format!("{prefix}{path}"))
+        });
+        TransitionTable {
+            target,
+            from: Value::strings(from.iter().map(|state| &self.tree.get(*state).path)).non_empty(),
+            description: transition.description.as_deref().map(Value::string),
+            meta: meta.clone(),
+            guard: transition.guard.as_ref().map(|guard| Value::string(&guard.text)),
+            assign: self.tables(&transition.assign),
+            send: one_or_many(transition.send.iter().map(work::send_value).collect()),
+            roles: Value::strings(transition.roles.iter()).non_empty(),
+            reenter: transition.reenter.then_some(Value::Bool(true)),
+        }
+        .into_value()
+    }
+}
+
+fn migration_value<'a>(migration: &Migration, name: &impl Fn(usize) -> &'a str) -> Value {
+    let state = |(old, new): (&String, &String)| member(old, Value::string(new));
+    MigrationTable {
+        from: Some(integer(migration.from)),
+        states: Value::Object(migration.states.iter().map(state).collect()).non_empty(),
+        context: fields::to_value(&migration.context).non_empty(),
+        assign: table(&migration.assign, name).non_empty(),
+    }
+    .into_value()
+}
+
+fn table<'a>(assignments: &Assignments, name: &impl Fn(usize) -> &'a str) -> Value {
+    let members =
+        assignments.iter().map(|(field, it)| member(name(*field), Value::string(&it.text)));
+    Value::Object(members.collect())
+}
+
+/// A single value stands for itself, and several become an array.
+fn one_or_many(mut values: Vec<Value>) -> Option<Value> {
+    match values.len() {
+        0 | 1 => values.pop(),
+        _ => Some(Value::Array(values.into_iter().map(Item::from).collect())),
+    }
+}
+
+fn integer(number: u64) -> Value {
+    Value::Int(i64::try_from(number).expect("it was read from a 64-bit signed integer"))
+}

@@ -1,0 +1,6 @@
+//! Writes a draft as the syntax tree of its canonical form, which is hashed and replicated.
+
+mod document;
+mod fields;
+mod tasks;
+mod work;

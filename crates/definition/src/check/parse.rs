@@ -116,8 +116,7 @@ impl Definition {
     /// # Errors
     /// If the text is not exactly the canonical form of a definition.
     pub fn from_canonical_json(text: &str) -> Result<Definition, InvalidDefinition> {
-        let mut report = Report::new(Format::Json);
-        report.suggests = false;
+        let mut report = Report::without_suggestions(Format::Json);
         let draft =
             json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
         let definition = match (report.first_error(), draft) {

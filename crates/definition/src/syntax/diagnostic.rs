@@ -126,8 +126,8 @@ const MAX_LINE_CHARS: usize = 160;
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) format: Format,
-    /// Whether to search for similar names. Off in `apply`, where nobody reads the hints.
-    pub(crate) suggests: bool,
+    /// Whether to search for similar names.
+    suggests: bool,
     /// Counts the work on types. Once it is exhausted, that work is skipped and the definition is
     /// invalid. The total must not depend on the notation or on the order of keys, so that a source
     /// and its canonical form agree.
@@ -168,6 +168,11 @@ impl Report {
             todos: DiagnosticList::default(),
             warnings: DiagnosticList::default(),
         }
+    }
+
+    /// Returns a report that skips the search for similar names. Nobody reads hints in `apply`.
+    pub(crate) fn without_suggestions(format: Format) -> Report {
+        Report { suggests: false, ..Report::new(format) }
     }
 
     pub(crate) fn error(

@@ -7,16 +7,17 @@ use crate::check::draft::{Draft, DraftState};
 use crate::check::read::annotations::annotated;
 use crate::check::read::chart::outline::{Source, outline};
 use crate::check::read::chart::transitions::check_event_key;
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields;
 use crate::check::read::invocation::fan_out::is_fan_out;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{EventTable, MachineTable, StateTable, check_keys};
-use crate::expr::Declarations;
 use crate::expr::field::Field;
 use crate::expr::parser::{TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
 use crate::foundation::limits::{MAX_EVENTS, MAX_TRANSITIONS, MAX_WILDCARDS};
 use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
 use crate::model::chart::StateId;
+use crate::model::task::Task;
 use crate::model::task::event::stopped_fields;
 use crate::syntax::diagnostic::Report;
 use crate::syntax::format::Format;
@@ -45,34 +46,33 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         names: tree.states.iter().map(|state| &*state.path).collect(),
         context: &context,
         payloads: &payloads,
-        tasks: Vec::new(),
-        stopped_fields: Arc::default(),
-        fan_out_fields: BTreeMap::new(),
-        item_variables: None,
-        event_hint: None,
         report: &mut *report,
     };
-    reader.tasks = reader.read_tasks(members, &sources);
+    let tasks = reader.read_tasks(members, &sources);
     // Invocations come first, because the fields of `invoke.stopped` depend on all of them.
-    let mut states: Vec<_> =
-        tree.ids().zip(&sources).map(|(id, source)| reader.invoking_state(id, source)).collect();
+    let mut states: Vec<_> = tree
+        .ids()
+        .zip(&sources)
+        .map(|(id, source)| reader.invoking_state(id, source, &tasks))
+        .collect();
     let fan_outs = states.iter().flat_map(|state| &state.fan_outs).map(|it| &it.fan_out);
-    reader.stopped_fields = stopped_fields(&reader.tasks, fan_outs).into();
-    reader.behavior(members, "", &mut top);
+    let stopped_fields = stopped_fields(&tasks, fan_outs);
+    reader.behavior(members, "", &stopped_fields, &mut top);
     if let Some(found) = find(members, "entry") {
-        top.entry = reader.tables(found, "", Declarations { context: &context, event: None });
+        top.entry = reader.tables(found, "", Environment::new(&context));
     }
-    states.iter_mut().zip(&sources).for_each(|(state, source)| reader.finish_state(state, source));
+    for (state, source) in states.iter_mut().zip(&sources) {
+        reader.finish_state(state, source, &stopped_fields);
+    }
     let send_roles = find(members, "sendRoles").map(|found| reader.roles(found, ""));
     // The checks across states take time in proportion to these numbers.
     if reader.check_sizes(root, members, &top, &states) {
-        reader.entries(&top, &mut states, &sources);
+        reader.entries(&top, &mut states, &sources, &tasks, &stopped_fields);
         reader.check_timers(&top, &states);
         reader.check_inferred_inputs(&states);
     }
     let migration = find(members, "migrate").and_then(|found| reader.migration(found));
     let indexes = reader.indexes(members);
-    let tasks = reader.tasks;
     if report.meter.is_exhausted() && !report.is_blocked() {
         report.error(root_span(root), "", TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
     }
@@ -208,7 +208,12 @@ fn history(members: &[Member], report: &mut Report) -> Option<u64> {
 
 impl Reader<'_, '_> {
     /// Starts the draft of a state with its annotations and its `invoke`.
-    fn invoking_state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
+    fn invoking_state(
+        &mut self,
+        id: StateId,
+        source: &Source<'_>,
+        tasks: &[Arc<Task>],
+    ) -> DraftState {
         let members = source.members;
         let path = source.key_path.as_str();
         let node = self.tree.get(id);
@@ -220,16 +225,21 @@ impl Reader<'_, '_> {
             is_final: node.is_final,
             ..annotated(members, path, self.report)
         };
-        self.invoke(members, &mut draft);
+        self.invoke(members, tasks, &mut draft);
         draft
     }
 
     /// Reads the rest of a state, except for its children and its `entry`.
-    fn finish_state(&mut self, draft: &mut DraftState, source: &Source<'_>) {
+    fn finish_state(
+        &mut self,
+        draft: &mut DraftState,
+        source: &Source<'_>,
+        stopped_fields: &[Field],
+    ) {
         let members = source.members;
         let path = source.key_path.as_str();
         let node = self.tree.node(draft.id);
-        self.behavior(members, path, draft);
+        self.behavior(members, path, stopped_fields, draft);
         for (key, is_used, message) in [
             ("on", !draft.on.is_empty(), "a final state cannot handle events"),
             ("always", !draft.always.is_empty(), "a final state cannot have transitions"),
@@ -260,16 +270,21 @@ impl Reader<'_, '_> {
     }
 
     /// Reads the keys that the top level has in common with states.
-    fn behavior(&mut self, members: &[Member], path: &str, draft: &mut DraftState) {
+    fn behavior(
+        &mut self,
+        members: &[Member],
+        path: &str,
+        stopped_fields: &[Field],
+        draft: &mut DraftState,
+    ) {
         if let Some(found) = find(members, "on") {
-            draft.on = self.handlers(found, &join(path, "on"), draft.id);
+            draft.on = self.handlers(found, &join(path, "on"), draft.id, stopped_fields);
         }
         if let Some(found) = find(members, "always") {
             draft.always = self.eventless(found, &join(path, "always"), draft.id);
         }
         if let Some(found) = find(members, "exit") {
-            draft.exit =
-                self.tables(found, path, Declarations { context: self.context, event: None });
+            draft.exit = self.tables(found, path, Environment::new(self.context));
         }
         self.after(members, path, draft);
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{MigrationTable, check_keys};
 use crate::expr::field::Field;
-use crate::expr::parser::Declarations;
 use crate::model::definition::Migration;
 use crate::syntax::members::{find, object, string};
 use crate::syntax::tree::{Member, Value};
@@ -55,9 +55,9 @@ impl Reader<'_, '_> {
         let mut readable: Vec<Field> =
             context.iter().chain(self.context.iter().filter(is_own)).cloned().collect();
         readable.sort_by(|a, b| a.name.cmp(&b.name));
-        let names = Declarations { context: &readable, event: None };
+        let env = Environment::new(&readable);
         let assign = find(members, "assign")
-            .map_or_else(Vec::new, |found| self.assignments(found, "migrate", names));
+            .map_or_else(Vec::new, |found| self.assignments(found, "migrate", env));
         Some(Migration { from, states, context, readable, assign })
     }
 }

@@ -1,32 +1,21 @@
 //! What all parts of a definition are checked against, and the lookup of state names.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use crate::check::schema::keys::unfinished;
 use crate::expr::field::Field;
 use crate::foundation::quote::quoted;
 use crate::model::chart::{State, StateId, Tree};
-use crate::model::task::Task;
 use crate::syntax::diagnostic::{Report, Span};
 
-/// Reads and validates the states and transitions in the source of a definition.
+/// Reads and validates the parts of a definition. Only `report` changes while reading; whatever
+/// differs from one part to the next is passed as an argument.
 pub(crate) struct Reader<'a, 'r> {
     pub(crate) tree: &'a Tree,
     /// The paths of all states.
     pub(crate) names: BTreeSet<&'a str>,
     pub(crate) context: &'a [Field],
     pub(crate) payloads: &'a BTreeMap<String, Vec<Field>>,
-    /// The tasks that the states invoke, sorted by name.
-    pub(crate) tasks: Vec<Arc<Task>>,
-    /// The fields of the event `invoke.stopped`.
-    pub(crate) stopped_fields: Arc<[Field]>,
-    /// The fields of `event` in the `onDone` of each fan-out, by its `done_cause`.
-    pub(crate) fan_out_fields: BTreeMap<String, Vec<Field>>,
-    /// The declarations of `index` and `item`, while expressions for an item are read.
-    pub(crate) item_variables: Option<[Field; 2]>,
-    /// The hint for an expression that reads a field of `event` that does not exist here.
-    pub(crate) event_hint: Option<&'static str>,
     pub(crate) report: &'r mut Report,
 }
 

@@ -3,16 +3,19 @@
 //! Both run for more than one event, so they see only what all of those have in common.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::check::draft::{DraftState, DraftTransition};
 use crate::check::read::chart::outline::Source;
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
+use crate::expr::Data;
 use crate::expr::field::{self, Field};
-use crate::expr::{Data, Declarations};
 use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard, matches_wildcard};
 use crate::foundation::quote::quoted;
 use crate::model::chart::{StateId, Tree, with_type};
 use crate::model::message::SEND_REJECTED_FIELDS;
+use crate::model::task::Task;
 use crate::model::task::event::ERROR_FIELDS;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::find;
@@ -22,6 +25,38 @@ use crate::syntax::wording::join;
 /// The keys under `on` and the events of tasks by which each state can be entered. `None` stands
 /// for all ways that have no event.
 type Causes<'d> = Vec<BTreeSet<Option<&'d str>>>;
+
+/// The fields of every event that can lead into a state.
+struct EventFields<'a> {
+    payloads: &'a BTreeMap<String, Vec<Field>>,
+    /// Sorted by name.
+    tasks: &'a [Arc<Task>],
+    /// The fields of `event` in the `onDone` of each fan-out, by the fan-out's `done_cause`.
+    fan_outs: BTreeMap<&'a str, &'a [Field]>,
+    /// The fields of `invoke.stopped`.
+    stopped: &'a [Field],
+}
+
+impl EventFields<'_> {
+    /// Returns the fields of an event that a caller proposes or a task causes.
+    fn get(&self, event: &str) -> &[Field] {
+        if let Some(fields) = self.fan_outs.get(event) {
+            fields
+        } else if event == SEND_REJECTED_EVENT {
+            &*SEND_REJECTED_FIELDS
+        } else if let Some(name) = event.strip_prefix("(done ").and_then(|it| it.strip_suffix(')'))
+        {
+            let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name));
+            index.map_or(&[], |index| self.tasks[index].done_fields())
+        } else if event.starts_with("(error ") {
+            &*ERROR_FIELDS
+        } else if event == STOPPED_EVENT {
+            self.stopped
+        } else {
+            self.payloads.get(event).map_or(&[], Vec::as_slice)
+        }
+    }
+}
 
 impl Reader<'_, '_> {
     /// Checks that an event with a payload of its own has the fields of the wildcards that match it.
@@ -47,6 +82,8 @@ impl Reader<'_, '_> {
         root: &DraftState,
         states: &mut [DraftState],
         sources: &[Source<'_>],
+        tasks: &[Arc<Task>],
+        stopped_fields: &[Field],
     ) {
         let entry = |id: StateId| find(sources[usize::from(id.0)].members, "entry");
         let reads_event = |id| entry(id).is_some_and(|found| mentions(&found.item, "event"));
@@ -54,59 +91,51 @@ impl Reader<'_, '_> {
         let mut readable = BTreeMap::new();
         if !readers.is_empty() {
             let causes = causes(self.tree, root, states);
+            let fan_outs = states
+                .iter()
+                .flat_map(|state| &state.fan_outs)
+                .map(|draft| (draft.done_cause.as_str(), draft.fan_out.done_fields.as_slice()))
+                .collect();
+            let events =
+                EventFields { payloads: self.payloads, tasks, fan_outs, stopped: stopped_fields };
             for (id, found) in readers.into_iter().filter_map(|id| Some((id, entry(id)?))) {
-                readable.insert(id, self.common_fields(&causes[usize::from(id.0)], &found.item));
+                let fields = self.common_fields(&events, &causes[usize::from(id.0)], &found.item);
+                readable.insert(id, fields);
             }
         }
         for (id, state) in self.tree.ids().zip(states) {
             let Some(found) = entry(id) else { continue };
             state.entry_event = readable.remove(&id).unwrap_or_default();
-            let names = Declarations { context: self.context, event: Some(&state.entry_event) };
-            self.event_hint = Some(
-                "`entry` can read a field only if the state is always entered by an event, and each such event declares it; otherwise use `assign` in the transition",
-            );
-            state.entry = self.tables(found, &state.key_path, names);
-            self.event_hint = None;
-        }
-    }
-
-    /// Returns the fields of an event that a caller proposes or a task causes.
-    fn event_fields(&self, event: &str) -> &[Field] {
-        if let Some(fields) = self.fan_out_fields.get(event) {
-            fields
-        } else if event == SEND_REJECTED_EVENT {
-            &*SEND_REJECTED_FIELDS
-        } else if let Some(name) = event.strip_prefix("(done ").and_then(|it| it.strip_suffix(')'))
-        {
-            let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name));
-            index.map_or(&[], |index| self.tasks[index].done_fields())
-        } else if event.starts_with("(error ") {
-            &*ERROR_FIELDS
-        } else if event == STOPPED_EVENT {
-            &self.stopped_fields
-        } else {
-            self.payloads.get(event).map_or(&[], Vec::as_slice)
+            let env = Environment::new(self.context).with_event(&state.entry_event);
+            let hint = "`entry` can read a field only if the state is always entered by an event, and each such event declares it; otherwise use `assign` in the transition";
+            state.entry = self.tables(found, &state.key_path, env.with_event_hint(hint));
         }
     }
 
     /// The fields that `entry` mentions and that each of the `causes` supplies.
-    fn common_fields(&self, causes: &BTreeSet<Option<&str>>, entry: &Item) -> Vec<Field> {
-        let (Some(Some(first)), name) = (causes.first(), with_type(&[])) else { return Vec::new() };
-        if !causes.iter().flatten().all(|event| self.charge_types(self.event_fields(event))) {
+    fn common_fields(
+        &self,
+        events: &EventFields<'_>,
+        causes: &BTreeSet<Option<&str>>,
+        entry: &Item,
+    ) -> Vec<Field> {
+        let Some(Some(first)) = causes.first() else { return Vec::new() };
+        let only_type = with_type(&[]);
+        if !causes.iter().flatten().all(|event| self.charge_types(events.get(event))) {
             return Vec::new();
         }
         let in_all = |field: &Field| {
             causes.iter().flatten().try_fold(field.clone(), |common, event| {
-                let declared = self.event_fields(event);
+                let declared = events.get(event);
                 let has_own = field::position(declared, &field.name).is_some();
-                let found = same_in(if has_own { declared } else { &name }, field)?;
+                let found = same_in(if has_own { declared } else { &only_type }, field)?;
                 // If it is optional for one event, it is optional here.
                 let is_looser =
                     found.default == Some(Data::Null) && common.default != found.default;
                 Some(if is_looser { found.clone() } else { common })
             })
         };
-        let candidates = with_type(self.event_fields(first));
+        let candidates = with_type(events.get(first));
         let common =
             candidates.iter().filter(|field| mentions(entry, &field.name)).filter_map(in_all);
         // Each state would keep its own copy of a description.

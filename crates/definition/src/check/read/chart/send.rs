@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{MessageTable, check_keys};
-use crate::expr::field::Field;
-use crate::expr::{Declarations, Expression, Type};
+use crate::expr::{Expression, Type};
 use crate::foundation::names::{check_event, is_built_in_event};
 use crate::model::message::{MAX_MESSAGES_PER_TRANSITION, SendAction};
 use crate::model::task::Input;
@@ -14,12 +14,12 @@ use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::{assignment, join};
 
 impl Reader<'_, '_> {
-    /// Reads one message, or an array of them. Their expressions see `event` like the transition.
+    /// Reads one message, or an array of them. `env` is the environment of their transition.
     pub(crate) fn send_actions(
         &mut self,
         found: &Member,
         path: &str,
-        event: Option<&[Field]>,
+        env: Environment<'_>,
     ) -> Vec<SendAction> {
         let path = join(path, "send");
         let items = one_or_many(&found.item);
@@ -32,17 +32,12 @@ impl Reader<'_, '_> {
         }
         let read = |(index, item): (usize, &Item)| {
             let path = if items.len() > 1 { format!("{path}[{index}]") } else { path.clone() };
-            self.send_action(item, &path, event)
+            self.send_action(item, &path, env)
         };
         items.iter().enumerate().filter_map(read).collect()
     }
 
-    fn send_action(
-        &mut self,
-        item: &Item,
-        path: &str,
-        event: Option<&[Field]>,
-    ) -> Option<SendAction> {
+    fn send_action(&mut self, item: &Item, path: &str, env: Environment<'_>) -> Option<SendAction> {
         let parts = object(item, path, self.report)?;
         check_keys(parts, path, &MessageTable::KEYS, self.report);
         let mut require = |key: &str, example: &str| {
@@ -58,14 +53,14 @@ impl Reader<'_, '_> {
         let name = require("event", "\"paid\"");
 
         let machine = machine.and_then(|found| self.machine_name(found, path));
-        let id = id.and_then(|found| self.instance_id(found, path, event));
+        let id = id.and_then(|found| self.instance_id(found, path, env));
         let name = name.and_then(|found| self.sent_event(found, &join(path, "event")));
-        let data = find(parts, "data").map(|found| self.expressions(found, path, event));
+        let data = find(parts, "data").map(|found| self.expressions(found, path, env));
         let create = find(parts, "create").and_then(|found| {
             if let Value::Bool(creates) = found.item.value {
                 return creates.then(Input::new);
             }
-            Some(self.expressions(found, path, event))
+            Some(self.expressions(found, path, env))
         });
         Some(SendAction {
             machine: machine?,
@@ -100,9 +95,8 @@ impl Reader<'_, '_> {
         &mut self,
         found: &Member,
         path: &str,
-        event: Option<&[Field]>,
+        env: Environment<'_>,
     ) -> Option<Arc<Expression>> {
-        let names = Declarations { context: self.context, event };
-        self.expression(&found.item, &join(path, "id"), &[Type::String, Type::Int], names)
+        self.expression(&found.item, &join(path, "id"), &[Type::String, Type::Int], env)
     }
 }

@@ -1,9 +1,10 @@
 //! Reads the timers of a state: `after`, `timeout` with `onTimeout`, and `retain`.
 
 use crate::check::draft::{DraftState, DraftTimer, DraftTransition};
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{SCHEDULE_KEYS, TimerTable, check_keys};
-use crate::expr::{Data, Declarations, Type};
+use crate::expr::{Data, Type};
 use crate::foundation::duration::duration_ms;
 use crate::foundation::limits::{MAX_RUNNING_TIMERS, MAX_TIMEOUT_MS};
 use crate::foundation::names::check_name;
@@ -106,8 +107,8 @@ impl Reader<'_, '_> {
         let path = &join(path, &when.key);
         match when.key.as_str() {
             "at" => {
-                let names = Declarations { context: self.context, event: None };
-                self.expression(item, path, &[Type::Timestamp, Type::Int], names).map(Schedule::At)
+                let env = Environment::new(self.context);
+                self.expression(item, path, &[Type::Timestamp, Type::Int], env).map(Schedule::At)
             }
             "delay" => self.delay_or_number(item, path),
             "every" => Some(Schedule::Repeat(Repeat::Every(self.period(item, path)?))),
@@ -163,8 +164,8 @@ impl Reader<'_, '_> {
     }
 
     fn computed_string(&mut self, item: &Item, path: &str) -> Option<Setting> {
-        let names = Declarations { context: self.context, event: None };
-        self.expression(item, path, &[Type::String], names).map(Setting::Computed)
+        let env = Environment::new(self.context);
+        self.expression(item, path, &[Type::String], env).map(Setting::Computed)
     }
 
     /// Reads the key `retain`: how long an instance stays in a final state before it is deleted.
@@ -252,8 +253,8 @@ impl Reader<'_, '_> {
             self.report.error(item.span, path, "invalid duration", hint);
             return None;
         }
-        let names = Declarations { context: self.context, event: None };
-        self.expression(item, path, &[Type::Int, Type::Duration], names).map(Schedule::Delay)
+        let env = Environment::new(self.context);
+        self.expression(item, path, &[Type::Int, Type::Duration], env).map(Schedule::Delay)
     }
 
     /// Checks the range of a constant duration. `None` stands for a negative one.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use crate::check::draft::{DraftHandler, DraftTransition, Handlers};
 use crate::check::read::annotations::{description, meta};
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{TransitionTable, check_keys};
-use crate::expr::field::MAX_TYPE_PARTS;
-use crate::expr::{Declarations, Type};
+use crate::expr::Type;
+use crate::expr::field::{Field, MAX_TYPE_PARTS};
 use crate::foundation::limits::{MAX_ALTERNATIVES, MAX_ROLES};
 use crate::foundation::names::{
     SEND_REJECTED_EVENT, STOPPED_EVENT, check_event, is_built_in_event, is_wildcard,
@@ -37,12 +38,14 @@ pub(crate) enum Trigger {
 }
 
 impl Reader<'_, '_> {
-    /// Reads the events under the key `on`, with their transitions.
+    /// Reads the events under the key `on`, with their transitions. `stopped_fields` are the
+    /// fields of the event `invoke.stopped`.
     pub(crate) fn handlers(
         &mut self,
         on: &Member,
         path: &str,
         source: Option<StateId>,
+        stopped_fields: &[Field],
     ) -> Handlers {
         let Some(members) = object(&on.item, path, self.report) else { return Vec::new() };
         let mut handlers = Vec::with_capacity(members.len());
@@ -63,16 +66,16 @@ impl Reader<'_, '_> {
             }
             let payload = self.payloads.get(&member.key).map_or(&[][..], Vec::as_slice);
             let typed = is_wildcard(&member.key).then(|| with_type(payload));
-            let event = Some(typed.as_deref().unwrap_or(payload));
-            let names = Declarations { context: self.context, event };
+            let event = typed.as_deref().unwrap_or(payload);
+            let env = Environment::new(self.context).with_event(event);
             let errors = self.report.error_count();
             let transitions = match member.key.as_str() {
-                STOPPED_EVENT => self.stopped_handler(member, &path, source),
+                STOPPED_EVENT => self.stopped_handler(member, &path, source, stopped_fields),
                 SEND_REJECTED_EVENT => {
-                    let names = Declarations { event: Some(&*SEND_REJECTED_FIELDS), ..names };
-                    self.transitions(member, &path, source, names, Trigger::BuiltIn)
+                    let env = env.with_event(&*SEND_REJECTED_FIELDS);
+                    self.transitions(member, &path, source, env, Trigger::BuiltIn)
                 }
-                _ => self.transitions(member, &path, source, names, Trigger::Proposal),
+                _ => self.transitions(member, &path, source, env, Trigger::Proposal),
             };
             if let [DraftTransition { transition: only, .. }] = &transitions[..]
                 && only.target.is_none()
@@ -103,8 +106,8 @@ impl Reader<'_, '_> {
         path: &str,
         source: Option<StateId>,
     ) -> Vec<DraftTransition> {
-        let names = Declarations { context: self.context, event: None };
-        self.transitions(member, path, source, names, Trigger::Internal)
+        let env = Environment::new(self.context);
+        self.transitions(member, path, source, env, Trigger::Internal)
     }
 
     /// Reads one transition, or an array of alternative transitions.
@@ -113,14 +116,11 @@ impl Reader<'_, '_> {
         member: &Member,
         path: &str,
         source: Option<StateId>,
-        names: Declarations<'_>,
+        env: Environment<'_>,
         trigger: Trigger,
     ) -> Vec<DraftTransition> {
         let Value::Array(items) = &member.item.value else {
-            return self
-                .transition(&member.item, path, source, names, trigger)
-                .into_iter()
-                .collect();
+            return self.transition(&member.item, path, source, env, trigger).into_iter().collect();
         };
         if items.is_empty() || items.len() > MAX_ALTERNATIVES {
             let message = match items.len() {
@@ -150,7 +150,7 @@ impl Reader<'_, '_> {
                 break;
             }
             let errors = self.report.error_count();
-            let Some(draft) = self.transition(item, &path, source, names, trigger) else {
+            let Some(draft) = self.transition(item, &path, source, env, trigger) else {
                 continue;
             };
             always_matches = draft.transition.is_unconditional()
@@ -166,7 +166,7 @@ impl Reader<'_, '_> {
         item: &Item,
         path: &str,
         source: Option<StateId>,
-        names: Declarations<'_>,
+        env: Environment<'_>,
         trigger: Trigger,
     ) -> Option<DraftTransition> {
         if let Value::String(target) = &item.value {
@@ -183,11 +183,11 @@ impl Reader<'_, '_> {
         let meta = meta(members, path, self.report);
         let guard = find(members, "guard");
         let guard = guard.and_then(|found| {
-            self.expression(&found.item, &join(path, "guard"), &[Type::Bool], names)
+            self.expression(&found.item, &join(path, "guard"), &[Type::Bool], env)
         });
         let assign =
-            find(members, "assign").map_or_else(Vec::new, |found| self.tables(found, path, names));
-        let send = find(members, "send").map(|found| self.send_actions(found, path, names.event));
+            find(members, "assign").map_or_else(Vec::new, |found| self.tables(found, path, env));
+        let send = find(members, "send").map(|found| self.send_actions(found, path, env));
         let mut roles = Vec::new();
         let mut from = Vec::new();
         for found in members.iter().filter(|it| it.key == "roles" || it.key == "from") {
@@ -288,8 +288,8 @@ impl Reader<'_, '_> {
         found: &Member,
         path: &str,
         source: Option<StateId>,
+        fields: &[Field],
     ) -> Vec<DraftTransition> {
-        let fields = Arc::clone(&self.stopped_fields);
         if !fields.iter().all(|it| it.kind.is_within(usize::MAX, &mut { MAX_STOPPED_PARTS })) {
             let message = format!(
                 "too many declarations in the outputs of all tasks (limit {MAX_STOPPED_PARTS})"
@@ -298,12 +298,9 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, path, message, Some(hint.to_owned()));
             return Vec::new();
         }
-        let names = Declarations { context: self.context, event: Some(&fields) };
-        self.event_hint =
-            Some("this event has `event.tasks`, a list of `{id, task, outcome, output}`");
-        let transitions = self.transitions(found, path, source, names, Trigger::BuiltIn);
-        self.event_hint = None;
-        transitions
+        let hint = "this event has `event.tasks`, a list of `{id, task, outcome, output}`";
+        let env = Environment::new(self.context).with_event(fields).with_event_hint(hint);
+        self.transitions(found, path, source, env, Trigger::BuiltIn)
     }
 }
 

@@ -1,10 +1,11 @@
 //! Reads tables of expressions: assignments to the context, and the values for another machine.
 
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields::check_field_name;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::unfinished;
-use crate::expr::field::{Field, MAX_FIELDS};
-use crate::expr::{Declarations, Type};
+use crate::expr::Type;
+use crate::expr::field::MAX_FIELDS;
 use crate::foundation::limits::MAX_TABLES;
 use crate::foundation::quote::quoted;
 use crate::model::chart::Assignments;
@@ -19,7 +20,7 @@ impl Reader<'_, '_> {
         &mut self,
         found: &Member,
         path: &str,
-        names: Declarations<'_>,
+        env: Environment<'_>,
     ) -> Vec<Assignments> {
         let path = join(path, &found.key);
         let items = one_or_many(&found.item);
@@ -37,7 +38,7 @@ impl Reader<'_, '_> {
                 self.report.error(item.span, &path, message, Some(hint.to_owned()));
                 continue;
             }
-            tables.push(self.table(item, &path, names));
+            tables.push(self.table(item, &path, env));
         }
         tables.retain(|table| !table.is_empty());
         tables
@@ -48,12 +49,12 @@ impl Reader<'_, '_> {
         &mut self,
         found: &Member,
         path: &str,
-        names: Declarations<'_>,
+        env: Environment<'_>,
     ) -> Assignments {
-        self.table(&found.item, &join(path, "assign"), names)
+        self.table(&found.item, &join(path, "assign"), env)
     }
 
-    fn table(&mut self, item: &Item, path: &str, names: Declarations<'_>) -> Assignments {
+    fn table(&mut self, item: &Item, path: &str, env: Environment<'_>) -> Assignments {
         let mut assignments = Vec::new();
         for member in object(item, path, self.report).unwrap_or_default() {
             let path = join(path, &member.key);
@@ -69,7 +70,7 @@ impl Reader<'_, '_> {
                 self.report.error(member.key_span, &path, message, Some(hint));
                 continue;
             };
-            let value = self.field_value(&member.item, &path, &self.context[index], names);
+            let value = self.field_value(&member.item, &path, &self.context[index], env);
             assignments.extend(value.map(|value| (index, value)));
         }
         assignments.sort_by_key(|(index, _)| *index);
@@ -81,7 +82,7 @@ impl Reader<'_, '_> {
         &mut self,
         found: &Member,
         path: &str,
-        event: Option<&[Field]>,
+        env: Environment<'_>,
     ) -> Input {
         let path = join(path, &found.key);
         let Some(members) = found.item.value.members().filter(|it| it.len() <= MAX_FIELDS) else {
@@ -92,12 +93,11 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, &path, message, Some(hint));
             return Vec::new();
         };
-        let names = Declarations { context: self.context, event };
         let read = |member: &Member| {
             let path = join(&path, &member.key);
             check_field_name(member, &path, self.report)?;
             // A field of the type `json` accepts any expression.
-            Some((member.key.clone(), self.expression(&member.item, &path, &[Type::Json], names)?))
+            Some((member.key.clone(), self.expression(&member.item, &path, &[Type::Json], env)?))
         };
         let mut fields: Input = members.iter().filter_map(read).collect();
         fields.sort_by(|a, b| a.0.cmp(&b.0));

@@ -13,6 +13,39 @@ use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::members::string;
 use crate::syntax::tree::{Item, Value};
 
+/// What an expression can read at one place in a definition.
+#[derive(Copy, Clone)]
+pub(crate) struct Environment<'a> {
+    declarations: Declarations<'a>,
+    variables: &'a [Field],
+    event_hint: Option<&'static str>,
+}
+
+impl<'a> Environment<'a> {
+    /// Returns an environment with `context` as the fields of `ctx`, and without an `event`.
+    pub(crate) fn new(context: &'a [Field]) -> Self {
+        let declarations = Declarations { context, event: None };
+        Environment { declarations, variables: &[], event_hint: None }
+    }
+
+    /// Declares the fields of `event`.
+    pub(crate) fn with_event(mut self, fields: &'a [Field]) -> Self {
+        self.declarations.event = Some(fields);
+        self
+    }
+
+    /// Declares variables with bare names, such as `item`. Their values take the place of the
+    /// event's values at run time, so the environment must have no `event`.
+    pub(crate) fn with_variables(self, variables: &'a [Field]) -> Self {
+        Environment { variables, ..self }
+    }
+
+    /// Sets the hint for an expression that reads a field which `event` does not have here.
+    pub(crate) fn with_event_hint(self, hint: &'static str) -> Self {
+        Environment { event_hint: Some(hint), ..self }
+    }
+}
+
 impl Reader<'_, '_> {
     /// Parses an expression that must have one of the `expected` types. An error names the first.
     pub(crate) fn expression(
@@ -20,7 +53,7 @@ impl Reader<'_, '_> {
         item: &Item,
         path: &str,
         expected: &[Type],
-        names: Declarations<'_>,
+        env: Environment<'_>,
     ) -> Option<Arc<Expression>> {
         if let Value::Int(_) | Value::Double(_) | Value::Bool(_) = item.value {
             let message =
@@ -38,8 +71,7 @@ impl Reader<'_, '_> {
             self.report.error(item.span, path, TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));
             return None;
         }
-        let variables = self.item_variables.as_ref().map_or(&[][..], |fields| fields);
-        match Expression::parse_with(text, names, variables, &self.report.meter) {
+        match Expression::parse_with(text, env.declarations, env.variables, &self.report.meter) {
             Ok(found) if expected.iter().any(|kind| kind.accepts(&found.kind)) => {
                 // A migration also sees the states of an older version.
                 if !path.starts_with("migrate.") {
@@ -63,7 +95,7 @@ impl Reader<'_, '_> {
             }
             Err(mut error) => {
                 let (before, rest) = text.split_at_checked(error.start).unwrap_or_default();
-                if let Some(hint) = self.event_hint
+                if let Some(hint) = env.event_hint
                     && (before.ends_with("event.")
                         || before.ends_with("event.output.")
                         || rest.starts_with("event."))
@@ -82,9 +114,9 @@ impl Reader<'_, '_> {
         item: &Item,
         path: &str,
         field: &Field,
-        names: Declarations<'_>,
+        env: Environment<'_>,
     ) -> Option<Arc<Expression>> {
-        let value = self.expression(item, path, &[field.kind.clone(), Type::Null], names)?;
+        let value = self.expression(item, path, &[field.kind.clone(), Type::Null], env)?;
         if let Err(error) = value.check_enums(field) {
             report_compile_error(self.report, item, value.text(), path, error);
         }

@@ -4,18 +4,18 @@
 use std::sync::Arc;
 
 use crate::check::draft::{DraftFanOut, DraftState};
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::invocation::tasks::declared_output;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{ErrorTable, InvokeTable, check_keys};
 use crate::expr::field::Field;
-use crate::expr::{Declarations, Expression, Type};
+use crate::expr::{Expression, Type};
 use crate::foundation::names::check_name;
 use crate::model::fan_out::{
     Child, DEFAULT_CANCEL_EVENT, FanOut, FinalResult, MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE,
     Work,
 };
-use crate::model::task::Input;
-use crate::model::task::event::ERROR_FIELDS;
+use crate::model::task::{Input, Task};
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::{boolean, find, object, string};
 use crate::syntax::tree::{Item, Member, Value};
@@ -40,10 +40,18 @@ pub(crate) fn is_fan_out(invoke: &Item) -> bool {
 
 impl Reader<'_, '_> {
     /// Reads the value of an `invoke` for which [`is_fan_out`] holds.
-    pub(crate) fn fan_outs(&mut self, found: &Member, state: &DraftState) -> Vec<DraftFanOut> {
+    pub(crate) fn fan_outs(
+        &mut self,
+        found: &Member,
+        tasks: &[Arc<Task>],
+        state: &DraftState,
+    ) -> Vec<DraftFanOut> {
         let path = join(&state.key_path, "invoke");
         let Value::Array(items) = &found.item.value else {
-            return self.fan_out(&found.item, found.key_span, path, state).into_iter().collect();
+            return self
+                .fan_out(&found.item, found.key_span, path, tasks, state)
+                .into_iter()
+                .collect();
         };
         if items.is_empty() || items.len() > MAX_INVOCATIONS_PER_STATE {
             let message = format!(
@@ -55,7 +63,7 @@ impl Reader<'_, '_> {
             return Vec::new();
         }
         let read = |(index, item): (usize, &Item)| {
-            self.fan_out(item, item.span, format!("{path}[{index}]"), state)
+            self.fan_out(item, item.span, format!("{path}[{index}]"), tasks, state)
         };
         items.iter().enumerate().filter_map(read).collect()
     }
@@ -80,6 +88,7 @@ impl Reader<'_, '_> {
         item: &Item,
         key_span: Span,
         path: String,
+        tasks: &[Arc<Task>],
         state: &DraftState,
     ) -> Option<DraftFanOut> {
         let parts = object(item, &path, self.report)?;
@@ -88,11 +97,11 @@ impl Reader<'_, '_> {
             Some(found) => Some(self.for_each(found, &path)?),
             None => None,
         };
-        self.item_variables = for_each.as_ref().map(|it| item_variables(it, self.context));
-        let work = self.work(parts, key_span, &path);
-        let input = work.as_ref().and_then(|work| self.item_input(parts, key_span, &path, work));
-        self.item_variables = None;
-        let work = work?;
+        let variables =
+            for_each.as_ref().map_or_else(Vec::new, |it| item_variables(it, self.context));
+        let item_env = Environment::new(self.context).with_variables(&variables);
+        let work = self.work(parts, tasks, key_span, &path, item_env)?;
+        let input = self.item_input(parts, key_span, &path, &work, item_env);
 
         let mut flag = |key| find(parts, key).is_none_or(|it| boolean(it, &path, self.report));
         let fail_fast = flag("failFast");
@@ -117,31 +126,30 @@ impl Reader<'_, '_> {
         };
         fan_out.done_fields = fan_out.declare_done_fields();
 
-        self.event_hint = Some(if fan_out.for_each.is_none() {
+        let hint = if fan_out.for_each.is_none() {
             "`onDone` reads `event.output.FIELD`; declare the field under `output`"
         } else {
             "`onDone` reads `event.completed` and `event.failed`; unless `collect` is false, it \
              also gets `event.outputs` if an `output` is declared, or `event.outcomes` if \
              `failFast` is false"
-        });
-        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, &fan_out.done_fields);
-        self.event_hint = Some("`onError` reads `event.error.code` and `event.error.message`");
-        let on_error = self.outcome(find(parts, "onError"), &path, state.id, &*ERROR_FIELDS);
-        self.event_hint = None;
+        };
+        let done_env =
+            Environment::new(self.context).with_event(&fan_out.done_fields).with_event_hint(hint);
+        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, done_env);
+        let on_error = self.on_error(parts, &path, state.id);
         let done_cause = format!("({path})");
-        self.fan_out_fields.insert(done_cause.clone(), fan_out.done_fields.clone());
         Some(DraftFanOut { key_span, key_path: path, done_cause, fan_out, on_done, on_error })
     }
 
     fn for_each(&mut self, found: &Member, path: &str) -> Option<Arc<Expression>> {
-        let names = Declarations { context: self.context, event: None };
+        let env = Environment::new(self.context);
         let expected = [Type::List(Type::Json.into()), Type::Int];
         // A constant count needs no quotes.
         let mut item = found.item.clone();
         if let Value::Int(count) = item.value {
             item.value = Value::String(count.to_string());
         }
-        self.expression(&item, &join(path, "forEach"), &expected, names)
+        self.expression(&item, &join(path, "forEach"), &expected, env)
     }
 
     fn max_concurrency(&mut self, parts: &[Member], path: &str) -> Option<u32> {
@@ -158,16 +166,23 @@ impl Reader<'_, '_> {
         None
     }
 
-    fn work(&mut self, parts: &[Member], span: Span, path: &str) -> Option<Work> {
+    fn work(
+        &mut self,
+        parts: &[Member],
+        tasks: &[Arc<Task>],
+        span: Span,
+        path: &str,
+        env: Environment<'_>,
+    ) -> Option<Work> {
         let Some(found) = find(parts, "machine") else {
-            return self.invoked_task(parts, span, path).map(Work::Task);
+            return self.invoked_task(parts, tasks, span, path).map(Work::Task);
         };
         if let Some(task) = find(parts, "task") {
             let hint = "to run both, make `invoke` a list of two tables".to_owned();
             let message = "an invocation has either `task` or `machine`";
             self.report.error(task.key_span, &join(path, "task"), message, Some(hint));
         }
-        let id = find(parts, "id").and_then(|id| self.instance_id(id, path, None));
+        let id = find(parts, "id").and_then(|id| self.instance_id(id, path, env));
         let cancel_event = self.cancel_event(parts, path);
         Some(Work::Machine(Child { machine: self.machine_name(found, path)?, id, cancel_event }))
     }
@@ -196,13 +211,14 @@ impl Reader<'_, '_> {
         span: Span,
         path: &str,
         work: &Work,
+        env: Environment<'_>,
     ) -> Option<Input> {
         match (find(parts, "input"), work) {
-            (Some(input), Work::Task(task)) => Some(self.input(input, path, task)),
+            (Some(input), Work::Task(task)) => Some(self.input(input, path, task, env)),
             (Some(input), Work::Machine(_)) => {
-                Some(self.expressions(input, path, None)).filter(|input| !input.is_empty())
+                Some(self.expressions(input, path, env)).filter(|input| !input.is_empty())
             }
-            (None, Work::Task(_)) if self.item_variables.is_some() => {
+            (None, Work::Task(_)) if find(parts, "forEach").is_some() => {
                 let example = assignment(self.report, "chunk", "\"item\"");
                 let hint = format!("tell each task its item, with a field such as {example}");
                 self.report.error(span, path, "tasks with `forEach` require `input`", Some(hint));
@@ -231,8 +247,9 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, &path, message, Some(hint));
             return None;
         }
+        let env = Environment::new(self.context);
         if error.is_none() {
-            let output = self.expressions(found, &state.key_path, None);
+            let output = self.expressions(found, &state.key_path, env);
             return (!output.is_empty()).then_some(FinalResult::Output(output));
         }
         if let Some(output) = find(members, "output") {
@@ -246,9 +263,8 @@ impl Reader<'_, '_> {
             });
         };
         check_keys(parts, &path, &ErrorTable::KEYS, self.report);
-        let names = Declarations { context: self.context, event: None };
         let message = find(parts, "message").and_then(|it| {
-            self.expression(&it.item, &join(&path, "message"), &[Type::String], names)
+            self.expression(&it.item, &join(&path, "message"), &[Type::String], env)
         });
         let Some(code) = find(parts, "code") else {
             self.report.error(
@@ -274,9 +290,9 @@ impl Reader<'_, '_> {
 }
 
 /// Declares `index` and `item`, in the order of [`Items::variables`](crate::fan_out::Items).
-fn item_variables(for_each: &Expression, context: &[Field]) -> [Field; 2] {
+fn item_variables(for_each: &Expression, context: &[Field]) -> Vec<Field> {
     let list = for_each.to_field("", context);
     let mut item = list.item().cloned().unwrap_or_else(|| Field::new("", Type::Int));
     "item".clone_into(&mut item.name);
-    [Field::new("index", Type::Int), item]
+    vec![Field::new("index", Type::Int), item]
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use crate::check::draft::{DraftInvoke, DraftState, DraftTransition};
 use crate::check::read::chart::transitions::Trigger;
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields::check_field_name;
 use crate::check::read::invocation::fan_out::is_fan_out;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::unfinished;
 use crate::expr::field::{self, Field, MAX_FIELDS};
-use crate::expr::{Declarations, Expression, Type};
+use crate::expr::{Expression, Type};
 use crate::foundation::meter::Meter;
 use crate::foundation::names::check_name;
 use crate::foundation::quote::quoted;
@@ -24,7 +25,12 @@ use crate::syntax::wording::{assignment, join};
 
 impl Reader<'_, '_> {
     /// Reads the key `invoke` among the `members` of a state into its draft.
-    pub(crate) fn invoke(&mut self, members: &[Member], state: &mut DraftState) {
+    pub(crate) fn invoke(
+        &mut self,
+        members: &[Member],
+        tasks: &[Arc<Task>],
+        state: &mut DraftState,
+    ) {
         let Some(found) = find(members, "invoke") else { return };
         let path = join(&state.key_path, "invoke");
         if state.is_final {
@@ -33,29 +39,34 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, &path, message, Some(hint));
         }
         if is_fan_out(&found.item) {
-            state.fan_outs = self.fan_outs(found, state);
+            state.fan_outs = self.fan_outs(found, tasks, state);
         } else {
-            state.invoke = self.single_task(found, state);
+            state.invoke = self.single_task(found, tasks, state);
         }
     }
 
-    fn single_task(&mut self, found: &Member, state: &DraftState) -> Option<DraftInvoke> {
+    fn single_task(
+        &mut self,
+        found: &Member,
+        tasks: &[Arc<Task>],
+        state: &DraftState,
+    ) -> Option<DraftInvoke> {
         let path = join(&state.key_path, "invoke");
         let parts = found.item.value.members().unwrap_or_default();
         self.check_invoke_keys(parts, &path);
-        let task = self.invoked_task(parts, found.key_span, &path)?;
+        let task = self.invoked_task(parts, tasks, found.key_span, &path)?;
 
-        let input = find(parts, "input").map(|input| self.input(input, &path, &task));
+        let env = Environment::new(self.context);
+        let input = find(parts, "input").map(|input| self.input(input, &path, &task, env));
         if input.is_none() {
             self.check_context_as_input(&task, found.key_span, &path);
         }
-        self.event_hint = Some(
-            "`onDone` reads `event.output.FIELD`; declare the field under the task's `output`",
-        );
-        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, task.done_fields());
-        self.event_hint = Some("`onError` reads `event.error.code` and `event.error.message`");
-        let on_error = self.outcome(find(parts, "onError"), &path, state.id, &*ERROR_FIELDS);
-        self.event_hint = None;
+        let hint =
+            "`onDone` reads `event.output.FIELD`; declare the field under the task's `output`";
+        let done_env =
+            Environment::new(self.context).with_event(task.done_fields()).with_event_hint(hint);
+        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, done_env);
+        let on_error = self.on_error(parts, &path, state.id);
         Some(DraftInvoke { key_span: found.key_span, task, input, on_done, on_error })
     }
 
@@ -97,6 +108,7 @@ impl Reader<'_, '_> {
     pub(crate) fn invoked_task(
         &mut self,
         parts: &[Member],
+        tasks: &[Arc<Task>],
         span: Span,
         path: &str,
     ) -> Option<Arc<Task>> {
@@ -113,16 +125,28 @@ impl Reader<'_, '_> {
             self.report.error(found.item.span, &path, error.to_string(), Some(hint));
             return None;
         }
-        self.tasks.iter().find(|task| *task.name == *name).cloned()
+        tasks.iter().find(|task| *task.name == *name).cloned()
     }
 
-    /// Reads `onDone` or `onError`, whose expressions see `fields` as `event`.
+    /// Reads the `onError` among the `parts` of an invocation.
+    pub(crate) fn on_error(
+        &mut self,
+        parts: &[Member],
+        path: &str,
+        source: Option<StateId>,
+    ) -> Vec<DraftTransition> {
+        let hint = "`onError` reads `event.error.code` and `event.error.message`";
+        let env = Environment::new(self.context).with_event(&*ERROR_FIELDS).with_event_hint(hint);
+        self.outcome(find(parts, "onError"), path, source, env)
+    }
+
+    /// Reads the transitions of `onDone` or `onError`.
     pub(crate) fn outcome(
         &mut self,
         found: Option<&Member>,
         path: &str,
         source: Option<StateId>,
-        fields: &[Field],
+        env: Environment<'_>,
     ) -> Vec<DraftTransition> {
         let Some(found) = found else { return Vec::new() };
         let path = join(path, &found.key);
@@ -131,11 +155,16 @@ impl Reader<'_, '_> {
             self.report.error(found.item.span, &path, "`ignore` is not a state", Some(hint));
             return Vec::new();
         }
-        let names = Declarations { context: self.context, event: Some(fields) };
-        self.transitions(found, &path, source, names, Trigger::Internal)
+        self.transitions(found, &path, source, env, Trigger::Internal)
     }
 
-    pub(crate) fn input(&mut self, found: &Member, path: &str, task: &Task) -> Input {
+    pub(crate) fn input(
+        &mut self,
+        found: &Member,
+        path: &str,
+        task: &Task,
+        env: Environment<'_>,
+    ) -> Input {
         let path = join(path, "input");
         let Some(members) = found.item.value.members().filter(|it| it.len() <= MAX_FIELDS) else {
             let message = format!("`input` must be a table of at most {MAX_FIELDS} expressions");
@@ -144,13 +173,13 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, &path, message, Some(hint));
             return Vec::new();
         };
-        self.event_hint = Some("`input` reads only the context; `assign` the value to it first");
+        let hint = "`input` reads only the context; `assign` the value to it first";
+        let env = env.with_event_hint(hint);
         let mut input = Vec::new();
         for member in members {
-            let expression = self.input_field(member, &join(&path, &member.key), task);
+            let expression = self.input_field(member, &join(&path, &member.key), task, env);
             input.extend(expression.map(|expression| (member.key.clone(), expression)));
         }
-        self.event_hint = None;
         for field in task.declared_input.iter().flatten() {
             if field.default.is_none() && find(members, &field.name).is_none() {
                 let message = format!("missing input field {:?}", field.name);
@@ -162,16 +191,21 @@ impl Reader<'_, '_> {
         input
     }
 
-    fn input_field(&mut self, found: &Member, path: &str, task: &Task) -> Option<Arc<Expression>> {
+    fn input_field(
+        &mut self,
+        found: &Member,
+        path: &str,
+        task: &Task,
+        env: Environment<'_>,
+    ) -> Option<Arc<Expression>> {
         if found.key == "TODO" {
             unfinished(found.key_span, path, self.report);
             return None;
         }
-        let names = Declarations { context: self.context, event: None };
         let Some(declared) = &task.declared_input else {
             check_field_name(found, path, self.report)?;
             // A field of the type `json` accepts any expression.
-            return self.expression(&found.item, path, &[Type::Json], names);
+            return self.expression(&found.item, path, &[Type::Json], env);
         };
         let Some(index) = field::position(declared, &found.key) else {
             let known = declared.iter().map(|field| field.name.as_str());
@@ -181,7 +215,7 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, path, message, Some(hint));
             return None;
         };
-        let value = self.field_value(&found.item, path, &declared[index], names)?;
+        let value = self.field_value(&found.item, path, &declared[index], env)?;
         if value.kind == Type::Null && declared[index].default.is_none() {
             let hint = format!("make it optional in `tasks.{}.input`", task.name);
             self.report.error(found.item.span, path, "a required field cannot be null", Some(hint));

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use crate::check::read::annotations::description;
 use crate::check::read::chart::outline::Source;
+use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{
     ConcurrencyTable, Keys, RateTable, RetryTable, TaskTable, check_keys,
 };
 use crate::expr::field::{Field, MAX_TYPE_PARTS};
-use crate::expr::{Declarations, Expression, Type};
+use crate::expr::{Expression, Type};
 use crate::foundation::duration::{duration_ms, format_duration};
 use crate::foundation::limits::MAX_TIMEOUT_MS;
 use crate::foundation::names::check_name;
@@ -99,8 +100,8 @@ impl Reader<'_, '_> {
     ) -> Option<Arc<Expression>> {
         let found = find(settings.members, key)?;
         let path = join(&settings.path, key);
-        let names = Declarations { context: self.context, event: None };
-        self.expression(&found.item, &path, expected, names)
+        let env = Environment::new(self.context);
+        self.expression(&found.item, &path, expected, env)
     }
 }
 

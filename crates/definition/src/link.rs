@@ -130,7 +130,8 @@ impl Link<'_> {
         }
     }
 
-    /// Whether a definition can end a fan-out while children are running. Operators always can.
+    /// Whether a definition can end a fan-out while children are running. Cancellations by
+    /// operators are always possible, and are not considered.
     fn may_cancel(&self, fan_out: &FanOut) -> bool {
         let definition = self.definition;
         let is_own = |it: &Transition| fan_out.transitions().any(|own| std::ptr::eq(own, it));
@@ -219,8 +220,8 @@ impl Link<'_> {
     }
 }
 
-/// Whether a caller with `roles` may take some transition for `event`, in some state. True if
-/// there is no transition, which is no matter of roles.
+/// Whether a caller with `roles` may take some transition for `event`, in some state. Also true if
+/// the event has no transition at all, because then no role is missing.
 fn may_permit(definition: &Definition, event: &str, roles: &[String]) -> bool {
     let permits =
         |it: &Transition| it.roles.is_empty() || it.roles.iter().any(|role| roles.contains(role));
@@ -229,7 +230,8 @@ fn may_permit(definition: &Definition, event: &str, roles: &[String]) -> bool {
 }
 
 impl Checked {
-    /// Adds the results of [`link`](crate::link) as errors. `source` is the text that was parsed.
+    /// Adds the results of [`check`] and [`missing`] as errors. `source` is the text that was
+    /// parsed.
     pub fn add_link_errors(&mut self, source: &str, format: Format, errors: Vec<LinkError>) {
         if errors.is_empty() {
             return;

@@ -53,9 +53,10 @@ pub(crate) struct DraftInvoke {
 pub(crate) struct DraftFanOut {
     pub(crate) key_span: Span,
     pub(crate) key_path: String,
-    /// Tells its done event from those of other fan-outs with the same work.
+    /// A unique key for the done event. Fan-outs with the same work share the event's name, but not
+    /// necessarily its fields.
     pub(crate) done_cause: String,
-    /// Without its transitions.
+    /// The settings. The transitions stay in `on_done` and `on_error` until the draft is built.
     pub(crate) fan_out: FanOut,
     pub(crate) on_done: Vec<DraftTransition>,
     pub(crate) on_error: Vec<DraftTransition>,
@@ -85,7 +86,7 @@ pub(crate) struct DraftState {
     pub(crate) invoke: Option<DraftInvoke>,
     pub(crate) fan_outs: Vec<DraftFanOut>,
     pub(crate) result: Option<FinalResult>,
-    /// Those under `after` by key, and then `timeout` or `retain`.
+    /// The timers under `after`, sorted by key, and then `timeout` or `retain`.
     pub(crate) timers: Vec<DraftTimer>,
 }
 
@@ -102,7 +103,7 @@ pub(crate) enum DraftHandler {
 /// A parsed transition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DraftTransition {
-    /// Its source is the state in which it is written.
+    /// The `source` is the state that declares the transition, even if `from` names other states.
     pub(crate) transition: Transition,
     /// The states in `from`, in ascending order.
     pub(crate) from: Vec<StateId>,

@@ -74,8 +74,8 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
     large_integers(root, &mut KeyPath::default(), report);
 }
 
-/// Returns the leaves into which a transition can lead from `state`, if that is a leaf. Adds the
-/// handlers that an event can reach there to `used`.
+/// Returns the leaves into which a transition can lead from `state`, or nothing if `state` is not a
+/// leaf. Adds the handlers that an event can reach in `state` to `used`.
 fn exits(
     definition: &Definition,
     state: StateId,
@@ -371,7 +371,8 @@ fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
 }
 
 /// Warns of timeouts whose last transition is followed by `always` or `onDone` transitions that a
-/// `limit` can refuse. The timeout then skips them, and nothing tries them again.
+/// `limit` can refuse. The timeout skips a refused transition, and nothing retries that transition
+/// later.
 fn stranding_timeouts(definition: &Definition, draft: &Draft, report: &mut Report) {
     let mut sources = vec![BTreeSet::new(); definition.state_count()];
     let mut pending = Vec::new();

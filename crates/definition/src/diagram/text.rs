@@ -77,7 +77,7 @@ fn paint(layout: &Layout) -> String {
             match kind {
                 Kind::Leaf | Kind::Final => canvas.write((left + 2, top + 1 + row), line),
                 Kind::Label => canvas.write((left + 1, top + row), line),
-                // Not in the border, where it could hide an arrow.
+                // The text stays off the border, where it could hide an arrow.
                 Kind::Parent => canvas.title((left + 2, top + 1), *right, line),
             }
         }

@@ -78,7 +78,7 @@ impl CompileError {
 }
 
 /// Parses an expression. Returns its operations and its type. `variables` can be read by their bare
-/// names, and have their values where `event` has its own.
+/// names, and get their values from `Scope::event`.
 pub(super) fn parse<'n>(
     text: &str,
     names: Declarations<'n>,
@@ -97,7 +97,7 @@ pub(super) fn parse<'n>(
     if parser.token != Token::End {
         return Err(parser.unexpected("an operator"));
     }
-    // For the caller, who compares the type with the one that it expects.
+    // This pays for the caller's comparison of the result type with the expected type.
     parser.charge(0, &whole.kind)?;
     Ok((whole.node, whole.kind))
 }
@@ -741,7 +741,8 @@ impl<'a, 'n> Parser<'a, 'n> {
         Ok(Typed { depth: below + 1, ..Typed::leaf(at, self.bounded(at, kind)?, what) })
     }
 
-    /// Each macro can double the size of a type, and checking takes time in proportion to it.
+    /// Each macro can double the size of a type, and checking takes time in proportion to that
+    /// size.
     fn bounded(&self, at: usize, kind: Type) -> Result<Type, CompileError> {
         if kind.is_within(2 * MAX_TYPE_DEPTH, &mut (2 * MAX_TYPE_PARTS)) {
             self.charge(at, &kind)?;

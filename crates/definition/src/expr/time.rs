@@ -150,7 +150,8 @@ impl Timestamp {
         EPOCH.checked_add(since).expect("jiff supports the years 1 to 9999")
     }
 
-    /// Adds calendar months. If the resulting month is too short, the day is its last.
+    /// Adds calendar months. If the resulting month is too short, the result is the last day of
+    /// that month.
     pub(super) fn add_months(self, months: i64) -> Option<Timestamp> {
         Timestamp::from_civil(self.civil().checked_add(Span::new().try_months(months).ok()?).ok()?)
     }

@@ -40,11 +40,11 @@ pub enum Type {
 /// A member of an object type.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its name.
+    /// The name of the member.
     pub name: Arc<str>,
-    /// Its type.
+    /// The type of the member.
     pub kind: Type,
-    /// Whether it is declared without a default and is not optional.
+    /// Whether the member is declared without a default and is not optional.
     pub is_required: bool,
 }
 

@@ -43,8 +43,9 @@ impl Double {
 
     /// Writes the shortest digits, in positional notation if the exponent is in `positional`.
     ///
-    /// The text is stored, so only the digits come from a library. Those of `std` will not do: of
-    /// two that are equally close it picks the greater, and JavaScript and CEL the even one.
+    /// The text is stored, so only the digits come from a library. `std` is not suitable: when two
+    /// last digits are equally close, `std` picks the greater digit, whereas JavaScript and CEL
+    /// pick the even digit.
     fn layout(self, positional: Range<i32>, no_fraction: &str, exponent_width: usize) -> String {
         let mut buffer = zmij::Buffer::new();
         let text = buffer.format_finite(self.0.abs());

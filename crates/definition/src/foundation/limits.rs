@@ -6,7 +6,7 @@ pub const MAX_STATES: usize = 1_024;
 pub const MAX_STATE_DEPTH: usize = 16;
 /// The maximum number of different events of a machine.
 pub const MAX_EVENTS: usize = 1_024;
-/// How many of those may be wildcards.
+/// The maximum number of wildcards among the events of a machine.
 pub const MAX_WILDCARDS: usize = 64;
 /// The maximum number of entries in all `on` tables and `from` lists of a definition.
 pub const MAX_TRANSITIONS: usize = 16_384;

@@ -136,7 +136,7 @@ impl Transition {
     }
 }
 
-/// A timer, which starts when its state is entered and stops when that is exited.
+/// A timer, which starts when its state is entered and stops when the state is exited.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Timer {
     /// The state that declares the timer. `None` for the root.

@@ -370,7 +370,8 @@ impl Definition {
     }
 
     /// Returns the handlers of all [active](Self::active) states, innermost first, each with the
-    /// number of its event or wildcard. An inner one may hide an outer one.
+    /// number of its event or wildcard. The handler of an inner state may hide the handler of an
+    /// ancestor.
     pub fn handlers(&self, state: StateId) -> impl Iterator<Item = (u16, &Handler)> {
         self.active(state).flat_map(|state| &state.handlers).map(|(event, it)| (*event, it))
     }

@@ -1,8 +1,8 @@
 //! Fan-outs: the invocations that run child instances, or several tasks at once.
 //!
-//! An `invoke` with `forEach` has one *item* for each element of a list. One that names a `machine`
-//! without `forEach`, or that is part of a list, is a fan-out of one item. A single task needs none
-//! of this, and is an [`Invoke`](crate::task::Invoke).
+//! An `invoke` with `forEach` has one *item* for each element of a list. An `invoke` that names a
+//! `machine` without `forEach`, or that is part of a list, is a fan-out of one item. A single task
+//! needs none of this, and is an [`Invoke`](crate::task::Invoke).
 //!
 //! ```
 //! use quorate_definition::fan_out::Work;
@@ -58,7 +58,7 @@ pub struct FanOutId(pub u16);
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct FanOut {
-    /// The state that declares it, and that is the source of its transitions.
+    /// The state that declares the fan-out, and is the source of `on_done` and `on_error`.
     pub state: StateId,
     /// What runs for each item.
     pub work: Work,
@@ -97,11 +97,11 @@ pub enum Work {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Child {
-    /// The name of their machine.
+    /// The name of the children's machine.
     pub machine: Arc<str>,
-    /// The expression for the id of each, if the definition chooses the ids.
+    /// The expression for the id of each child, if the definition chooses the ids.
     pub id: Option<Arc<Expression>>,
-    /// The event that cancels one. `None` if they are abandoned instead, and run on.
+    /// The event that cancels a child. `None` if children are abandoned instead, and keep running.
     pub cancel_event: Option<Arc<str>>,
 }
 
@@ -112,7 +112,7 @@ pub enum FinalResult {
     Output(Input),
     /// A failure.
     Error {
-        /// What the guards of the parent's `onError` tell errors apart by.
+        /// The code that the guards of the parent's `onError` read as `event.error.code`.
         code: Arc<str>,
         /// A string expression. By default, the message names the final state.
         message: Option<Arc<Expression>>,
@@ -134,9 +134,9 @@ pub enum ItemResult<'a> {
     Output(&'a str),
     /// With an error.
     Error {
-        /// Its code.
+        /// The error code.
         code: &'a str,
-        /// Its message.
+        /// The error message.
         message: &'a str,
     },
 }

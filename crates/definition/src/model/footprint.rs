@@ -1,10 +1,10 @@
 //! The memory that a compiled definition takes, by a fixed formula.
 //!
-//! The size of its text says little: one character of an expression can become a node of 48 bytes,
-//! and a payload is copied to every state whose `entry` reads it. The real allocations cannot be used
-//! either, because the limit on definitions must give the same answer on every node. So each part has
-//! a fixed price, which a test compares with the allocator. Changing a price changes what `apply`
-//! does.
+//! The size of the source is a poor estimate: one character of an expression can become a node of
+//! 48 bytes, and a payload is copied to every state whose `entry` reads it. The real allocations
+//! cannot be used either, because the limit on definitions must give the same answer on every node.
+//! So each part has a fixed price, which a test compares with the allocator. Changing a price
+//! changes what `apply` does.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

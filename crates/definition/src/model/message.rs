@@ -48,7 +48,7 @@ pub struct SendAction {
     pub machine: Arc<str>,
     /// The expression for the id of the receiver.
     pub id: Arc<Expression>,
-    /// The event that is proposed to it.
+    /// The event that is proposed to the receiver.
     pub event: Arc<str>,
     /// The data of the event.
     pub data: Input,
@@ -71,7 +71,7 @@ impl SendAction {
     /// Evaluates the expressions of the action.
     ///
     /// # Errors
-    /// If one fails, the id is not valid, or the values exceed 256 KiB.
+    /// If an expression fails, the id is not valid, or the values exceed 256 KiB.
     pub fn eval(&self, scope: &Scope<'_>) -> Result<SendValues, InputError> {
         Ok(SendValues {
             id: eval_id(&self.id, scope)?,
@@ -98,7 +98,8 @@ impl RejectedMessage<'_> {
     /// Returns the event `send.rejected`.
     pub fn to_event(self) -> TaskEvent<'static> {
         let RejectedMessage { machine, id, event, code } = self;
-        // A transition can copy this into a context, so rewording it changes `apply`.
+        // A transition can copy this message into a context, so new wording changes what `apply`
+        // does.
         let message = format!("{machine}/{id} has rejected the event {event}: {code}");
         let [event, id, machine] = [event, id, machine].map(|text| Data::String(text.into()));
         TaskEvent {

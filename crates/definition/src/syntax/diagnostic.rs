@@ -128,9 +128,9 @@ pub(crate) struct Report {
     pub(crate) format: Format,
     /// Whether to search for similar names.
     suggests: bool,
-    /// Counts the work on types. Once it is exhausted, that work is skipped and the definition is
-    /// invalid. The total must not depend on the notation or on the order of keys, so that a source
-    /// and its canonical form agree.
+    /// Counts the work on types. Once the meter is exhausted, further type checks are skipped and
+    /// the definition is invalid. The total must not depend on the notation or on the order of
+    /// keys, so that a source and its canonical form agree.
     pub(crate) meter: Meter,
     errors: DiagnosticList,
     /// The errors that go with a `TODO` mark which the user only has to fill in. A converted chart

@@ -169,7 +169,7 @@ fn table(item: &Item) -> Option<&[Member]> {
     Some(&members[..]).filter(|members| !members.is_empty())
 }
 
-/// Whether a member can have a header. Those of its descendants repeat its key.
+/// Whether a member can have a header. The headers of all descendants repeat the member's key.
 fn is_section(member: &Member) -> bool {
     matches!(member.item.value, Value::Object(_)) && member.key.len() <= WIDTH
 }

@@ -238,7 +238,7 @@ impl<'a> Exporter<'a, '_> {
                 }
             }
             for (source, mut copies) in copies {
-                // Those of a nearer ancestor come first.
+                // The transitions of a nearer ancestor come first.
                 let all = self.copies.entry(source).or_default().entry(key).or_default();
                 copies.append(all);
                 *all = copies;
@@ -330,7 +330,8 @@ impl<'a> Exporter<'a, '_> {
         after
     }
 
-    /// Adds a named delay, with a number if another delay has its name.
+    /// Adds a named delay, and appends a number to the name if another delay already uses that
+    /// name.
     fn name_delay(&mut self, name: &str, schedule: Item, is_free: impl Fn(&str) -> bool) -> String {
         let content = canonical(&schedule.value);
         let mut key = name.to_owned();

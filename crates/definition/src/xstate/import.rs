@@ -168,7 +168,7 @@ type Copies = BTreeMap<(usize, String), (Table, Vec<Item>)>;
 
 struct Importer<'a, 'r> {
     tree: &'a Tree<'a>,
-    /// `None` if neither the user nor the config says which it is.
+    /// `None` if neither the user nor the config names the version of XState.
     version: Option<Version>,
     events: Names,
     tasks: Names,
@@ -474,7 +474,7 @@ impl Importer<'_, '_> {
         }
         for member in members {
             match member.key.as_str() {
-                // Only actions use these ids, and those are reported on their own.
+                // Only actions use these ids, and actions are reported separately.
                 "src" | "id" | "systemId" => {}
                 "input" => out.put("input", self.input(&member.item, &join(place, "input"))),
                 key @ ("onDone" | "onError") => {
@@ -747,7 +747,7 @@ impl Importer<'_, '_> {
         if !tree.is_within(target, source) || tree.ends_the_instance(target) {
             return None;
         }
-        // An event of the root leaves its target alone if that is active.
+        // An event of the root does not re-enter a target that is already active.
         let spared = (source == ROOT && trigger == Trigger::Event).then_some(target);
         let entered =
             tree.ancestors(tree.initial_leaf(target)).take_while(|state| *state != source);

@@ -21,7 +21,8 @@ pub(super) fn constant_input(input: &Item) -> Option<Item> {
     Some(table.item())
 }
 
-/// Writes a JSON value as an expression. JSON is already one, but single quotes read better in TOML.
+/// Writes a JSON value as an expression. JSON is already a valid expression, but single quotes read
+/// better in TOML.
 fn literal(value: &Value) -> String {
     let is_plain = |c: char| !c.is_control() && c != '\'' && c != '\\';
     if let Value::String(text) = value

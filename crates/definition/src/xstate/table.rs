@@ -1,4 +1,5 @@
-//! Reads and builds syntax trees. What is built keeps the position of what it was made from.
+//! Reads and builds syntax trees. A new node keeps the source position of the node that it was
+//! converted from.
 
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::find;

@@ -72,8 +72,8 @@ impl Reader<'_, '_> {
         }
     }
 
-    /// Suggests a state with a similar path, or with a similar name at any depth. `prefix` marks
-    /// the path of the latter as a full one.
+    /// Suggests a state with a similar path, or with a similar name at any depth. If a nested state
+    /// is found by its name, the hint puts `prefix` before its full path.
     pub(crate) fn state_hint(&self, text: &str, prefix: &str) -> Option<String> {
         let name = text.rsplit_once('.').map_or(text, |(_, name)| name);
         let at_any_depth = |name: &str| {

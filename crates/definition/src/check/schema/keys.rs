@@ -1,8 +1,8 @@
 //! The keys that each part of a definition accepts.
 //!
 //! Each declaration in `tables!` yields the [`Keys`] for the checker, a part of `schema.json`, and
-//! a struct with one field for each key. The canonical form is written through these structs, so it
-//! does not compile until it handles a new key.
+//! a struct with one field for each key. The canonical form is written through these structs, so a
+//! new key is a compile error until `check::write` handles the key.
 
 use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::{Report, Span};
@@ -24,7 +24,7 @@ pub(crate) const TYPES: [&str; 11] = [
     "json",
 ];
 
-/// The keys that say when a named timer fires. It has exactly one of them.
+/// The keys that say when a named timer fires. A timer has exactly one of these keys.
 pub(crate) const SCHEDULE_KEYS: [&str; 4] = ["at", "delay", "every", "cron"];
 
 /// The keys of one kind of table.
@@ -59,8 +59,9 @@ macro_rules! first {
 /// Declares the kinds of tables in a definition.
 ///
 /// A key has a description for editors, a field name, its spelling if that differs, and the schema
-/// of its value, built with the functions in `generate.rs`. A key with a `shared` schema may leave
-/// the description to it. `rules` are further JSON Schema keywords for the whole table.
+/// of its value, built with the functions in `generate.rs`. A key with a `shared` schema may omit
+/// its description, and then gets the description of that schema. `rules` are further JSON Schema
+/// keywords for the whole table.
 macro_rules! tables {
     ($(
         $(#[doc = $table_doc:literal])+

@@ -190,7 +190,7 @@ fn table<'a>(assignments: &Assignments, name: &impl Fn(usize) -> &'a str) -> Val
     Value::Object(members.collect())
 }
 
-/// A single value stands for itself, and several become an array.
+/// Returns the only value, an array if there are several values, or `None` if there are none.
 fn one_or_many(mut values: Vec<Value>) -> Option<Value> {
     match values.len() {
         0 | 1 => values.pop(),

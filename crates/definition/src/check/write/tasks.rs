@@ -12,7 +12,7 @@ use crate::model::task::{
 use crate::syntax::tree::{Value, member};
 
 /// Returns the canonical form of `tasks`. Settings that equal their defaults are left out, and so
-/// are tasks that have no others.
+/// are tasks with only default settings.
 pub(crate) fn to_value(tasks: &[Arc<Task>]) -> Option<Value> {
     let members = tasks.iter().filter_map(|task| Some(member(&task.name, settings_value(task)?)));
     Value::Object(members.collect()).non_empty()

@@ -32,7 +32,7 @@ pub(crate) const MAX_CONTEXT_BYTES: usize = 256 * 1024;
 
 /// The declaration of a context field, a payload field, or a part of one.
 ///
-/// Clones share their parts, because each fan-out and each state can have one.
+/// Clones share their parts, because each fan-out and each state can hold a clone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Field {
     /// The name by which expressions refer to the field. Empty for the items of a list or a map.
@@ -42,7 +42,8 @@ pub struct Field {
     /// The value of an omitted field: [`Data::Null`] if it is optional, `None` if it is required or
     /// has a computed default.
     pub default: Option<Data>,
-    /// The `defaultExpr` of a context field. It reads no field that has one too.
+    /// The `defaultExpr` of a context field. The expression reads only fields without a
+    /// `defaultExpr`.
     pub computed_default: Option<Arc<Expression>>,
     /// What the field means, for readers of the definition.
     pub description: Option<String>,
@@ -292,8 +293,8 @@ pub fn read_values(
     fields.iter().map(|field| size.add(&field.name, value(field)?)).collect()
 }
 
-/// The total size of values that are made one after another. Each can be as large as the limit for
-/// all, so [`check_size`] at the end would come too late.
+/// The total size of values that are made one after another. A single value can reach the total
+/// limit, so calling [`check_size`] only at the end would first allocate far too much.
 #[derive(Default, Debug)]
 pub struct RunningSize<'a> {
     bytes: usize,

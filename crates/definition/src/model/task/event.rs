@@ -12,8 +12,9 @@ use crate::model::definition::Definition;
 use crate::model::fan_out::FanOut;
 use crate::model::task::Task;
 
-/// The size of the outputs in a list of `invoke.stopped` after which further ones are left out. The
-/// 512 KiB of JSON that an instance keeps for the event can exceed it only through defaults.
+/// The size of the outputs in a list of `invoke.stopped` after which further outputs are left out.
+/// The 512 KiB of JSON that an instance keeps for the event can exceed this size only when defaults
+/// are filled in.
 const MAX_STOPPED_BYTES: usize = 2 * 1024 * 1024;
 
 /// The fields of `event` in `onError`, which are the same for all tasks.
@@ -54,7 +55,7 @@ pub enum OutputError {
 /// A cancelled task that no worker holds any more, or a cancelled child that has ended.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct StoppedTask<'a> {
-    /// Its id.
+    /// The id of the task or the child.
     pub id: &'a str,
     /// The name of the task, or the machine of the child.
     pub task: &'a str,
@@ -220,8 +221,9 @@ pub(crate) fn stopped_fields<'a>(
 
 /// Declares one list of `invoke.stopped`, given the name and the output of each source.
 ///
-/// The list mixes them but needs one type, so its `output` has the fields of all of them, each as
-/// optional. A field to which two give different types becomes opaque JSON.
+/// The list has items from different sources but needs one item type, so `output` has the fields of
+/// all sources, each as optional. A field to which two sources give different types becomes opaque
+/// JSON.
 fn stopped_field(list: &str, name_key: &str, sources: &[(&str, &[Field])]) -> Field {
     use StoppedOutcome::{Completed, Failed, NotStarted, Unknown};
     let mut outputs: BTreeMap<&str, Field> = BTreeMap::new();

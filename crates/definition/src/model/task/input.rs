@@ -20,7 +20,7 @@ pub enum InputError {
     /// An expression failed.
     #[error("cannot evaluate {}: {error}", quoted(.expression))]
     Eval {
-        /// Its text.
+        /// The text of the expression.
         expression: String,
         /// What went wrong.
         error: EvalError,
@@ -34,7 +34,7 @@ pub enum InputError {
     /// The value of an expression is not a valid instance id.
     #[error("{} is not a valid id", quoted(.expression))]
     InvalidId {
-        /// Its text.
+        /// The text of the expression.
         expression: String,
     },
     /// `forEach` has yielded a count that is negative, or too many items.
@@ -143,8 +143,8 @@ fn inferred_fields(input: Option<&Input>, context: &[Field]) -> Vec<Field> {
 }
 
 impl Definition {
-    /// Returns the fields that a handler of `task` reads, sorted by name: those that it declares,
-    /// or else those that its invocations pass. Only [optional](Field::is_optional) ones can be
+    /// Returns the fields that a handler of `task` reads, sorted by name: the declared input, or
+    /// else the fields that the invocations pass. Only [optional](Field::is_optional) fields can be
     /// absent.
     ///
     /// This is meant for code generators. It is computed on each call.

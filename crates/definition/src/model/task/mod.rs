@@ -50,11 +50,12 @@ pub(crate) const DEFAULT_TIMEOUT_MS: u64 = 10 * 60_000;
 
 pub(crate) const DEFAULT_LEASE_MS: u64 = 30_000;
 
-/// The settings of a task, with the defaults filled in. A task that is only invoked has them too.
+/// The settings of a task, with the defaults filled in. A task that is invoked but not declared
+/// under `tasks` has the default settings.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Task {
-    /// The name by which workers ask for it.
+    /// The name by which workers ask for the task.
     pub name: Arc<str>,
     /// The `description`.
     pub description: Option<String>,
@@ -69,9 +70,9 @@ pub struct Task {
     pub priority: Option<Arc<Expression>>,
     /// A string or integer expression; see [`Task::eval_key`].
     pub key: Option<Arc<Expression>>,
-    /// How many may run at once.
+    /// How many tasks of this name may run at once.
     pub concurrency: Option<Concurrency>,
-    /// How many may start within a period.
+    /// How many tasks of this name may start within a period.
     pub rate: Option<Rate>,
     /// Whether the tasks of one key run one at a time, in the order of their creation.
     pub ordered: bool,
@@ -143,7 +144,8 @@ pub struct Rate {
 /// The `input` of an invocation: the name of each field with its expression, sorted by name.
 pub type Input = Vec<(String, Arc<Expression>)>;
 
-/// The `invoke` of a state, which is the source of all its transitions.
+/// The `invoke` of a state with a single task. That state is the source of `on_done` and
+/// `on_error`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Invoke {

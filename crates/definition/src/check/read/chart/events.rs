@@ -1,6 +1,6 @@
 //! Decides which fields of `event` a wildcard handler or an `entry` assignment can read.
 //!
-//! Both run for more than one event, so they see only what all of those have in common.
+//! Both can run for several events, so they see only the fields that these events have in common.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -129,7 +129,7 @@ impl Reader<'_, '_> {
                 let declared = events.get(event);
                 let has_own = field::position(declared, &field.name).is_some();
                 let found = same_in(if has_own { declared } else { &only_type }, field)?;
-                // If it is optional for one event, it is optional here.
+                // A field that is optional for any of the events is optional in `entry`.
                 let is_looser =
                     found.default == Some(Data::Null) && common.default != found.default;
                 Some(if is_looser { found.clone() } else { common })
@@ -138,7 +138,7 @@ impl Reader<'_, '_> {
         let candidates = with_type(events.get(first));
         let common =
             candidates.iter().filter(|field| mentions(entry, &field.name)).filter_map(in_all);
-        // Each state would keep its own copy of a description.
+        // Descriptions are dropped, because each state would otherwise keep its own copy.
         common.map(|field| Field { description: None, ..field }).collect()
     }
 }

@@ -131,7 +131,8 @@ fn collect<'a>(
                 None,
             );
         }
-        // Such a name could pose as another state, or make the paths below it huge.
+        // A name with a dot could collide with the path of another state, and an overlong name
+        // would be copied into the path of every descendant.
         if key.contains('.') || path.len() > MAX_PATH_BYTES {
             continue;
         }

@@ -257,7 +257,7 @@ impl Reader<'_, '_> {
         self.expression(item, path, &[Type::Int, Type::Duration], env).map(Schedule::Delay)
     }
 
-    /// Checks the range of a constant duration. `None` stands for a negative one.
+    /// Checks the range of a constant duration. `delay_ms` is `None` if the duration is negative.
     fn fixed(
         &mut self,
         delay_ms: Option<u64>,

@@ -47,7 +47,8 @@ impl<'a> Environment<'a> {
 }
 
 impl Reader<'_, '_> {
-    /// Parses an expression that must have one of the `expected` types. An error names the first.
+    /// Parses an expression that must have one of the `expected` types. A type error names only the
+    /// first of these types.
     pub(crate) fn expression(
         &mut self,
         item: &Item,

@@ -29,11 +29,11 @@ const TYPED_KEYS: [(&str, &[&str]); 6] = [
     ("items", &["list", "map"]),
     ("fields", &["object"]),
 ];
-/// What the defaults of its members may add to a default, beyond the most that its text could hold.
-/// Otherwise a short definition could describe huge values.
+/// How many bytes a default value may grow when the defaults of its omitted members are filled in.
+/// Without this limit, a short definition could describe huge values.
 const MAX_FILLED_BYTES: usize = 4 * 1024;
 
-/// Reads the field declarations in `found`, and sorts them by name. Only those at the path
+/// Reads the field declarations in `found`, and sorts them by name. Only the top-level fields of
 /// `context` may have a `defaultExpr`.
 pub(crate) fn read(found: &Member, path: &str, report: &mut Report) -> Vec<Field> {
     let mut fields = read_level(found, path, 1, report);
@@ -275,7 +275,8 @@ fn literal(
     None
 }
 
-/// Reads each `defaultExpr` of the context. One can read the fields that do not have one.
+/// Reads each `defaultExpr` of the context. Such an expression can read only the fields without a
+/// `defaultExpr`.
 fn computed_defaults(members: &[Member], fields: &mut [Field], report: &mut Report) {
     let written = |found: &'_ Member| -> Option<(usize, Item)> {
         let Value::Object(keys) = &found.item.value else { return None };
@@ -306,8 +307,8 @@ fn computed_defaults(members: &[Member], fields: &mut [Field], report: &mut Repo
     }
 }
 
-/// Converts a value in a definition as the JSON reader would. `None` if a part of it is invalid,
-/// which has been reported.
+/// Converts a value in a definition as the JSON reader would. Returns `None` if the parser has
+/// already reported an error in the value.
 fn data_of(value: &Value) -> Option<Data> {
     Some(match value {
         Value::Invalid => return None,

@@ -25,7 +25,8 @@ use crate::syntax::members::{boolean, find, named, object, one_or_many};
 use crate::syntax::tree::{Member, Value};
 use crate::syntax::wording::{assignment, join};
 
-/// A renewal is a write, and an election can hold that up for longer than a lease below this length.
+/// Shorter leases get a warning. Renewing a lease is a write, which an election can delay until
+/// such a lease has expired.
 const SHORT_LEASE_MS: u64 = 1_000;
 
 impl Reader<'_, '_> {
@@ -121,7 +122,8 @@ pub(crate) fn declared_output(members: &[Member], path: &str, report: &mut Repor
     Settings { members, path: path.to_owned() }.output(report)
 }
 
-/// The table of a task, or one inside it. A setting that is invalid is reported, and reads as absent.
+/// The table of a task, or a nested table such as `retry`. A setting that is invalid is reported,
+/// and reads as absent.
 struct Settings<'a> {
     members: &'a [Member],
     path: String,
@@ -242,7 +244,7 @@ impl<'a> Settings<'a> {
         Some(Rate { max, per_key, per_ms })
     }
 
-    /// A short lease is only a warning, because tests have a use for it.
+    /// A short lease is only a warning, because short leases are useful in tests.
     fn check_lease(&self, task: &Task, report: &mut Report) {
         if let Some(found) = find(self.members, "lease")
             && task.lease_ms < SHORT_LEASE_MS

@@ -20,8 +20,12 @@
 //! | `statistics` | counts and durations of transitions |
 //! | `suspension` | the machines whose background work is suspended after a panic |
 //! | `outbox` | the queues of messages between instances |
-//! | `instance` | records, indexes, timers, the quota and the write path |
-//! | [`task`] | the work that states invoke |
+//! | `quota`, `schedule` | how much is stored; when blocked work tries again |
+//! | [`task`] | the queues and leases of tasks |
+//! | `instance` | records and indexes; the `Apply` through which all later modules change them |
+//! | `invocation` | decides which tasks and children an instance has, and what their outcomes mean |
+//! | `transition` | the write path; proposals, timers and deletions |
+//! | `worker` | polls, reports, and leases that expire |
 //! | `fan_out` | children, and several tasks at once |
 //! | `messaging` | delivers the messages in the outbox |
 //! | `migration`, `bulk` | commands that change many instances |
@@ -41,10 +45,13 @@ mod error;
 mod events;
 mod fan_out;
 mod instance;
+mod invocation;
 mod limits;
 mod messaging;
 mod migration;
 mod outbox;
+mod quota;
+mod schedule;
 pub mod simulation;
 mod state;
 mod statistics;
@@ -52,8 +59,10 @@ mod storage;
 mod suspension;
 pub mod task;
 mod time_zone;
+mod transition;
 mod upgrade;
 mod webhook;
+mod worker;
 
 pub use access::{
     AccessChange, MAX_GRANTS, MAX_SIGNED_BYTES, Principal, Principals, PublicKey, Requester,

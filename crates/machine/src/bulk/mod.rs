@@ -20,7 +20,7 @@ use crate::chart::{Decision, Payload, Trigger, fire};
 use crate::cost::{LOOKUP_COST, SEEK_COST, VERSION_COST};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::{Details, EventId};
-use crate::instance::{Condition, Database, Instance, Population, Writer};
+use crate::instance::{Apply, Condition, Database, Instance, Population};
 
 /// The most rejections in a reply. Replies are cached for retries, so they stay small.
 const MAX_SAMPLED_REJECTIONS: usize = 3;
@@ -34,16 +34,16 @@ enum Effect {
     Deferred,
 }
 
-impl Writer<'_> {
+impl Apply<'_> {
     /// Handles the next instances, in the order in which they entered their states.
     pub(crate) fn bulk(&mut self, bulk: &BulkCommand) -> Applied<BulkReply> {
-        let Writer { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         let name = bulk.machine.as_str();
         let Some(machine) = self.db.catalog.get(name) else {
             return Err(Rejected::machine_not_found(entry, name));
         };
         let population = self.db.population(machine);
-        let prepared = self.db.prepare_bulk(entry, population, bulk, meter);
+        let prepared = prepare_bulk(self.db, entry, population, bulk, meter);
         let (mut cursor, mut condition) =
             prepared.map_err(|reason| Rejected::new(entry, name, reason))?;
         let mut reply = BulkReply {
@@ -59,12 +59,11 @@ impl Writer<'_> {
         };
         let payload = Payload::new(bulk.action.data());
         // One more than fit in the step, to learn whether another step is needed.
-        let candidates: Vec<_> = self
-            .db
-            .bulk_candidates(population, bulk, cursor.next, &condition, meter)
-            .take_while(|(entered, _)| *entered < cursor.start)
-            .take(bulk.limit as usize + 1)
-            .collect();
+        let candidates: Vec<_> =
+            bulk_candidates(self.db, population, bulk, cursor.next, &condition, meter)
+                .take_while(|(entered, _)| *entered < cursor.start)
+                .take(bulk.limit as usize + 1)
+                .collect();
         for (entered, id) in candidates {
             let counts = &mut reply.counts;
             // The first instance is exempt from the budget, so that every step makes progress.
@@ -113,7 +112,7 @@ impl Writer<'_> {
         }
         // An instance that has entered its state since the start is too young for any minimum age.
         if bulk.min_age_ms == 0 {
-            self.db.count_skipped(bulk, cursor, &mut condition, &mut reply, meter);
+            count_skipped(self.db, bulk, cursor, &mut condition, &mut reply, meter);
         }
         Ok(reply)
     }
@@ -125,7 +124,7 @@ impl Writer<'_> {
         bulk: &BulkCommand,
         payload: &Payload<'_>,
     ) -> Result<Effect, Reason> {
-        let Writer { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         let details = Details::of(entry, bulk.action.data());
         match &bulk.action {
             BulkAction::Delete { force } | BulkAction::Purge { force } => {
@@ -175,112 +174,110 @@ impl Writer<'_> {
     }
 }
 
-impl Database {
-    /// Checks what does not depend on an instance, and starts the operation if it has no cursor.
-    fn prepare_bulk<'a>(
-        &self,
-        entry: &Context,
-        population: Population<'_>,
-        bulk: &'a BulkCommand,
-        meter: &Meter,
-    ) -> Result<(BulkCursor, Condition<'a>), Reason> {
-        meter.charge(VERSION_COST * population.machine.versions().len());
-        let cursor = match bulk.cursor.as_deref().and_then(BulkCursor::parse) {
-            // After a restore, the events of a cursor may stand for other changes.
-            Some(cursor) if self.events.has_entry(cursor.epoch, cursor.index) => cursor,
-            Some(_) => return Err(Reason::UnknownCursor),
-            None => BulkCursor {
-                operation: bulk.fingerprint(),
-                epoch: entry.epoch,
-                index: entry.entry.index.0,
-                start_ms: entry.timestamp_ms,
-                start: self.events.next_id(),
-                next: EventId::default(),
-            },
-        };
-        check_names(population.machine, bulk)?;
-        let text = bulk.condition.as_deref();
-        let invalid = |_| Reason::InvalidCondition { condition: text.unwrap_or("").to_owned() };
-        Ok((cursor, Condition::new(text, population, cursor.start_ms, meter).map_err(invalid)?))
-    }
+/// Checks what does not depend on an instance, and starts the operation if it has no cursor.
+fn prepare_bulk<'a>(
+    db: &Database,
+    entry: &Context,
+    population: Population<'_>,
+    bulk: &'a BulkCommand,
+    meter: &Meter,
+) -> Result<(BulkCursor, Condition<'a>), Reason> {
+    meter.charge(VERSION_COST * population.machine.versions().len());
+    let cursor = match bulk.cursor.as_deref().and_then(BulkCursor::parse) {
+        // After a restore, the events of a cursor may stand for other changes.
+        Some(cursor) if db.events.has_entry(cursor.epoch, cursor.index) => cursor,
+        Some(_) => return Err(Reason::UnknownCursor),
+        None => BulkCursor {
+            operation: bulk.fingerprint(),
+            epoch: entry.epoch,
+            index: entry.entry.index.0,
+            start_ms: entry.timestamp_ms,
+            start: db.events.next_id(),
+            next: EventId::default(),
+        },
+    };
+    check_names(population.machine, bulk)?;
+    let text = bulk.condition.as_deref();
+    let invalid = |_| Reason::InvalidCondition { condition: text.unwrap_or("").to_owned() };
+    Ok((cursor, Condition::new(text, population, cursor.start_ms, meter).map_err(invalid)?))
+}
 
-    /// Counts the skipped instances among those that have entered their state since the operation
-    /// began. Gives the reply a cursor if the budget ends first.
-    ///
-    /// This goes on to the newest instance, because one that changes again moves there. Only the
-    /// budget limits a step, so that the walk is faster than the writers that it has to catch up
-    /// to.
-    fn count_skipped(
-        &self,
-        bulk: &BulkCommand,
-        mut cursor: BulkCursor,
-        condition: &mut Condition<'_>,
-        reply: &mut BulkReply,
-        meter: &Meter,
-    ) {
-        let population = self.population(self.catalog.known(&bulk.machine));
-        let from = cursor.next.max(cursor.start);
-        let changed = self.bulk_candidates(population, bulk, from, condition, meter);
-        for (number, (entered, id)) in changed.enumerate() {
-            if number > 0 && meter.is_exhausted() {
-                reply.cursor = Some(cursor.to_string());
-                return;
-            }
-            cursor.next = EventId(entered.0 + 1);
-            meter.charge(LOOKUP_COST);
-            let instance = self.load_indexed(population.machine, &id, meter);
-            reply.counts.skipped += u64::from(is_skipped(&instance, cursor, condition, meter));
+/// Counts the skipped instances among those that have entered their state since the operation
+/// began. Gives the reply a cursor if the budget ends first.
+///
+/// This goes on to the newest instance, because one that changes again moves there. Only the
+/// budget limits a step, so that the walk is faster than the writers that it has to catch up
+/// to.
+fn count_skipped(
+    db: &Database,
+    bulk: &BulkCommand,
+    mut cursor: BulkCursor,
+    condition: &mut Condition<'_>,
+    reply: &mut BulkReply,
+    meter: &Meter,
+) {
+    let population = db.population(db.catalog.known(&bulk.machine));
+    let from = cursor.next.max(cursor.start);
+    let changed = bulk_candidates(db, population, bulk, from, condition, meter);
+    for (number, (entered, id)) in changed.enumerate() {
+        if number > 0 && meter.is_exhausted() {
+            reply.cursor = Some(cursor.to_string());
+            return;
         }
+        cursor.next = EventId(entered.0 + 1);
+        meter.charge(LOOKUP_COST);
+        let instance = db.load_indexed(population.machine, &id, meter);
+        reply.counts.skipped += u64::from(is_skipped(&instance, cursor, condition, meter));
     }
+}
 
-    /// Iterates over the instances that may match and entered their state with the event `from` or
-    /// later, oldest first.
-    fn bulk_candidates<'a>(
-        &'a self,
-        population: Population<'a>,
-        bulk: &BulkCommand,
-        from: EventId,
-        condition: &Condition<'_>,
-        meter: &'a Meter,
-    ) -> Box<dyn Iterator<Item = (EventId, String)> + 'a> {
-        if let Some(mut found) = self.find_few(population, bulk, condition, meter) {
-            found.retain(|(entered, _)| *entered >= from);
-            found.sort_unstable();
-            return Box::new(found.into_iter());
-        }
-        let leaves = population.occupied(bulk.state.as_deref());
-        let after = from.0.checked_sub(1).map(EventId);
-        Box::new(self.by_age(population, &leaves, after, meter))
+/// Iterates over the instances that may match and entered their state with the event `from` or
+/// later, oldest first.
+fn bulk_candidates<'a>(
+    db: &'a Database,
+    population: Population<'a>,
+    bulk: &BulkCommand,
+    from: EventId,
+    condition: &Condition<'_>,
+    meter: &'a Meter,
+) -> Box<dyn Iterator<Item = (EventId, String)> + 'a> {
+    if let Some(mut found) = find_few(db, population, bulk, condition, meter) {
+        found.retain(|(entered, _)| *entered >= from);
+        found.sort_unstable();
+        return Box::new(found.into_iter());
     }
+    let leaves = population.occupied(bulk.state.as_deref());
+    let after = from.0.checked_sub(1).map(EventId);
+    Box::new(db.by_age(population, &leaves, after, meter))
+}
 
-    /// Looks up an equality of the condition in an index. Returns `None` unless all its instances
-    /// fit in one step, because the index is in id order and the cursor is not.
-    fn find_few(
-        &self,
-        population: Population<'_>,
-        bulk: &BulkCommand,
-        condition: &Condition<'_>,
-        meter: &Meter,
-    ) -> Option<Vec<(EventId, String)>> {
-        let latest = population.latest();
-        let limit = bulk.limit as usize;
-        let equalities = condition.parsed(latest.version())?.equalities(latest.context());
-        let found = self.find_equal(population, &equalities, bulk.state.as_deref(), None)?;
-        let ids: Vec<String> = found.take(limit + 1).map(|(id, _)| id).collect();
-        meter.charge(SEEK_COST + ids.len());
-        if ids.len() > limit {
-            return None;
-        }
-        let own = Meter::new(SORT_BUDGET);
-        let with_age = |id: String| {
-            own.charge(LOOKUP_COST);
-            let entered = self.load_indexed(population.machine, &id, &own).record.entered;
-            (!own.is_exhausted()).then_some((entered, id))
-        };
-        let found = ids.into_iter().map(with_age).collect();
-        meter.charge(own.spent());
-        found
+/// Looks up an equality of the condition in an index. Returns `None` unless all its instances
+/// fit in one step, because the index is in id order and the cursor is not.
+fn find_few(
+    db: &Database,
+    population: Population<'_>,
+    bulk: &BulkCommand,
+    condition: &Condition<'_>,
+    meter: &Meter,
+) -> Option<Vec<(EventId, String)>> {
+    let latest = population.latest();
+    let limit = bulk.limit as usize;
+    let equalities = condition.parsed(latest.version())?.equalities(latest.context());
+    let found = db.find_equal(population, &equalities, bulk.state.as_deref(), None)?;
+    let ids: Vec<String> = found.take(limit + 1).map(|(id, _)| id).collect();
+    meter.charge(SEEK_COST + ids.len());
+    if ids.len() > limit {
+        return None;
     }
+    let own = Meter::new(SORT_BUDGET);
+    let with_age = |id: String| {
+        own.charge(LOOKUP_COST);
+        let entered = db.load_indexed(population.machine, &id, &own).record.entered;
+        (!own.is_exhausted()).then_some((entered, id))
+    };
+    let found = ids.into_iter().map(with_age).collect();
+    meter.charge(own.spent());
+    found
 }
 
 impl BulkAction {

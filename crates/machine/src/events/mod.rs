@@ -56,8 +56,7 @@ use self::retention::Sweep;
 use self::time_resets::TimeResets;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
-use crate::storage::key::Feature;
-use crate::storage::key::{Key, kind};
+use crate::storage::key::{Feature, Key, kind};
 use crate::storage::record::to_slice;
 
 /// The metadata of the event log. A clone is cheap.

@@ -7,29 +7,31 @@ use quorate_definition::fan_out::{FanOutId, ItemResult, MAX_COLLECTED_ITEMS};
 use quorate_definition::task::StoppedOutcome;
 use quorate_definition::{Definition, Transition};
 
-use super::record::{FanOut, Item, ItemStatus, Phase, Problem, Target, Work};
-use super::{FanOutWriter, MAX_FAN_OUTS_PER_STEP};
+use super::MAX_FAN_OUTS_PER_STEP;
+use super::record::{
+    FanOut, Item, ItemStatus, Phase, Problem, Target, Work, fan_outs_of, read_item,
+};
 use crate::chart::Cause;
 use crate::error::{ItemError, MAX_OUTPUT_BYTES, Reason};
-use crate::instance::Instance;
+use crate::instance::{Apply, Instance};
+use crate::invocation::{Decided, StoppedItem};
 use crate::outbox::{Message, Outcome};
-use crate::task::{Decided, StoppedItem};
 
-impl FanOutWriter<'_> {
+impl Apply<'_> {
     /// Ends a fan-out whose items have all ended, or blocks it if the parent cannot take the outcome.
     /// If the parent must catch up first, a later entry calls this again.
-    pub(super) fn finish(&mut self, fan_out: &mut FanOut) {
+    pub(super) fn finish_fan_out(&mut self, fan_out: &mut FanOut) {
         let address = fan_out.parent.instance.clone();
-        if let Some(mut parent) = self.instances().load_at(&address) {
+        if let Some(mut parent) = self.load_at(&address) {
             if parent.check_caught_up(self.entry.timestamp_ms).is_err() {
                 return;
             }
             let open = &parent.record.relations().fan_outs;
             match open.iter().find(|open| open.number == fan_out.key.number).map(|open| open.id) {
-                Some(id) => match self.decide(fan_out, &parent, id) {
+                Some(id) => match self.decide_fan_out(fan_out, &parent, id) {
                     Ok(decided) => {
                         parent.record.relations_mut().fan_outs.retain(|open| open.id != id);
-                        self.work.write_decided(self.entry, &mut parent, decided, self.meter);
+                        self.write_decided(&mut parent, decided, None);
                     }
                     Err(reason) => {
                         return fan_out.block(Problem::Transition(reason), self.entry.timestamp_ms);
@@ -39,28 +41,28 @@ impl FanOutWriter<'_> {
             }
             self.release_old(fan_out);
         }
-        self.work.db.release_snapshot(&fan_out.parent, self.meter);
+        self.release_snapshot(&fan_out.parent);
         fan_out.phase = Phase::Ended;
         fan_out.blocked = None;
     }
 
     /// Decides `onDone` or `onError` of `id`, the declaration in the parent's present version.
-    fn decide(
+    fn decide_fan_out(
         &self,
         fan_out: &FanOut,
         parent: &Instance<'_>,
         id: FanOutId,
     ) -> Result<Decided, Reason> {
-        let FanOutWriter { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         // This is a step of a loop like any other, but nobody could propose it again.
-        self.work.db.check_pace(parent, entry.timestamp_ms)?;
+        self.db.check_pace(parent, entry.timestamp_ms)?;
         let definition: &Definition = &parent.definition;
         let declared = definition.fan_out(id);
-        let reader = self.work.read();
+
         if let Some(error) = &fan_out.error {
             let event = declared.error_event(error.code(), &error.message());
             let cause = Cause::FanOutError(id);
-            return reader.decide(entry, parent, cause, &declared.on_error, &event, meter);
+            return self.decide(parent, cause, &declared.on_error, &event);
         }
 
         let outcomes =
@@ -80,7 +82,7 @@ impl FanOutWriter<'_> {
         // Without `onDone` it takes an empty transition, so that the history has the outcome.
         let empty = declared.on_done.is_empty().then(Transition::default);
         let transitions = declared.on_done.iter().chain(&empty);
-        reader.decide(entry, parent, Cause::FanOutDone(id), transitions, &event, meter)
+        self.decide(parent, Cause::FanOutDone(id), transitions, &event)
     }
 
     /// Reads the outcomes of all items, unless they are too many for an event.
@@ -95,8 +97,8 @@ impl FanOutWriter<'_> {
         if fan_out.result_bytes > MAX_OUTPUT_BYTES as u64 {
             return Err(Reason::OutputTooLarge { bytes: fan_out.result_bytes });
         }
-        let items = (0..fan_out.started)
-            .map(|index| self.work.db.read_item(fan_out.item(index), self.meter));
+        let items =
+            (0..fan_out.started).map(|index| read_item(self.db, fan_out.item(index), self.meter));
         Ok(items.filter_map(|item| item.status.into_outcome()).collect())
     }
 
@@ -122,25 +124,25 @@ impl FanOutWriter<'_> {
                 output: outcome.ok(),
             })
         };
-        let max_items = u32::try_from(self.work.db.limits().max_stopped_tasks).unwrap_or(u32::MAX);
+        let max_items = u32::try_from(self.db.limits().max_stopped_tasks).unwrap_or(u32::MAX);
         let count =
             if parent.definition.has_stopped_event() { fan_out.started.min(max_items) } else { 0 };
-        let items = (0..count).map(|index| self.work.db.read_item(fan_out.item(index), self.meter));
+        let items = (0..count).map(|index| read_item(self.db, fan_out.item(index), self.meter));
         let items = items.filter_map(stopped).collect();
         parent.record.relations_mut().stopping -= 1;
-        self.work.on_fan_out_stopped(parent, items, self.meter);
+        self.on_fan_out_stopped(parent, items);
     }
 
     /// Releases the oldest of a parent's ended fan-outs, beyond those that it keeps for listing.
     fn release_old(&mut self, newest: &FanOut) {
-        let db = &mut *self.work.db;
+        let db = &*self.db;
         let owner = newest.key.owner;
-        let mut ended = db.fan_outs_of(owner, &(0..u64::MAX), MAX_FAN_OUTS_PER_STEP, self.meter);
+        let mut ended = fan_outs_of(db, owner, &(0..u64::MAX), MAX_FAN_OUTS_PER_STEP, self.meter);
         ended.retain(|fan_out| fan_out.phase == Phase::Ended && !fan_out.is_released);
         ended.truncate((ended.len() + 1).saturating_sub(db.limits().max_ended_fan_outs));
         for FanOut { key, .. } in ended {
             let message = Message::Release { owner, numbers: key.number..key.number + 1 };
-            db.send(&newest.parent.instance.machine, &message, self.meter);
+            self.send(&newest.parent.instance.machine, &message);
         }
     }
 }

@@ -11,7 +11,7 @@
 //!
 //! A fan-out has records of its own, so its parent is written only twice: when it starts, and when
 //! it ends. In between, messages from the [outbox](crate::outbox) update its counts, and
-//! [`FanOutWriter::advance`] then does whatever has become possible, in bounded steps.
+//! [`Apply::advance`] then does whatever has become possible, in bounded steps.
 //!
 //! | file | contents |
 //! |---|---|
@@ -30,58 +30,47 @@ mod start;
 
 use std::ops::Range;
 
-use quorate_definition::meter::Meter;
-use quorate_replica::state_machine::Context;
-
-pub(crate) use self::record::FanOuts;
-use self::record::{FanOut, ItemStatus, Phase, Work};
+pub(crate) use self::audit::audit_fan_outs;
+pub(crate) use self::query::{blocked_fan_outs, describe_fan_outs, list_items};
+pub(crate) use self::record::machine_of_fan_out;
+use self::record::{
+    FanOut, ItemStatus, Phase, Work, definition_of, fan_outs_of, indexed_fan_out, read_fan_out,
+    read_item,
+};
 use crate::error::{ItemError, Reason};
 use crate::events::{Address, COMPACTION_DELAY_MS, EventId};
-use crate::instance::Writer;
+use crate::instance::Apply;
 use crate::outbox::{FanOutKey, ItemKey, Message, Outcome, holding_queue};
-use crate::task::TaskWriter;
 
 /// The most fan-outs that one message releases, or that are retried in one entry.
 const MAX_FAN_OUTS_PER_STEP: usize = 64;
 
-/// Changes fan-outs in a timer entry, and charges its meter.
-pub(crate) struct FanOutWriter<'a> {
-    pub(crate) fan_outs: &'a mut FanOuts,
-    pub(crate) work: TaskWriter<'a>,
-    pub(crate) entry: &'a Context,
-    pub(crate) meter: &'a Meter,
-}
-
-impl FanOutWriter<'_> {
-    fn instances(&mut self) -> Writer<'_> {
-        self.work.instances(self.entry, self.meter)
-    }
-
+impl Apply<'_> {
     /// Handles [`Message::Cancel`].
     pub(crate) fn on_cancel(&mut self, key: FanOutKey) {
-        self.update(key, FanOut::stop);
+        self.update_fan_out(key, FanOut::stop);
     }
 
     /// Handles [`Message::Continue`].
     pub(crate) fn on_continue(&mut self, key: FanOutKey) {
-        self.update(key, |fan_out| fan_out.is_scheduled = false);
+        self.update_fan_out(key, |fan_out| fan_out.is_scheduled = false);
     }
 
     /// Handles [`Message::Ended`].
     pub(crate) fn on_ended(&mut self, key: ItemKey, outcome: Outcome) {
         // A fan-out is removed only after all its items have ended, and each reports once.
-        let mut fan_out = self.work.db.indexed_fan_out(key.fan_out, self.meter);
-        let mut item = self.work.db.read_item(key, self.meter);
+        let mut fan_out = indexed_fan_out(self.db, key.fan_out, self.meter);
+        let mut item = read_item(self.db, key, self.meter);
         let outcome = outcome.and_then(|output| self.accept_output(&fan_out, output));
         fan_out.count(&outcome);
         item.status = ItemStatus::Ended(outcome);
         self.write_item(key, &mut item);
-        self.write(&mut fan_out);
+        self.write_fan_out(&mut fan_out);
     }
 
     /// Checks the output of a child against what the parent expects. A task has checked its own.
     fn accept_output(&self, fan_out: &FanOut, output: String) -> Outcome {
-        let declared = self.work.db.definition_of(fan_out).map(|it| it.fan_out(fan_out.id));
+        let declared = definition_of(self.db, fan_out).map(|it| it.fan_out(fan_out.id));
         let Some(declared) = declared.filter(|it| it.work.child().is_some()) else {
             return Ok(output);
         };
@@ -93,43 +82,43 @@ impl FanOutWriter<'_> {
     /// Handles [`Message::Release`], and returns the fan-outs that it has changed.
     pub(crate) fn on_release(&mut self, owner: EventId, numbers: Range<u64>) -> Vec<FanOutKey> {
         let mut found =
-            self.work.db.fan_outs_of(owner, &numbers, MAX_FAN_OUTS_PER_STEP + 1, self.meter);
+            fan_outs_of(self.db, owner, &numbers, MAX_FAN_OUTS_PER_STEP + 1, self.meter);
         if found.len() > MAX_FAN_OUTS_PER_STEP
             && let Some(next) = found.pop()
         {
             let rest = Message::Release { owner, numbers: next.key.number..numbers.end };
-            self.work.db.send(&next.parent.instance.machine, &rest, self.meter);
+            self.send(&next.parent.instance.machine, &rest);
         }
         for fan_out in &mut found {
             fan_out.stop();
             fan_out.is_released = true;
-            self.write(fan_out);
+            self.write_fan_out(fan_out);
         }
         found.iter().map(|fan_out| fan_out.key).collect()
     }
 
-    fn update(&mut self, key: FanOutKey, change: impl FnOnce(&mut FanOut)) {
-        if let Some(mut fan_out) = self.work.db.read_fan_out(key, self.meter) {
+    fn update_fan_out(&mut self, key: FanOutKey, change: impl FnOnce(&mut FanOut)) {
+        if let Some(mut fan_out) = read_fan_out(self.db, key, self.meter) {
             change(&mut fan_out);
-            self.write(&mut fan_out);
+            self.write_fan_out(&mut fan_out);
         }
     }
 
     /// Does what a fan-out can do now, as far as the budget goes. It sends itself a message for the
     /// rest, which so waits behind the other messages of its machine.
-    pub(crate) fn advance(&mut self, key: FanOutKey) {
-        let Some(mut fan_out) = self.work.db.read_fan_out(key, self.meter) else { return };
+    pub(crate) fn advance_fan_out(&mut self, key: FanOutKey) {
+        let Some(mut fan_out) = read_fan_out(self.db, key, self.meter) else { return };
         if let Some(queue) = self.suspended_machine(&fan_out).map(holding_queue) {
             if !fan_out.is_scheduled {
                 fan_out.is_scheduled = true;
-                self.work.db.send(&queue, &Message::Continue(key), self.meter);
-                self.write(&mut fan_out);
+                self.send(&queue, &Message::Continue(key));
+                self.write_fan_out(&mut fan_out);
             }
             return;
         }
-        let outer = self.work.db.suspensions.begin_work(&fan_out.parent.instance.machine);
+        let outer = self.db.suspensions.begin_work(&fan_out.parent.instance.machine);
         self.take_step(fan_out);
-        self.work.db.suspensions.end_work(outer);
+        self.db.suspensions.end_work(outer);
     }
 
     /// The machine of the parent or of the children, if the fan-out must wait for it to be resumed.
@@ -141,7 +130,7 @@ impl FanOutWriter<'_> {
             Work::Children { .. } | Work::Tasks { .. } => None,
         };
         let mut machines = std::iter::once(&*fan_out.parent.instance.machine).chain(children);
-        machines.find(|machine| self.work.db.suspensions.contains(machine))
+        machines.find(|machine| self.db.suspensions.contains(machine))
     }
 
     fn take_step(&mut self, mut fan_out: FanOut) {
@@ -153,28 +142,24 @@ impl FanOutWriter<'_> {
             self.cancel_items(&mut fan_out);
         }
         if fan_out.can_finish() && !self.meter.is_exhausted() {
-            self.finish(&mut fan_out);
+            self.finish_fan_out(&mut fan_out);
         }
         let is_obsolete = fan_out.phase == Phase::Ended && fan_out.is_released;
-        if is_obsolete && self.remove(&mut fan_out) {
+        if is_obsolete && self.remove_fan_out(&mut fan_out) {
             return self.compact_if_purged(&fan_out.parent.instance);
         }
         let has_work = fan_out.can_start() || fan_out.can_cancel() || fan_out.can_finish();
         if (has_work || is_obsolete) && !fan_out.is_scheduled {
             fan_out.is_scheduled = true;
-            self.work.db.send(
-                &fan_out.parent.instance.machine,
-                &Message::Continue(key),
-                self.meter,
-            );
+            self.send(&fan_out.parent.instance.machine, &Message::Continue(key));
         }
-        self.write(&mut fan_out);
+        self.write_fan_out(&mut fan_out);
     }
 
     /// Call this after removing data of `parent`. That may have had to wait for its children or for the
     /// end of a suspension, so the compaction after a purge may be over.
     fn compact_if_purged(&mut self, parent: &Address) {
-        let db = &mut *self.work.db;
+        let db = &mut *self.db;
         if db.events.was_purged(&db.storage, parent) {
             db.events.compact_after(COMPACTION_DELAY_MS);
         }
@@ -182,9 +167,11 @@ impl FanOutWriter<'_> {
 
     /// Lets the blocked fan-outs whose time has come try again.
     pub(crate) fn retry_blocked(&mut self) {
-        for key in self.take_due_retries(MAX_FAN_OUTS_PER_STEP) {
-            self.update(key, FanOut::unblock);
-            self.advance(key);
+        let now_ms = self.entry.timestamp_ms;
+        let db = &mut *self.db;
+        for key in db.schedule.take_due(&db.storage, now_ms, MAX_FAN_OUTS_PER_STEP, self.meter) {
+            self.update_fan_out(key, FanOut::unblock);
+            self.advance_fan_out(key);
         }
     }
 }

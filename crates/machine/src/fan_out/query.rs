@@ -7,9 +7,13 @@ use quorate_api::task::TaskId;
 use quorate_definition::meter::Meter;
 
 use super::MAX_FAN_OUTS_PER_STEP;
-use super::record::{FanOut, FanOuts, Item, ItemStatus, Phase, Problem, Target, Work};
+use super::record::{
+    FanOut, Item, ItemStatus, Phase, Problem, Target, Work, fan_outs_of, indexed_fan_out,
+    items_from,
+};
 use crate::error::{ItemError, PAGE_BYTES, Reason};
 use crate::instance::{Database, Instance};
+use crate::schedule::Schedule;
 
 /// How many blocked fan-outs one query looks at, and how many of one machine it reports.
 const MAX_BLOCKED_SCAN: usize = 1_000;
@@ -110,70 +114,64 @@ impl FanOut {
     }
 }
 
-impl Database {
-    /// Reads the fan-outs of an instance from the number `first` on, without those that are being
-    /// removed.
-    fn listed_fan_outs(&self, instance: &Instance<'_>, first: u64) -> Vec<FanOut> {
-        if !instance.record.relations().has_fan_outs {
-            return Vec::new();
-        }
-        let owner = instance.record.history.created();
-        let mut fan_outs = self.fan_outs_of(
-            owner,
-            &(first..u64::MAX),
-            4 * MAX_FAN_OUTS_PER_STEP,
-            &Meter::default(),
-        );
-        fan_outs.retain(|fan_out| !fan_out.is_released);
-        fan_outs
+/// Reads the fan-outs of an instance from the number `first` on, without those that are being
+/// removed.
+fn listed_fan_outs(db: &Database, instance: &Instance<'_>, first: u64) -> Vec<FanOut> {
+    if !instance.record.relations().has_fan_outs {
+        return Vec::new();
     }
+    let owner = instance.record.history.created();
+    let mut fan_outs =
+        fan_outs_of(db, owner, &(first..u64::MAX), 4 * MAX_FAN_OUTS_PER_STEP, &Meter::default());
+    fan_outs.retain(|fan_out| !fan_out.is_released);
+    fan_outs
+}
 
-    pub(crate) fn describe_fan_outs(&self, instance: &Instance<'_>) -> Vec<api::FanOut> {
-        self.listed_fan_outs(instance, 0).iter().map(FanOut::describe).collect()
-    }
+pub(crate) fn describe_fan_outs(db: &Database, instance: &Instance<'_>) -> Vec<api::FanOut> {
+    listed_fan_outs(db, instance, 0).iter().map(FanOut::describe).collect()
+}
 
-    /// Implements [`View::children`](crate::View::children). `from` is the number of a fan-out and
-    /// the index of an item.
-    pub(crate) fn list_items(
-        &self,
-        instance: &Instance<'_>,
-        from: (u64, u32),
-        limit: usize,
-    ) -> api::ChildList {
-        let mut page = api::ChildList { items: Vec::new(), cursor: None };
-        let mut bytes = 0;
-        for fan_out in self.listed_fan_outs(instance, from.0) {
-            let number = fan_out.key.number;
-            let first = fan_out.item(if number == from.0 { from.1 } else { 0 });
-            for (index, record) in self.items_from(first) {
-                if page.items.len() >= limit.max(1) || bytes >= PAGE_BYTES {
-                    page.cursor = Some(format!("{number}.{index}"));
-                    return page;
-                }
-                bytes += record.len();
-                page.items
-                    .push(fan_out.describe_item(index, Item::decode(&record, &Meter::default())));
+/// Implements [`View::children`](crate::View::children). `from` is the number of a fan-out and
+/// the index of an item.
+pub(crate) fn list_items(
+    db: &Database,
+    instance: &Instance<'_>,
+    from: (u64, u32),
+    limit: usize,
+) -> api::ChildList {
+    let mut page = api::ChildList { items: Vec::new(), cursor: None };
+    let mut bytes = 0;
+    for fan_out in listed_fan_outs(db, instance, from.0) {
+        let number = fan_out.key.number;
+        let first = fan_out.item(if number == from.0 { from.1 } else { 0 });
+        for (index, record) in items_from(db, first) {
+            if page.items.len() >= limit.max(1) || bytes >= PAGE_BYTES {
+                page.cursor = Some(format!("{number}.{index}"));
+                return page;
             }
+            bytes += record.len();
+            page.items.push(fan_out.describe_item(index, Item::decode(&record, &Meter::default())));
         }
-        page
     }
+    page
+}
 
-    /// Implements [`View::blocked_fan_outs`](crate::View::blocked_fan_outs).
-    pub(crate) fn blocked_fan_outs(&self, fan_outs: &FanOuts) -> Vec<api::BlockedFanOut> {
-        if fan_outs.wake_at_ms().is_none() {
-            return Vec::new();
-        }
-        let mut keys: Vec<_> = self.retries().take(MAX_BLOCKED_SCAN).map(|(_, key)| key).collect();
-        keys.sort_unstable();
-        let mut by_machine: BTreeMap<String, Vec<_>> = BTreeMap::new();
-        for key in keys {
-            let blocked = self.indexed_fan_out(key, &Meter::default()).describe_blocked();
-            let Some(blocked) = blocked else { continue };
-            let of_machine = by_machine.entry(blocked.machine.clone()).or_default();
-            if of_machine.len() < MAX_BLOCKED_PER_MACHINE {
-                of_machine.push(blocked);
-            }
-        }
-        by_machine.into_values().flatten().collect()
+/// Implements [`View::blocked_fan_outs`](crate::View::blocked_fan_outs).
+pub(crate) fn blocked_fan_outs(db: &Database) -> Vec<api::BlockedFanOut> {
+    if db.schedule.wake_at_ms().is_none() {
+        return Vec::new();
     }
+    let mut keys: Vec<_> =
+        Schedule::entries(&db.storage).take(MAX_BLOCKED_SCAN).map(|(_, key)| key).collect();
+    keys.sort_unstable();
+    let mut by_machine: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for key in keys {
+        let blocked = indexed_fan_out(db, key, &Meter::default()).describe_blocked();
+        let Some(blocked) = blocked else { continue };
+        let of_machine = by_machine.entry(blocked.machine.clone()).or_default();
+        if of_machine.len() < MAX_BLOCKED_PER_MACHINE {
+            of_machine.push(blocked);
+        }
+    }
+    by_machine.into_values().flatten().collect()
 }

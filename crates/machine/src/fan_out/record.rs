@@ -4,7 +4,6 @@
 //! |---|---|
 //! | `FAN_OUT` parent, number | a [`FanOut`] |
 //! | `ITEM` parent, number, index | an [`Item`] that has started |
-//! | `RETRY` time, parent, number | nothing; the fan-out is blocked, and tries again then |
 //!
 //! A parent is given by the event that created it.
 
@@ -17,20 +16,19 @@ use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
-use super::FanOutWriter;
 use crate::catalog::MachineId;
 use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST, SEEK_COST};
 use crate::error::{ItemError, Reason};
 use crate::events::{EventId, Origin};
-use crate::instance::Database;
+use crate::instance::{Apply, Database};
 use crate::outbox::{FanOutKey, ItemKey, Outcome};
+use crate::schedule::Schedule;
 use crate::storage::broken_invariant;
-use crate::storage::key::{Key, kind, last_number, second_last_number};
+use crate::storage::key::{Key, kind, last_number};
 use crate::storage::record::{decode, to_slice};
 
 pub(super) const FAN_OUT: u8 = kind::FAN_OUTS;
 const ITEM: u8 = kind::FAN_OUTS + 1;
-const RETRY: u8 = kind::FAN_OUTS + 2;
 
 /// The logical size of a fan-out, without its snapshot and its items.
 pub(super) const FAN_OUT_BYTES: u64 = 256;
@@ -39,20 +37,6 @@ const ITEM_KEY_BYTES: u64 = 32;
 /// The bounds of the wait before a blocked fan-out tries again. It doubles each time.
 const MIN_RETRY_MS: u64 = 1_000;
 const MAX_RETRY_MS: u64 = 60_000;
-
-/// The metadata of fan-outs.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct FanOuts {
-    /// No blocked fan-out is due before this log time. `None` if none is blocked.
-    next_retry_ms: Option<u64>,
-}
-
-impl FanOuts {
-    /// The log time at which a fan-out needs a timer entry, apart from messages.
-    pub(crate) fn wake_at_ms(&self) -> Option<u64> {
-        self.next_retry_ms
-    }
-}
 
 /// One run of an invocation.
 ///
@@ -257,110 +241,90 @@ pub(super) fn item_key(key: ItemKey) -> Key {
     key_of(ITEM, key.fan_out).number(key.index.into())
 }
 
-pub(super) fn retry_key(time_ms: u64, key: FanOutKey) -> Key {
-    Key::new(RETRY).number(time_ms).number(key.owner.0).number(key.number)
+pub(super) fn read_fan_out(db: &Database, key: FanOutKey, meter: &Meter) -> Option<FanOut> {
+    meter.charge(LOOKUP_COST);
+    db.storage.get(&key_of(FAN_OUT, key)).map(|record| decode(&record))
 }
 
-/// Reads the time and the fan-out from a `RETRY` key.
-fn parse_retry_key(key: &[u8]) -> (u64, FanOutKey) {
-    let time_ms = last_number(&key[..=size_of::<u64>()]);
-    (time_ms, FanOutKey { owner: EventId(second_last_number(key)), number: last_number(key) })
+/// The machine of a fan-out's parent. It is not charged, because the caller goes on to read the
+/// same record.
+pub(crate) fn machine_of_fan_out(db: &Database, key: FanOutKey) -> Option<Arc<str>> {
+    Some(read_fan_out(db, key, &Meter::default())?.parent.instance.machine)
 }
 
-impl Database {
-    pub(super) fn read_fan_out(&self, key: FanOutKey, meter: &Meter) -> Option<FanOut> {
-        meter.charge(LOOKUP_COST);
-        self.storage.get(&key_of(FAN_OUT, key)).map(|record| decode(&record))
-    }
-
-    /// The machine of a fan-out's parent. It is not charged, because the caller goes on to read the
-    /// same record.
-    pub(crate) fn machine_of_fan_out(&self, key: FanOutKey) -> Option<Arc<str>> {
-        Some(self.read_fan_out(key, &Meter::default())?.parent.instance.machine)
-    }
-
-    /// Reads a fan-out that an item or an index refers to.
-    pub(super) fn indexed_fan_out(&self, key: FanOutKey, meter: &Meter) -> FanOut {
-        self.read_fan_out(key, meter).unwrap_or_else(|| broken_invariant("a fan-out is missing"))
-    }
-
-    /// Reads the first `limit` fan-outs of a parent that have one of these `numbers`.
-    pub(super) fn fan_outs_of(
-        &self,
-        owner: EventId,
-        numbers: &Range<u64>,
-        limit: usize,
-        meter: &Meter,
-    ) -> Vec<FanOut> {
-        let [from, to] =
-            [numbers.start, numbers.end].map(|number| key_of(FAN_OUT, FanOutKey { owner, number }));
-        let records = self.storage.range(&from, &to).take(limit);
-        let fan_outs: Vec<FanOut> = records.map(|(_, record)| decode(&record)).collect();
-        meter.charge(SEEK_COST + LOOKUP_COST * fan_outs.len());
-        fan_outs
-    }
-
-    /// Iterates over the blocked fan-outs, in the order in which they try again.
-    pub(super) fn retries(&self) -> impl Iterator<Item = (u64, FanOutKey)> {
-        self.storage.scan(&Key::new(RETRY)).map(|(key, _)| parse_retry_key(&key))
-    }
-
-    /// The definition with which a fan-out has started, unless its machine has been deleted.
-    pub(super) fn definition_of(&self, fan_out: &FanOut) -> Option<&Arc<Definition>> {
-        let machine = self.catalog.get(&fan_out.parent.instance.machine)?;
-        (machine.id() == fan_out.machine_id)
-            .then(|| &machine.known_version(fan_out.version).definition)
-    }
-
-    pub(super) fn read_item(&self, key: ItemKey, meter: &Meter) -> Item {
-        let record = self.storage.get(&item_key(key));
-        Item::decode(&record.unwrap_or_else(|| broken_invariant("an item is missing")), meter)
-    }
-
-    /// Iterates over the items of a fan-out, starting with `first`. Yields each index and record.
-    pub(super) fn items_from(&self, first: ItemKey) -> impl Iterator<Item = (u32, Slice)> {
-        let index = |key: &[u8]| {
-            u32::try_from(last_number(key)).unwrap_or_else(|_| broken_invariant("invalid index"))
-        };
-        let entries = self.storage.scan_from(&key_of(ITEM, first.fan_out), &item_key(first));
-        entries.map(move |(key, record)| (index(&key), record))
-    }
+/// Reads a fan-out that an item or an index refers to.
+pub(super) fn indexed_fan_out(db: &Database, key: FanOutKey, meter: &Meter) -> FanOut {
+    read_fan_out(db, key, meter).unwrap_or_else(|| broken_invariant("a fan-out is missing"))
 }
 
-impl FanOutWriter<'_> {
-    pub(super) fn insert(&mut self, fan_out: &FanOut) {
-        let db = &mut *self.work.db;
+/// Reads the first `limit` fan-outs of a parent that have one of these `numbers`.
+pub(super) fn fan_outs_of(
+    db: &Database,
+    owner: EventId,
+    numbers: &Range<u64>,
+    limit: usize,
+    meter: &Meter,
+) -> Vec<FanOut> {
+    let [from, to] =
+        [numbers.start, numbers.end].map(|number| key_of(FAN_OUT, FanOutKey { owner, number }));
+    let records = db.storage.range(&from, &to).take(limit);
+    let fan_outs: Vec<FanOut> = records.map(|(_, record)| decode(&record)).collect();
+    meter.charge(SEEK_COST + LOOKUP_COST * fan_outs.len());
+    fan_outs
+}
+
+/// The definition with which a fan-out has started, unless its machine has been deleted.
+pub(super) fn definition_of<'a>(db: &'a Database, fan_out: &FanOut) -> Option<&'a Arc<Definition>> {
+    let machine = db.catalog.get(&fan_out.parent.instance.machine)?;
+    (machine.id() == fan_out.machine_id).then(|| &machine.known_version(fan_out.version).definition)
+}
+
+pub(super) fn read_item(db: &Database, key: ItemKey, meter: &Meter) -> Item {
+    let record = db.storage.get(&item_key(key));
+    Item::decode(&record.unwrap_or_else(|| broken_invariant("an item is missing")), meter)
+}
+
+/// Iterates over the items of a fan-out, starting with `first`. Yields each index and record.
+pub(super) fn items_from(db: &Database, first: ItemKey) -> impl Iterator<Item = (u32, Slice)> {
+    let index = |key: &[u8]| {
+        u32::try_from(last_number(key)).unwrap_or_else(|_| broken_invariant("invalid index"))
+    };
+    let entries = db.storage.scan_from(&key_of(ITEM, first.fan_out), &item_key(first));
+    entries.map(move |(key, record)| (index(&key), record))
+}
+
+impl Apply<'_> {
+    pub(super) fn insert_fan_out(&mut self, fan_out: &FanOut) {
+        let db = &mut *self.db;
         self.meter.charge(INDEX_ENTRY_COST);
         db.quota.resize(0, FAN_OUT_BYTES);
         db.storage.insert(key_of(FAN_OUT, fan_out.key), to_slice(fan_out));
     }
 
     /// Saves a fan-out that has been inserted, and keeps its `RETRY` key consistent with it.
-    pub(super) fn write(&mut self, fan_out: &mut FanOut) {
+    pub(super) fn write_fan_out(&mut self, fan_out: &mut FanOut) {
         self.update_retry_key(fan_out);
         self.meter.charge(INDEX_ENTRY_COST);
-        self.work.db.storage.put(key_of(FAN_OUT, fan_out.key), to_slice(fan_out));
+        self.db.storage.put(key_of(FAN_OUT, fan_out.key), to_slice(fan_out));
     }
 
     fn update_retry_key(&mut self, fan_out: &mut FanOut) {
-        let db = &mut *self.work.db;
+        let db = &mut *self.db;
         let retry_ms = fan_out.blocked.as_ref().map(|blocked| blocked.retry_ms);
         let indexed_ms = std::mem::replace(&mut fan_out.indexed_retry_ms, retry_ms);
         if indexed_ms == retry_ms {
             return;
         }
         if let Some(time_ms) = indexed_ms {
-            db.storage.delete(retry_key(time_ms, fan_out.key));
+            Schedule::remove(&mut db.storage, time_ms, fan_out.key);
         }
         if let Some(time_ms) = retry_ms {
-            db.storage.insert(retry_key(time_ms, fan_out.key), Slice::new(&[]));
-            let next_ms = &mut self.fan_outs.next_retry_ms;
-            *next_ms = Some(next_ms.map_or(time_ms, |next_ms| next_ms.min(time_ms)));
+            db.schedule.add(&mut db.storage, time_ms, fan_out.key);
         }
     }
 
     pub(super) fn write_item(&mut self, key: ItemKey, item: &mut Item) {
-        let db = &mut *self.work.db;
+        let db = &mut *self.db;
         let record = to_slice(item);
         self.meter.charge(INDEX_ENTRY_COST + record.len() / COPY_BYTES_PER_UNIT);
         let old_bytes = std::mem::replace(&mut item.bytes, ITEM_KEY_BYTES + record.len() as u64);
@@ -374,15 +338,15 @@ impl FanOutWriter<'_> {
 
     /// Removes the last items of a fan-out that has ended, as far as the budget goes. Once there are
     /// none, removes the fan-out itself and returns true.
-    pub(super) fn remove(&mut self, fan_out: &mut FanOut) -> bool {
+    pub(super) fn remove_fan_out(&mut self, fan_out: &mut FanOut) -> bool {
         while fan_out.started > 0 {
             if self.meter.is_exhausted() {
                 return false;
             }
             let key = fan_out.item(fan_out.started - 1);
-            let item = self.work.db.read_item(key, self.meter);
-            self.work.db.quota.resize(item.bytes, 0);
-            self.work.db.storage.delete(item_key(key));
+            let item = read_item(self.db, key, self.meter);
+            self.db.quota.resize(item.bytes, 0);
+            self.db.storage.delete(item_key(key));
             fan_out.started -= 1;
             match item.status {
                 ItemStatus::Ended(Ok(_)) => fan_out.completed -= 1,
@@ -393,28 +357,8 @@ impl FanOutWriter<'_> {
             }
         }
         self.update_retry_key(fan_out);
-        self.work.db.quota.resize(FAN_OUT_BYTES, 0);
-        self.work.db.storage.delete(key_of(FAN_OUT, fan_out.key));
+        self.db.quota.resize(FAN_OUT_BYTES, 0);
+        self.db.storage.delete(key_of(FAN_OUT, fan_out.key));
         true
-    }
-
-    /// Returns up to `limit` blocked fan-outs that are due, and notes when the next one is. The
-    /// caller must unblock them.
-    pub(super) fn take_due_retries(&mut self, limit: usize) -> Vec<FanOutKey> {
-        let now_ms = self.entry.timestamp_ms;
-        if self.fan_outs.next_retry_ms.is_none_or(|time_ms| time_ms > now_ms) {
-            return Vec::new();
-        }
-        self.meter.charge(SEEK_COST);
-        let mut due = Vec::new();
-        self.fan_outs.next_retry_ms = None;
-        for (time_ms, key) in self.work.db.retries() {
-            if time_ms > now_ms || due.len() == limit {
-                self.fan_outs.next_retry_ms = Some(time_ms);
-                break;
-            }
-            due.push(key);
-        }
-        due
     }
 }

@@ -7,13 +7,12 @@ use quorate_definition::fan_out::{self as declared, Child, MAX_DEPTH};
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, MAX_ID_BYTES};
 
-use super::FanOutWriter;
-use super::record::{FanOut, Item, ItemStatus, Phase, Problem, Target, Work};
+use super::record::{FanOut, Item, ItemStatus, Phase, Problem, Target, Work, definition_of};
 use crate::cost::WRITE_COST;
 use crate::error::{ItemError, truncated};
-use crate::instance::{NewInstance, ParentLink, Snapshot};
+use crate::instance::{Apply, NewInstance, ParentLink};
+use crate::invocation::{NewItem, Snapshot};
 use crate::outbox::{FanOutKey, Start};
-use crate::task::NewItem;
 
 /// Leaves room in a default id for the number of the fan-out and the index.
 const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;
@@ -50,18 +49,17 @@ fn default_id(fan_out: &FanOut, index: Option<u32>) -> String {
     }
 }
 
-impl FanOutWriter<'_> {
+impl Apply<'_> {
     /// Handles [`Message::Start`](crate::outbox::Message::Start).
     pub(crate) fn on_start(&mut self, start: Start) -> Option<FanOutKey> {
         let Start { number, parent, version, fan_out: id, depth } = start;
-        let Some(machine_id) = self.instances().load_at(&parent.instance).map(|it| it.machine_id)
-        else {
-            self.work.db.release_snapshot(&parent, self.meter);
+        let Some(machine_id) = self.load_at(&parent.instance).map(|it| it.machine_id) else {
+            self.release_snapshot(&parent);
             self.compact_if_purged(&parent.instance);
             return None;
         };
-        let snapshot = self.work.db.read_snapshot(&parent, self.meter);
-        let machine = self.work.db.catalog.known(&parent.instance.machine);
+        let snapshot = self.read_snapshot(&parent);
+        let machine = self.db.catalog.known(&parent.instance.machine);
         let definition = Arc::clone(&machine.known_version(version).definition);
         let declared = definition.fan_out(id);
         let work = match &declared.work {
@@ -104,14 +102,14 @@ impl FanOutWriter<'_> {
                 fan_out.stop();
             }
         }
-        self.insert(&fan_out);
+        self.insert_fan_out(&fan_out);
         Some(fan_out.key)
     }
 
     /// Creates at least one item, and more as far as the concurrency and the budget allow.
     pub(super) fn start_items(&mut self, fan_out: &mut FanOut) {
         // The message that cancels the fan-out may still be on its way.
-        let parent = self.instances().load_at(&fan_out.parent.instance);
+        let parent = self.load_at(&fan_out.parent.instance);
         if parent.as_ref().is_some_and(|it| it.check_caught_up(self.entry.timestamp_ms).is_err()) {
             return;
         }
@@ -121,14 +119,14 @@ impl FanOutWriter<'_> {
         {
             return fan_out.stop();
         }
-        let definition = self.work.db.definition_of(fan_out).expect("the parent exists");
+        let definition = definition_of(self.db, fan_out).expect("the parent exists");
         let definition = &Arc::clone(definition);
         let declared = definition.fan_out(fan_out.id);
-        let snapshot = &self.work.db.read_snapshot(&fan_out.parent, self.meter);
+        let snapshot = &self.read_snapshot(&fan_out.parent);
         let items = declared.eval_items(&scope(definition, fan_out, snapshot, &[], self.meter));
         let items = items.expect("the same expression has succeeded on the same values");
-        for _ in 0..self.work.db.limits().max_items_per_step {
-            if self.work.db.check_quota().is_err() {
+        for _ in 0..self.db.limits().max_items_per_step {
+            if self.db.check_quota().is_err() {
                 return fan_out.block(Problem::Quota, self.entry.timestamp_ms);
             }
             let key = fan_out.item(fan_out.started);
@@ -141,7 +139,7 @@ impl FanOutWriter<'_> {
                 declared::Work::Task(_) => {
                     let parent = &fan_out.parent.instance;
                     let new = NewItem { key, parent, definition, fan_out: declared };
-                    let number = self.work.create_item(self.entry, &new, &scope);
+                    let number = self.create_item(&new, &scope);
                     let epoch = self.entry.epoch;
                     number.map(|number| Target::Task { number, epoch }).map_err(ItemError::Input)
                 }
@@ -197,7 +195,7 @@ impl FanOutWriter<'_> {
             parent: Some(&parent),
         };
         let entry = &self.entry.clone().with_actor(Some(fan_out.parent.actor()));
-        let created = self.work.instances(entry, self.meter).create(new);
+        let created = self.with_entry(entry).create(new);
         created.map_err(|rejected| ItemError::Rejected(rejected.reason))?;
         Ok(Target::Child { id })
     }

@@ -9,21 +9,16 @@
 
 use std::borrow::Cow;
 
-use quorate_api::outcome::RejectionCode;
-use quorate_api::proposal::Expect;
-use quorate_api::relations::{self as api, EventCauseKind};
-use quorate_definition::Handler;
+use quorate_api::relations as api;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use serde::{Deserialize, Serialize};
 
 use super::Database;
+use super::apply::Apply;
 use super::record::Instance;
-use super::write::Writer;
-use crate::chart::{Cause, Decision, Payload, Trigger, fire};
 use crate::cost::{LOOKUP_COST, WRITE_COST};
 use crate::error::Reason;
 use crate::events::{Details, Origin, Signature};
-use crate::outbox::{Message, RejectedEvent};
 use crate::storage::broken_invariant;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
@@ -46,16 +41,16 @@ impl Deferred {
 
 /// A proposal with all that its transition and the history will need.
 #[derive(Debug, Serialize, Deserialize)]
-struct DeferredEvent {
-    event: String,
-    data: Option<String>,
+pub(crate) struct DeferredEvent {
+    pub(crate) event: String,
+    pub(crate) data: Option<String>,
     /// The roles that the caller had. `None`: every role.
-    roles: Option<Vec<String>>,
-    actor: Option<String>,
+    pub(crate) roles: Option<Vec<String>>,
+    pub(crate) actor: Option<String>,
     request_id: Option<String>,
     time_ms: u64,
     signed: Option<Signed>,
-    origin: Option<Box<Origin>>,
+    pub(crate) origin: Option<Box<Origin>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,7 +61,7 @@ struct Signed {
 }
 
 impl DeferredEvent {
-    fn details(&self) -> Details<'_> {
+    pub(crate) fn details(&self) -> Details<'_> {
         let mut details = Details::default();
         if let Some(Signed { text, signature, public_key }) = &self.signed {
             details.signed = Some(Signature { text, signature, public_key });
@@ -90,24 +85,30 @@ impl Instance<'_> {
         self.record.relations().deferred.bytes > 0
     }
 
+    /// The log time at which the deferred events are to be offered.
+    pub(crate) fn deferred_due_ms(&self) -> Option<u64> {
+        self.record.relations().deferred.due_ms
+    }
+
+    /// Leaves the deferred events alone until the next change of state.
+    pub(crate) fn stop_offering_deferred(&mut self) {
+        self.record.relations_mut().deferred.due_ms = None;
+    }
+
     /// Makes the deferred events due, if there are any.
-    pub(super) fn offer_deferred_at(&mut self, time_ms: u64) {
+    pub(crate) fn offer_deferred_at(&mut self, time_ms: u64) {
         if self.has_deferred() {
             self.record.relations_mut().deferred.due_ms = Some(time_ms);
         }
     }
-
-    /// Whether the current state has nothing to say about an event that a later one may handle.
-    fn keeps(&self, event: &str) -> bool {
-        let first = self.definition.matching(self.record.state, event).next();
-        !self.is_final()
-            && self.definition.knows_event(event)
-            && first.is_none_or(|(_, handler)| *handler == Handler::Defer)
-    }
 }
 
 impl Database {
-    fn read_deferred(&self, instance: &Instance<'_>, meter: &Meter) -> Vec<DeferredEvent> {
+    pub(crate) fn read_deferred(
+        &self,
+        instance: &Instance<'_>,
+        meter: &Meter,
+    ) -> Vec<DeferredEvent> {
         let bytes = instance.record.relations().deferred.bytes;
         if bytes == 0 {
             return Vec::new();
@@ -115,23 +116,6 @@ impl Database {
         meter.charge(LOOKUP_COST + bytes / COPY_BYTES_PER_UNIT);
         let record = self.storage.get(&instance.deferred_key());
         decode(&record.unwrap_or_else(|| broken_invariant("deferred events are missing")))
-    }
-
-    /// Replaces the deferred events of an instance. The caller must then save that.
-    fn write_deferred(
-        &mut self,
-        instance: &mut Instance<'_>,
-        events: &[DeferredEvent],
-        meter: &Meter,
-    ) {
-        if events.is_empty() {
-            instance.record.relations_mut().deferred = Deferred::NONE;
-            return self.storage.delete(instance.deferred_key());
-        }
-        let record = to_slice(&events);
-        meter.charge(WRITE_COST + record.len() / COPY_BYTES_PER_UNIT);
-        instance.record.relations_mut().deferred.bytes = record.len();
-        self.storage.put(instance.deferred_key(), record);
     }
 
     pub(super) fn describe_deferred(&self, instance: &Instance<'_>) -> Vec<api::DeferredEvent> {
@@ -144,7 +128,7 @@ impl Database {
     }
 }
 
-impl Writer<'_> {
+impl Apply<'_> {
     /// Adds a proposed event to the deferred ones, if there is room for it.
     pub(crate) fn defer(
         &mut self,
@@ -175,98 +159,20 @@ impl Writer<'_> {
         {
             return Err(Reason::DeferredFull { events: events.len() as u64 - 1 });
         }
-        self.db.write_deferred(instance, &events, self.meter);
-        self.db.amend(instance, self.meter);
+        self.write_deferred(instance, &events);
+        self.amend(instance);
         Ok(())
     }
 
-    /// Delivers the oldest deferred event that the current state does not keep, and saves the
-    /// instance. The others stay due until there is no such event.
-    pub(super) fn offer_deferred(&mut self, instance: &mut Instance<'_>) {
-        let meter = self.meter;
-        let mut events = self.db.read_deferred(instance, meter);
-        for index in 0..events.len() {
-            meter.charge(LOOKUP_COST);
-            let deferred = &events[index];
-            if instance.keeps(&deferred.event) {
-                continue;
-            }
-            let entry = &self.entry.clone().with_actor(deferred.actor.clone());
-            meter.start_instance();
-            let mut roles = deferred.roles.clone();
-            if let (Some(origin), Some(roles)) = (&deferred.origin, &mut roles) {
-                let sender = &origin.instance.machine;
-                let receiver = instance.definition.name();
-                *roles = self.db.current_send_roles(sender, receiver, roles);
-            }
-            let eval = self.db.eval_context(instance, entry, roles.as_deref(), meter);
-            let trigger = Trigger::Event(deferred.event.clone());
-            let payload = Payload::new(deferred.data.as_deref());
-            let decision =
-                fire(&instance.definition, &eval, &trigger, &payload, &Expect::default());
-            if matches!(decision, Decision::Defer { .. }) {
-                continue;
-            }
-            let deferred = events.remove(index);
-            self.db.write_deferred(instance, &events, meter);
-            let mut writer = Writer { db: self.db, invoker: self.invoker, entry, meter };
-            return writer.deliver_deferred(instance, &deferred, decision);
+    /// Replaces the deferred events of an instance. The caller must then save that.
+    pub(crate) fn write_deferred(&mut self, instance: &mut Instance<'_>, events: &[DeferredEvent]) {
+        if events.is_empty() {
+            instance.record.relations_mut().deferred = Deferred::NONE;
+            return self.db.storage.delete(instance.deferred_key());
         }
-        instance.record.relations_mut().deferred.due_ms = None;
-        self.db.amend(instance, meter);
-    }
-
-    fn deliver_deferred(
-        &mut self,
-        instance: &mut Instance<'_>,
-        deferred: &DeferredEvent,
-        decision: Decision,
-    ) {
-        match decision {
-            Decision::Transition { event, change } => {
-                let cause = event.map_or(Cause::Force, Cause::Event);
-                self.write_transition(instance, cause, change, deferred.details());
-            }
-            Decision::Ignore { .. } | Decision::Defer { .. } => self.db.amend(instance, self.meter),
-            Decision::Reject { reason } => {
-                let Writer { entry, meter, .. } = *self;
-                let trigger = &Trigger::Event(deferred.event.clone());
-                let code = reason.code();
-                self.db.statistics.count_rejection(Some(instance.machine_id), code);
-                self.db.record_rejection(entry, instance, trigger, code, deferred.details(), meter);
-                self.tell_sender(instance, deferred, code);
-            }
-        }
-    }
-
-    /// Removes the deferred events of an instance that is being deleted.
-    pub(super) fn discard_deferred(&mut self, instance: &mut Instance<'_>) {
-        let events = self.db.read_deferred(instance, self.meter);
-        for deferred in &events {
-            self.tell_sender(instance, deferred, RejectionCode::InstanceNotFound);
-        }
-        if !events.is_empty() {
-            self.db.write_deferred(instance, &[], self.meter);
-        }
-    }
-
-    /// If a deferred event was a message, tells its sender that it has been rejected after all.
-    fn tell_sender(
-        &mut self,
-        instance: &Instance<'_>,
-        deferred: &DeferredEvent,
-        code: RejectionCode,
-    ) {
-        let origin = deferred.origin.as_ref().filter(|it| it.kind == EventCauseKind::Message);
-        let Some(origin) = origin else { return };
-        let machine = instance.definition.shared_name();
-        let rejected = RejectedEvent {
-            sender: origin.instance.clone(),
-            machine: machine.clone(),
-            id: instance.id.to_owned(),
-            event: deferred.event.as_str().into(),
-            code: code.number(),
-        };
-        self.db.send(&machine, &Message::Rejected(rejected), self.meter);
+        let record = to_slice(&events);
+        self.meter.charge(WRITE_COST + record.len() / COPY_BYTES_PER_UNIT);
+        instance.record.relations_mut().deferred.bytes = record.len();
+        self.db.storage.put(instance.deferred_key(), record);
     }
 }

@@ -31,7 +31,7 @@ impl Database {
             return DefineOutcome::DiskSpaceLow;
         }
         if self.check_quota().is_err() {
-            return DefineOutcome::Full { max_bytes: self.quota.settings.quota_bytes };
+            return DefineOutcome::Full { max_bytes: self.quota.settings().quota_bytes };
         }
         self.catalog.add(&mut self.storage, definition, author);
         self.instances.add_version(self.catalog.known(name));

@@ -1,7 +1,7 @@
-//! Instances: their records, their indexes and timers, and the one path on which they are written.
+//! Instances: their records and their indexes.
 //!
 //! A [`Database`] holds them together with everything that they stand on. Queries are its methods.
-//! Changes that may start or cancel tasks go through a [`Writer`].
+//! Changes go through an [`Apply`].
 //!
 //! | file | contents | keys |
 //! |---|---|---|
@@ -10,29 +10,25 @@
 //! | `population` | how many instances are in each state | |
 //! | `index/` | finds instances by age, by deadline or by a field | see there |
 //! | `quota` | the storage quota, and the watermark of the disks | |
-//! | `write` | the write path: keeps record, history, indexes and counts consistent | |
-//! | `relations` | the messages that an instance sends as it moves; its parent and its fan-outs | |
-//! | `snapshot` | the copy of an instance that its fan-outs read | see there |
+//! | `apply` | the context in which a log entry changes the database | |
+//! | `write` | keeps record, history, indexes and counts consistent | |
+//! | `relations` | the parent and the fan-outs of an instance, and the messages that it sends | |
 //! | `deferred` | events that wait for a later state | `DEFERRED` instance |
-//! | `timers` | fires the timers that are due | |
-//! | `propose`, `delete`, `define` | carry out commands | |
+//! | `define` | adds and deletes machines | |
 //! | `condition`, `query/` | `where` expressions, and reads | |
 
+mod apply;
 mod command;
 mod condition;
 mod deferred;
 mod define;
-mod delete;
 mod index;
 mod population;
-mod propose;
 mod query;
 mod quota;
 mod record;
 mod relations;
 mod reply;
-mod snapshot;
-mod timers;
 mod write;
 
 use std::io;
@@ -44,30 +40,33 @@ use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::apply::Apply;
 pub use self::command::{ImportCommand, ProposeCommand};
 pub(crate) use self::condition::Condition;
+pub(crate) use self::deferred::DeferredEvent;
 use self::index::{DeadlineCache, IndexWork};
 use self::population::Counts;
 pub(crate) use self::population::{Leaf, Population};
-pub(crate) use self::propose::{NewInstance, Source};
 pub use self::query::{Filter, MAX_LIST_SCAN, StateUsage, Tally};
-pub(crate) use self::quota::Quota;
+pub(crate) use self::quota::LOOP_PAUSE_MS_OVER_QUOTA;
 use self::record::history_finder;
 pub(crate) use self::record::{Instance, InstanceRecord, InstanceTasks, Invoked};
-pub(crate) use self::relations::{FanOutChanges, ParentLink, continued_fan_outs};
+pub(crate) use self::relations::{OpenFanOut, ParentLink};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};
-pub(crate) use self::snapshot::Snapshot;
-pub(crate) use self::write::{Invoker, MigratingInstance, Movement, Writer};
+pub(crate) use self::write::{MigratingInstance, NewInstance};
 use crate::catalog::{Catalog, Machine, MachineId};
 use crate::events::{EventLog, FeedReader};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
+use crate::quota::Quota;
+use crate::schedule::Schedule;
 use crate::statistics::Statistics;
 use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
 use crate::storage::{SharedMap, Storage, inconsistent};
 use crate::suspension::Suspensions;
+use crate::task::Tasks;
 use crate::time_zone::TimeZones;
 
 /// The instances of all machines, with the features that they depend on. A clone is a cheap,
@@ -81,7 +80,9 @@ pub(crate) struct Database {
     pub(crate) statistics: Statistics,
     pub(crate) quota: Quota,
     pub(crate) outbox: Outbox,
+    pub(crate) schedule: Schedule,
     pub(crate) suspensions: Suspensions,
+    pub(crate) tasks: Tasks,
     instances: Instances,
 }
 
@@ -100,11 +101,12 @@ struct Instances {
 }
 
 /// The metadata of a [`Database`] at the start of a transaction.
-pub(crate) struct Savepoint {
+struct Savepoint {
     events: EventLog,
     statistics: Statistics,
     quota: Quota,
     outbox: Outbox,
+    tasks: Tasks,
     instances: Instances,
 }
 
@@ -156,7 +158,9 @@ impl Database {
             statistics: Statistics::default(),
             quota: Quota::default(),
             outbox: Outbox::default(),
+            schedule: Schedule::default(),
             suspensions: Suspensions::default(),
+            tasks: Tasks::default(),
         }
     }
 
@@ -169,6 +173,8 @@ impl Database {
         self.quota = self.storage.load_metadata(&Feature::Quota.key())?;
         self.outbox = self.storage.load_metadata(&Feature::Outbox.key())?;
         self.suspensions = self.storage.load_metadata(&Feature::Suspensions.key())?;
+        self.schedule = self.storage.load_metadata(&Feature::Schedule.key())?;
+        self.tasks = Tasks::load(&self.storage)?;
         self.instances = Instances::load(&self.storage, &self.catalog)?;
         Ok(())
     }
@@ -177,6 +183,8 @@ impl Database {
         self.catalog.save(&mut self.storage);
         self.events.save(&mut self.storage);
         self.statistics.save(&mut self.storage);
+        self.tasks.save(&mut self.storage);
+        self.storage.put(Feature::Schedule.key(), to_slice(&self.schedule));
         self.storage.put(Feature::Quota.key(), to_slice(&self.quota));
         self.storage.put(Feature::Outbox.key(), to_slice(&self.outbox));
         self.storage.put(Feature::Suspensions.key(), to_slice(&self.suspensions));
@@ -185,27 +193,29 @@ impl Database {
 
     /// Begins a transaction, which must leave the catalog and the time zones alone. It ends with
     /// [`commit`](Self::commit) or [`roll_back`](Self::roll_back).
-    pub(crate) fn savepoint(&mut self) -> Savepoint {
+    fn savepoint(&mut self) -> Savepoint {
         self.storage.table.savepoint();
         Savepoint {
             events: self.events.clone(),
             statistics: self.statistics.clone(),
             quota: self.quota,
             outbox: self.outbox.clone(),
+            tasks: self.tasks.clone(),
             instances: self.instances.clone(),
         }
     }
 
-    pub(crate) fn commit(&mut self) {
+    fn commit(&mut self) {
         self.storage.table.release();
     }
 
-    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
+    fn roll_back(&mut self, savepoint: Savepoint) {
         self.storage.table.rollback();
         self.events = savepoint.events;
         self.statistics = savepoint.statistics;
         self.quota = savepoint.quota;
         self.outbox = savepoint.outbox;
+        self.tasks = savepoint.tasks;
         self.instances = savepoint.instances;
     }
 
@@ -231,14 +241,21 @@ impl Database {
         let has_backlog =
             self.next_index_build().is_some() || self.outbox.has_deliverable(&self.suspensions);
         let backlog_ms = has_backlog.then_some(self.now_ms());
-        [backlog_ms, self.next_deadline_ms(), self.housekeeping_at_ms()].into_iter().flatten().min()
+        let all = [
+            backlog_ms,
+            self.next_deadline_ms(),
+            self.tasks.wake_at_ms(&self.suspensions),
+            self.schedule.wake_at_ms(),
+            self.housekeeping_at_ms(),
+        ];
+        all.into_iter().flatten().min()
     }
 
     fn housekeeping_at_ms(&self) -> Option<u64> {
         if self.suspensions.contains(HOUSEKEEPING) {
             return None;
         }
-        let has_backlog = self.events.has_backlog(&self.quota.settings, self.limits())
+        let has_backlog = self.events.has_backlog(self.quota.settings(), self.limits())
             || self.has_obsolete_indexes();
         let purges_ms = self.events.purges.wake_at_ms(self.now_ms());
         [has_backlog.then_some(self.now_ms()), purges_ms].into_iter().flatten().min()
@@ -247,13 +264,13 @@ impl Database {
     /// Does the retention work that follows each command and each timer entry.
     pub(crate) fn clean_up(&mut self, meter: &Meter) {
         let histories = &history_finder(&self.catalog);
-        self.events.clean_up(&mut self.storage, &self.quota.settings, histories, meter);
+        self.events.clean_up(&mut self.storage, self.quota.settings(), histories, meter);
     }
 
     /// Does one step of the housekeeping that only timer entries do.
     pub(crate) fn maintain(&mut self, entry: &Context) {
         let histories = history_finder(&self.catalog);
-        self.events.maintain(&mut self.storage, &self.quota.settings, &histories, entry);
+        self.events.maintain(&mut self.storage, self.quota.settings(), &histories, entry);
         drop(histories);
         self.remove_obsolete_indexes();
     }

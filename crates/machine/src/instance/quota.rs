@@ -1,7 +1,4 @@
-//! The replicated storage settings, and the quota.
-//!
-//! The quota counts logical bytes, which are the same on every node, rather than the sizes of
-//! files, which depend on compression and on when a node compacts.
+//! What instances may do above the storage [quota](crate::quota).
 //!
 //! Above the quota, nothing new may begin, but what exists may end. Callers cannot create instances
 //! or definitions. An instance can still take as many steps as its definition has states. After
@@ -11,8 +8,7 @@
 //! The same rules hold while the disks are above their watermark. Free space differs between nodes, so
 //! the leader watches it, and sets a flag here through the log.
 
-use quorate_api::storage::{StorageChange, StorageSettings, StorageUsage};
-use serde::{Deserialize, Serialize};
+use quorate_api::storage::StorageUsage;
 
 use super::Database;
 use super::record::Instance;
@@ -20,30 +16,7 @@ use crate::error::Reason;
 
 /// The least time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
 /// cannot be rejected, and one that leads back to its state would otherwise fill the disk.
-pub(super) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
-
-/// The storage settings, and what counts towards the quota.
-#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Quota {
-    pub(super) settings: StorageSettings,
-    /// The logical size of everything but definitions.
-    data_bytes: u64,
-    pub(crate) is_watermark_reached: bool,
-}
-
-impl Quota {
-    pub(crate) fn configure(&mut self, change: StorageChange) {
-        let settings = &mut self.settings;
-        settings.quota_bytes = change.quota_bytes.unwrap_or(settings.quota_bytes);
-        settings.feed_max_age_ms = change.feed_max_age_ms.unwrap_or(settings.feed_max_age_ms);
-        settings.feed_max_bytes = change.feed_max_bytes.unwrap_or(settings.feed_max_bytes);
-    }
-
-    /// Accounts for something whose logical size has changed. What does not exist has size 0.
-    pub(crate) fn resize(&mut self, old_bytes: u64, new_bytes: u64) {
-        self.data_bytes = self.data_bytes - old_bytes + new_bytes;
-    }
-}
+pub(crate) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
 
 impl Instance<'_> {
     /// How long a new task or `invoke.stopped` must wait after the current revision.
@@ -56,7 +29,7 @@ impl Instance<'_> {
 impl Database {
     pub(crate) fn storage_usage(&self) -> StorageUsage {
         StorageUsage {
-            settings: self.quota.settings,
+            settings: *self.quota.settings(),
             used_bytes: self.used_bytes(),
             feed_bytes: self.events.feed_bytes(),
             watermark_reached: self.quota.is_watermark_reached,
@@ -67,7 +40,7 @@ impl Database {
     }
 
     fn used_bytes(&self) -> u64 {
-        self.quota.data_bytes + self.catalog.stored_bytes()
+        self.quota.data_bytes() + self.catalog.stored_bytes()
     }
 
     /// Checks that the quota and the disks leave room for something new.
@@ -76,7 +49,7 @@ impl Database {
             return Err(Reason::DiskSpaceLow);
         }
         let used_bytes = self.used_bytes();
-        let quota_bytes = self.quota.settings.quota_bytes;
+        let quota_bytes = self.quota.settings().quota_bytes;
         if used_bytes < quota_bytes {
             return Ok(());
         }
@@ -91,7 +64,7 @@ impl Database {
     }
 
     /// Checks that the next revision of an instance would not be a step of a loop above the quota.
-    pub(super) fn check_quota_for(&self, instance: &Instance<'_>) -> Result<(), Reason> {
+    pub(crate) fn check_quota_for(&self, instance: &Instance<'_>) -> Result<(), Reason> {
         if instance.record.revisions_over_quota < instance.definition.state_count() {
             return Ok(());
         }

@@ -76,8 +76,7 @@ pub(crate) struct InstanceRecord {
     pub(crate) is_imported: bool,
 }
 
-/// What the record of an instance holds for the [`Invoker`](super::Invoker). Attempts never change
-/// it.
+/// What the record of an instance holds about its tasks. Attempts never change it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct InstanceTasks {
     /// The open tasks of its active states.
@@ -184,6 +183,11 @@ impl<'a> Instance<'a> {
 
     pub(crate) fn is_final(&self) -> bool {
         self.definition.is_final(self.record.state)
+    }
+
+    /// When the first timer, `invoke.stopped` or the deferred events are due.
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        self.record.index_position(self.definition_id).due_ms
     }
 
     /// Replaces the context, and keeps the stored one until the indexes are updated.

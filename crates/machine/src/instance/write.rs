@@ -1,97 +1,40 @@
-//! The write path: the only functions that write the record of an instance. They keep its history,
-//! the indexes, the counts, the statistics and the quota consistent with it.
+//! The only functions that write the record of an instance. They keep its history, the indexes, the
+//! counts, the statistics and the quota consistent with the record.
 
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::outcome::RejectionCode;
+use quorate_definition::StateId;
 use quorate_definition::expr::Data;
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, StateId};
-use quorate_replica::state_machine::Context;
+use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 
-use super::Database;
-use super::propose::NewInstance;
+use super::apply::Apply;
 use super::record::{Instance, InstanceRecord, InstanceTasks, instance_key};
+use super::relations::ParentLink;
 use crate::catalog::MachineId;
 use crate::chart::{Cause, Outgoing, StateChange, Timers, Trigger};
 use crate::cost::WRITE_COST;
-use crate::events::{Details, EndedTask, Event, EventKind, History, NewContext};
+use crate::events::{Details, Event, EventKind, History, NewContext, Origin};
 use crate::statistics::Traversal;
 use crate::storage::record::to_entry;
 
-/// Keeps the tasks of an instance in step with its states.
-///
-/// Tasks are built on instances, so this module cannot know them. The write path calls this trait
-/// instead, after each macrostep. A state that an instance only passes through starts nothing.
-pub(crate) trait Invoker {
-    /// Starts and cancels tasks after an instance has moved, and returns those that it has
-    /// cancelled. `has_cancelled` says whether the movement has cancelled a fan-out.
-    fn follow(
-        &mut self,
-        db: &mut Database,
-        entry: &Context,
-        instance: &mut Instance<'_>,
-        movement: Movement<'_>,
-        has_cancelled: bool,
-        meter: &Meter,
-    ) -> Vec<EndedTask>;
-
-    /// Cancels the tasks of an instance that is being deleted, and returns them.
-    fn cancel_all(
-        &mut self,
-        db: &mut Database,
-        instance: &mut Instance<'_>,
-        meter: &Meter,
-    ) -> Vec<EndedTask>;
-
-    /// Removes the tasks of a deleted instance that workers still hold.
-    fn purge(&mut self, db: &mut Database, machine: &str, id: &str, meter: &Meter);
-
-    /// Delivers the event `invoke.stopped`, which is due, and saves the instance.
-    fn deliver_stopped(
-        &mut self,
-        db: &mut Database,
-        entry: &Context,
-        instance: &mut Instance<'_>,
-        meter: &Meter,
-    );
-}
-
-/// How an instance has come to its present states. `exited` is the outermost state that it has
-/// left, even if it has entered it again.
+/// An instance that is to be created.
 #[derive(Copy, Clone, Debug)]
-pub(crate) enum Movement<'a> {
-    Creation,
-    Transition {
-        cause: Cause,
-        exited: Option<StateId>,
-    },
-    /// `exited` is a state of the new version, which an eventless transition has left.
-    Migration {
-        old: &'a Definition,
-        old_leaf: StateId,
-        exited: Option<StateId>,
-    },
-}
-
-impl Movement<'_> {
-    /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
-    pub(crate) fn actor(self, entry: &Context) -> Option<&str> {
-        match self {
-            Movement::Migration { .. }
-            | Movement::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
-            Movement::Creation | Movement::Transition { .. } => entry.actor.as_deref(),
-        }
-    }
-}
-
-/// Changes instances on behalf of one command or timer entry, and charges its meter.
-pub(crate) struct Writer<'a> {
-    pub(crate) db: &'a mut Database,
-    pub(crate) invoker: &'a mut dyn Invoker,
-    pub(crate) entry: &'a Context,
-    pub(crate) meter: &'a Meter,
+pub(crate) struct NewInstance<'a> {
+    pub(crate) machine: &'a str,
+    pub(crate) id: &'a str,
+    /// The context values that differ from the defaults, as a JSON object.
+    pub(crate) context: Option<&'a str>,
+    /// Whether it was first created in another system.
+    pub(crate) is_imported: bool,
+    /// For an import: the present state, in which the instance rests without any assignment.
+    pub(crate) state: Option<&'a str>,
+    /// For an import: when the instance was created.
+    pub(crate) original_time_ms: Option<u64>,
+    /// The other instance that creates this one.
+    pub(crate) origin: Option<&'a Origin>,
+    pub(crate) parent: Option<&'a ParentLink>,
 }
 
 /// The parts of an instance that a migration changes.
@@ -107,10 +50,14 @@ pub(crate) struct MigratingInstance {
     pub(crate) messages: Vec<Outgoing>,
 }
 
-impl Writer<'_> {
-    /// Adds an instance of the newest version. The id must be unused, and `change` must have a
-    /// context.
-    pub(super) fn insert<'a>(&mut self, new: NewInstance<'a>, change: StateChange) -> Instance<'a> {
+impl Apply<'_> {
+    /// Builds and counts an instance of the newest version, which the caller must then save. The id
+    /// must be unused, and `change` must have a context.
+    pub(crate) fn new_instance<'a>(
+        &mut self,
+        new: NewInstance<'a>,
+        change: StateChange,
+    ) -> Instance<'a> {
         let NewInstance { machine, id, original_time_ms, .. } = new;
         let machine = self.db.catalog.known(machine);
         let version = machine.latest_version();
@@ -154,37 +101,26 @@ impl Writer<'_> {
             duration_ms: None,
             now_ms,
         };
-        self.count(instance.machine_id, &traversal);
+        self.count_traversal(instance.machine_id, &traversal);
         self.db.instances.total += 1;
 
-        let kind = EventKind::Created { to: definition.state_name(change.to) };
-        let origin = new.origin.cloned().map(Box::new);
-        let details = Details { original_time_ms, origin, ..Details::of(self.entry, None) };
         if let Some(parent) = new.parent {
             instance.record.relations_mut().parent = Some(parent.clone());
         }
-        if !new.is_imported {
-            self.send_events(&instance, change.messages);
-        }
-        self.revise(&mut instance, Movement::Creation, kind, details);
+
         instance
     }
 
-    /// Moves an instance through a transition.
-    pub(crate) fn write_transition(
+    /// Gives an instance the state, the context and the timers of a transition, and counts the
+    /// transition. The caller must then save the instance.
+    pub(crate) fn change_state(
         &mut self,
         instance: &mut Instance<'_>,
         cause: Cause,
-        mut change: StateChange,
-        details: Details<'_>,
+        change: &mut StateChange,
+        original_time_ms: Option<u64>,
     ) {
         self.meter.charge(instance.index_cost());
-        if cause != Cause::Stopped {
-            instance.record.is_imported = change.is_imported;
-        }
-        if !instance.record.is_imported {
-            self.send_events(instance, std::mem::take(&mut change.messages));
-        }
         if let Some(values) = change.context.take() {
             instance.set_context(values.into());
         }
@@ -201,29 +137,13 @@ impl Writer<'_> {
             from: Some(record.state),
             to: change.to,
             trigger: &label,
-            duration_ms: details.original_time_ms.unwrap_or(now_ms).checked_sub(previous_ms),
+            duration_ms: original_time_ms.unwrap_or(now_ms).checked_sub(previous_ms),
             now_ms,
         };
-        self.count(instance.machine_id, &traversal);
-
-        let from = definition.state_name(record.state);
-        let to = definition.state_name(change.to);
-        let kind = match cause {
-            Cause::Event(event) => {
-                EventKind::Committed { event: change.event_name(&definition, event), from, to }
-            }
-            Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
-            Cause::Force => EventKind::Forced { from, to },
-            Cause::TaskDone(_)
-            | Cause::TaskError(_)
-            | Cause::FanOutDone(_)
-            | Cause::FanOutError(_)
-            | Cause::Stopped
-            | Cause::SendRejected => EventKind::Committed { event: &label, from, to },
-        };
+        self.count_traversal(instance.machine_id, &traversal);
 
         record.state = change.to;
-        record.traversed_ms = details.original_time_ms;
+        record.traversed_ms = original_time_ms;
         if let Cause::Timer(id) = cause {
             record.timers.stop(id);
         }
@@ -233,18 +153,14 @@ impl Writer<'_> {
             record.since_ms = now_ms;
             record.ended_ms = if definition.is_final(change.to) { now_ms } else { 0 };
         }
-        self.revise(instance, Movement::Transition { cause, exited: change.exited }, kind, details);
     }
 
-    /// Moves an instance to the newest version of its machine.
-    pub(crate) fn write_migration(&mut self, instance: &mut Instance<'_>, to: MigratingInstance) {
+    /// Moves an instance to the newest version of its machine. The caller must then save the instance.
+    pub(crate) fn change_version(&mut self, instance: &mut Instance<'_>, to: MigratingInstance) {
         self.meter.charge(instance.index_cost());
-        let old = Arc::clone(&instance.definition);
-        let movement =
-            Movement::Migration { old: &old, old_leaf: instance.record.state, exited: to.exited };
-        instance.set_version(self.db.catalog.known(old.name()).latest_version());
+
+        instance.set_version(self.db.catalog.known(instance.definition.name()).latest_version());
         instance.set_context(to.context);
-        self.send_events(instance, to.messages);
 
         let record = &mut instance.record;
         record.state = to.state;
@@ -257,19 +173,15 @@ impl Writer<'_> {
             record.entered = self.db.events.next_id();
             record.since_ms = self.entry.timestamp_ms;
         }
-        let new = Arc::clone(&instance.definition);
-        let kind = EventKind::Migrated { to: new.state_name(to.state) };
-        self.revise(instance, movement, kind, Details::default());
     }
 
     /// Deletes an instance. That hides its history; the events stay until the feed has evicted
     /// them.
-    pub(crate) fn write_deletion(&mut self, mut instance: Instance<'_>, mut details: Details<'_>) {
+    pub(crate) fn remove_instance(&mut self, instance: &Instance<'_>, details: Details<'_>) {
         self.meter.charge(WRITE_COST + instance.index_cost());
-        self.end_relations(&mut instance);
-        details.tasks = self.invoker.cancel_all(self.db, &mut instance, self.meter);
+
         let db = &mut *self.db;
-        db.remove_from_indexes(&instance, self.meter);
+        db.remove_from_indexes(instance, self.meter);
         db.quota.resize(instance.record.bytes, 0);
         db.instances.total -= 1;
         db.storage.delete(instance_key(instance.machine_id, instance.id));
@@ -281,28 +193,26 @@ impl Writer<'_> {
         db.events.append_deletion(&mut db.storage, &instance.record.history, event, self.meter);
     }
 
-    fn count(&mut self, machine: MachineId, traversal: &Traversal<'_>) {
+    fn count_traversal(&mut self, machine: MachineId, traversal: &Traversal<'_>) {
         self.db.statistics.count_traversal(machine, traversal, &self.db.storage.limits);
     }
 
-    /// Gives a changed instance its next revision: updates its tasks, appends the event, and saves
-    /// it.
-    fn revise(
-        &mut self,
-        instance: &mut Instance<'_>,
-        movement: Movement<'_>,
-        kind: EventKind<'_>,
-        mut details: Details<'_>,
-    ) {
-        let Writer { entry, meter, .. } = *self;
+    /// Counts the revisions that an instance gets in a row above the quota, which reveals a loop.
+    pub(crate) fn count_revision(&self, instance: &mut Instance<'_>) {
         let record = &mut instance.record;
         record.revisions_over_quota =
             if self.db.check_quota().is_ok() { 0 } else { record.revisions_over_quota + 1 };
-        let has_cancelled = self.update_relations(instance, movement);
+    }
+
+    /// Gives a changed instance its next revision, appends the event, and saves the instance.
+    pub(crate) fn save_revision(
+        &mut self,
+        instance: &mut Instance<'_>,
+        kind: EventKind<'_>,
+        details: Details<'_>,
+    ) {
+        let Apply { entry, meter, .. } = *self;
         let db = &mut *self.db;
-        let mut cancelled =
-            self.invoker.follow(db, entry, instance, movement, has_cancelled, meter);
-        details.tasks.append(&mut cancelled);
 
         let Instance { record, definition, stored, .. } = instance;
         record.revision += 1;
@@ -328,26 +238,22 @@ impl Writer<'_> {
         record.position = db.events.end();
 
         meter.charge(WRITE_COST + instance.index_cost());
-        db.save(instance, meter);
+        self.save(instance);
     }
-}
 
-impl Database {
     /// Saves a change to the timers or the tasks of an instance, without a revision or an event.
-    pub(crate) fn amend(&mut self, instance: &mut Instance<'_>, meter: &Meter) {
-        meter.charge(WRITE_COST + 2 * instance.index_cost());
-        self.save(instance, meter);
+    pub(crate) fn amend(&mut self, instance: &mut Instance<'_>) {
+        self.meter.charge(WRITE_COST + 2 * instance.index_cost());
+        self.save(instance);
     }
 
     /// Adds a rejected proposal to the history of an instance, and saves the instance.
     pub(crate) fn record_rejection(
         &mut self,
-        entry: &Context,
         instance: &mut Instance<'_>,
         trigger: &Trigger,
         code: RejectionCode,
         details: Details<'_>,
-        meter: &Meter,
     ) {
         let (event, to) = match trigger {
             Trigger::Event(name) => (Some(name.as_str()), None),
@@ -356,25 +262,25 @@ impl Database {
         let Instance { record, definition, .. } = instance;
         let state = definition.state_name(record.state);
         let kind = EventKind::Rejected { event, to, state, code: code.number() };
-        let mut event = Event::new(entry, definition, kind, details);
+        let mut event = Event::new(self.entry, definition, kind, details);
         event.revision = record.revision;
-        record.history.add_rejection(&mut self.storage, &event, meter);
-        self.save(instance, meter);
+        record.history.add_rejection(&mut self.db.storage, &event, self.meter);
+        self.save(instance);
     }
 
-    fn save(&mut self, instance: &mut Instance<'_>, meter: &Meter) {
+    fn save(&mut self, instance: &mut Instance<'_>) {
         let is_new = instance.stored.is_none();
-        self.update_indexes(instance, meter);
+        self.db.update_indexes(instance, self.meter);
         let bytes = instance.size();
-        self.quota.resize(std::mem::replace(&mut instance.record.bytes, bytes), bytes);
+        self.db.quota.resize(std::mem::replace(&mut instance.record.bytes, bytes), bytes);
 
         let key = instance_key(instance.machine_id, instance.id);
         let (key, record) = to_entry(&key, &instance.record);
-        meter.charge(record.len() / COPY_BYTES_PER_UNIT);
+        self.meter.charge(record.len() / COPY_BYTES_PER_UNIT);
         if is_new {
-            self.storage.insert(key, record);
+            self.db.storage.insert(key, record);
         } else {
-            self.storage.put(key, record);
+            self.db.storage.put(key, record);
         }
     }
 }

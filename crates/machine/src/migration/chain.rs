@@ -12,7 +12,8 @@ use crate::catalog::Machine;
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
-use crate::instance::{FanOutChanges, Instance, Leaf, MigratingInstance};
+use crate::instance::{Instance, Leaf, MigratingInstance};
+use crate::invocation::FanOutChanges;
 use crate::time_zone::TimeZones;
 
 /// A problem that blocks the migration of all instances with some version and state.

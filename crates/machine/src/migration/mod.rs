@@ -12,10 +12,11 @@ use quorate_definition::meter::ITEMS_PER_UNIT;
 use serde::{Deserialize, Serialize};
 
 use self::chain::Chain;
+pub(crate) use self::plan::plan_migration;
 use crate::cost::{LOOKUP_COST, VERSION_COST};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::EventId;
-use crate::instance::Writer;
+use crate::instance::Apply;
 
 /// The reply to `Migrate`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ pub struct Migrated {
     pub term: u64,
 }
 
-impl Writer<'_> {
+impl Apply<'_> {
     /// Migrates one batch of instances to the newest version: version by version, and within a
     /// version in the order in which the instances entered their states. `after` is the cursor that
     /// the previous batch returned, and `target` the version that the caller takes for the newest.
@@ -47,7 +48,7 @@ impl Writer<'_> {
         after: Option<&str>,
         target: Option<u64>,
     ) -> Applied<Migrated> {
-        let Writer { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         let Some(machine) = self.db.catalog.get(name).cloned() else {
             return Err(Rejected::machine_not_found(entry, name));
         };
@@ -99,7 +100,7 @@ impl Writer<'_> {
 
     /// Migrates one instance, and counts the result in `reply`.
     fn migrate_instance(&mut self, chain: &Chain<'_>, id: &str, reply: &mut Migrated) {
-        let Writer { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         meter.charge(LOOKUP_COST);
         // The instance is deleted instead if its retention time in a final state has expired.
         let Some(mut instance) = self.load_current(chain.machine.name(), id) else { return };

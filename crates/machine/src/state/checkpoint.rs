@@ -18,7 +18,6 @@ use super::view::View;
 use crate::storage::inconsistent;
 use crate::storage::key::{Feature, Key, kind};
 use crate::storage::record::to_slice;
-use crate::task::Tasks;
 use crate::upgrade::{StoreMigration, Upgrade};
 
 const MAGIC: [u8; 4] = *b"QREG";
@@ -31,9 +30,7 @@ impl View {
         storage.put(Key::new(kind::METADATA), Slice::new(&[FORMAT_VERSION]));
         storage.put(Feature::Access.key(), to_slice(&self.access));
         storage.put(Feature::Webhooks.key(), to_slice(&self.webhooks));
-        storage.put(Feature::FanOuts.key(), to_slice(&self.fan_outs));
         storage.put(Feature::Upgrade.key(), to_slice(&self.upgrade));
-        self.tasks.save(storage);
     }
 
     /// Loads the metadata that was saved last, or that of an empty registry.
@@ -45,8 +42,6 @@ impl View {
         self.upgrade = Upgrade::load(storage, migrations)?;
         self.access = storage.load_metadata(&Feature::Access.key())?;
         self.webhooks = storage.load_metadata(&Feature::Webhooks.key())?;
-        self.fan_outs = storage.load_metadata(&Feature::FanOuts.key())?;
-        self.tasks = Tasks::load(storage)?;
         self.db.load_metadata()
     }
 

@@ -11,13 +11,15 @@ use quorate_replica::state_machine::Context;
 
 use super::command::Command;
 use super::registry::Registry;
-use super::reply::{Reply, TableChanged, Transacted};
+use super::reply::{Reply, TableChanged};
+use super::transaction::check_running;
 use super::view::View;
 use crate::access::{AccessChange, Authenticated, SignedProposal, principal_of};
 use crate::catalog::{DefineOutcome, Defined, verify_and_parse};
 use crate::error::{Applied, CheckError, Reason, Rejected, TableOutcome};
 use crate::events::Signature;
-use crate::instance::{Accepted, ImportCommand, ProposeCommand, Source};
+use crate::instance::{Accepted, ImportCommand};
+use crate::transition::Source;
 
 impl Registry {
     /// Validates and applies a command.
@@ -29,33 +31,41 @@ impl Registry {
         {
             return reject_invalid(entry, &command, &error);
         }
-        if let Err(rejected) = self.check_running(entry, command.machine_that_must_run()) {
+        if let Err(rejected) = check_running(&self.db, entry, command.machine_that_must_run()) {
             return Reply::Rejected(*rejected);
         }
         match command {
-            Command::Propose(proposal) => {
-                self.propose(entry, &proposal, Source::Caller, meter).into()
-            }
-            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
-                self.propose(entry, &proposal, Source::Import(original_time_ms), meter).into()
-            }
+            Command::Propose(proposal) => self
+                .with_apply(entry, meter, |apply| {
+                    apply.propose_or_create(&proposal, Source::Caller)
+                })
+                .into(),
+            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => self
+                .with_apply(entry, meter, |apply| {
+                    apply.propose_or_create(&proposal, Source::Import(original_time_ms))
+                })
+                .into(),
             Command::Signed(signed) => self.propose_signed(entry, &signed, meter).into(),
             Command::Create { .. }
             | Command::Import(ImportCommand::Instance { .. })
-            | Command::Task(_) => self.apply_step(entry, command, meter),
-            Command::Transact(steps) => Reply::Transacted(self.transact(entry, steps, meter)),
+            | Command::Task(_) => self.with_apply(entry, meter, |apply| apply.apply_step(command)),
+            Command::Transact(steps) => {
+                Reply::Transacted(self.with_apply(entry, meter, |apply| apply.transact(steps)))
+            }
             Command::Delete { machine, id, force, etag } => {
-                self.writer(entry, meter).delete(machine, id, force, etag).into()
+                self.with_apply(entry, meter, |apply| apply.delete(machine, id, force, etag).into())
             }
             Command::Purge { machine, id, force, etag } => {
-                self.writer(entry, meter).purge(machine, id, force, etag).into()
+                self.with_apply(entry, meter, |apply| apply.purge(machine, id, force, etag).into())
             }
-            Command::Abandon { machine, id } => {
-                self.writer(entry, meter).abandon(&machine, &id).map(|()| Reply::Abandoned).into()
-            }
-            Command::Bulk(bulk) => self.writer(entry, meter).bulk(&bulk).into(),
+            Command::Abandon { machine, id } => self.with_apply(entry, meter, |apply| {
+                apply.abandon(&machine, &id).map(|()| Reply::Abandoned).into()
+            }),
+            Command::Bulk(bulk) => self.with_apply(entry, meter, |apply| apply.bulk(&bulk).into()),
             Command::Migrate { machine, after, version } => {
-                self.writer(entry, meter).migrate(&machine, after.as_deref(), version).into()
+                self.with_apply(entry, meter, |apply| {
+                    apply.migrate(&machine, after.as_deref(), version).into()
+                })
             }
             Command::Define { canonical_json, hash } => self.define(entry, &canonical_json, hash),
             Command::Drop { machine } => self.drop_machine(entry, &machine).into(),
@@ -89,36 +99,12 @@ impl Registry {
         }
     }
 
-    fn check_running(&self, entry: &Context, machine: Option<&str>) -> Applied<()> {
-        match machine.filter(|machine| self.db.suspensions.contains(machine)) {
-            Some(machine) => Err(Rejected::new(entry, machine, Reason::MachineSuspended)),
-            None => Ok(()),
-        }
-    }
-
     fn resume(&mut self, machine: &str) -> TableOutcome {
         if !self.view.db.suspensions.resume(machine) {
             return TableOutcome::Unknown;
         }
-        self.view.tasks.touch(machine);
+        self.view.db.tasks.touch(machine);
         TableOutcome::Done
-    }
-
-    /// Applies a proposal outside a transaction. A rejected one leaves no new instance behind.
-    fn propose(
-        &mut self,
-        entry: &Context,
-        proposal: &ProposeCommand,
-        source: Source<'_>,
-        meter: &Meter,
-    ) -> Applied<Accepted> {
-        let mut writer = self.writer(entry, meter);
-        if !writer.must_create(proposal) {
-            return writer.propose(proposal, source);
-        }
-        self.atomically(|registry| {
-            registry.writer(entry, meter).create_and_propose(proposal, source)
-        })
     }
 
     fn propose_signed(
@@ -129,69 +115,13 @@ impl Registry {
     ) -> Applied<Accepted> {
         let Authenticated { proposal, signer, public_key } =
             self.view.access.authenticate(&mut self.view.db, entry, signed)?;
-        self.check_running(entry, Some(&proposal.machine))?;
+        check_running(&self.db, entry, Some(&proposal.machine))?;
         let signature =
             Signature { text: &signed.text, signature: &signed.signature, public_key: &public_key };
         let entry = entry.clone().with_actor(Some(signer));
-        self.propose(&entry, &proposal, Source::Signed(signature), meter)
-    }
-
-    /// Applies the steps in order. If a step is rejected, all earlier steps are rolled back.
-    fn transact(&mut self, entry: &Context, steps: Vec<Command>, meter: &Meter) -> Transacted {
-        let mut replies = Vec::new();
-        let result = self.atomically(|registry| {
-            for step in steps {
-                if meter.is_exhausted() {
-                    return Err(Rejected::new(entry, "", Reason::OverBudget));
-                }
-                registry.check_running(entry, step.machine_that_must_run())?;
-                let reply = registry.apply_step(entry, step, meter);
-                if let Reply::Rejected(rejected) = reply {
-                    return Err(Box::new(rejected));
-                }
-                replies.push(reply);
-            }
-            Ok(())
-        });
-        let mut failed = None;
-        if let Err(rejected) = result {
-            failed = Some(replies.len() as u64);
-            replies = vec![Reply::Rejected(*rejected)];
-        }
-        Transacted { replies, failed, index: entry.entry.index.0, term: entry.entry.term.0 }
-    }
-
-    /// Applies a command that can be a step of a transaction. If a proposal is rejected, the caller
-    /// must roll back.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "`Command::check` refuses other steps")]
-    fn apply_step(&mut self, entry: &Context, step: Command, meter: &Meter) -> Reply {
-        let mut writer = self.writer(entry, meter);
-        let (proposal, source) = match step {
-            Command::Propose(proposal) => (proposal, Source::Transaction),
-            Command::Import(ImportCommand::Event { proposal, original_time_ms }) => {
-                (proposal, Source::Import(original_time_ms))
-            }
-            Command::Task(command) => {
-                return self.with_tasks(|tasks| tasks.apply(entry, command, meter)).into();
-            }
-            other => {
-                let malformed = || Rejected::new(entry, "", Reason::Malformed);
-                let new = other.new_instance().ok_or_else(malformed);
-                return new.and_then(|new| writer.create(new)).into();
-            }
-        };
-        if writer.must_create(&proposal) {
-            return writer.create_and_propose(&proposal, source).into();
-        }
-        writer.propose(&proposal, source).into()
-    }
-
-    /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
-    fn atomically<T>(&mut self, change: impl FnOnce(&mut Registry) -> Applied<T>) -> Applied<T> {
-        let savepoint = self.with_tasks(|work| work.savepoint());
-        let result = change(self);
-        self.with_tasks(|work| work.end_savepoint(savepoint, result.is_ok()));
-        result
+        self.with_apply(&entry, meter, |apply| {
+            apply.propose_or_create(&proposal, Source::Signed(signature))
+        })
     }
 
     fn define(&mut self, entry: &Context, canonical_json: &str, hash: Hash) -> Reply {
@@ -202,7 +132,7 @@ impl Registry {
         let author = entry.actor.as_deref().map(principal_of);
         let outcome = self.view.db.define(entry, &definition, author);
         if outcome == DefineOutcome::New {
-            self.view.tasks.define(&definition);
+            self.view.db.tasks.define(&definition);
         }
         Reply::Defined(Defined {
             outcome,
@@ -216,7 +146,7 @@ impl Registry {
 
     fn drop_machine(&mut self, entry: &Context, name: &str) -> Applied<Reply> {
         let machine = self.view.db.drop_machine(entry, name)?;
-        self.view.tasks.drop_machine(name);
+        self.view.db.tasks.drop_machine(name);
         self.dropped.extend(machine.versions().map(|version| Arc::clone(&version.definition)));
         Ok(Reply::Dropped { index: entry.entry.index.0, term: entry.entry.term.0 })
     }

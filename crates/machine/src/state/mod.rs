@@ -4,7 +4,8 @@
 //! | file | contents |
 //! |---|---|
 //! | `command`, `reply`, `codec` | what enters and leaves the log, and its encoding |
-//! | `dispatch` | passes each command to its feature, and rolls transactions back |
+//! | `dispatch` | passes each command to its feature |
+//! | `transaction` | applies several steps, wholly or not at all |
 //! | `checkpoint` | saves and loads the metadata of all features |
 //! | `view` | the queries |
 //! | `registry` | the state machine, and its observers |
@@ -15,6 +16,7 @@ mod command;
 mod dispatch;
 mod registry;
 mod reply;
+mod transaction;
 mod view;
 
 pub use self::checkpoint::snapshot_totals;

@@ -20,12 +20,10 @@ use super::reply::Reply;
 use super::view::View;
 use crate::access::{Access, Principals};
 use crate::catalog::Machine;
-use crate::fan_out::FanOuts;
-use crate::instance::{Database, Writer};
+use crate::instance::{Apply, Database};
 use crate::limits::Limits;
-use crate::messaging;
 use crate::storage::Storage;
-use crate::task::{TaskStep, TaskWriter, Tasks};
+use crate::task::TaskStep;
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
 use crate::webhook::Webhooks;
 
@@ -152,8 +150,7 @@ impl Registry {
         Registry {
             view: View {
                 db: Database::new(Storage::new(table, limits)),
-                tasks: Tasks::default(),
-                fan_outs: FanOuts::default(),
+
                 access: Access::default(),
                 webhooks: Webhooks::default(),
                 upgrade: Upgrade::default(),
@@ -200,14 +197,15 @@ impl Registry {
         &mut self.view.db.storage.table
     }
 
-    pub(super) fn writer<'a>(&'a mut self, entry: &'a Context, meter: &'a Meter) -> Writer<'a> {
-        Writer { db: &mut self.view.db, invoker: &mut self.view.tasks, entry, meter }
-    }
-
-    pub(super) fn with_tasks<T>(&mut self, work: impl FnOnce(&mut TaskWriter<'_>) -> T) -> T {
+    pub(super) fn with_apply<T>(
+        &mut self,
+        entry: &Context,
+        meter: &Meter,
+        work: impl FnOnce(&mut Apply<'_>) -> T,
+    ) -> T {
         let observers = &self.observers.state;
         let on_step = &|step: TaskStep<'_>| observers.iter().for_each(|it| it.task_step(step));
-        work(&mut TaskWriter { tasks: &mut self.view.tasks, db: &mut self.view.db, on_step })
+        work(&mut Apply { db: &mut self.view.db, entry, meter, on_step })
     }
 
     fn notify_changed(&self) {
@@ -232,7 +230,7 @@ impl Registry {
 
     fn begin(&mut self, entry: &Context) {
         self.view.db.events.begin(entry);
-        self.view.tasks.advance(entry.timestamp_ms);
+        self.view.db.tasks.advance(entry.timestamp_ms);
         self.view.upgrade.begin(entry);
     }
 
@@ -301,7 +299,7 @@ impl StateMachine for Registry {
         let reply = self.dispatch(entry, command, &meter);
         self.view.webhooks.discard_purged(&mut self.view.db, earlier_purges);
         self.count_rejection(&reply);
-        self.with_tasks(|tasks| tasks.deliver_newly_stopped(entry, &meter));
+        self.with_apply(entry, &meter, |apply| apply.deliver_newly_stopped());
         for observer in &self.observers.state {
             observer.applied(&self.view, entry, &reply);
         }
@@ -341,12 +339,7 @@ impl StateMachine for Registry {
         let suspensions = &self.db.suspensions;
         let must_upgrade =
             self.upgrade.pending(self.migrations).is_some() && !suspensions.contains(HOUSEKEEPING);
-        let all = [
-            self.db.wake_at_ms(),
-            self.tasks.wake_at_ms(suspensions),
-            self.fan_outs.wake_at_ms(),
-            must_upgrade.then_some(self.db.now_ms()),
-        ];
+        let all = [self.db.wake_at_ms(), must_upgrade.then_some(self.db.now_ms())];
         all.into_iter().flatten().min()
     }
 
@@ -354,13 +347,11 @@ impl StateMachine for Registry {
         // Each kind of work has a budget of its own, so that none can starve another.
         self.begin(entry);
         // Messages come first, so that those which this entry sends wait for the next one.
-        let mut fan_outs = std::mem::take(&mut self.view.fan_outs);
-        self.with_tasks(|work| messaging::deliver(work, &mut fan_outs, entry));
-        self.view.fan_outs = fan_outs;
-        self.writer(entry, &Meter::default()).fire_due_timers();
-        self.with_tasks(|tasks| {
-            tasks.wake_tasks(entry);
-            tasks.deliver_newly_stopped(entry, &Meter::default());
+        self.with_apply(entry, &Meter::default(), |apply| {
+            apply.deliver_messages();
+            apply.fire_due_timers();
+            apply.wake_tasks();
+            apply.with_meter(&Meter::default()).deliver_newly_stopped();
         });
         self.finish(&Meter::default());
         self.view.db.build_indexes();

@@ -8,7 +8,8 @@ use crate::catalog::Defined;
 use crate::error::{Applied, Failure, Rejected, TableOutcome};
 use crate::instance::{Accepted, Committed, Created, Deferred, Deleted, Ignored};
 use crate::migration::Migrated;
-use crate::task::{TaskApplied, TaskReply};
+use crate::task::TaskReply;
+use crate::worker::TaskApplied;
 
 /// The reply to a command.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -41,8 +41,9 @@ pub(crate) mod kind {
     pub(crate) const PARKED: u8 = 36;
     pub(crate) const TIME_ZONES: u8 = 40;
 
-    /// The first of 16 kinds that belong to tasks.
+    /// The first of 10 kinds that belong to tasks.
     pub(crate) const TASKS: u8 = 48;
+    pub(crate) const STOPPED: u8 = 58;
     /// The first of 16 kinds that belong to fan-outs.
     pub(crate) const FAN_OUTS: u8 = 64;
 }
@@ -60,7 +61,7 @@ pub(crate) enum Feature {
     Webhooks = 8,
     Upgrade = 9,
     Outbox = 10,
-    FanOuts = 11,
+    Schedule = 11,
     Suspensions = 12,
 }
 

@@ -1,23 +1,18 @@
 //! Recounts the queues and indexes of tasks.
 
-use std::collections::BTreeMap;
-
 use quorate_api::task::TaskCounts;
 
 use super::TaskReader;
 use super::keys::{self, Part, QueueId};
 use super::queue::Queue;
 use super::record::Task;
-use crate::events::EventId;
-use crate::instance::Instance;
-use crate::outbox::ItemKey;
 use crate::storage::audit::Audit;
 use crate::storage::record::decode;
 
 impl TaskReader<'_> {
-    /// Checks all that is derived from the tasks, and returns the items of fan-outs among them.
-    pub(crate) fn audit(&self, instances: &[Instance<'_>], audit: &mut Audit) -> Vec<ItemKey> {
-        let records = audit.records(&self.db.storage, &keys::all_tasks());
+    /// Checks all that is derived from the tasks, and returns the tasks.
+    pub(crate) fn audit(&self, audit: &mut Audit) -> Vec<Task> {
+        let records = audit.records(self.storage, &keys::all_tasks());
         let tasks: Vec<Task> = records.iter().map(|(_, record)| decode(record)).collect();
         for task in &tasks {
             let has_queue = self.tasks.all_queues().any(|(id, _)| id == task.queue);
@@ -36,8 +31,7 @@ impl TaskReader<'_> {
             let own: Vec<&Task> = tasks.iter().filter(|task| task.queue == id).collect();
             self.audit_queue(id, queue, &own, audit);
         }
-        audit_owners(instances, &tasks, audit);
-        tasks.iter().filter_map(|task| Some(task.item?.key)).collect()
+        tasks
     }
 
     fn audit_queue(&self, id: QueueId, queue: &Queue, tasks: &[&Task], audit: &mut Audit) {
@@ -53,28 +47,4 @@ impl TaskReader<'_> {
         audit.require("a queue with work is scheduled", !has_work || queue.is_scheduled(), queue);
         self.audit_keys(id, tasks, audit);
     }
-}
-
-/// Checks what the instances have recorded about their tasks.
-fn audit_owners(instances: &[Instance<'_>], tasks: &[Task], audit: &mut Audit) {
-    let mut invoked: BTreeMap<u64, EventId> = BTreeMap::new();
-    let mut cancelling: BTreeMap<EventId, usize> = BTreeMap::new();
-    for task in tasks.iter().filter(|task| task.item.is_none()) {
-        if task.is_cancelling() {
-            *cancelling.entry(task.instance_created).or_default() += 1;
-        } else {
-            invoked.insert(task.number, task.instance_created);
-        }
-    }
-    let mut listed = BTreeMap::new();
-    for Instance { record, .. } in instances {
-        let owner = record.history.created();
-        listed.extend(record.tasks.numbers().map(|number| (number, owner)));
-        let recounted = cancelling.get(&owner).copied().unwrap_or(0);
-        audit.compare("cancelling tasks", record.tasks.stopping.cancelling, recounted);
-        if record.tasks.stopping.outcome_bytes > 0 {
-            audit.expect_key(keys::stopped(owner));
-        }
-    }
-    audit.compare("tasks of instances", listed, invoked);
 }

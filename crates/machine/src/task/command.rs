@@ -171,8 +171,8 @@ pub enum Selection {
 /// What is left of a [`Selection`]: a range of positions in its ids, or in the order of failure.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ResolveCursor {
-    pub(super) next: u64,
-    pub(super) end: u64,
+    pub(crate) next: u64,
+    pub(crate) end: u64,
 }
 
 /// Limits on a queue. Each count is from 1 to 1,000,000, and `None` sets no limit.
@@ -263,7 +263,7 @@ impl Action {
 }
 
 impl Output {
-    pub(super) fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         match self {
             Output::Json(text) => Some(text),
             Output::None | Output::TooLarge(_) => None,

@@ -12,7 +12,6 @@
 //! | `START` queue, time, sequence | the key of a start that still counts towards the rate |
 //! | `BY_WORKER` queue, worker, task | nothing; the task is cancelling |
 //! | `BY_INSTANCE` instance, task | nothing; the task is cancelling |
-//! | `STOPPED` instance | the outcomes for its next `invoke.stopped` |
 //!
 //! A task is given by its number, and an instance by the event that created it.
 
@@ -34,10 +33,9 @@ const ROTATION: u8 = kind::TASKS + 6;
 const START: u8 = kind::TASKS + 7;
 const BY_WORKER: u8 = kind::TASKS + 8;
 const BY_INSTANCE: u8 = kind::TASKS + 9;
-const STOPPED: u8 = kind::TASKS + 10;
 
 /// Stands for a queue in keys. It is never reused.
-pub(super) type QueueId = u64;
+pub(crate) type QueueId = u64;
 
 /// The parts of a task that can be large. Each has a key of its own, so that starting an attempt or
 /// renewing a lease copies none of them.
@@ -117,10 +115,6 @@ pub(super) fn by_worker(queue: QueueId, worker: &str) -> Key {
 
 pub(super) fn by_instance(instance: EventId) -> Key {
     Key::new(BY_INSTANCE).number(instance.0)
-}
-
-pub(super) fn stopped(instance: EventId) -> Key {
-    Key::new(STOPPED).number(instance.0)
 }
 
 /// The position that a key ends with.

@@ -41,7 +41,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! No other module reads or writes the keys and records of tasks. The files, from the bottom up:
+//! This module is only queues and leases, and knows nothing about states or transitions. No other
+//! module reads or writes its keys. The files, from the bottom up:
 //!
 //! | file | contents |
 //! |---|---|
@@ -49,51 +50,47 @@
 //! | `keys`, `record`, `queue` | what is stored for a task, and for all tasks of one name |
 //! | `rotation` | which task of which key is next |
 //! | `write` | the one function that changes a task, with all its indexes and counts |
-//! | `invoke` | creates and cancels tasks when an instance moves |
-//! | `transition`, `stopped` | moves an instance: `onDone`, `onError` and `invoke.stopped` |
-//! | `item` | the tasks of fan-outs, which report to those instead |
-//! | `poll`, `report`, `resolve` | start an attempt, end one, and repair a failed task |
+//! | `lifecycle` | creates, cancels, retries and removes a task |
+//! | `poll`, `attempt` | start an attempt, and end one |
+//! | `selection` | finds failed tasks for an operator |
 //! | `expiry` | what the passing of time does |
 //! | `query` | reads |
 //! | `audit` | recounts, for tests |
 
+mod attempt;
 mod audit;
 mod command;
 mod expiry;
-mod invoke;
-mod item;
 mod keys;
+mod lifecycle;
 mod poll;
 mod query;
 mod queue;
 mod record;
 mod reply;
-mod report;
-mod resolve;
 mod rotation;
-mod stopped;
-mod transition;
+mod selection;
 mod write;
 
 use quorate_api::task::{Lease, TaskId};
 use quorate_definition::meter::Meter;
-use quorate_replica::state_machine::Context;
 
+pub(crate) use self::attempt::{Ending, Next};
 pub use self::command::{
     Action, FlowLimits, LeaseRequest, MAX_CODE_BYTES, MAX_DELAY_MS, MAX_MESSAGE_BYTES,
     MAX_STACK_BYTES, Operation, Output, RateLimit, Renewal, Report, Resolution, ResolveCursor,
     Selection, TaskCommand,
 };
-pub(crate) use self::invoke::TaskForecast;
-pub(crate) use self::item::NewItem;
+pub(crate) use self::keys::QueueId;
+pub(crate) use self::lifecycle::{Arguments, NewTask};
 pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
+pub(crate) use self::record::{Effect, ItemLink, TIMED_STATUSES, Task};
 pub use self::reply::{RenewalResult, ReportResult, Resolved, Skipped, TaskReply};
-pub(crate) use self::stopped::StoppedItem;
-pub(crate) use self::transition::Decided;
-use crate::error::{Applied, Rejected};
+pub(crate) use self::selection::Selected;
 pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
-use crate::instance::{Committed, Database, Savepoint, Writer};
+use crate::quota::Quota;
+use crate::storage::Storage;
 
 /// A piece of work that the registry picks by itself, for a
 /// [`StateObserver`](crate::StateObserver).
@@ -120,112 +117,48 @@ pub enum TaskStep<'a> {
 /// The machine and the cluster that a command or a query is about. A lease is valid only for those
 /// in which it was granted, which also keeps a worker within the machine of its role.
 #[derive(Copy, Clone, Debug)]
-struct Target<'a> {
-    machine: &'a str,
-    cluster: u32,
-}
-
-/// The reply to a [`TaskCommand`].
-#[derive(Debug)]
-pub(crate) enum TaskApplied {
-    Reply(TaskReply),
-    /// The command was a step of a transaction, which replies like a proposal.
-    Committed(Committed),
+pub(crate) struct Target<'a> {
+    pub(crate) machine: &'a str,
+    pub(crate) cluster: u32,
 }
 
 /// Reads tasks.
 #[derive(Copy, Clone)]
 pub(crate) struct TaskReader<'a> {
-    pub(crate) tasks: &'a Tasks,
-    pub(crate) db: &'a Database,
+    tasks: &'a Tasks,
+    storage: &'a Storage,
+    meter: &'a Meter,
 }
 
-/// Changes tasks, and moves their instances.
+/// Changes tasks. Its fields are all that this module can touch.
 pub(crate) struct TaskWriter<'a> {
-    pub(crate) tasks: &'a mut Tasks,
-    pub(crate) db: &'a mut Database,
-    pub(crate) on_step: &'a dyn Fn(TaskStep<'_>),
+    tasks: &'a mut Tasks,
+    storage: &'a mut Storage,
+    quota: &'a mut Quota,
+    meter: &'a Meter,
 }
 
-impl<'a> TaskWriter<'a> {
-    /// Creates a writer for work that has no [`TaskStep`]s.
-    fn new(tasks: &'a mut Tasks, db: &'a mut Database) -> TaskWriter<'a> {
-        TaskWriter { tasks, db, on_step: &|_| {} }
+impl Tasks {
+    pub(crate) fn reader<'a>(&'a self, storage: &'a Storage, meter: &'a Meter) -> TaskReader<'a> {
+        TaskReader { tasks: self, storage, meter }
     }
 
-    pub(crate) fn reborrow(&mut self) -> TaskWriter<'_> {
-        TaskWriter { tasks: self.tasks, db: self.db, on_step: self.on_step }
+    pub(crate) fn writer<'a>(
+        &'a mut self,
+        storage: &'a mut Storage,
+        quota: &'a mut Quota,
+        meter: &'a Meter,
+    ) -> TaskWriter<'a> {
+        TaskWriter { tasks: self, storage, quota, meter }
+    }
+}
+
+impl TaskWriter<'_> {
+    fn reborrow(&mut self) -> TaskWriter<'_> {
+        self.tasks.writer(self.storage, self.quota, self.meter)
     }
 
-    pub(crate) fn read(&self) -> TaskReader<'_> {
-        TaskReader { tasks: self.tasks, db: self.db }
-    }
-
-    pub(crate) fn instances<'b>(&'b mut self, entry: &'b Context, meter: &'b Meter) -> Writer<'b> {
-        Writer { db: self.db, invoker: self.tasks, entry, meter }
-    }
-
-    /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
-    pub(crate) fn atomically<T>(
-        &mut self,
-        change: impl FnOnce(&mut Self) -> Applied<T>,
-    ) -> Applied<T> {
-        let savepoint = self.savepoint();
-        let result = change(self);
-        self.end_savepoint(savepoint, result.is_ok());
-        result
-    }
-
-    /// Begins a transaction, which must end with [`end_savepoint`](Self::end_savepoint).
-    pub(crate) fn savepoint(&mut self) -> (Savepoint, Tasks) {
-        (self.db.savepoint(), self.tasks.clone())
-    }
-
-    pub(crate) fn end_savepoint(&mut self, (db, tasks): (Savepoint, Tasks), commits: bool) {
-        if commits {
-            self.db.commit();
-        } else {
-            self.db.roll_back(db);
-            *self.tasks = tasks;
-        }
-    }
-
-    /// Applies a command that has passed [`TaskCommand::check`].
-    pub(crate) fn apply(
-        &mut self,
-        entry: &Context,
-        command: TaskCommand,
-        meter: &Meter,
-    ) -> Applied<TaskApplied> {
-        let target = Target { machine: &command.machine, cluster: command.cluster };
-        let result = match command.operation {
-            Operation::Identify => {
-                self.tasks.identify(target.cluster);
-                Ok(TaskReply::Done)
-            }
-            _ if self.db.catalog.get(target.machine).is_none() => {
-                return Err(Rejected::machine_not_found(entry, target.machine));
-            }
-            Operation::Complete { lease, output } => {
-                let committed = self.complete_or_reject(entry, target, lease, &output, meter);
-                return committed.map(TaskApplied::Committed);
-            }
-            Operation::Poll { reports, request } => {
-                self.poll(entry, target, reports, request.as_ref())
-            }
-            Operation::Renew(renewals) => {
-                let results = renewals.iter().map(|renewal| self.renew(target, renewal, meter));
-                Ok(TaskReply::Renewed(results.collect()))
-            }
-            Operation::Resolve { resolution, selection, cursor } => {
-                self.resolve(entry, target.machine, &resolution, &selection, cursor)
-            }
-            Operation::Update { task, paused, overrides } => {
-                self.update_queue(entry, target, &task, paused, overrides)
-            }
-        };
-        result
-            .map(TaskApplied::Reply)
-            .map_err(|reason| Rejected::new(entry, target.machine, reason))
+    fn read(&self) -> TaskReader<'_> {
+        self.tasks.reader(self.storage, self.meter)
     }
 }

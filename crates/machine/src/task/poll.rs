@@ -1,19 +1,17 @@
 //! Starts attempts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_api::task::{Lease, ReportStatus};
-use quorate_definition::meter::Meter;
-use quorate_replica::state_machine::Context;
+use quorate_api::task::Lease;
 
-use super::command::{LeaseRequest, Report};
+use super::command::LeaseRequest;
 use super::keys::{Part, Position, QueueId};
+use super::queue::Tasks;
 use super::record::{Grant, Phase, Task};
-use super::reply::TaskReply;
-use super::rotation::KeyWriter;
-use super::{Target, TaskReader, TaskStep, TaskWriter};
-use crate::error::{PAGE_BYTES, Reason};
+use super::rotation::{KeyState, KeyWriter};
+use super::{TaskReader, TaskWriter};
+use crate::error::PAGE_BYTES;
 
 /// What a poll has read of one queue. A seek costs more than all else in a start, so the poll reads
 /// the front of the rotation once, and keeps its copy up to date.
@@ -30,181 +28,171 @@ struct Source {
     allowance: u64,
 }
 
-/// What all starts of a poll have in common.
-struct Poller<'a> {
-    entry: &'a Context,
-    cluster: u32,
+/// A poll that is starting tasks.
+pub(crate) struct Poll<'a> {
+    request: &'a LeaseRequest,
     worker: Arc<str>,
-    key: Option<&'a str>,
-    meter: &'a Meter,
+    epoch: u64,
+    cluster: u32,
+    sources: Vec<Source>,
+    leases: Vec<Lease>,
+    /// What the started tasks add to the response.
+    bytes: usize,
 }
 
-enum Step {
-    /// `bytes` is what the task adds to the response.
-    Started {
-        lease: Lease,
-        bytes: usize,
-    },
-    /// The first key could not start its task after all, and the rotation now reflects that.
-    Skipped,
-    /// The instance of the first task must catch up first.
-    Busy,
-    Empty,
+/// Where a poll has found its next task.
+pub(crate) struct Place {
+    /// An index into the sources of the poll.
+    source: usize,
+    key_state: KeyState,
+}
+
+impl Poll<'_> {
+    pub(crate) fn is_full(&self) -> bool {
+        self.leases.len() == self.request.max as usize || self.bytes >= PAGE_BYTES
+    }
+
+    /// Starts no further task from the queue of `place`.
+    pub(crate) fn skip_queue(&mut self, place: &Place) {
+        self.sources.remove(place.source);
+    }
+
+    pub(crate) fn into_leases(self) -> Vec<Lease> {
+        self.leases
+    }
+}
+
+impl Tasks {
+    /// How many more starts the limits that all keys of a queue share allow.
+    pub(crate) fn free_places(&self, id: QueueId) -> u64 {
+        self.queue(id).free_places()
+    }
 }
 
 impl TaskWriter<'_> {
-    pub(super) fn poll(
-        &mut self,
-        entry: &Context,
-        target: Target<'_>,
-        reports: Vec<Report>,
-        request: Option<&LeaseRequest>,
-    ) -> Result<TaskReply, Reason> {
-        // This comes first, because a rejected command must not have applied any report.
-        let names = request.iter().flat_map(|request| &request.tasks);
-        let queues = names.map(|name| self.tasks.find(target.machine, name));
-        let queues = queues.collect::<Result<BTreeSet<QueueId>, Reason>>()?;
-
-        // A poll for one key bypasses the rotation, and one with reports also bypasses the polls
-        // that wait. It must leave them a place, and those that it frees, or their keys would
-        // starve.
-        let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
-        let allowance = |id: QueueId| {
-            let free_places = self.tasks.queue(id).free_places();
-            if must_yield { free_places.saturating_sub(1) } else { u64::MAX }
-        };
-        let allowances = queues.iter().map(|id| (*id, allowance(*id))).collect();
-
-        let meter = Meter::new(self.db.limits().task_budget);
-        let mut results = Vec::with_capacity(reports.len());
-        for report in reports {
-            if meter.is_exhausted() {
-                results.push(ReportStatus::Unprocessed.into());
+    /// Finds the task that a poll should start next.
+    pub(crate) fn next_task(&mut self, poll: &mut Poll<'_>) -> Option<(Task, Place)> {
+        loop {
+            let source =
+                (0..poll.sources.len()).min_by_key(|index| poll.sources[*index].last_start)?;
+            let id = poll.sources[source].queue;
+            let Some(key) = self.read().next_key(poll, source) else {
+                poll.sources.remove(source);
                 continue;
+            };
+            if let Some(mut key_state) = self.read().key_state(id, &key)
+                && let Some(candidate) = self.read().candidate(id, &key, &mut key_state)
+            {
+                return Some((
+                    self.read().indexed_task(candidate.number),
+                    Place { source, key_state },
+                ));
             }
-            results.push(self.report(entry, target, report, &meter));
+            // After a change of the limits, the rotation may hold a key that they no longer allow.
+            KeyWriter::new(self.reborrow(), id, &key).finish();
+            poll.sources[source].changed = self.tasks.queue(id).changed;
+            if self.meter.is_exhausted() {
+                return None;
+            }
         }
-        // Both can make tasks ready, which this poll can then start.
-        self.catch_up(entry, queues.iter().copied(), &meter);
-        self.deliver_newly_stopped(entry, &meter);
-
-        let leases = request.map(|it| self.start_tasks(entry, target.cluster, &allowances, it));
-        let index = entry.entry.index.0;
-        Ok(TaskReply::Polled { results, leases: leases.unwrap_or_default(), index })
     }
 
-    fn start_tasks(
+    /// Starts the task that [`next_task`](Self::next_task) has found, unless its queue has changed
+    /// since.
+    pub(crate) fn start(
         &mut self,
-        entry: &Context,
-        cluster: u32,
-        allowances: &BTreeMap<QueueId, u64>,
-        request: &LeaseRequest,
-    ) -> Vec<Lease> {
-        let meter = &Meter::new(self.db.limits().task_budget);
-        let worker = request.worker.as_str().into();
-        let poller = Poller { entry, cluster, worker, key: request.key.as_deref(), meter };
-        let mut sources: Vec<Source> = allowances
-            .iter()
-            .map(|(id, allowance)| self.read().source(*id, *allowance, &poller))
-            .collect();
-        let max = request.max as usize;
-        let mut leases = Vec::new();
-        let mut total_bytes = 0;
-        while let Some(next) = (0..sources.len()).min_by_key(|index| sources[*index].last_start) {
-            let share = (max - leases.len()).div_ceil(sources.len());
-            match self.start_next(&mut sources[next], share, &poller) {
-                Step::Started { lease, bytes } => {
-                    total_bytes += bytes;
-                    (self.on_step)(TaskStep::Start(lease));
-                    leases.push(lease);
-                }
-                Step::Skipped => {}
-                Step::Busy => drop(sources.remove(next)),
-                Step::Empty => {
-                    sources.remove(next);
-                    continue;
-                }
-            }
-            if leases.len() == max || total_bytes >= PAGE_BYTES || meter.is_exhausted() {
-                break;
-            }
+        poll: &mut Poll<'_>,
+        ready: &Task,
+        place: Place,
+    ) -> Option<Lease> {
+        let running = self.read().with_new_lease(ready, poll);
+        let source = &mut poll.sources[place.source];
+        if self.tasks.queue(source.queue).changed != source.changed {
+            return None;
         }
-        leases
-    }
-
-    /// Starts the next task of a queue, from which the poll expects to start `share` more.
-    fn start_next(&mut self, source: &mut Source, share: usize, poller: &Poller<'_>) -> Step {
-        let Poller { entry, meter, .. } = *poller;
-        let id = source.queue;
-        let queue = self.tasks.queue(id);
-        let capacity = queue.capacity(poller.cluster).min(source.allowance);
-        let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
-        if capacity == 0 {
-            return Step::Empty;
-        }
-        if source.starts_left == 0 || source.changed != queue.changed {
-            source.starts_left = share.min(capacity);
-            source.changed = queue.changed;
-            let front = self.read().rotation_front(id, poller.key, source.starts_left, meter);
-            source.front = front.into_iter().collect();
-        }
-        let Some((_, key)) = source.front.pop_first() else { return Step::Empty };
-        source.starts_left -= 1;
-
-        // After a change of the limits, the rotation may hold a key that they no longer allow.
-        let mut state = self.read().key_state(id, &key, meter);
-        let candidate =
-            state.as_mut().and_then(|state| self.read().candidate(id, &key, state, meter));
-        let Some(candidate) = candidate else {
-            KeyWriter::new(self.reborrow(), id, &key, meter).finish();
-            source.changed = self.tasks.queue(id).changed;
-            return Step::Skipped;
-        };
-        let ready = self.read().indexed_task(candidate.number, meter);
-        let machine = &self.tasks.queue(id).machine;
-        (self.on_step)(TaskStep::FireTimers { machine, id: &ready.instance });
-        let Ok(ready) = self.after_timers(entry, ready, meter) else { return Step::Busy };
-        let Some(ready) = ready.filter(|_| self.tasks.queue(id).changed == source.changed) else {
-            return Step::Skipped;
-        };
-
-        let running = self.read().with_new_lease(&ready, poller);
-        let position = self.write_task_of_key(Some(&ready), Some(&running), state, meter);
-        source.front.extend(position.map(|position| (position, key)));
+        let position = self.write_task_of_key(Some(ready), Some(&running), Some(place.key_state));
+        source.front.extend(position.map(|position| (position, Arc::clone(&ready.key))));
         source.allowance -= 1;
 
         let wait_ms = self.tasks.now_ms().saturating_sub(ready.phase.rank());
-        let queue = self.tasks.queue_mut(id);
+        let queue = self.tasks.queue_mut(source.queue);
         queue.statistics.wait_ms.record(wait_ms);
         source.changed = queue.changed;
         source.last_start = queue.changed;
         // A worker for one key must not use up the turn that the other keys of the queue wait for.
-        if poller.key.is_none() {
+        if poll.request.key.is_none() {
             queue.last_start = source.last_start;
         }
-        Step::Started {
-            lease: running.lease().expect("it was just granted"),
-            bytes: running.bytes_of(Part::Input) + running.bytes_of(Part::Progress),
-        }
+
+        let lease = running.lease().expect("it was just granted");
+        poll.leases.push(lease);
+        poll.bytes += running.bytes_of(Part::Input) + running.bytes_of(Part::Progress);
+        Some(lease)
     }
 }
 
 impl TaskReader<'_> {
-    fn source(&self, queue: QueueId, allowance: u64, poller: &Poller<'_>) -> Source {
-        let last_start = match poller.key {
-            Some(key) => self.key_state(queue, key, poller.meter).map_or(0, |it| it.last_start),
-            None => self.tasks.queue(queue).last_start,
+    /// `allowances` has the queues of the request, each with the most tasks that may start from it.
+    pub(crate) fn begin_poll<'a>(
+        &self,
+        request: &'a LeaseRequest,
+        allowances: &BTreeMap<QueueId, u64>,
+        epoch: u64,
+        cluster: u32,
+    ) -> Poll<'a> {
+        let source = |(&queue, &allowance): (&QueueId, &u64)| {
+            let last_start = match &request.key {
+                Some(key) => self.key_state(queue, key).map_or(0, |it| it.last_start),
+                None => self.tasks.queue(queue).last_start,
+            };
+            Source {
+                queue,
+                last_start,
+                front: BTreeMap::new(),
+                starts_left: 0,
+                changed: 0,
+                allowance,
+            }
         };
-        Source { queue, last_start, front: BTreeMap::new(), starts_left: 0, changed: 0, allowance }
+        Poll {
+            request,
+            worker: request.worker.as_str().into(),
+            epoch,
+            cluster,
+            sources: allowances.iter().map(source).collect(),
+            leases: Vec::new(),
+            bytes: 0,
+        }
     }
 
-    fn with_new_lease(&self, task: &Task, poller: &Poller<'_>) -> Task {
+    /// Takes the key whose turn it is from one source of a poll.
+    fn next_key(&self, poll: &mut Poll<'_>, source: usize) -> Option<Arc<str>> {
+        let share = (poll.request.max as usize - poll.leases.len()).div_ceil(poll.sources.len());
+        let source = &mut poll.sources[source];
+        let queue = self.tasks.queue(source.queue);
+        let capacity = queue.capacity(poll.cluster).min(source.allowance);
+        if capacity == 0 {
+            return None;
+        }
+        if source.starts_left == 0 || source.changed != queue.changed {
+            source.starts_left = share.min(usize::try_from(capacity).unwrap_or(usize::MAX));
+            source.changed = queue.changed;
+            let front =
+                self.rotation_front(source.queue, poll.request.key.as_deref(), source.starts_left);
+            source.front = front.into_iter().collect();
+        }
+        let (_, key) = source.front.pop_first()?;
+        source.starts_left -= 1;
+        Some(key)
+    }
+
+    fn with_new_lease(&self, task: &Task, poll: &Poll<'_>) -> Task {
         let settings = self.tasks.queue(task.queue).settings;
         let now_ms = self.tasks.now_ms();
         let grant = Grant {
-            worker: Arc::clone(&poller.worker),
-            epoch: poller.entry.epoch,
-            cluster: poller.cluster,
+            worker: Arc::clone(&poll.worker),
+            epoch: poll.epoch,
+            cluster: poll.cluster,
             started_ms: now_ms,
             lease_ms: settings.lease_ms,
             expires_ms: now_ms.saturating_add(settings.lease_ms.min(settings.timeout_ms)),

@@ -1,11 +1,11 @@
 //! Read-only queries about tasks. They return the types of the HTTP API.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskId, TaskList, TaskQueue, TaskStatus};
-use quorate_definition::did_you_mean;
-use quorate_definition::meter::Meter;
 use quorate_definition::task::MAX_KEY_BYTES;
+use quorate_definition::{Definition, did_you_mean};
 use serde_json::{Map, Value};
 
 use super::command::LeaseRequest;
@@ -13,9 +13,9 @@ use super::keys::{Part, Position, QueueId};
 use super::queue::Queue;
 use super::record::{Phase, Task};
 use super::{Target, TaskReader, keys};
+use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, PAGE_BYTES, QueryError, reading};
-use crate::events::Attempt;
-use crate::instance::InstanceRecord;
+use crate::events::{Attempt, EventId};
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, second_last_number};
 
@@ -94,7 +94,6 @@ impl TaskReader<'_> {
         let Some(key) = request.key.as_deref().filter(|key| key.len() <= MAX_KEY_BYTES) else {
             return Ok(None);
         };
-        let meter = &Meter::default();
         let turn_in = |task: &String| {
             let id = self.tasks.find(machine, task).ok()?;
             let queue = self.tasks.queue(id);
@@ -102,8 +101,8 @@ impl TaskReader<'_> {
             if !is_shared || queue.capacity(cluster) == 0 {
                 return None;
             }
-            let (position, _) = self.rotation_front(id, Some(key), 1, meter).pop()?;
-            let (first, _) = self.rotation_front(id, None, 1, meter).pop()?;
+            let (position, _) = self.rotation_front(id, Some(key), 1).pop()?;
+            let (first, _) = self.rotation_front(id, None, 1).pop()?;
             Some(Turn { is_behind: position != first, position })
         };
         reading(|| Ok(request.tasks.iter().filter_map(turn_in).min()))
@@ -112,15 +111,14 @@ impl TaskReader<'_> {
     /// Implements [`View::startable_tasks`](crate::View::startable_tasks).
     pub(crate) fn startable_tasks(
         &self,
-        machine: &str,
+        machine: &Machine,
         request: &LeaseRequest,
         cluster: u32,
     ) -> Result<u32, QueryError> {
         let queues = request.tasks.iter().map(|task| self.queue_named(machine, task));
         let queues = queues.collect::<Result<BTreeSet<QueueId>, QueryError>>()?;
         let key = request.key.as_deref();
-        if key.is_some_and(|key| key.len() > MAX_KEY_BYTES) || self.db.suspensions.contains(machine)
-        {
+        if key.is_some_and(|key| key.len() > MAX_KEY_BYTES) {
             return Ok(0);
         }
         reading(|| {
@@ -134,14 +132,13 @@ impl TaskReader<'_> {
     }
 
     fn startable_in(&self, id: QueueId, only: Option<&str>, max: u32) -> u32 {
-        let meter = &Meter::default();
         let mut found = 0;
-        for (_, key) in self.rotation_front(id, only, max as usize, meter) {
+        for (_, key) in self.rotation_front(id, only, max as usize) {
             if found == max {
                 break;
             }
-            if let Some(mut state) = self.key_state(id, &key, meter)
-                && self.candidate(id, &key, &mut state, meter).is_some()
+            if let Some(mut state) = self.key_state(id, &key)
+                && self.candidate(id, &key, &mut state).is_some()
             {
                 found += at_most(state.capacity(self.tasks.queue(id)), max - found);
             }
@@ -157,10 +154,9 @@ impl TaskReader<'_> {
         cluster: u32,
         now_ms: u64,
     ) -> Result<Vec<LeasedTask>, QueryError> {
-        let meter = &Meter::default();
         let now_ms = self.tasks.time_at(now_ms);
         let describe = |lease: &Lease| {
-            let task = self.held_task(Target { machine, cluster }, *lease, meter)?;
+            let task = self.held_task(Target { machine, cluster }, *lease)?;
             let grant = task.grant().filter(|grant| now_ms < grant.expires_ms)?;
             let queue = self.tasks.queue(task.queue);
             Some(LeasedTask {
@@ -168,14 +164,14 @@ impl TaskReader<'_> {
                 task: queue.name.to_string(),
                 instance: task.instance.to_string(),
                 key: shown_key(&task),
-                input: self.input_of(&task, meter)?,
+                input: self.input_of(&task)?,
                 attempt: task.attempt,
                 max_attempts: queue.settings.retry.attempts.max(task.attempt),
                 lease: *lease,
                 lease_ms: grant.lease_ms,
                 expires_in_ms: grant.expires_ms - now_ms,
                 timeout_ms: grant.timeout_at_ms - now_ms,
-                progress: self.json_part(&task, Part::Progress, meter),
+                progress: self.json_part(&task, Part::Progress),
             })
         };
         reading(|| Ok(leases.iter().filter_map(describe).collect()))
@@ -187,31 +183,26 @@ impl TaskReader<'_> {
         machine: &str,
         worker: &str,
     ) -> Result<Vec<Lease>, QueryError> {
-        self.db.catalog.find(machine)?;
         if worker.len() > api::MAX_WORKER_BYTES {
             return Ok(Vec::new());
         }
-        let meter = &Meter::default();
         let queues = self.tasks.of_machine(machine).filter(|(_, it)| it.counts.cancelling > 0);
-        let entries = queues.flat_map(|(id, _)| self.db.storage.scan(&keys::by_worker(id, worker)));
-        let leases =
-            entries.filter_map(|(it, _)| self.indexed_task(last_number(&it), meter).lease());
+        let entries = queues.flat_map(|(id, _)| self.storage.scan(&keys::by_worker(id, worker)));
+        let leases = entries.filter_map(|(it, _)| self.indexed_task(last_number(&it)).lease());
         reading(|| Ok(leases.take(api::MAX_RENEWALS).collect()))
     }
 
     /// Implements [`View::task`](crate::View::task).
     pub(crate) fn task(&self, machine: &str, id: TaskId) -> Result<api::Task, QueryError> {
-        self.db.catalog.find(machine)?;
-        let meter = &Meter::default();
         reading(|| {
-            let task = self.task_of(machine, id.number, meter).filter(|task| task.id() == id);
+            let task = self.task_of(machine, id.number).filter(|task| task.id() == id);
             let task = task.ok_or_else(|| QueryError::TaskNotFound {
                 machine: machine.to_owned(),
                 task: id.to_string(),
                 suggestion: None,
             })?;
-            let mut described = self.describe_task(&task, meter);
-            described.input = self.input_of(&task, meter);
+            let mut described = self.describe_task(&task);
+            described.input = self.input_of(&task);
             Ok(described)
         })
     }
@@ -219,20 +210,18 @@ impl TaskReader<'_> {
     /// Implements [`View::list_tasks`](crate::View::list_tasks).
     pub(crate) fn list_tasks(
         &self,
-        machine: &str,
+        machine: &Machine,
         task: Option<&str>,
         status: Option<TaskStatus>,
         limit: usize,
         cursor: Option<&str>,
     ) -> Result<TaskList, QueryError> {
-        self.db.catalog.find(machine)?;
         let queues: BTreeSet<QueueId> = match task {
             Some(task) => [self.queue_named(machine, task)?].into(),
-            None => self.tasks.of_machine(machine).map(|(id, _)| id).collect(),
+            None => self.tasks.of_machine(machine.name()).map(|(id, _)| id).collect(),
         };
         let from = cursor.map_or(Some(ListCursor::default()), ListCursor::read);
         let from = from.ok_or(QueryError::InvalidCursor)?;
-        let meter = &Meter::default();
         reading(|| {
             let mut tasks = Vec::new();
             let mut bytes = 0;
@@ -240,9 +229,9 @@ impl TaskReader<'_> {
                 if tasks.len() >= limit.max(1) || bytes >= PAGE_BYTES {
                     return Ok(TaskList { tasks, cursor: Some(position.write()) });
                 }
-                let task = self.indexed_task(position.number, meter);
+                let task = self.indexed_task(position.number);
                 bytes += task.part_bytes.iter().sum::<usize>() - task.bytes_of(Part::Input);
-                tasks.push(self.describe_task(&task, meter));
+                tasks.push(self.describe_task(&task));
             }
             Ok(TaskList { tasks, cursor: None })
         })
@@ -266,7 +255,7 @@ impl TaskReader<'_> {
         }
         ranges.into_iter().flat_map(|(prefix, start)| {
             let first = prefix.clone().number(start.rank).number(start.number);
-            self.db.storage.scan_from(&prefix, &first).map(move |(entry, _)| ListCursor {
+            self.storage.scan_from(&prefix, &first).map(move |(entry, _)| ListCursor {
                 rank: second_last_number(&entry),
                 number: last_number(&entry),
                 ..start
@@ -275,13 +264,12 @@ impl TaskReader<'_> {
     }
 
     /// Implements [`View::task_queues`](crate::View::task_queues).
-    pub(crate) fn task_queues(
+    pub(crate) fn task_queues<'a>(
         &self,
         machine: &str,
+        versions: impl Iterator<Item = &'a Arc<Definition>>,
         cluster: u32,
     ) -> Result<Vec<TaskQueue>, QueryError> {
-        let found = self.db.find_population(machine)?;
-        let versions = std::iter::once(found.latest()).chain(found.versions_in_use());
         let in_use: BTreeSet<&str> =
             versions.flat_map(|it| it.tasks()).map(|it| &*it.name).collect();
         let queues = self.tasks.of_machine(machine);
@@ -291,7 +279,7 @@ impl TaskReader<'_> {
 
     fn describe_queue(&self, id: QueueId, queue: &Queue, cluster: u32) -> TaskQueue {
         let wait = queue.statistics.wait_ms.describe();
-        let mut ready = self.db.storage.scan(&keys::status(id, TaskStatus::Ready));
+        let mut ready = self.storage.scan(&keys::status(id, TaskStatus::Ready));
         let oldest = if queue.counts.ready > 0 { ready.next() } else { None };
         TaskQueue {
             machine: queue.machine.to_string(),
@@ -312,20 +300,23 @@ impl TaskReader<'_> {
         }
     }
 
-    /// Describes the tasks of an instance's active states, and then its cancelling ones.
-    pub(crate) fn tasks_of_instance(&self, record: &InstanceRecord) -> Vec<api::Task> {
-        let meter = &Meter::default();
-        let mut numbers: Vec<u64> = record.tasks.numbers().collect();
-        let len = record.tasks.stopping.cancelling.min(MAX_CANCELLING_SHOWN);
+    /// Describes the tasks with these `numbers`, and then the `cancelling` tasks of their instance.
+    pub(crate) fn tasks_of_instance(
+        &self,
+        instance: EventId,
+        mut numbers: Vec<u64>,
+        cancelling: usize,
+    ) -> Vec<api::Task> {
+        let len = cancelling.min(MAX_CANCELLING_SHOWN);
         if len > 0 {
-            let cancelling = self.db.storage.scan(&keys::by_instance(record.history.created()));
+            let cancelling = self.storage.scan(&keys::by_instance(instance));
             numbers.extend(cancelling.take(len).map(|(key, _)| last_number(&key)));
         }
-        let describe = |number| self.describe_task(&self.indexed_task(number, meter), meter);
+        let describe = |number| self.describe_task(&self.indexed_task(number));
         numbers.into_iter().map(describe).collect()
     }
 
-    fn describe_task(&self, task: &Task, meter: &Meter) -> api::Task {
+    fn describe_task(&self, task: &Task) -> api::Task {
         let tasks = self.tasks;
         let queue = tasks.queue(task.queue);
         let grant = task.grant();
@@ -350,27 +341,28 @@ impl TaskReader<'_> {
             lease: task.lease(),
             started_ms: grant.map(|grant| tasks.log_time(grant.started_ms)),
             lease_expires_ms: grant.map(|grant| tasks.log_time(grant.expires_ms)),
-            progress: self.json_part(task, Part::Progress, meter),
-            error: self.last_failure(task, meter).map(Into::into),
-            output: self.json_part(task, Part::Output, meter),
+            progress: self.json_part(task, Part::Progress),
+            error: self.last_failure(task).map(Into::into),
+            output: self.json_part(task, Part::Output),
             input: None,
-            attempts: self.recent_attempts(task, meter).iter().map(Attempt::describe).collect(),
+            attempts: self.recent_attempts(task).iter().map(Attempt::describe).collect(),
         }
     }
 
-    fn input_of(&self, task: &Task, meter: &Meter) -> Option<Map<String, Value>> {
-        let input = serde_json::from_slice(&self.read_part(task, Part::Input, meter)?);
+    fn input_of(&self, task: &Task) -> Option<Map<String, Value>> {
+        let input = serde_json::from_slice(&self.read_part(task, Part::Input)?);
         Some(input.unwrap_or_else(|_| broken_invariant("invalid input of a task")))
     }
 
     /// Reads JSON from a worker, which `apply` has stored without looking at it.
-    fn json_part(&self, task: &Task, part: Part, meter: &Meter) -> Option<Value> {
-        let value = serde_json::from_slice(&self.read_part(task, part, meter)?).ok()?;
+    fn json_part(&self, task: &Task, part: Part) -> Option<Value> {
+        let value = serde_json::from_slice(&self.read_part(task, part)?).ok()?;
         (depth(&value) <= MAX_SHOWN_DEPTH).then_some(value)
     }
 
-    fn queue_named(&self, machine: &str, task: &str) -> Result<QueueId, QueryError> {
-        let latest = self.db.catalog.find(machine)?.latest();
+    fn queue_named(&self, machine: &Machine, task: &str) -> Result<QueueId, QueryError> {
+        let latest = machine.latest();
+        let machine = machine.name();
         self.tasks.find(machine, task).map_err(|_| {
             let names = latest.tasks().iter().take(MAX_SUGGESTION_CANDIDATES).map(|it| &*it.name);
             QueryError::TaskNotFound {

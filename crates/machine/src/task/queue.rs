@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::{FlowLimits, RateLimit};
 use super::keys::QueueId;
-use super::record::{Phase, TIMED_STATUSES};
+use super::record::{Phase, TIMED_STATUSES, Task};
 use crate::error::Reason;
 use crate::statistics::Histogram;
 use crate::storage::key::Feature;
@@ -41,7 +41,7 @@ pub(crate) struct Tasks {
     /// The machines and ids of the instances for which the current command has made
     /// `invoke.stopped` due. It is empty between commands.
     #[serde(skip)]
-    pub(super) newly_stopped: Vec<(Arc<str>, String)>,
+    pub(crate) newly_stopped: Vec<(Arc<str>, String)>,
 }
 
 type QueuesByName = BTreeMap<Arc<str>, QueueId>;
@@ -261,7 +261,7 @@ impl Tasks {
         self.cluster
     }
 
-    pub(super) fn identify(&mut self, cluster: u32) {
+    pub(crate) fn identify(&mut self, cluster: u32) {
         self.cluster = cluster;
     }
 
@@ -297,9 +297,26 @@ impl Tasks {
         queue
     }
 
-    pub(super) fn find(&self, machine: &str, task: &str) -> Result<QueueId, Reason> {
+    pub(crate) fn find(&self, machine: &str, task: &str) -> Result<QueueId, Reason> {
         let id = self.by_machine.get(machine).and_then(|queues| queues.get(task));
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
+    }
+
+    pub(crate) fn name_of(&self, task: &Task) -> &Arc<str> {
+        &self.queue(task.queue).name
+    }
+
+    pub(crate) fn machine_of(&self, task: &Task) -> &Arc<str> {
+        self.machine_of_queue(task.queue)
+    }
+
+    pub(crate) fn machine_of_queue(&self, id: QueueId) -> &Arc<str> {
+        &self.queue(id).machine
+    }
+
+    /// Whether the machine of a task has been deleted. Another machine may have its name by now.
+    pub(crate) fn has_lost_machine(&self, task: &Task) -> bool {
+        self.queue(task.queue).is_dropped
     }
 
     /// All queues, including those of deleted machines.
@@ -359,6 +376,23 @@ impl Tasks {
         }
     }
 
+    /// Pauses or resumes a queue, or overrides its limits.
+    pub(crate) fn update_queue(
+        &mut self,
+        id: QueueId,
+        cluster: u32,
+        paused: Option<bool>,
+        overrides: Option<FlowLimits>,
+    ) {
+        self.configure(id, |queue| {
+            queue.overrides = overrides.unwrap_or(queue.overrides);
+            if let Some(is_paused) = paused {
+                queue.is_paused = is_paused;
+                queue.cluster = cluster;
+            }
+        });
+    }
+
     /// Changes the settings or the overrides of a queue. If that affects which keys are eligible,
     /// later entries go through all of them.
     pub(super) fn configure(&mut self, id: QueueId, change: impl FnOnce(&mut Queue)) {
@@ -402,11 +436,11 @@ impl Tasks {
     }
 
     /// The queues whose time has come, starting with the one that has waited the longest.
-    pub(super) fn due_queues(&self) -> impl Iterator<Item = QueueId> {
+    pub(crate) fn due_queues(&self) -> impl Iterator<Item = QueueId> {
         self.due.iter().take_while(|(due_ms, _)| *due_ms <= self.now_ms).map(|(_, id)| *id)
     }
 
-    pub(super) fn is_due(&self, id: QueueId) -> bool {
+    pub(crate) fn is_due(&self, id: QueueId) -> bool {
         self.queue(id).due_ms.is_some_and(|due_ms| due_ms <= self.now_ms)
     }
 

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use quorate_api::task::{Lease, TaskId, TaskOutcome, TaskStatus};
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
-use super::item::ItemLink;
 use super::keys::{Part, QueueId};
 use super::{Target, TaskReader, keys};
 use crate::cost::LOOKUP_COST;
 use crate::error::Failure;
 use crate::events::{Attempt, EndedTask, EventId};
+use crate::outbox::ItemKey;
 use crate::storage::broken_invariant;
+use crate::storage::key::{last_number, text_of};
 use crate::storage::record::decode;
 
 /// The logical size of a task with its index entries, without its texts and parts.
@@ -21,15 +22,15 @@ const TASK_BYTES: usize = 128;
 
 /// An open task. It is small, and a clone is cheap.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Task {
-    pub(super) number: u64,
+pub(crate) struct Task {
+    pub(crate) number: u64,
     /// The epoch of the entry that created it.
     pub(super) epoch: u64,
     pub(super) queue: QueueId,
-    pub(super) instance: Arc<str>,
+    pub(crate) instance: Arc<str>,
     /// The event that created the instance. A cancelling task can outlive its instance, and must
     /// not be taken for a task of a later one with the same id.
-    pub(super) instance_created: EventId,
+    pub(crate) instance_created: EventId,
     /// The path of the invoking state.
     pub(super) state: Arc<str>,
     pub(super) key: Arc<str>,
@@ -40,11 +41,21 @@ pub(super) struct Task {
     /// The number of leases that it has had.
     pub(super) starts: u32,
     pub(super) phase: Phase,
-    pub(super) effect: Effect,
+    pub(crate) effect: Effect,
     /// The size of each [`Part`], or 0 if the task does not have it.
     pub(super) part_bytes: [usize; Part::ALL.len()],
     /// Set if the task belongs to a fan-out. The record of its instance then does not list it.
-    pub(super) item: Option<ItemLink>,
+    pub(crate) item: Option<ItemLink>,
+}
+
+/// Ties a task to its fan-out.
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ItemLink {
+    pub(crate) key: ItemKey,
+    /// The version of the definition that declares the output.
+    pub(crate) version: u64,
+    /// Whether a failure ends the item. Otherwise the task waits for an operator.
+    pub(crate) reports_failure: bool,
 }
 
 /// The status of a task, with what belongs to it.
@@ -75,7 +86,7 @@ pub(super) struct Grant {
 /// What is known about the effect of all attempts on the outside world. It only ever rises: a
 /// failure of the second attempt does not prove that a silent first one did nothing.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(super) enum Effect {
+pub(crate) enum Effect {
     NotStarted,
     Failed,
     Unknown,
@@ -105,11 +116,11 @@ impl Phase {
 }
 
 /// The statuses that end by themselves, at the time that is their [rank](Phase::rank).
-pub(super) const TIMED_STATUSES: [TaskStatus; 3] =
+pub(crate) const TIMED_STATUSES: [TaskStatus; 3] =
     [TaskStatus::Cancelling, TaskStatus::Running, TaskStatus::Scheduled];
 
 impl Task {
-    pub(super) fn id(&self) -> TaskId {
+    pub(crate) fn id(&self) -> TaskId {
         TaskId { number: self.number, epoch: self.epoch }
     }
 
@@ -120,12 +131,21 @@ impl Task {
         }
     }
 
-    pub(super) fn lease(&self) -> Option<Lease> {
+    pub(crate) fn lease(&self) -> Option<Lease> {
         Some(Lease { number: self.number, serial: self.starts, epoch: self.grant()?.epoch })
     }
 
-    pub(super) fn is_cancelling(&self) -> bool {
+    pub(crate) fn is_cancelling(&self) -> bool {
         matches!(self.phase, Phase::Cancelling(_))
+    }
+
+    pub(crate) fn status(&self) -> TaskStatus {
+        self.phase.status()
+    }
+
+    /// Whether the input could be evaluated.
+    pub(crate) fn has_input(&self) -> bool {
+        self.bytes_of(Part::Input) > 0
     }
 
     pub(super) fn bytes_of(&self, part: Part) -> usize {
@@ -144,31 +164,26 @@ impl Task {
 }
 
 impl TaskReader<'_> {
-    pub(super) fn read_task(&self, number: u64, meter: &Meter) -> Option<Task> {
-        meter.charge(LOOKUP_COST);
-        self.db.storage.get(&keys::task(number)).map(|record| decode(&record))
+    pub(crate) fn read_task(&self, number: u64) -> Option<Task> {
+        self.meter.charge(LOOKUP_COST);
+        self.storage.get(&keys::task(number)).map(|record| decode(&record))
     }
 
     /// Reads a task that an index or an instance refers to.
-    pub(super) fn indexed_task(&self, number: u64, meter: &Meter) -> Task {
-        self.read_task(number, meter).unwrap_or_else(|| broken_invariant("a task is missing"))
+    pub(crate) fn indexed_task(&self, number: u64) -> Task {
+        self.read_task(number).unwrap_or_else(|| broken_invariant("a task is missing"))
     }
 
     /// Reads a task whose number comes from a caller.
-    pub(super) fn task_of(&self, machine: &str, number: u64, meter: &Meter) -> Option<Task> {
-        let task = self.read_task(number, meter)?;
+    pub(crate) fn task_of(&self, machine: &str, number: u64) -> Option<Task> {
+        let task = self.read_task(number)?;
         let queue = self.tasks.queue(task.queue);
         (*queue.machine == *machine && !queue.is_dropped).then_some(task)
     }
 
     /// Reads the task of a lease, if that holds at the time of the last entry.
-    pub(super) fn held_task(
-        &self,
-        target: Target<'_>,
-        lease: Lease,
-        meter: &Meter,
-    ) -> Option<Task> {
-        let task = self.task_of(target.machine, lease.number, meter)?;
+    pub(crate) fn held_task(&self, target: Target<'_>, lease: Lease) -> Option<Task> {
+        let task = self.task_of(target.machine, lease.number)?;
         let grant = task.grant()?;
         let holds = task.lease() == Some(lease)
             && grant.cluster == target.cluster
@@ -176,25 +191,25 @@ impl TaskReader<'_> {
         holds.then_some(task)
     }
 
-    pub(super) fn read_part(&self, task: &Task, part: Part, meter: &Meter) -> Option<Slice> {
+    pub(super) fn read_part(&self, task: &Task, part: Part) -> Option<Slice> {
         if task.bytes_of(part) == 0 {
             return None;
         }
-        meter.charge(LOOKUP_COST + task.bytes_of(part) / COPY_BYTES_PER_UNIT);
-        let bytes = self.db.storage.get(&keys::part(part, task.number));
+        self.meter.charge(LOOKUP_COST + task.bytes_of(part) / COPY_BYTES_PER_UNIT);
+        let bytes = self.storage.get(&keys::part(part, task.number));
         Some(bytes.unwrap_or_else(|| broken_invariant("a part of a task is missing")))
     }
 
-    pub(super) fn recent_attempts(&self, task: &Task, meter: &Meter) -> Vec<Attempt> {
-        self.read_part(task, Part::Attempts, meter).map(|bytes| decode(&bytes)).unwrap_or_default()
+    pub(crate) fn recent_attempts(&self, task: &Task) -> Vec<Attempt> {
+        self.read_part(task, Part::Attempts).map(|bytes| decode(&bytes)).unwrap_or_default()
     }
 
-    pub(super) fn last_failure(&self, task: &Task, meter: &Meter) -> Option<Failure> {
-        self.read_part(task, Part::Error, meter).map(|bytes| decode(&bytes))
+    pub(crate) fn last_failure(&self, task: &Task) -> Option<Failure> {
+        self.read_part(task, Part::Error).map(|bytes| decode(&bytes))
     }
 
     /// Describes a task for the history.
-    pub(super) fn ended_task(
+    pub(crate) fn ended_task(
         &self,
         task: &Task,
         outcome: TaskOutcome,
@@ -202,5 +217,21 @@ impl TaskReader<'_> {
     ) -> EndedTask {
         let name = Arc::clone(&self.tasks.queue(task.queue).name);
         EndedTask { number: task.number, epoch: task.epoch, task: name, outcome, attempts }
+    }
+
+    /// The JSON that a worker has reported, if it could not be applied.
+    pub(crate) fn kept_output(&self, task: &Task) -> Option<String> {
+        self.read_part(task, Part::Output).map(|bytes| text_of(&bytes).to_owned())
+    }
+
+    /// Reads the cancelling tasks of all instances that have had this id.
+    pub(crate) fn cancelling_tasks_of(&self, machine: &str, id: &str) -> Vec<Task> {
+        self.tasks
+            .of_machine(machine)
+            .filter(|(_, queue)| queue.counts.cancelling > 0)
+            .flat_map(|(queue, _)| self.storage.scan(&keys::status(queue, TaskStatus::Cancelling)))
+            .map(|(key, _)| self.indexed_task(last_number(&key)))
+            .filter(|task| *task.instance == *id)
+            .collect()
     }
 }

@@ -10,11 +10,9 @@
 //! entries. One seek refills the front when it has run empty.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
@@ -82,9 +80,9 @@ impl Task {
 }
 
 impl TaskReader<'_> {
-    pub(super) fn key_state(&self, queue: QueueId, key: &str, meter: &Meter) -> Option<KeyState> {
-        meter.charge(LOOKUP_COST);
-        self.db.storage.get(&keys::key_states(queue).text(key)).map(|record| decode(&record))
+    pub(super) fn key_state(&self, queue: QueueId, key: &str) -> Option<KeyState> {
+        self.meter.charge(LOOKUP_COST);
+        self.storage.get(&keys::key_states(queue).text(key)).map(|record| decode(&record))
     }
 
     /// Reads the first `max` entries of the rotation, or only that of one key.
@@ -93,15 +91,14 @@ impl TaskReader<'_> {
         queue: QueueId,
         only: Option<&str>,
         max: usize,
-        meter: &Meter,
     ) -> Vec<(Position, Arc<str>)> {
         if let Some(key) = only {
-            let position = self.key_state(queue, key, meter).and_then(|state| state.position);
+            let position = self.key_state(queue, key).and_then(|state| state.position);
             return position.map(|position| (position, key.into())).into_iter().collect();
         }
         let len = max.min(self.tasks.queue(queue).eligible_keys);
-        meter.charge(SEEK_COST + len);
-        let entries = self.db.storage.scan(&keys::rotation(queue)).take(len);
+        self.meter.charge(SEEK_COST + len);
+        let entries = self.storage.scan(&keys::rotation(queue)).take(len);
         entries.map(|(entry, key)| (keys::position_of(&entry), text_of(&key).into())).collect()
     }
 
@@ -111,7 +108,6 @@ impl TaskReader<'_> {
         id: QueueId,
         key: &str,
         state: &mut KeyState,
-        meter: &Meter,
     ) -> Option<Candidate> {
         let queue = self.tasks.queue(id);
         if state.capacity(queue) == 0 {
@@ -122,29 +118,28 @@ impl TaskReader<'_> {
             let position = Position { priority: first.position.priority, sequence: first.turn };
             return Some(Candidate { number: first.number, position });
         }
-        let oldest = self.oldest_task(id, key, state.oldest, meter);
+        let oldest = self.oldest_task(id, key, state.oldest);
         state.oldest = oldest.number;
         let mut position = oldest.ready_position()?;
         position.sequence = position.sequence.max(state.last_start);
         Some(Candidate { number: oldest.number, position })
     }
 
-    fn oldest_task(&self, queue: QueueId, key: &str, from: u64, meter: &Meter) -> Task {
-        if let Some(task) = self.read_task(from, meter).filter(|task| *task.key == *key) {
+    fn oldest_task(&self, queue: QueueId, key: &str, from: u64) -> Task {
+        if let Some(task) = self.read_task(from).filter(|task| *task.key == *key) {
             return task;
         }
-        meter.charge(SEEK_COST);
+        self.meter.charge(SEEK_COST);
         let open = keys::open(queue, key);
-        let first = self.db.storage.scan_from(&open, &open.clone().number(from)).next();
+        let first = self.storage.scan_from(&open, &open.clone().number(from)).next();
         let (entry, _) = first.unwrap_or_else(|| broken_invariant("a key has lost its tasks"));
-        self.indexed_task(last_number(&entry), meter)
+        self.indexed_task(last_number(&entry))
     }
 
     /// Recounts the keys and the rotation of a queue, given its `tasks`.
     pub(super) fn audit_keys(&self, id: QueueId, tasks: &[&Task], audit: &mut Audit) {
-        let meter = &Meter::default();
         let queue = self.tasks.queue(id);
-        let starts = audit.records(&self.db.storage, &keys::starts(id));
+        let starts = audit.records(self.storage, &keys::starts(id));
         audit.compare("recent starts of a queue", queue.recent_starts, starts.len() as u64);
         let started_keys = starts.iter().map(|(_, key)| text_of(key));
         let all_keys: BTreeSet<&str> =
@@ -152,7 +147,7 @@ impl TaskReader<'_> {
         let mut eligible_keys = 0;
         for key in all_keys {
             audit.expect_key(keys::key_states(id).text(key));
-            let Some(mut state) = self.key_state(id, key, meter) else { continue };
+            let Some(mut state) = self.key_state(id, key) else { continue };
             let own = tasks.iter().filter(|task| *task.key == *key);
             let ready: BTreeSet<_> = own.clone().filter_map(|task| task.ready_position()).collect();
             let leased = own.clone().filter(|task| task.grant().is_some()).count();
@@ -174,7 +169,7 @@ impl TaskReader<'_> {
                 eligible_keys += 1;
             }
             if queue.recheck_from.is_none() {
-                let may_start = self.candidate(id, key, &mut state, meter).is_some();
+                let may_start = self.candidate(id, key, &mut state).is_some();
                 audit.compare("a key is in the rotation", state.position.is_some(), may_start);
             }
         }
@@ -190,18 +185,12 @@ pub(super) struct KeyWriter<'a> {
     key: &'a str,
     state: KeyState,
     is_new: bool,
-    meter: &'a Meter,
 }
 
 impl<'a> KeyWriter<'a> {
-    pub(super) fn new(
-        writer: TaskWriter<'a>,
-        queue: QueueId,
-        key: &'a str,
-        meter: &'a Meter,
-    ) -> Self {
-        let stored = writer.read().key_state(queue, key, meter);
-        KeyWriter::with_state(writer, queue, key, stored, meter)
+    pub(super) fn new(writer: TaskWriter<'a>, queue: QueueId, key: &'a str) -> Self {
+        let stored = writer.read().key_state(queue, key);
+        KeyWriter::with_state(writer, queue, key, stored)
     }
 
     /// Like [`new`](Self::new), for a caller that has just read the state of the key.
@@ -210,7 +199,6 @@ impl<'a> KeyWriter<'a> {
         queue: QueueId,
         key: &'a str,
         stored: Option<KeyState>,
-        meter: &'a Meter,
     ) -> Self {
         let is_new = stored.is_none();
         let mut state = stored.unwrap_or_default();
@@ -218,7 +206,7 @@ impl<'a> KeyWriter<'a> {
             // Otherwise a key that keeps running empty would always seem to have waited longest.
             state.last_start = writer.tasks.next_sequence();
         }
-        KeyWriter { writer, queue, key, state, is_new, meter }
+        KeyWriter { writer, queue, key, state, is_new }
     }
 
     /// Follows a task from `old` to `new`. `None` means that it does not belong to the key.
@@ -230,11 +218,11 @@ impl<'a> KeyWriter<'a> {
                     self.state.oldest = new.number;
                 }
                 self.state.open += 1;
-                self.writer.db.storage.insert(open(new), Slice::new(&[]));
+                self.writer.storage.insert(open(new), Slice::new(&[]));
             }
             (Some(old), None) => {
                 self.state.open -= 1;
-                self.writer.db.storage.delete(open(old));
+                self.writer.storage.delete(open(old));
             }
             (Some(_), Some(_)) | (None, None) => {}
         }
@@ -273,14 +261,14 @@ impl<'a> KeyWriter<'a> {
         tasks.queue_mut(self.queue).recent_starts += 1;
         tasks.wake_by(self.queue, now_ms.saturating_add(rate.per_ms));
         let entry = keys::starts(self.queue).number(now_ms).number(self.state.last_start);
-        self.writer.db.storage.insert(entry, self.key.into());
+        self.writer.storage.insert(entry, self.key.into());
     }
 
     /// Removes the `START` entry of a start that no longer counts towards the rate.
     pub(super) fn forget_start(&mut self, entry: Slice) {
         self.state.recent_starts -= 1;
         self.writer.tasks.queue_mut(self.queue).recent_starts -= 1;
-        self.writer.db.storage.delete(entry);
+        self.writer.storage.delete(entry);
     }
 
     fn ready_entry(&self, position: Position) -> Slice {
@@ -295,10 +283,10 @@ impl<'a> KeyWriter<'a> {
         // A task that comes after all of the front may also come after some of the rest.
         let belongs_to_rest = has_rest && index == front.len();
         front.insert(index, task);
-        if belongs_to_rest || front.len() > self.writer.db.limits().max_tasks_in_key_record {
+        if belongs_to_rest || front.len() > self.writer.storage.limits.max_tasks_in_key_record {
             let last = front.pop_back().expect("one was just added");
             let entry = self.ready_entry(last.position);
-            self.writer.db.storage.insert(entry, to_slice(&last));
+            self.writer.storage.insert(entry, to_slice(&last));
         }
     }
 
@@ -307,7 +295,7 @@ impl<'a> KeyWriter<'a> {
         let index = self.state.front.iter().position(|task| task.position == position);
         let Some(removed) = index.and_then(|index| self.state.front.remove(index)) else {
             let entry = self.ready_entry(position);
-            return self.writer.db.storage.delete(entry);
+            return self.writer.storage.delete(entry);
         };
         if self.state.front.is_empty() && self.state.ready > 0 {
             self.refill_front(position);
@@ -323,41 +311,41 @@ impl<'a> KeyWriter<'a> {
 
     /// Moves the tasks that follow `after` from their `READY` entries to the front.
     fn refill_front(&mut self, after: Position) {
-        let len = self.state.ready.min(self.writer.db.limits().max_tasks_in_key_record);
-        self.meter.charge(SEEK_COST + len);
+        let len = self.state.ready.min(self.writer.storage.limits.max_tasks_in_key_record);
+        self.writer.meter.charge(SEEK_COST + len);
         let rest = keys::ready(self.queue, self.key);
         let from = self.ready_entry(after);
-        let entries: Vec<_> = self.writer.db.storage.scan_from(&rest, &from).take(len).collect();
+        let entries: Vec<_> = self.writer.storage.scan_from(&rest, &from).take(len).collect();
         for (entry, task) in entries {
             self.state.front.push_back(decode(&task));
-            self.writer.db.storage.delete(entry);
+            self.writer.storage.delete(entry);
         }
     }
 
     /// Returns the key's position in the rotation, if it may start a task.
     pub(super) fn finish(self) -> Option<Position> {
-        let KeyWriter { writer, queue, key, mut state, is_new, meter } = self;
-        meter.charge(3 * INDEX_ENTRY_COST);
-        let position = writer.read().candidate(queue, key, &mut state, meter).map(|it| it.position);
+        let KeyWriter { writer, queue, key, mut state, is_new } = self;
+        writer.meter.charge(3 * INDEX_ENTRY_COST);
+        let position = writer.read().candidate(queue, key, &mut state).map(|it| it.position);
         if position != state.position {
             let eligible_keys = &mut writer.tasks.queue_mut(queue).eligible_keys;
             if let Some(old) = state.position {
                 *eligible_keys -= 1;
-                writer.db.storage.delete(keys::rotation(queue).bytes(&old.to_bytes()));
+                writer.storage.delete(keys::rotation(queue).bytes(&old.to_bytes()));
             }
             if let Some(new) = position {
                 *eligible_keys += 1;
-                writer.db.storage.insert(keys::rotation(queue).bytes(&new.to_bytes()), key.into());
+                writer.storage.insert(keys::rotation(queue).bytes(&new.to_bytes()), key.into());
             }
             state.position = position;
         }
         let entry = keys::key_states(queue).text(key);
         if state.open == 0 && state.recent_starts == 0 {
-            writer.db.storage.delete(entry);
+            writer.storage.delete(entry);
         } else if is_new {
-            writer.db.storage.insert(entry, to_slice(&state));
+            writer.storage.insert(entry, to_slice(&state));
         } else {
-            writer.db.storage.put(entry, to_slice(&state));
+            writer.storage.put(entry, to_slice(&state));
         }
         position
     }

@@ -1,7 +1,7 @@
 //! The only functions that write a task. They keep its indexes, the counts of its queue and its
 //! key, and the quota consistent.
 
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 use quorate_store::Slice;
 
 use super::keys::{Part, Position};
@@ -29,29 +29,28 @@ impl Task {
 
 impl TaskWriter<'_> {
     /// Replaces a part of a task; no bytes remove it. The caller must then write `task`.
-    pub(super) fn write_part(&mut self, task: &mut Task, part: Part, bytes: &[u8], meter: &Meter) {
-        meter.charge(INDEX_ENTRY_COST + bytes.len() / COPY_BYTES_PER_UNIT);
+    pub(super) fn write_part(&mut self, task: &mut Task, part: Part, bytes: &[u8]) {
+        self.meter.charge(INDEX_ENTRY_COST + bytes.len() / COPY_BYTES_PER_UNIT);
         let key = keys::part(part, task.number);
         let old_len = std::mem::replace(&mut task.part_bytes[part as usize], bytes.len());
         match (old_len, bytes.len()) {
             (0, 0) => {}
-            (0, _) => self.db.storage.insert(key, Slice::new(bytes)),
-            (_, 0) => self.db.storage.delete(key),
-            (_, _) => self.db.storage.put(key, Slice::new(bytes)),
+            (0, _) => self.storage.insert(key, Slice::new(bytes)),
+            (_, 0) => self.storage.delete(key),
+            (_, _) => self.storage.put(key, Slice::new(bytes)),
         }
     }
 
     /// Makes a task wait for an operator. The caller must then write `task`.
-    pub(super) fn mark_failed(&mut self, task: &mut Task, failure: &Failure, meter: &Meter) {
+    pub(super) fn mark_failed(&mut self, task: &mut Task, failure: &Failure) {
         task.phase = Phase::Failed { sequence: self.tasks.next_sequence() };
-        self.write_part(task, Part::Error, &to_slice(failure), meter);
+        self.write_part(task, Part::Error, &to_slice(failure));
     }
 
     /// Replaces the stored task `old` with `new`. `None` stands for a task that does not exist.
-    pub(super) fn write_task(&mut self, old: Option<&Task>, new: Option<&Task>, meter: &Meter) {
-        let key_state =
-            new.or(old).and_then(|task| self.read().key_state(task.queue, &task.key, meter));
-        self.write_task_of_key(old, new, key_state, meter);
+    pub(super) fn write_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
+        let key_state = new.or(old).and_then(|task| self.read().key_state(task.queue, &task.key));
+        self.write_task_of_key(old, new, key_state);
     }
 
     /// Like [`write_task`](Self::write_task), given what is stored for the task's key. Returns the
@@ -61,25 +60,23 @@ impl TaskWriter<'_> {
         old: Option<&Task>,
         new: Option<&Task>,
         key_state: Option<KeyState>,
-        meter: &Meter,
     ) -> Option<Position> {
         let task = new.or(old)?;
-        meter.charge(4 * INDEX_ENTRY_COST);
+        self.meter.charge(4 * INDEX_ENTRY_COST);
         self.write_task_record(old, new);
         self.index_task(old, new);
 
         // The key changes if an operator retries a task whose key could not be evaluated.
         if let Some(old) = old.filter(|old| old.key != task.key) {
-            let mut key = KeyWriter::new(self.reborrow(), old.queue, &old.key, meter);
+            let mut key = KeyWriter::new(self.reborrow(), old.queue, &old.key);
             key.update(Some(old), None);
             key.finish();
         }
-        let mut key =
-            KeyWriter::with_state(self.reborrow(), task.queue, &task.key, key_state, meter);
+        let mut key = KeyWriter::with_state(self.reborrow(), task.queue, &task.key, key_state);
         key.update(old.filter(|old| old.key == task.key), new);
         let position = key.finish();
 
-        self.db.quota.resize(old.map_or(0, Task::size), new.map_or(0, Task::size));
+        self.quota.resize(old.map_or(0, Task::size), new.map_or(0, Task::size));
         let queue = self.tasks.queue(task.queue);
         if queue.is_at_rest() {
             // It needs no further timer entry, except one that removes it.
@@ -91,12 +88,12 @@ impl TaskWriter<'_> {
 
     fn write_task_record(&mut self, old: Option<&Task>, new: Option<&Task>) {
         match (old, new) {
-            (None, Some(new)) => self.db.storage.insert(keys::task(new.number), to_slice(new)),
-            (Some(_), Some(new)) => self.db.storage.put(keys::task(new.number), to_slice(new)),
+            (None, Some(new)) => self.storage.insert(keys::task(new.number), to_slice(new)),
+            (Some(_), Some(new)) => self.storage.put(keys::task(new.number), to_slice(new)),
             (Some(old), None) => {
-                self.db.storage.delete(keys::task(old.number));
+                self.storage.delete(keys::task(old.number));
                 for part in Part::ALL.into_iter().filter(|part| old.bytes_of(*part) > 0) {
-                    self.db.storage.delete(keys::part(part, old.number));
+                    self.storage.delete(keys::part(part, old.number));
                 }
             }
             (None, None) => {}
@@ -111,16 +108,16 @@ impl TaskWriter<'_> {
         }
         if let Some(old) = old {
             queue.count(&old.state, old.phase.status(), -1);
-            self.db.storage.delete(old.status_entry());
+            self.storage.delete(old.status_entry());
             for entry in old.cancellation_entries().into_iter().flatten() {
-                self.db.storage.delete(entry);
+                self.storage.delete(entry);
             }
         }
         if let Some(new) = new {
             queue.count(&new.state, new.phase.status(), 1);
-            self.db.storage.insert(new.status_entry(), Slice::new(&[]));
+            self.storage.insert(new.status_entry(), Slice::new(&[]));
             for entry in new.cancellation_entries().into_iter().flatten() {
-                self.db.storage.insert(entry, Slice::new(&[]));
+                self.storage.insert(entry, Slice::new(&[]));
             }
             if TIMED_STATUSES.contains(&new.phase.status()) {
                 self.tasks.wake_by(new.queue, new.phase.rank());

@@ -16,7 +16,7 @@ use super::{Indexed, Reindexing};
 use crate::cost::LOOKUP_COST;
 use crate::events::EventId;
 use crate::instance::Database;
-use crate::instance::quota::Quota;
+use crate::quota::Quota;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
 

@@ -153,23 +153,28 @@ impl Database {
         self.instances.deadlines.lock().earliest(&self.storage, machine, now_ms).is_some()
     }
 
-    /// The machines with a timer that is due at `now_ms`, sorted by name.
-    pub(in crate::instance) fn machines_due(&self, now_ms: u64) -> Vec<Arc<str>> {
+    /// The machines with a timer that is due at `now_ms`, in the order of their turns. Suspended
+    /// machines get no turn.
+    pub(crate) fn machines_due(&self, now_ms: u64) -> Vec<Arc<str>> {
         let mut bounds = self.instances.deadlines.lock();
         let candidates = bounds.by_time.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
         let mut names: Vec<_> = candidates.map(|(_, name)| Arc::clone(name)).collect();
         names.retain(|name| bounds.earliest(&self.storage, name, now_ms).is_some());
+        names.retain(|name| !self.suspensions.contains(name));
         names.sort_unstable();
+        let last_turn = self.instances.last_timer_turn.as_ref();
+        let first = names.partition_point(|name| Some(name) <= last_turn);
+        names.rotate_left(first);
         names
     }
 
+    /// Notes that the timers of `machine` are firing, so that the next entry begins after it.
+    pub(crate) fn begin_timer_turn(&mut self, machine: &Arc<str>) {
+        self.instances.last_timer_turn = Some(Arc::clone(machine));
+    }
+
     /// The ids of the `max` most overdue instances of a machine.
-    pub(in crate::instance) fn instances_due(
-        &self,
-        machine: &str,
-        now_ms: u64,
-        max: usize,
-    ) -> Vec<Slice> {
+    pub(crate) fn instances_due(&self, machine: &str, now_ms: u64, max: usize) -> Vec<Slice> {
         let bound = self.instances.deadlines.lock().by_machine.get(machine).copied();
         let all = bound.into_iter().flat_map(|it| deadlines(&self.storage, it.machine, it.at_ms));
         all.take(max).take_while(|(at_ms, _)| *at_ms <= now_ms).map(|(_, id)| id).collect()

@@ -16,7 +16,7 @@ use super::{Indexed, Reindexing, keys};
 use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST};
 use crate::instance::Database;
 use crate::instance::population::Population;
-use crate::instance::quota::Quota;
+use crate::quota::Quota;
 use crate::storage::Storage;
 use crate::storage::key::{Key, text_of};
 

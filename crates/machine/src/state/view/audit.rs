@@ -1,6 +1,8 @@
 //! Checks of the whole state, for tests.
 
 use super::View;
+use crate::fan_out::audit_fan_outs;
+use crate::invocation::audit_owners;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 
@@ -26,8 +28,10 @@ impl View {
         let records = audit.records(storage, &Key::new(kind::INSTANCE));
         let instances = self.db.audit_instances(&records, &mut audit);
         let messages = self.db.outbox.audit(storage, &mut audit);
-        let task_items = self.task_reader().audit(&instances, &mut audit);
-        self.db.audit_fan_outs(&instances, &messages, &task_items, &mut audit);
+        let tasks = self.read_tasks(|tasks| tasks.audit(&mut audit));
+        audit_owners(&instances, &tasks, &mut audit);
+        let task_items: Vec<_> = tasks.iter().filter_map(|task| Some(task.item?.key)).collect();
+        audit_fan_outs(&self.db, &instances, &messages, &task_items, &mut audit);
         self.db.catalog.audit(&mut audit);
         self.db.events.audit(storage, &mut audit);
         self.access.audit(storage, &mut audit);

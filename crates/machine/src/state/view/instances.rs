@@ -5,7 +5,8 @@ use quorate_api::instance::{Count, Instance, InstanceSummary};
 
 use super::View;
 use crate::error::{QueryError, reading};
-use crate::instance::{Filter, Tally};
+use crate::fan_out::describe_fan_outs;
+use crate::instance::{Filter, InstanceRecord, Tally};
 
 impl View {
     /// Returns the number of instances of all machines.
@@ -21,8 +22,15 @@ impl View {
         reading(|| {
             let instance = self.db.find(machine, id)?;
             let mut described = self.db.describe_instance(&instance);
-            described.tasks = self.task_reader().tasks_of_instance(&instance.record);
-            described.fan_outs = self.db.describe_fan_outs(&instance);
+            let InstanceRecord { history, tasks: own, .. } = &instance.record;
+            described.tasks = self.read_tasks(|tasks| {
+                tasks.tasks_of_instance(
+                    history.created(),
+                    own.numbers().collect(),
+                    own.stopping.cancelling,
+                )
+            });
+            described.fan_outs = describe_fan_outs(&self.db, &instance);
             Ok(described)
         })
     }

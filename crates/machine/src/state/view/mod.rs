@@ -18,10 +18,9 @@ use quorate_definition::Definition;
 
 use crate::access::{Access, Principals};
 use crate::error::{QueryError, Rejected, reading};
-use crate::fan_out::FanOuts;
 use crate::instance::{Database, StateUsage};
+use crate::migration::plan_migration;
 use crate::statistics::{Activity, Series};
-use crate::task::Tasks;
 use crate::upgrade::Upgrade;
 use crate::webhook::{Parked, Webhook, Webhooks};
 
@@ -41,8 +40,7 @@ use crate::webhook::{Parked, Webhook, Webhooks};
 #[derive(Clone, Debug)]
 pub struct View {
     pub(crate) db: Database,
-    pub(super) tasks: Tasks,
-    pub(super) fan_outs: FanOuts,
+
     pub(super) access: Access,
     pub(super) webhooks: Webhooks,
     pub(super) upgrade: Upgrade,
@@ -120,7 +118,7 @@ impl View {
         now_ms: u64,
         from: Option<&str>,
     ) -> Result<MigrationPlan, QueryError> {
-        reading(|| self.db.plan_migration(machine, now_ms, from))
+        reading(|| plan_migration(&self.db, machine, now_ms, from))
     }
 
     /// Returns the instances in each state, and the counts and durations of the transitions.

@@ -7,6 +7,7 @@ use quorate_definition::Definition;
 
 use super::View;
 use crate::error::{QueryError, reading};
+use crate::fan_out::{blocked_fan_outs, list_items};
 use crate::outbox::holding_queue;
 
 impl View {
@@ -34,7 +35,7 @@ impl View {
             Some((number.parse().ok()?, index.parse().ok()?))
         };
         let from = cursor.map_or(Some((0, 0)), parse).ok_or(QueryError::InvalidCursor)?;
-        reading(|| Ok(self.db.list_items(&self.db.find(machine, id)?, from, limit)))
+        reading(|| Ok(list_items(&self.db, &self.db.find(machine, id)?, from, limit)))
     }
 
     /// Returns fan-outs that cannot go on, sorted by machine. There are at most three for each.
@@ -42,7 +43,7 @@ impl View {
     /// # Errors
     /// If the store fails.
     pub fn blocked_fan_outs(&self) -> Result<Vec<BlockedFanOut>, QueryError> {
-        reading(|| Ok(self.db.blocked_fan_outs(&self.fan_outs)))
+        reading(|| Ok(blocked_fan_outs(&self.db)))
     }
 
     /// Returns how many messages of a machine are in the outbox. That includes all that passes

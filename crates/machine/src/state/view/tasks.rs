@@ -1,30 +1,31 @@
 //! Queries about tasks.
 
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskId, TaskList, TaskQueue, TaskStatus};
+use quorate_definition::meter::Meter;
 
 use super::View;
 use crate::error::QueryError;
 use crate::task::{LeaseRequest, TaskChanges, TaskReader, Turn};
 
 impl View {
-    pub(super) fn task_reader(&self) -> TaskReader<'_> {
-        TaskReader { tasks: &self.tasks, db: &self.db }
+    pub(super) fn read_tasks<T>(&self, query: impl FnOnce(TaskReader<'_>) -> T) -> T {
+        query(self.db.tasks.reader(&self.db.storage, &Meter::default()))
     }
 
     /// Returns the [cluster](crate::task::TaskCommand::cluster) that new queues get.
     pub fn task_cluster(&self) -> u32 {
-        self.tasks.cluster()
+        self.db.tasks.cluster()
     }
 
     /// Returns the names of the machines of which any version has a task, sorted.
     pub fn machines_with_tasks(&self) -> impl Iterator<Item = &str> {
-        self.tasks.machines()
+        self.db.tasks.machines()
     }
 
     /// Returns a value that changes with the tasks of a machine, without reading the disk. Time
     /// changes tasks only through timer entries, so a waiting request needs no clock.
     pub fn task_changes(&self, machine: &str) -> TaskChanges {
-        self.task_reader().task_changes(machine)
+        self.read_tasks(|tasks| tasks.task_changes(machine))
     }
 
     /// Returns the turn of a poll for one key, if it could start a task now and would take a place
@@ -38,7 +39,7 @@ impl View {
         request: &LeaseRequest,
         cluster: u32,
     ) -> Result<Option<Turn>, QueryError> {
-        self.task_reader().turn(machine, request, cluster)
+        self.read_tasks(|tasks| tasks.turn(machine, request, cluster))
     }
 
     /// Returns how many tasks a poll could start now, up to its `max`.
@@ -51,7 +52,9 @@ impl View {
         request: &LeaseRequest,
         cluster: u32,
     ) -> Result<u32, QueryError> {
-        self.task_reader().startable_tasks(machine, request, cluster)
+        let found = self.db.catalog.find(machine)?;
+        let count = self.read_tasks(|tasks| tasks.startable_tasks(found, request, cluster))?;
+        Ok(if self.db.suspensions.contains(machine) { 0 } else { count })
     }
 
     /// Returns what a worker needs to run the tasks of a poll's reply, in the same order. Those
@@ -66,7 +69,7 @@ impl View {
         cluster: u32,
         now_ms: u64,
     ) -> Result<Vec<LeasedTask>, QueryError> {
-        self.task_reader().leased_tasks(machine, leases, cluster, now_ms)
+        self.read_tasks(|tasks| tasks.leased_tasks(machine, leases, cluster, now_ms))
     }
 
     /// Returns the leases of a worker whose tasks were cancelled, at most [`api::MAX_RENEWALS`].
@@ -74,7 +77,8 @@ impl View {
     /// # Errors
     /// If the machine does not exist, or the store fails.
     pub fn cancelled_leases(&self, machine: &str, worker: &str) -> Result<Vec<Lease>, QueryError> {
-        self.task_reader().cancelled_leases(machine, worker)
+        self.db.catalog.find(machine)?;
+        self.read_tasks(|tasks| tasks.cancelled_leases(machine, worker))
     }
 
     /// Returns an open task with its input.
@@ -82,7 +86,8 @@ impl View {
     /// # Errors
     /// If the machine does not exist, it has no such open task, or the store fails.
     pub fn task(&self, machine: &str, id: TaskId) -> Result<api::Task, QueryError> {
-        self.task_reader().task(machine, id)
+        self.db.catalog.find(machine)?;
+        self.read_tasks(|tasks| tasks.task(machine, id))
     }
 
     /// Returns a page of open tasks, without their inputs: the failed ones first, and then those
@@ -99,7 +104,8 @@ impl View {
         limit: usize,
         cursor: Option<&str>,
     ) -> Result<TaskList, QueryError> {
-        self.task_reader().list_tasks(machine, task, status, limit, cursor)
+        let machine = self.db.catalog.find(machine)?;
+        self.read_tasks(|tasks| tasks.list_tasks(machine, task, status, limit, cursor))
     }
 
     /// Returns the queues of a machine, sorted by name. `workers` is 0, because workers are not
@@ -108,6 +114,8 @@ impl View {
     /// # Errors
     /// If the machine does not exist, or the store fails.
     pub fn task_queues(&self, machine: &str, cluster: u32) -> Result<Vec<TaskQueue>, QueryError> {
-        self.task_reader().task_queues(machine, cluster)
+        let found = self.db.find_population(machine)?;
+        let versions = std::iter::once(found.latest()).chain(found.versions_in_use());
+        self.read_tasks(|tasks| tasks.task_queues(machine, versions, cluster))
     }
 }

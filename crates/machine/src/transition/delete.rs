@@ -2,13 +2,12 @@
 
 use quorate_api::token::Etag;
 
-use super::reply::Deleted;
-use super::write::Writer;
 use crate::cost::WRITE_COST;
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::Details;
+use crate::instance::{Apply, Deleted};
 
-impl Writer<'_> {
+impl Apply<'_> {
     /// Deletes an instance in a final state, or with `force` in any state.
     pub(crate) fn delete(
         &mut self,
@@ -59,7 +58,7 @@ impl Writer<'_> {
     /// Erases the events and the tasks of an instance that has been deleted.
     pub(crate) fn write_purge(&mut self, machine: &str, id: &str, state: &str, revision: u64) {
         self.meter.charge(2 * WRITE_COST);
-        self.invoker.purge(self.db, machine, id, self.meter);
+        self.purge_tasks(machine, id);
         let db = &mut *self.db;
         let definition = &db.catalog.known(machine).latest_version().definition;
         db.events.append_purge(&mut db.storage, self.entry, definition, id, (state, revision));

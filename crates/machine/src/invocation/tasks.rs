@@ -1,29 +1,21 @@
-//! Creates and cancels tasks as an instance moves (SCXML, section 6.4).
-//!
-//! The write path of instances calls this through [`Invoker`].
+//! Creates and cancels tasks as an instance moves.
 
 use std::sync::Arc;
 
-use quorate_api::task::{TaskOutcome, TaskStatus};
+use quorate_api::task::TaskOutcome;
 use quorate_definition::expr::Scope;
 use quorate_definition::meter::Meter;
 use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, StateId};
-use quorate_replica::state_machine::Context;
 
-use super::TaskWriter;
-use super::keys::{self, Part};
-use super::queue::Tasks;
-use super::record::{Effect, Phase, Task};
+use super::Movement;
+use super::fan_outs::{FanOutChanges, continued_fan_outs};
 use crate::chart::{Cause, invocation, invoking_states, is_above};
-use crate::error::{Failure, ItemError};
-use crate::events::{Address, EndedTask};
-use crate::instance::{
-    Database, FanOutChanges, Instance, InstanceTasks, Invoked, Invoker, MigratingInstance,
-    Movement, continued_fan_outs,
-};
+use crate::error::ItemError;
+use crate::events::EndedTask;
+use crate::instance::{Apply, Instance, InstanceTasks, Invoked, MigratingInstance};
 use crate::storage::broken_invariant;
-use crate::storage::key::{last_number, text_of};
+use crate::task::{Arguments, NewTask, Task};
 
 /// An invocation that goes on through a migration, with its state in both versions.
 struct Kept {
@@ -31,24 +23,18 @@ struct Kept {
     new: StateId,
 }
 
-/// What is evaluated for a new task, besides its key.
-pub(super) struct Evaluated {
-    pub(super) input: String,
-    pub(super) priority: i64,
-}
-
 impl InstanceTasks {
-    pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
         self.invoked.iter().map(|invoked| invoked.number)
     }
 
     /// The state that has invoked a task which is not cancelled.
-    pub(super) fn state_of(&self, task: &Task) -> StateId {
+    pub(crate) fn state_of(&self, task: &Task) -> StateId {
         let invoked = self.invoked.iter().find(|invoked| invoked.number == task.number);
         StateId(invoked.unwrap_or_else(|| broken_invariant("an instance has lost a task")).state)
     }
 
-    pub(super) fn remove(&mut self, task: &Task) {
+    pub(crate) fn remove(&mut self, task: &Task) {
         self.invoked.retain(|invoked| invoked.number != task.number);
     }
 }
@@ -144,7 +130,7 @@ impl TaskForecast {
 }
 
 /// What the input, the key and the priority of a task can read.
-pub(super) fn input_scope<'a>(
+pub(crate) fn input_scope<'a>(
     instance: &'a Instance<'_>,
     actor: Option<&'a str>,
     now_ms: u64,
@@ -163,73 +149,20 @@ pub(super) fn input_scope<'a>(
     }
 }
 
-/// Evaluates a task. The key is set first, so that a task with a bad input still holds up the later
-/// ones of its key if they are `ordered`.
-pub(super) fn evaluate(
-    definition: &Definition,
-    state: StateId,
-    scope: &Scope<'_>,
-    key: &mut Arc<str>,
-) -> Result<Evaluated, Failure> {
+/// Evaluates the key, the priority and the input of the task that `state` invokes.
+pub(crate) fn evaluate(definition: &Definition, state: StateId, scope: &Scope<'_>) -> Arguments {
     let invoke = invocation(definition, state);
-    *key = invoke.task.eval_key(scope)?.into();
-    let priority = invoke.task.eval_priority(scope)?;
-    Ok(Evaluated { input: invoke.eval_input(definition, scope)?, priority })
+    Arguments::evaluate(&invoke.task, scope, || invoke.eval_input(definition, scope))
 }
 
-impl Invoker for Tasks {
-    fn follow(
-        &mut self,
-        db: &mut Database,
-        entry: &Context,
-        instance: &mut Instance<'_>,
-        movement: Movement<'_>,
-        has_cancelled: bool,
-        meter: &Meter,
-    ) -> Vec<EndedTask> {
-        if instance.definition.tasks().is_empty()
-            && !instance.definition.has_stopped_event()
-            && instance.record.tasks == InstanceTasks::default()
-        {
-            return Vec::new();
-        }
-        TaskWriter::new(self, db).update_tasks(entry, instance, movement, has_cancelled, meter)
-    }
-
-    fn cancel_all(
-        &mut self,
-        db: &mut Database,
-        instance: &mut Instance<'_>,
-        meter: &Meter,
-    ) -> Vec<EndedTask> {
-        TaskWriter::new(self, db).delete_tasks(instance, meter)
-    }
-
-    fn purge(&mut self, db: &mut Database, machine: &str, id: &str, meter: &Meter) {
-        TaskWriter::new(self, db).purge_tasks(machine, id, meter);
-    }
-
-    fn deliver_stopped(
-        &mut self,
-        db: &mut Database,
-        entry: &Context,
-        instance: &mut Instance<'_>,
-        meter: &Meter,
-    ) {
-        TaskWriter::new(self, db).deliver_stopped(entry, instance, meter);
-    }
-}
-
-impl TaskWriter<'_> {
+impl Apply<'_> {
     /// Makes the tasks of an instance match the states that it has just come to rest in, and
     /// returns those that it cancels. The caller must then write the instance.
-    fn update_tasks(
+    pub(super) fn update_tasks(
         &mut self,
-        entry: &Context,
         instance: &mut Instance<'_>,
         movement: Movement<'_>,
         has_cancelled: bool,
-        meter: &Meter,
     ) -> Vec<EndedTask> {
         let definition = Arc::clone(&instance.definition);
         let leaf = instance.record.state;
@@ -248,20 +181,23 @@ impl TaskWriter<'_> {
         let mut cancelled = Vec::new();
         for Invoked { state, number } in std::mem::take(&mut instance.record.tasks.invoked) {
             let Some(kept) = kept.iter().find(|kept| kept.old.0 == state) else {
-                cancelled.push(self.cancel_task(instance, number, meter));
+                cancelled.push(self.cancel_task(instance, number));
                 continue;
             };
             instance.record.tasks.invoked.push(Invoked { state: kept.new.0, number });
             if matches!(movement, Movement::Migration { .. }) {
-                let old = self.read().indexed_task(number, meter);
-                let new = Task { state: definition.shared_state(kept.new), ..old.clone() };
-                self.write_task(Some(&old), Some(&new), meter);
+                self.tasks_mut().move_to_state(number, definition.shared_state(kept.new));
             }
         }
         // An invocation that is kept starts nothing, even if its task has ended already.
         for state in invoking.into_iter().filter(|state| kept.iter().all(|it| it.new != *state)) {
-            let scope = input_scope(instance, movement.actor(entry), entry.timestamp_ms, meter);
-            let number = self.create_task(entry, instance, state, &scope);
+            let scope = input_scope(
+                instance,
+                movement.actor(self.entry),
+                self.entry.timestamp_ms,
+                self.meter,
+            );
+            let number = self.create_task(instance, state, &scope);
             instance.record.tasks.invoked.push(Invoked { state: state.0, number });
         }
 
@@ -273,9 +209,9 @@ impl TaskWriter<'_> {
     }
 
     /// Cancels the tasks of an instance that is being deleted, and returns them.
-    fn delete_tasks(&mut self, instance: &mut Instance<'_>, meter: &Meter) -> Vec<EndedTask> {
+    pub(super) fn delete_tasks(&mut self, instance: &mut Instance<'_>) -> Vec<EndedTask> {
         let invoked = std::mem::take(&mut instance.record.tasks.invoked);
-        let cancel = |invoked: Invoked| self.cancel_task(instance, invoked.number, meter);
+        let cancel = |invoked: Invoked| self.cancel_task(instance, invoked.number);
         let cancelled = invoked.into_iter().map(cancel).collect();
         self.consume_stopped(instance);
         cancelled
@@ -283,94 +219,38 @@ impl TaskWriter<'_> {
 
     /// Removes the cancelling tasks of all instances that have had this id, with their inputs. Their
     /// workers lose the leases.
-    fn purge_tasks(&mut self, machine: &str, id: &str, meter: &Meter) {
-        let reader = self.read();
-        let numbers = (reader.tasks.of_machine(machine))
-            .filter(|(_, queue)| queue.counts.cancelling > 0)
-            .flat_map(|(id, _)| reader.db.storage.scan(&keys::status(id, TaskStatus::Cancelling)));
-        let tasks: Vec<Task> = numbers
-            .map(|(key, _)| reader.indexed_task(last_number(&key), meter))
-            .filter(|task| *task.instance == *id)
-            .collect();
-        for task in tasks {
+    pub(crate) fn purge_tasks(&mut self, machine: &str, id: &str) {
+        for task in self.tasks().cancelling_tasks_of(machine, id) {
             match task.item {
-                Some(link) => self.end_item(&task, link, Err(ItemError::Unknown), meter),
-                None => self.write_task(Some(&task), None, meter),
+                Some(link) => self.end_item(&task, link, Err(ItemError::Unknown)),
+                None => self.tasks_mut().remove(&task),
             }
         }
     }
 
-    /// Builds a task that is ready after `delay_ms`, and has no input, key or priority yet.
-    pub(super) fn new_task(
-        &mut self,
-        entry: &Context,
-        instance: &Address,
-        name: &str,
-        state: Arc<str>,
-        delay_ms: u64,
-    ) -> Task {
-        let tasks = &mut *self.tasks;
-        let queue = tasks.find(&instance.machine, name);
-        Task {
-            number: tasks.next_number(),
-            epoch: entry.epoch,
-            queue: queue.unwrap_or_else(|_| broken_invariant("a task has no queue")),
-            instance: Arc::clone(&instance.id),
-            instance_created: instance.created,
-            state,
-            key: Arc::default(),
-            priority: 0,
-            created_ms: tasks.now_ms(),
-            attempt: 0,
-            starts: 0,
-            phase: tasks.ready_in(delay_ms),
-            effect: Effect::NotStarted,
-            part_bytes: [0; Part::ALL.len()],
-            item: None,
-        }
-    }
-
-    fn create_task(
-        &mut self,
-        entry: &Context,
-        instance: &Instance<'_>,
-        state: StateId,
-        scope: &Scope<'_>,
-    ) -> u64 {
+    fn create_task(&mut self, instance: &Instance<'_>, state: StateId, scope: &Scope<'_>) -> u64 {
         let definition = &instance.definition;
-        let name = &invocation(definition, state).task.name;
-        let path = definition.shared_state(state);
-        let mut task =
-            self.new_task(entry, &instance.address(), name, path, instance.loop_pause_ms());
-        match evaluate(definition, state, scope, &mut task.key) {
-            Ok(Evaluated { input, priority }) => {
-                task.priority = priority;
-                self.write_part(&mut task, Part::Input, input.as_bytes(), scope.meter);
-            }
-            Err(failure) => self.mark_failed(&mut task, &failure, scope.meter),
-        }
-        self.write_task(None, Some(&task), scope.meter);
-        task.number
+        let new = NewTask {
+            epoch: self.entry.epoch,
+            instance: &instance.address(),
+            name: &invocation(definition, state).task.name,
+            state: definition.shared_state(state),
+            delay_ms: instance.loop_pause_ms(),
+            item: None,
+        };
+        self.tasks_mut().create(new, evaluate(definition, state, scope))
     }
 
-    fn cancel_task(
-        &mut self,
-        instance: &mut Instance<'_>,
-        number: u64,
-        meter: &Meter,
-    ) -> EndedTask {
-        let task = self.read().indexed_task(number, meter);
-        let attempts = self.read().recent_attempts(&task, meter);
-        if let Some(grant) = task.grant() {
-            // The handler is still at work, so the task keeps its place in all limits.
-            let cancelling = Task { phase: Phase::Cancelling(grant.clone()), ..task.clone() };
-            self.write_task(Some(&task), Some(&cancelling), meter);
+    fn cancel_task(&mut self, instance: &mut Instance<'_>, number: u64) -> EndedTask {
+        let task = self.tasks().indexed_task(number);
+        let attempts = self.tasks().recent_attempts(&task);
+        if self.tasks_mut().cancel_attempt(&task) {
             instance.record.tasks.stopping.cancelling += 1;
         } else {
-            let output = self.read().read_part(&task, Part::Output, meter);
-            self.keep_outcome(instance, &task, output.as_deref().map(text_of), meter);
-            self.write_task(Some(&task), None, meter);
+            let output = self.tasks().kept_output(&task);
+            self.keep_outcome(instance, &task, output.as_deref());
+            self.tasks_mut().remove(&task);
         }
-        self.read().ended_task(&task, TaskOutcome::Cancelled, attempts)
+        self.tasks().ended_task(&task, TaskOutcome::Cancelled, attempts)
     }
 }

@@ -4,13 +4,11 @@ use std::sync::Arc;
 
 use quorate_definition::TimerKind;
 
-use super::quota::LOOP_PAUSE_MS_OVER_QUOTA;
-use super::record::Instance;
-use super::write::Writer;
 use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
 use crate::cost::{MACROSTEP_BUDGET, SEEK_COST};
 use crate::error::Reason;
-use crate::events::Details;
+use crate::events::{Address, Details};
+use crate::instance::{Apply, Instance, LOOP_PAUSE_MS_OVER_QUOTA};
 use crate::storage::key::text_of;
 
 /// A timer can start another one that is due at once, or by the next entry. After this many in a
@@ -21,10 +19,10 @@ const LOOP_PAUSE_MS: u64 = 1_000;
 const RETAIN_PAUSE_MS: u64 = 60_000;
 
 impl Instance<'_> {
-    /// Fails if [`Writer::load_current`] has left overdue timers or deferred events to a later entry.
+    /// Fails if [`Apply::load_current`] has left overdue timers or deferred events to a later entry.
     /// They come first, so no other event may move the instance yet.
     pub(crate) fn check_caught_up(&self, now_ms: u64) -> Result<(), Reason> {
-        let due_ms = self.record.index_position(self.definition_id).due_ms;
+        let due_ms = self.due_ms();
         if due_ms.is_some_and(|due_ms| due_ms <= now_ms) { Err(Reason::CatchingUp) } else { Ok(()) }
     }
 
@@ -35,7 +33,7 @@ impl Instance<'_> {
     }
 }
 
-impl Writer<'_> {
+impl Apply<'_> {
     /// Fires what is overdue in an instance, if that exists. Fails if some of it is left.
     pub(crate) fn catch_up(&mut self, machine: &str, id: &str) -> Result<(), Reason> {
         let now_ms = self.entry.timestamp_ms;
@@ -58,8 +56,15 @@ impl Writer<'_> {
         instance
     }
 
+    /// Reads the instance at an address like [`load_current`](Self::load_current), unless it has
+    /// been deleted.
+    pub(crate) fn load_at<'a>(&mut self, address: &'a Address) -> Option<Instance<'a>> {
+        let instance = self.load_current(&address.machine, &address.id);
+        instance.filter(|instance| instance.record.history.created() == address.created)
+    }
+
     fn fire_expired<'a>(&mut self, mut instance: Instance<'a>) -> Option<Instance<'a>> {
-        let Writer { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         let now_ms = entry.timestamp_ms;
         let budget = self.db.limits().catch_up_budget;
         let spent_before = meter.spent();
@@ -79,14 +84,14 @@ impl Writer<'_> {
             if record.tasks.stopping.due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
                 if is_loop {
                     record.tasks.stopping.due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
-                    self.db.amend(&mut instance, meter);
+                    self.amend(&mut instance);
                 } else {
-                    self.invoker.deliver_stopped(self.db, entry, &mut instance, meter);
+                    self.with_entry(&self.anonymous_entry()).deliver_stopped(&mut instance);
                 }
                 continue;
             }
             // So do the deferred events. They cannot loop, because nothing adds to them here.
-            let deferred_ms = record.relations().deferred.due_ms;
+            let deferred_ms = instance.deferred_due_ms();
             if deferred_ms.is_some_and(|due_ms| timer.is_none() || due_ms <= next_ms) {
                 self.offer_deferred(&mut instance);
                 continue;
@@ -95,7 +100,7 @@ impl Writer<'_> {
             if instance.definition.timer(due.id).kind == TimerKind::Retain {
                 if instance.record.relations().stopping > 0 {
                     instance.record.timers.postpone(now_ms, now_ms.saturating_add(RETAIN_PAUSE_MS));
-                    self.db.amend(&mut instance, meter);
+                    self.amend(&mut instance);
                     continue;
                 }
                 self.write_deletion(instance, Details::default());
@@ -118,11 +123,11 @@ impl Writer<'_> {
         if let Some(due_ms) = &mut record.tasks.stopping.due_ms {
             *due_ms = after_pause_ms.max(*due_ms);
         }
-        self.db.amend(instance, self.meter);
+        self.amend(instance);
     }
 
     fn fire_timer(&mut self, instance: &mut Instance<'_>, due: RunningTimer, is_loop: bool) {
-        let Writer { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         let definition = Arc::clone(&instance.definition);
         let id = due.id;
         meter.start_instance();
@@ -134,14 +139,7 @@ impl Writer<'_> {
             self.db.statistics.count_timer_failure(instance.machine_id, &definition, id);
             if self.db.check_quota().is_ok() {
                 let trigger = Trigger::Event(timers::label(definition.timer(id)));
-                self.db.record_rejection(
-                    entry,
-                    instance,
-                    &trigger,
-                    code,
-                    Details::default(),
-                    meter,
-                );
+                self.record_rejection(instance, &trigger, code, Details::default());
             }
         }
         let after_pause_ms = entry.timestamp_ms.saturating_add(LOOP_PAUSE_MS);
@@ -150,7 +148,7 @@ impl Writer<'_> {
             let next = next.map(|timer| timer.not_before(earliest_ms));
             instance.record.timers.stop(id);
             instance.record.timers.extend(next);
-            return self.db.amend(instance, meter);
+            return self.amend(instance);
         };
         if change.started.find(id).is_none() && definition.timers(change.to).any(|it| it == id) {
             change.started.extend(next);
@@ -174,18 +172,14 @@ impl Writer<'_> {
     /// left of the entry. So a backlog in one machine delays the others by one entry at most.
     pub(crate) fn fire_due_timers(&mut self) {
         let now_ms = self.entry.timestamp_ms;
-        let mut machines = self.db.machines_due(now_ms);
-        machines.retain(|machine| !self.db.suspensions.contains(machine));
-        let last_turn = self.db.instances.last_timer_turn.as_ref();
-        let first = machines.partition_point(|name| Some(name) <= last_turn);
-        machines.rotate_left(first);
+        let machines = self.db.machines_due(now_ms);
 
         let mut room = self.db.limits().max_instances_per_timer_step;
         for (number, machine) in machines.iter().enumerate() {
             if room == 0 || self.meter.is_exhausted() {
                 return;
             }
-            self.db.instances.last_timer_turn = Some(Arc::clone(machine));
+            self.db.begin_timer_turn(machine);
             self.meter.charge(SEEK_COST);
             let part = (room / (machines.len() - number)).max(1);
             for id in self.db.instances_due(machine, now_ms, part) {

@@ -3,40 +3,18 @@
 use quorate_api::proposal::Expect;
 use quorate_api::relations::EventCauseKind;
 use quorate_definition::Definition;
-use quorate_replica::state_machine::Context;
 
-use super::Database;
-use super::command::ProposeCommand;
-use super::record::Instance;
-use super::relations::ParentLink;
-use super::reply::{Accepted, Committed, Created, Ignored};
-use super::write::Writer;
 use crate::chart::{
     Cause, Decision, EvalContext, Payload, StateChange, fields, fire, start_instance, started_by,
 };
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::{Details, Origin, Signature};
+use crate::instance::{
+    Accepted, Apply, Committed, Created, Ignored, Instance, NewInstance, ProposeCommand,
+};
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";
-
-/// An instance that is to be created.
-#[derive(Copy, Clone, Debug)]
-pub(crate) struct NewInstance<'a> {
-    pub(crate) machine: &'a str,
-    pub(crate) id: &'a str,
-    /// The context values that differ from the defaults, as a JSON object.
-    pub(crate) context: Option<&'a str>,
-    /// Whether it was first created in another system.
-    pub(crate) is_imported: bool,
-    /// For an import: the present state, in which the instance rests without any assignment.
-    pub(crate) state: Option<&'a str>,
-    /// For an import: when the instance was created.
-    pub(crate) original_time_ms: Option<u64>,
-    /// The other instance that creates this one.
-    pub(crate) origin: Option<&'a Origin>,
-    pub(crate) parent: Option<&'a ParentLink>,
-}
 
 /// Where a proposal comes from.
 #[derive(Copy, Clone, Debug)]
@@ -75,7 +53,7 @@ impl<'a> Source<'a> {
     }
 }
 
-impl Writer<'_> {
+impl Apply<'_> {
     pub(crate) fn create(&mut self, new: NewInstance<'_>) -> Applied<Created> {
         let entry = self.entry;
         if let Some(existing) = self.load_current(new.machine, new.id) {
@@ -86,7 +64,7 @@ impl Writer<'_> {
         };
         let change = self.initialize(machine.latest(), new);
         let change = change.map_err(|reason| Rejected::new(entry, new.machine, reason))?;
-        let instance = self.insert(new, change);
+        let instance = self.write_creation(new, change);
         Ok(Created {
             machine: new.machine.to_owned(),
             id: new.id.to_owned(),
@@ -130,6 +108,18 @@ impl Writer<'_> {
         let mut change = start_instance(definition, &eval, state)?;
         change.context.get_or_insert(values);
         Ok(change)
+    }
+
+    /// Applies a proposal outside a transaction. A rejected one leaves no new instance behind.
+    pub(crate) fn propose_or_create(
+        &mut self,
+        proposal: &ProposeCommand,
+        source: Source<'_>,
+    ) -> Applied<Accepted> {
+        if !self.must_create(proposal) {
+            return self.propose(proposal, source);
+        }
+        self.atomically(|apply| apply.create_and_propose(proposal, source))
     }
 
     /// Whether a proposal asks for its instance to be created, and there is none.
@@ -180,7 +170,7 @@ impl Writer<'_> {
         source: Source<'_>,
         has_created: bool,
     ) -> Applied<Accepted> {
-        let Writer { entry, meter, .. } = *self;
+        let Apply { entry, meter, .. } = *self;
         let trigger = &proposal.trigger;
         let data = proposal.data.as_deref();
         let Some(instance) = &mut self.load_current(&proposal.machine, &proposal.id) else {
@@ -216,7 +206,7 @@ impl Writer<'_> {
             }
             Decision::Ignore { event } => {
                 let event = trigger.event_name(&instance.definition, event);
-                return Ok(Accepted::Ignored(self.db.unchanged(entry, instance, event)));
+                return Ok(Accepted::Ignored(self.unchanged(instance, event)));
             }
             // A parent repeats its cancellation until the child takes it, so none needs to be kept.
             Decision::Defer { .. } if source.is_parent() => Reason::CancelIgnored,
@@ -225,9 +215,7 @@ impl Writer<'_> {
                 let event = trigger.event_name(&instance.definition, event).to_owned();
                 match self.defer(instance, &event, data, proposal.roles.as_deref(), &details) {
                     Ok(()) => {
-                        return Ok(Accepted::Deferred(
-                            self.db.unchanged(entry, instance, &event).into(),
-                        ));
+                        return Ok(Accepted::Deferred(self.unchanged(instance, &event).into()));
                     }
                     Err(reason) => reason,
                 }
@@ -235,7 +223,7 @@ impl Writer<'_> {
             Decision::Reject { reason } => reason,
         };
         if self.db.check_quota().is_ok() {
-            self.db.record_rejection(entry, instance, trigger, reason.code(), details, meter);
+            self.record_rejection(instance, trigger, reason.code(), details);
         }
         Err(instance.reject(entry, reason))
     }
@@ -260,40 +248,37 @@ impl Writer<'_> {
         let from = instance.state_name().to_owned();
         let started = if event.is_none() { started_by(definition, &change) } else { Vec::new() };
         self.write_transition(instance, event.map_or(Cause::Force, Cause::Event), change, details);
-        let mut committed = self.db.committed(self.entry, instance, name, from);
+        let mut committed = self.committed(instance, name, from);
         committed.started_tasks = started;
         Ok(committed)
     }
 
     /// Rejects a command because its instance, or even its machine, does not exist.
-    pub(super) fn not_found(&self, machine: &str, id: &str) -> Box<Rejected> {
+    pub(crate) fn not_found(&self, machine: &str, id: &str) -> Box<Rejected> {
         if self.db.catalog.get(machine).is_none() {
             return Rejected::machine_not_found(self.entry, machine);
         }
         let reason = Reason::InstanceNotFound { machine: machine.to_owned(), id: id.to_owned() };
         Rejected::new(self.entry, machine, reason)
     }
-}
 
-impl Database {
     /// Builds the reply for an instance that has taken no transition for `event`.
-    fn unchanged(&self, entry: &Context, instance: &Instance<'_>, event: &str) -> Ignored {
+    fn unchanged(&self, instance: &Instance<'_>, event: &str) -> Ignored {
         Ignored {
             event: event.to_owned(),
             state: instance.state_name().to_owned(),
             revision: instance.record.revision,
             created: false,
             version: instance.record.version,
-            index: entry.entry.index.0,
-            term: entry.entry.term.0,
-            etag: self.etag(&instance.record),
+            index: self.entry.entry.index.0,
+            term: self.entry.entry.term.0,
+            etag: self.db.etag(&instance.record),
         }
     }
 
     /// Builds the reply for an instance that `event` has just moved out of the state `from`.
     pub(crate) fn committed(
         &self,
-        entry: &Context,
         instance: &Instance<'_>,
         event: String,
         from: String,
@@ -305,9 +290,9 @@ impl Database {
             revision: instance.record.revision,
             created: false,
             version: instance.record.version,
-            index: entry.entry.index.0,
-            term: entry.entry.term.0,
-            etag: self.etag(&instance.record),
+            index: self.entry.entry.index.0,
+            term: self.entry.entry.term.0,
+            etag: self.db.etag(&instance.record),
             started_tasks: Vec::new(),
         }
     }

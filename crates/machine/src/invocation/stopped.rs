@@ -7,25 +7,19 @@
 
 use std::sync::Arc;
 
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::task::{STOPPED_EVENT, StoppedOutcome, StoppedTask};
-use quorate_replica::state_machine::Context;
+use quorate_definition::Definition;
+use quorate_definition::meter::COPY_BYTES_PER_UNIT;
+use quorate_definition::task::{StoppedOutcome, StoppedTask, TaskEvent};
 use serde::{Deserialize, Serialize};
 
-use super::record::{Effect, Task};
-use super::transition::{anonymous, is_unhandled};
-use super::{TaskReader, TaskStep, TaskWriter, keys};
-use crate::chart::{Cause, Trigger};
 use crate::cost::WRITE_COST;
 use crate::error::MAX_OUTPUT_BYTES;
-use crate::events::Details;
-use crate::instance::Instance;
+use crate::events::EventId;
+use crate::instance::{Apply, Instance};
 use crate::storage::broken_invariant;
+use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
-
-/// The bounds of the wait before a transition that has failed is tried again.
-const MIN_RETRY_MS: u64 = 1_000;
-const MAX_RETRY_MS: u64 = 5 * 60_000;
+use crate::task::{Effect, Task};
 
 #[derive(Serialize, Deserialize)]
 struct Outcome {
@@ -71,41 +65,43 @@ impl Outcome {
     }
 }
 
+/// The key of the outcomes that an instance keeps for its next event.
+pub(super) fn stopped_key(instance: EventId) -> Key {
+    Key::new(kind::STOPPED).number(instance.0)
+}
+
 /// Whether the instance can still come to a state that handles the event.
 fn may_handle_stopped(instance: &Instance<'_>) -> bool {
     let definition = &instance.definition;
     !definition.is_final(instance.record.state) && definition.has_stopped_event()
 }
 
-impl TaskReader<'_> {
-    fn kept_outcomes(&self, instance: &Instance<'_>, meter: &Meter) -> Vec<Outcome> {
+impl Apply<'_> {
+    fn kept_outcomes(&self, instance: &Instance<'_>) -> Vec<Outcome> {
         let bytes = instance.record.tasks.stopping.outcome_bytes;
         if bytes == 0 {
             return Vec::new();
         }
-        meter.charge(bytes / COPY_BYTES_PER_UNIT);
-        let record = self.db.storage.get(&keys::stopped(instance.record.history.created()));
+        self.meter.charge(bytes / COPY_BYTES_PER_UNIT);
+        let record = self.db.storage.get(&stopped_key(instance.record.history.created()));
         decode(&record.unwrap_or_else(|| broken_invariant("outcomes of tasks are missing")))
     }
-}
 
-impl TaskWriter<'_> {
     /// Keeps the outcome of a cancelled task for the next event.
-    pub(super) fn keep_outcome(
+    pub(crate) fn keep_outcome(
         &mut self,
         instance: &mut Instance<'_>,
         task: &Task,
         output: Option<&str>,
-        meter: &Meter,
     ) {
         let outcome = Outcome {
             id: task.id().to_string(),
-            task: Arc::clone(&self.tasks.queue(task.queue).name),
+            task: Arc::clone(self.db.tasks.name_of(task)),
             is_child: false,
             effect: task.effect,
             output: output.map(str::to_owned),
         };
-        self.keep_outcomes(instance, vec![outcome], meter);
+        self.keep_outcomes(instance, vec![outcome]);
     }
 
     /// Keeps the outcomes of a cancelled fan-out that has ended, and saves the instance.
@@ -113,18 +109,17 @@ impl TaskWriter<'_> {
         &mut self,
         instance: &mut Instance<'_>,
         items: Vec<StoppedItem>,
-        meter: &Meter,
     ) {
-        self.keep_outcomes(instance, items.into_iter().map(Outcome::from).collect(), meter);
+        self.keep_outcomes(instance, items.into_iter().map(Outcome::from).collect());
         self.plan_stopped(instance, false);
-        self.db.amend(instance, meter);
+        self.amend(instance);
     }
 
-    fn keep_outcomes(&mut self, instance: &mut Instance<'_>, new: Vec<Outcome>, meter: &Meter) {
+    fn keep_outcomes(&mut self, instance: &mut Instance<'_>, new: Vec<Outcome>) {
         if new.is_empty() || !may_handle_stopped(instance) {
             return;
         }
-        let mut outcomes = self.read().kept_outcomes(instance, meter);
+        let mut outcomes = self.kept_outcomes(instance);
         outcomes.extend(new);
         while outcomes.len() > self.db.limits().max_stopped_tasks {
             // The oldest of those that are least likely to need a compensation makes room.
@@ -137,9 +132,9 @@ impl TaskWriter<'_> {
             outcome.output.take_if(|_| output_bytes > MAX_OUTPUT_BYTES);
         }
         let record = to_slice(&outcomes);
-        meter.charge(WRITE_COST + record.len() / COPY_BYTES_PER_UNIT);
+        self.meter.charge(WRITE_COST + record.len() / COPY_BYTES_PER_UNIT);
         instance.record.tasks.stopping.outcome_bytes = record.len();
-        self.db.storage.put(keys::stopped(instance.record.history.created()), record);
+        self.db.storage.put(stopped_key(instance.record.history.created()), record);
     }
 
     /// Ends the wait for the event, and discards the outcomes.
@@ -147,12 +142,12 @@ impl TaskWriter<'_> {
         let stopping = &mut instance.record.tasks.stopping;
         stopping.is_waiting = false;
         if std::mem::take(&mut stopping.outcome_bytes) > 0 {
-            self.db.storage.delete(keys::stopped(instance.record.history.created()));
+            self.db.storage.delete(stopped_key(instance.record.history.created()));
         }
     }
 
     /// Works out whether the event is due, after a change to an instance or its cancelled tasks.
-    pub(super) fn plan_stopped(&mut self, instance: &mut Instance<'_>, begins_to_wait: bool) {
+    pub(crate) fn plan_stopped(&mut self, instance: &mut Instance<'_>, begins_to_wait: bool) {
         let may_handle = may_handle_stopped(instance);
         if !may_handle {
             self.consume_stopped(instance);
@@ -168,73 +163,26 @@ impl TaskWriter<'_> {
         let paused_until_ms = stopping.due_ms.filter(|due_ms| *due_ms > self.db.now_ms());
         stopping.due_ms = is_due.then_some(earliest_ms.min(paused_until_ms.unwrap_or(u64::MAX)));
         if is_due {
-            self.tasks
+            self.db
+                .tasks
                 .newly_stopped
                 .push((instance.definition.shared_name(), instance.id.to_owned()));
         }
     }
 
-    /// Delivers the events that the current command has made due. Timer entries deliver those for
-    /// which the budget does not suffice.
-    pub(crate) fn deliver_newly_stopped(&mut self, entry: &Context, meter: &Meter) {
-        for (machine, id) in std::mem::take(&mut self.tasks.newly_stopped) {
-            if meter.is_exhausted() {
-                break;
-            }
-            (self.on_step)(TaskStep::FireTimers { machine: &machine, id: &id });
-            self.instances(entry, meter).load_current(&machine, &id);
-        }
-        // Whatever these deliveries have made due in turn, `load_current` has dealt with, or has
-        // left to a timer entry.
-        self.tasks.newly_stopped.clear();
-    }
-
-    /// Delivers an event that is due.
-    pub(super) fn deliver_stopped(
-        &mut self,
-        entry: &Context,
+    /// Builds the event from the outcomes that an instance has kept.
+    pub(crate) fn stopped_event<'a>(
+        &self,
         instance: &mut Instance<'_>,
-        meter: &Meter,
-    ) {
-        let entry = &anonymous(entry);
-        let definition = Arc::clone(&instance.definition);
-        let outcomes = self.read().kept_outcomes(instance, meter);
+        definition: &'a Definition,
+    ) -> TaskEvent<'a> {
+        let outcomes = self.kept_outcomes(instance);
         instance.record.is_imported &= outcomes.iter().all(|it| it.effect == Effect::NotStarted);
         let [tasks, children] = [false, true].map(|is_child| {
             let of_kind = outcomes.iter().filter(|outcome| outcome.is_child == is_child);
             of_kind.map(Outcome::for_event).collect::<Vec<_>>()
         });
-        let event = definition.stopped_event(&tasks, &children, meter);
-        let event = event.unwrap_or_else(|| broken_invariant("no state handles invoke.stopped"));
-        let transitions = definition.transitions(instance.record.state, STOPPED_EVENT);
-        let reason =
-            match self.read().decide(entry, instance, Cause::Stopped, transitions, &event, meter) {
-                Ok(decided) => return self.write_decided(entry, instance, decided, meter),
-                Err(reason) => reason,
-            };
-
-        let data = event.to_json();
-        meter.charge(data.len() / JSON_BYTES_PER_UNIT);
-        let trigger = &Trigger::Event(STOPPED_EVENT.to_owned());
-        self.db.record_rejection(
-            entry,
-            instance,
-            trigger,
-            reason.code(),
-            Details::of(entry, Some(&data)),
-            meter,
-        );
-        if is_unhandled(&reason) {
-            // The outcomes stay for the next state that asks for them.
-            instance.record.tasks.stopping.is_waiting = false;
-            instance.record.tasks.stopping.due_ms = None;
-            return self.db.amend(instance, meter);
-        }
-        // Nobody can propose the event again, and a full state may get room. Waiting for as long as
-        // the instance has been unchanged doubles the delay each time.
-        let idle_ms = entry.timestamp_ms.saturating_sub(instance.record.changed_ms);
-        let delay_ms = idle_ms.clamp(MIN_RETRY_MS, MAX_RETRY_MS);
-        instance.record.tasks.stopping.due_ms = entry.timestamp_ms.checked_add(delay_ms);
-        self.db.amend(instance, meter);
+        let event = definition.stopped_event(&tasks, &children, self.meter);
+        event.unwrap_or_else(|| broken_invariant("no state handles invoke.stopped"))
     }
 }

@@ -1,0 +1,62 @@
+//! The context in which a log entry changes the database.
+
+use quorate_definition::meter::Meter;
+use quorate_replica::state_machine::Context;
+
+use super::Database;
+use crate::error::Applied;
+use crate::task::{TaskReader, TaskStep, TaskWriter};
+
+/// Applies one command, or the work of one timer entry.
+///
+/// Each later module adds the methods for its own commands, and calls only those of the modules
+/// that come before it in the [table](crate).
+pub(crate) struct Apply<'a> {
+    pub(crate) db: &'a mut Database,
+    /// The log entry, with its timestamp and its actor.
+    pub(crate) entry: &'a Context,
+    /// Counts the work that is done.
+    pub(crate) meter: &'a Meter,
+    /// Is told of each step that the entry takes by its own choice.
+    pub(crate) on_step: &'a dyn Fn(TaskStep<'_>),
+}
+
+impl Apply<'_> {
+    /// Continues on behalf of another actor, whom `entry` names.
+    pub(crate) fn with_entry<'b>(&'b mut self, entry: &'b Context) -> Apply<'b> {
+        Apply { db: self.db, entry, meter: self.meter, on_step: self.on_step }
+    }
+
+    /// Continues with a separate budget.
+    pub(crate) fn with_meter<'b>(&'b mut self, meter: &'b Meter) -> Apply<'b> {
+        Apply { db: self.db, entry: self.entry, meter, on_step: self.on_step }
+    }
+
+    /// Returns the entry without its actor, for work that a command only happens to find overdue.
+    pub(crate) fn anonymous_entry(&self) -> Context {
+        self.entry.clone().with_actor(None).with_request_id(None)
+    }
+
+    pub(crate) fn tasks(&self) -> TaskReader<'_> {
+        self.db.tasks.reader(&self.db.storage, self.meter)
+    }
+
+    pub(crate) fn tasks_mut(&mut self) -> TaskWriter<'_> {
+        self.db.tasks.writer(&mut self.db.storage, &mut self.db.quota, self.meter)
+    }
+
+    /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
+    pub(crate) fn atomically<T>(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Applied<T>,
+    ) -> Applied<T> {
+        let savepoint = self.db.savepoint();
+        let result = change(self);
+        if result.is_ok() {
+            self.db.commit();
+        } else {
+            self.db.roll_back(savepoint);
+        }
+        result
+    }
+}

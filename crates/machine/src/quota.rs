@@ -1,0 +1,38 @@
+//! The replicated storage settings, and how much of the quota is used.
+//!
+//! The quota counts logical bytes, which are the same on every node, rather than the sizes of
+//! files, which depend on compression and on when a node compacts.
+
+use quorate_api::storage::{StorageChange, StorageSettings};
+use serde::{Deserialize, Serialize};
+
+/// The storage settings, and what counts towards the quota.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Quota {
+    settings: StorageSettings,
+    /// The logical size of everything but definitions.
+    data_bytes: u64,
+    pub(crate) is_watermark_reached: bool,
+}
+
+impl Quota {
+    pub(crate) fn settings(&self) -> &StorageSettings {
+        &self.settings
+    }
+
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.data_bytes
+    }
+
+    pub(crate) fn configure(&mut self, change: StorageChange) {
+        let settings = &mut self.settings;
+        settings.quota_bytes = change.quota_bytes.unwrap_or(settings.quota_bytes);
+        settings.feed_max_age_ms = change.feed_max_age_ms.unwrap_or(settings.feed_max_age_ms);
+        settings.feed_max_bytes = change.feed_max_bytes.unwrap_or(settings.feed_max_bytes);
+    }
+
+    /// Accounts for something whose logical size has changed. What does not exist has size 0.
+    pub(crate) fn resize(&mut self, old_bytes: u64, new_bytes: u64) {
+        self.data_bytes = self.data_bytes - old_bytes + new_bytes;
+    }
+}

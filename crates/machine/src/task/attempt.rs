@@ -1,0 +1,153 @@
+//! Ends attempts, and extends their leases.
+
+use std::sync::Arc;
+
+use quorate_api::task::{AttemptOutcome, LeaseStatus, ReportStatus, error_code};
+
+use super::command::{Output, Renewal};
+use super::keys::Part;
+use super::queue::Tasks;
+use super::record::{Effect, Phase, Task};
+use super::reply::{RenewalResult, ReportResult};
+use super::{Target, TaskWriter};
+use crate::error::Failure;
+use crate::events::Attempt;
+use crate::storage::record::to_slice;
+
+/// How an attempt ends: by an [`Action`] of its handler, or with its lease.
+#[derive(Copy, Clone)]
+pub(crate) enum Ending<'a> {
+    Completed(&'a Output),
+    Failed { failure: &'a Failure, permanent: bool, delay_ms: Option<u64> },
+    Released { delay_ms: u64 },
+}
+
+impl<'a> Ending<'a> {
+    pub(crate) fn effect(self) -> Effect {
+        match self {
+            Ending::Completed(_) => Effect::Completed,
+            // With this code, a client says that the handler succeeded but its output cannot be
+            // sent.
+            Ending::Failed { failure, .. } if failure.code() == error_code::OUTPUT_INVALID => {
+                Effect::Completed
+            }
+            Ending::Failed { failure, .. } if failure.is_lost_lease() => Effect::Unknown,
+            Ending::Failed { .. } => Effect::Failed,
+            Ending::Released { .. } => Effect::NotStarted,
+        }
+    }
+
+    pub(crate) fn output(self) -> Option<&'a str> {
+        if let Ending::Completed(output) = self { output.text() } else { None }
+    }
+}
+
+/// What follows from the end of an attempt, if the task stays open.
+pub(crate) enum Next {
+    Release { delay_ms: u64 },
+    Retry { failure: Failure, delay_ms: u64 },
+    WaitForOperator(Failure),
+}
+
+/// Shortens a delay by up to half, so that tasks that fail together do not return together. All
+/// nodes must agree, so the amount comes from the task's number, by Fibonacci hashing.
+fn with_jitter(delay_ms: u64, task: &Task) -> u64 {
+    let seed = task.number.wrapping_add(u64::from(task.starts) << 32);
+    let fraction = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    delay_ms - ((u128::from(delay_ms / 2) * u128::from(fraction)) >> 64) as u64
+}
+
+impl Task {
+    /// Returns the task with the effect that its attempts have had, including the one that is ending.
+    pub(crate) fn after(&self, ending: Ending<'_>) -> Task {
+        Task { effect: self.effect.max(ending.effect()), ..self.clone() }
+    }
+}
+
+impl Tasks {
+    /// The wait before the next attempt of a task. `None` if its retry policy allows no further one.
+    pub(crate) fn retry_delay_ms(&self, task: &Task) -> Option<u64> {
+        let retry = self.queue(task.queue).settings.retry;
+        (task.attempt < retry.attempts).then(|| with_jitter(retry.delay_after(task.attempt), task))
+    }
+}
+
+impl TaskWriter<'_> {
+    pub(crate) fn renew(&mut self, target: Target<'_>, renewal: &Renewal) -> RenewalResult {
+        let Some(old) = self.read().held_task(target, renewal.lease) else {
+            return RenewalResult { status: LeaseStatus::Lost, expires_in_ms: 0 };
+        };
+        let now_ms = self.tasks.now_ms();
+        let mut new = old.clone();
+        let (Phase::Running(grant) | Phase::Cancelling(grant)) = &mut new.phase else {
+            unreachable!("a task that is held has a lease");
+        };
+        grant.expires_ms = now_ms.saturating_add(grant.lease_ms).min(grant.timeout_at_ms);
+        let expires_in_ms = grant.expires_ms - now_ms;
+        if let Some(progress) = &renewal.progress {
+            self.write_part(&mut new, Part::Progress, progress.as_bytes());
+        }
+        self.write_task(Some(&old), Some(&new));
+        let status = if old.is_cancelling() { LeaseStatus::Cancelled } else { LeaseStatus::Held };
+        RenewalResult { status, expires_in_ms }
+    }
+
+    /// Counts the attempt that is ending, and returns it after the other recent ones.
+    pub(crate) fn close_attempt(&mut self, task: &Task, ending: Ending<'_>) -> Vec<Attempt> {
+        let grant = task.grant().expect("an attempt has a lease");
+        let tasks = &mut *self.tasks;
+        let ended_ms = tasks.now_ms().min(grant.expires_ms);
+        let attempt = Attempt {
+            attempt: task.attempt,
+            worker: Arc::clone(&grant.worker),
+            started_ms: tasks.log_time(grant.started_ms),
+            ended_ms: tasks.log_time(ended_ms),
+            outcome: match ending {
+                Ending::Completed(_) => AttemptOutcome::Completed,
+                Ending::Failed { .. } => AttemptOutcome::Failed,
+                Ending::Released { .. } => AttemptOutcome::Released,
+            },
+            error: match ending {
+                Ending::Failed { failure, .. } => Some(failure.clone()),
+                Ending::Completed(_) | Ending::Released { .. } => None,
+            },
+        };
+        let statistics = &mut tasks.queue_mut(task.queue).statistics;
+        statistics.run_ms.record(ended_ms - grant.started_ms);
+        statistics.failed_attempts += u64::from(attempt.error.is_some());
+        let mut recent = self.read().recent_attempts(task);
+        attempt.append_to(&mut recent);
+        recent
+    }
+
+    pub(crate) fn keep_open(
+        &mut self,
+        old: &Task,
+        next: Next,
+        attempts: &[Attempt],
+        output: Option<&str>,
+    ) -> ReportResult {
+        let mut new = old.clone();
+        self.write_part(&mut new, Part::Attempts, &to_slice(&attempts));
+        let result = match next {
+            Next::Release { delay_ms } => {
+                new.attempt -= 1;
+                new.phase = self.tasks.ready_in(delay_ms);
+                ReportStatus::Released.into()
+            }
+            Next::Retry { failure, delay_ms } => {
+                self.write_part(&mut new, Part::Error, &to_slice(&failure));
+                new.phase = self.tasks.ready_in(delay_ms);
+                ReportStatus::Retrying.into()
+            }
+            Next::WaitForOperator(failure) => {
+                self.write_part(&mut new, Part::Output, output.unwrap_or("").as_bytes());
+                self.mark_failed(&mut new, &failure);
+                let error = Some(failure).filter(|it| !matches!(it, Failure::Handler(_)));
+                ReportResult { result: ReportStatus::Failed, error }
+            }
+        };
+        self.write_task(Some(old), Some(&new));
+        result
+    }
+}

@@ -1,0 +1,133 @@
+//! Creates, cancels, retries and removes tasks.
+
+use std::sync::Arc;
+
+use quorate_definition::expr::Scope;
+use quorate_definition::task::InputError;
+
+use super::TaskWriter;
+use super::keys::Part;
+use super::record::{Effect, ItemLink, Phase, Task};
+use crate::error::Failure;
+use crate::events::Address;
+use crate::storage::broken_invariant;
+
+/// A task that is to be created.
+pub(crate) struct NewTask<'a> {
+    /// The epoch of the entry that creates the task.
+    pub(crate) epoch: u64,
+    pub(crate) instance: &'a Address,
+    pub(crate) name: &'a str,
+    /// The path of the invoking state.
+    pub(crate) state: Arc<str>,
+    /// The wait before the task is ready.
+    pub(crate) delay_ms: u64,
+    pub(crate) item: Option<ItemLink>,
+}
+
+/// What the expressions of a task have yielded.
+pub(crate) struct Arguments {
+    key: Arc<str>,
+    priority: i64,
+    input: Result<String, Failure>,
+}
+
+impl Arguments {
+    /// The key is evaluated first, so that a task with a bad input still holds up the later tasks of
+    /// its key if they are `ordered`.
+    pub(crate) fn evaluate(
+        task: &quorate_definition::task::Task,
+        scope: &Scope<'_>,
+        eval_input: impl FnOnce() -> Result<String, InputError>,
+    ) -> Arguments {
+        let failed =
+            |key, error: InputError| Arguments { key, priority: 0, input: Err(error.into()) };
+        let key = match task.eval_key(scope) {
+            Ok(key) => key.into(),
+            Err(error) => return failed(Arc::default(), error),
+        };
+        match task.eval_priority(scope).and_then(|priority| Ok((priority, eval_input()?))) {
+            Ok((priority, input)) => Arguments { key, priority, input: Ok(input) },
+            Err(error) => failed(key, error),
+        }
+    }
+
+    /// Fails if one of the expressions has failed.
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        self.input.as_ref().map(drop).map_err(Failure::clone)
+    }
+}
+
+impl TaskWriter<'_> {
+    /// Creates a task, and returns its number. Without valid arguments, it waits for an operator.
+    pub(crate) fn create(&mut self, new: NewTask<'_>, arguments: Arguments) -> u64 {
+        let queue = self.tasks.find(&new.instance.machine, new.name);
+        let mut task = Task {
+            number: self.tasks.next_number(),
+            epoch: new.epoch,
+            queue: queue.unwrap_or_else(|_| broken_invariant("a task has no queue")),
+            instance: Arc::clone(&new.instance.id),
+            instance_created: new.instance.created,
+            state: new.state,
+            key: arguments.key,
+            priority: arguments.priority,
+            created_ms: self.tasks.now_ms(),
+            attempt: 0,
+            starts: 0,
+            phase: self.tasks.ready_in(new.delay_ms),
+            effect: Effect::NotStarted,
+            part_bytes: [0; Part::ALL.len()],
+            item: new.item,
+        };
+        match arguments.input {
+            Ok(input) => self.write_part(&mut task, Part::Input, input.as_bytes()),
+            Err(failure) => self.mark_failed(&mut task, &failure),
+        }
+        self.write_task(None, Some(&task));
+        task.number
+    }
+
+    /// Counts a task under the path that its state has after a migration.
+    pub(crate) fn move_to_state(&mut self, number: u64, state: Arc<str>) {
+        let old = self.read().indexed_task(number);
+        self.write_task(Some(&old), Some(&Task { state, ..old.clone() }));
+    }
+
+    /// Asks the worker of a task to stop. Returns false if no worker holds the task.
+    pub(crate) fn cancel_attempt(&mut self, task: &Task) -> bool {
+        let Some(grant) = task.grant() else { return false };
+        // The handler is still at work, so the task keeps its place in all limits.
+        let cancelling = Task { phase: Phase::Cancelling(grant.clone()), ..task.clone() };
+        self.write_task(Some(task), Some(&cancelling));
+        true
+    }
+
+    /// Makes a failed task ready, with a fresh set of attempts. A task that has no input needs new
+    /// `arguments`.
+    pub(crate) fn retry(
+        &mut self,
+        old: &Task,
+        arguments: Option<Arguments>,
+    ) -> Result<(), Failure> {
+        let mut new = old.clone();
+        if let Some(Arguments { key, priority, input }) = arguments {
+            new.key = key;
+            new.priority = priority;
+            self.write_part(&mut new, Part::Input, input?.as_bytes());
+        }
+        self.write_part(&mut new, Part::Output, &[]);
+        new.attempt = 0;
+        new.phase = self.tasks.ready_in(0);
+        self.write_task(Some(old), Some(&new));
+        Ok(())
+    }
+
+    /// Adds a success to the statistics of the task's queue.
+    pub(crate) fn count_completed(&mut self, task: &Task) {
+        self.tasks.queue_mut(task.queue).statistics.completed += 1;
+    }
+
+    pub(crate) fn remove(&mut self, task: &Task) {
+        self.write_task(Some(task), None);
+    }
+}

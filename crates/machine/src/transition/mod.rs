@@ -1,0 +1,16 @@
+//! Moves instances: decides a transition with `chart`, and writes all that follows from it.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `write` | the one path on which an instance is created, moved, migrated or deleted |
+//! | `deferred`, `stopped` | deliver deferred events, and `invoke.stopped` |
+//! | `timers` | fires what is overdue in an instance, before anything else may move it |
+//! | `propose`, `delete` | carry out commands |
+
+mod deferred;
+mod delete;
+mod propose;
+mod stopped;
+mod timers;
+mod write;
+pub(crate) use self::propose::Source;

@@ -1,0 +1,52 @@
+//! Ends the leases and the delays of tasks when their time has come.
+
+use crate::instance::{Apply, Database};
+use crate::task::{Ending, QueueId, TIMED_STATUSES, TaskStep};
+
+impl Apply<'_> {
+    /// Does the background work of the task queues in a timer entry.
+    pub(crate) fn wake_tasks(&mut self) {
+        let Database { tasks, suspensions, .. } = &*self.db;
+        let due =
+            tasks.due_queues().filter(|id| !suspensions.contains(tasks.machine_of_queue(*id)));
+        let due: Vec<QueueId> = due.take(self.db.limits().max_tasks_per_step).collect();
+        self.with_meter(&self.task_meter()).catch_up_queues(due);
+    }
+
+    /// Does one step for each of these queues that is due, until the budget is spent.
+    pub(super) fn catch_up_queues(&mut self, queues: impl IntoIterator<Item = QueueId>) {
+        for id in queues {
+            if self.meter.is_exhausted() || !self.db.tasks.is_due(id) {
+                continue;
+            }
+            let outer = self.db.suspensions.begin_work(self.db.tasks.machine_of_queue(id));
+            // Each kind of work handles at least one entry, so no kind can starve the others.
+            self.tasks_mut().update_keys(id);
+            let anonymous = self.anonymous_entry();
+            for status in TIMED_STATUSES {
+                for number in self.tasks().expired_tasks(id, status) {
+                    self.with_entry(&anonymous).expire_task(number);
+                    if self.meter.is_exhausted() {
+                        break;
+                    }
+                }
+            }
+            self.tasks_mut().plan_next_step(id);
+            self.db.suspensions.end_work(outer);
+        }
+    }
+
+    fn expire_task(&mut self, number: u64) {
+        (self.on_step)(TaskStep::Expire(number));
+        // The expiry of another task of the instance may have cancelled this one.
+        let Some(task) = self.tasks().read_task(number) else { return };
+        // If its instance must catch up first, the task stays due.
+        let Ok(Some(task)) = self.after_timers(task) else { return };
+        if let Some(failure) = self.tasks_mut().expire(&task) {
+            self.end_attempt(
+                &task,
+                Ending::Failed { failure: &failure, permanent: false, delay_ms: None },
+            );
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Carries out the commands of workers, and those of operators about tasks.
+//!
+//! [`task`](crate::task) knows which task is next and whose lease holds. This module adds what that
+//! means for the instance of the task.
+
+mod expiry;
+mod poll;
+mod report;
+mod resolve;
+
+use std::sync::Arc;
+
+use quorate_definition::meter::Meter;
+
+use crate::error::{Applied, Reason, Rejected};
+use crate::instance::{Apply, Committed};
+use crate::task::{Operation, Target, Task, TaskCommand, TaskReply};
+
+/// The reply to a [`TaskCommand`].
+#[derive(Debug)]
+pub(crate) enum TaskApplied {
+    Reply(TaskReply),
+    /// The command was a step of a transaction, which replies like a proposal.
+    Committed(Committed),
+}
+
+impl Apply<'_> {
+    /// Applies a command that has passed [`TaskCommand::check`].
+    pub(crate) fn apply_task_command(&mut self, command: TaskCommand) -> Applied<TaskApplied> {
+        let target = Target { machine: &command.machine, cluster: command.cluster };
+        let result = match command.operation {
+            Operation::Identify => {
+                self.db.tasks.identify(target.cluster);
+                Ok(TaskReply::Done)
+            }
+            _ if self.db.catalog.get(target.machine).is_none() => {
+                return Err(Rejected::machine_not_found(self.entry, target.machine));
+            }
+            Operation::Complete { lease, output } => {
+                let committed = self.complete_or_reject(target, lease, &output);
+                return committed.map(TaskApplied::Committed);
+            }
+            Operation::Poll { reports, request } => {
+                self.with_meter(&self.task_meter()).poll(target, reports, request.as_ref())
+            }
+            Operation::Renew(renewals) => {
+                let results =
+                    renewals.iter().map(|renewal| self.tasks_mut().renew(target, renewal));
+                Ok(TaskReply::Renewed(results.collect()))
+            }
+            Operation::Resolve { resolution, selection, cursor } => self
+                .with_meter(&self.task_meter())
+                .resolve(target.machine, &resolution, &selection, cursor),
+            Operation::Update { task, paused, overrides } => {
+                self.db.tasks.find(target.machine, &task).map(|id| {
+                    self.db.tasks.update_queue(id, target.cluster, paused, overrides);
+                    self.with_meter(&self.task_meter()).catch_up_queues([id]);
+                    TaskReply::Done
+                })
+            }
+        };
+        result
+            .map(TaskApplied::Reply)
+            .map_err(|reason| Rejected::new(self.entry, target.machine, reason))
+    }
+
+    fn task_meter(&self) -> Meter {
+        Meter::new(self.db.limits().task_budget)
+    }
+
+    /// Fires the overdue timers of a task's instance, and returns the task as it is then. A state
+    /// that has timed out must not start or finish its task just because timer entries are late.
+    /// Fails if the instance needs a further entry to catch up.
+    fn after_timers(&mut self, task: Task) -> Result<Option<Task>, Reason> {
+        let machine = self.db.tasks.machine_of(&task);
+        if !self.db.has_due_timer(machine, self.entry.timestamp_ms) {
+            return Ok(Some(task));
+        }
+        let machine = Arc::clone(machine);
+        self.catch_up(&machine, &task.instance)?;
+        Ok(self.tasks().read_task(task.number))
+    }
+}

@@ -1,0 +1,80 @@
+//! Applies a poll: ends attempts, and then starts new ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_api::task::{Lease, ReportStatus};
+
+use crate::error::Reason;
+use crate::instance::Apply;
+use crate::task::{LeaseRequest, QueueId, Report, Target, TaskReply, TaskStep};
+
+impl Apply<'_> {
+    pub(super) fn poll(
+        &mut self,
+        target: Target<'_>,
+        reports: Vec<Report>,
+        request: Option<&LeaseRequest>,
+    ) -> Result<TaskReply, Reason> {
+        // This comes first, because a rejected command must not have applied any report.
+        let names = request.iter().flat_map(|request| &request.tasks);
+        let queues = names.map(|name| self.db.tasks.find(target.machine, name));
+        let queues = queues.collect::<Result<BTreeSet<QueueId>, Reason>>()?;
+
+        // A poll for one key bypasses the rotation, and one with reports also bypasses the polls
+        // that wait. It must leave them a place, and those that it frees, or their keys would
+        // starve.
+        let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
+        let allowance = |id: QueueId| {
+            let free_places = self.db.tasks.free_places(id);
+            if must_yield { free_places.saturating_sub(1) } else { u64::MAX }
+        };
+        let allowances = queues.iter().map(|id| (*id, allowance(*id))).collect();
+
+        let mut results = Vec::with_capacity(reports.len());
+        for report in reports {
+            if self.meter.is_exhausted() {
+                results.push(ReportStatus::Unprocessed.into());
+                continue;
+            }
+            results.push(self.report(target, report));
+        }
+        // Both can make tasks ready, which this poll can then start.
+        self.catch_up_queues(queues);
+        self.deliver_newly_stopped();
+
+        let leases = request.map(|it| {
+            self.with_meter(&self.task_meter()).start_tasks(target.cluster, &allowances, it)
+        });
+        let index = self.entry.entry.index.0;
+        Ok(TaskReply::Polled { results, leases: leases.unwrap_or_default(), index })
+    }
+
+    fn start_tasks(
+        &mut self,
+        cluster: u32,
+        allowances: &BTreeMap<QueueId, u64>,
+        request: &LeaseRequest,
+    ) -> Vec<Lease> {
+        let mut poll = self.tasks().begin_poll(request, allowances, self.entry.epoch, cluster);
+        while let Some((task, place)) = self.tasks_mut().next_task(&mut poll) {
+            (self.on_step)(TaskStep::FireTimers {
+                machine: self.db.tasks.machine_of(&task),
+                id: &task.instance,
+            });
+            match self.after_timers(task) {
+                Ok(Some(task)) => {
+                    if let Some(lease) = self.tasks_mut().start(&mut poll, &task, place) {
+                        (self.on_step)(TaskStep::Start(lease));
+                    }
+                }
+                Ok(None) => {}
+                // The instance of the first task must catch up, and no other task may overtake it.
+                Err(_) => poll.skip_queue(&place),
+            }
+            if poll.is_full() || self.meter.is_exhausted() {
+                break;
+            }
+        }
+        poll.into_leases()
+    }
+}

@@ -9,8 +9,8 @@ use quorate_client::{ClientConfig, ClientTls, Endpoint, Token};
 use serde_json::{Map, Value};
 
 use crate::error::CliError;
+use crate::logins;
 use crate::output::OutputFormat;
-use crate::session;
 
 /// Flags that every command accepts. The environment variables are read by hand, because clap would
 /// show such flags as required in usage lines.
@@ -46,10 +46,10 @@ impl GlobalArgs {
         })
     }
 
-    /// The client configuration from the flags, the environment and the saved session.
+    /// The client configuration from the flags, the environment and the saved login.
     pub(crate) fn client(&self) -> Result<ClientConfig, CliError> {
         let mut config = self.client_without_token()?;
-        config.token = Token::from_env()?.or_else(|| session::token(&config.endpoints));
+        config.token = Token::from_env()?.or_else(|| logins::token(&config.endpoints));
         Ok(config)
     }
 

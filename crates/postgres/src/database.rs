@@ -32,12 +32,12 @@ pub(crate) struct Database {
 
 /// A connection, with the schema on its search path. Dropping it rolls an open transaction back, and
 /// frees its lock.
-pub(crate) struct Session {
+pub(crate) struct Connection {
     client: Client,
     schema: String,
     /// Why the connection has ended.
     end: watch::Receiver<Option<String>>,
-    connection: AbortHandle,
+    driver: AbortHandle,
 }
 
 impl Database {
@@ -64,7 +64,7 @@ impl Database {
     }
 
     /// Connects, and creates the tables if they are missing.
-    pub(crate) async fn connect(&self) -> Result<Session> {
+    pub(crate) async fn connect(&self) -> Result<Connection> {
         let connected =
             tokio::time::timeout(CONNECT_TIMEOUT, self.config.connect(self.tls.clone())).await;
         let (client, connection) =
@@ -74,18 +74,18 @@ impl Database {
             let cause = connection.await.err().map(|error| format!("{:#}", anyhow!(error)));
             ended.send_replace(Some(cause.unwrap_or_default()));
         });
-        let session = Session {
+        let connection = Connection {
             client,
             schema: self.schema.clone(),
             end,
-            connection: connection.abort_handle(),
+            driver: connection.abort_handle(),
         };
-        session.configure().await?;
-        session
+        connection.configure().await?;
+        connection
             .create_tables()
             .await
             .context("cannot create the tables, which needs USAGE and CREATE on the schema")?;
-        Ok(session)
+        Ok(connection)
     }
 }
 
@@ -114,7 +114,7 @@ fn explain(error: tokio_postgres::Error) -> anyhow::Error {
     error.context("cannot connect to PostgreSQL")
 }
 
-impl Session {
+impl Connection {
     async fn configure(&self) -> Result<()> {
         let query =
             "SELECT current_setting('server_version_num')::int, current_setting('server_encoding')";
@@ -176,7 +176,7 @@ impl Session {
     }
 }
 
-impl Deref for Session {
+impl Deref for Connection {
     type Target = Client;
 
     fn deref(&self) -> &Client {
@@ -184,9 +184,9 @@ impl Deref for Session {
     }
 }
 
-impl Drop for Session {
+impl Drop for Connection {
     fn drop(&mut self) {
-        self.connection.abort();
+        self.driver.abort();
     }
 }
 

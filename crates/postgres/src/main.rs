@@ -27,7 +27,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
 
-use crate::database::{Database, Session};
+use crate::database::{Connection, Database};
 use crate::monitoring::{Health, Metrics};
 
 /// How long a call to the cluster keeps trying. It must end before [`database::IDLE_TIMEOUT`].
@@ -129,13 +129,13 @@ async fn run(database: &Database, args: RunArgs) -> Result<()> {
         let listener = listener.with_context(|| format!("cannot listen on {address}"))?;
         tokio::spawn(monitoring::serve(listener, metrics.clone()));
     }
-    let mirror = supervise(database, "mirror", &metrics.mirror, async |session| {
-        mirror::run(session, &client, &args.machines, &metrics).await
+    let mirror = supervise(database, "mirror", &metrics.mirror, async |connection| {
+        mirror::run(connection, &client, &args.machines, &metrics).await
     });
     let settings =
         outbox::Settings { poll_interval: args.poll_interval, retention: args.outbox_retention };
-    let outbox = supervise(database, "outbox", &metrics.outbox, async |session| {
-        outbox::run(session, &client, settings, &metrics).await
+    let outbox = supervise(database, "outbox", &metrics.outbox, async |connection| {
+        outbox::run(connection, &client, settings, &metrics).await
     });
     // Stopping at any point is as safe as a crash, so there is nothing to wait for.
     let mut terminate = signal(SignalKind::terminate())?;
@@ -153,19 +153,19 @@ async fn supervise(
     database: &Database,
     part: &str,
     health: &Health,
-    work: impl AsyncFn(&Session) -> Result<()>,
+    work: impl AsyncFn(&Connection) -> Result<()>,
 ) {
     let mut backoff = MIN_BACKOFF;
     loop {
         let started = Instant::now();
         let attempt = async {
-            let session = database.connect().await?;
-            session.lock(part, || health.on_standby()).await?;
+            let connection = database.connect().await?;
+            connection.lock(part, || health.on_standby()).await?;
             tracing::info!("the {part} has started");
             health.on_active();
             tokio::select! {
-                result = work(&session) => result,
-                error = session.closed() => Err(error),
+                result = work(&connection) => result,
+                error = connection.closed() => Err(error),
             }
         };
         if let Err(error) = attempt.await {

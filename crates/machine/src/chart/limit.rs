@@ -9,9 +9,9 @@ use crate::error::Reason;
 
 /// Counts the instances that a `limit` applies to.
 pub(crate) trait Occupancy: std::fmt::Debug {
-    /// The number of instances of `machine` within `state`, in all versions. With a `partition`,
+    /// The number of instances of `machine` within `state`, in all versions. With a `per_value`,
     /// only those count whose `limit.per` field has that value.
-    fn occupants(&self, machine: &str, state: &str, partition: Option<&Data>) -> u64;
+    fn occupants(&self, machine: &str, state: &str, per_value: Option<&Data>) -> u64;
 }
 
 /// What decides the limits towards which an instance counts.
@@ -28,7 +28,7 @@ struct Limit<'a> {
     state: &'a str,
     max: u64,
     /// The value of the `per` field.
-    partition: Option<&'a Data>,
+    per_value: Option<&'a Data>,
 }
 
 /// The limits towards which an instance counts, innermost first.
@@ -37,8 +37,8 @@ fn limits<'a>(
     Occupant { leaf, context }: Occupant<'a>,
 ) -> impl Iterator<Item = Limit<'a>> {
     definition.limits(leaf).map(|(state, max, per)| {
-        let partition = per.map(|field| &context[field]);
-        Limit { state: definition.state_name(state), max, partition }
+        let per_value = per.map(|field| &context[field]);
+        Limit { state: definition.state_name(state), max, per_value }
     })
 }
 
@@ -63,10 +63,10 @@ fn abbreviated(value: &Data) -> String {
 }
 
 /// The cost of comparing or looking up the `limit.per` values of an instance.
-pub(crate) fn partition_cost(definition: &Definition, leaf: StateId, context: &[Data]) -> usize {
-    let partitions =
-        limits(definition, Occupant { leaf, context }).filter_map(|limit| limit.partition);
-    partitions.map(|partition| LOOKUP_COST + partition.bytes() / JSON_BYTES_PER_UNIT).sum()
+pub(crate) fn limit_cost(definition: &Definition, leaf: StateId, context: &[Data]) -> usize {
+    let per_values =
+        limits(definition, Occupant { leaf, context }).filter_map(|limit| limit.per_value);
+    per_values.map(|per_value| LOOKUP_COST + per_value.bytes() / JSON_BYTES_PER_UNIT).sum()
 }
 
 /// Checks that a move exceeds no limit. `from` is `None` for a new instance.
@@ -77,11 +77,11 @@ pub(super) fn admit(
     to: Occupant<'_>,
     meter: &Meter,
 ) -> Result<(), Reason> {
-    meter.charge(from.map_or(0, |_| partition_cost(definition, to.leaf, to.context)));
+    meter.charge(from.map_or(0, |_| limit_cost(definition, to.leaf, to.context)));
     let is_full = |limit: &Limit<'_>| {
-        occupancy.occupants(definition.name(), limit.state, limit.partition) >= limit.max
+        occupancy.occupants(definition.name(), limit.state, limit.per_value) >= limit.max
     };
     let Some(full) = entered_limits(definition, from, to).find(is_full) else { return Ok(()) };
-    let group = full.partition.filter(|value| **value != Data::Null).map(abbreviated);
+    let group = full.per_value.filter(|value| **value != Data::Null).map(abbreviated);
     Err(Reason::StateLimit { state: full.state.to_owned(), max: full.max, group })
 }

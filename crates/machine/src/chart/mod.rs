@@ -28,7 +28,7 @@ pub(crate) use self::eval::scope;
 pub use self::eval::{EvalContext, Trigger};
 pub use self::fire::{Decision, fire};
 pub(crate) use self::fire::{check_capacity, permit};
-pub(crate) use self::limit::{Occupancy, partition_cost};
+pub(crate) use self::limit::{Occupancy, limit_cost};
 pub(crate) use self::macrostep::{EventData, Macrostep, Mode, start_instance};
 pub use self::payload::Payload;
 pub(crate) use self::running::{RunningTimer, Timers};

@@ -9,7 +9,7 @@ use super::record::{
 };
 use crate::events::EventId;
 use crate::instance::{Database, Instance};
-use crate::invocation::audit_snapshots;
+use crate::invocation::audit_captures;
 use crate::outbox::{ItemKey, Message};
 use crate::schedule::Schedule;
 use crate::storage::audit::Audit;
@@ -55,7 +55,7 @@ pub(crate) fn audit_fan_outs(
     for parent in &parents_of_unfinished {
         *unfinished.entry(parent.instance.created).or_default() += 1;
     }
-    audit_snapshots(&db.storage, parents_of_unfinished, audit);
+    audit_captures(&db.storage, parents_of_unfinished, audit);
     for Instance { record, .. } in instances {
         let relations = record.relations();
         let open_link = relations.parent.as_ref().filter(|link| link.is_open);

@@ -41,7 +41,7 @@ impl Apply<'_> {
             }
             self.release_old(fan_out);
         }
-        self.release_snapshot(&fan_out.parent);
+        self.release_capture(&fan_out.parent);
         fan_out.phase = Phase::Ended;
         fan_out.blocked = None;
     }

@@ -30,7 +30,7 @@ use crate::storage::record::{decode, to_slice};
 pub(super) const FAN_OUT: u8 = kind::FAN_OUTS;
 const ITEM: u8 = kind::FAN_OUTS + 1;
 
-/// The logical size of a fan-out, without its snapshot and its items.
+/// The logical size of a fan-out, without its capture and its items.
 pub(super) const FAN_OUT_BYTES: u64 = 256;
 /// The logical size of the key of an item.
 const ITEM_KEY_BYTES: u64 = 32;

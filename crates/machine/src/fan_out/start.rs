@@ -11,7 +11,7 @@ use super::record::{FanOut, Item, ItemStatus, Phase, Problem, Target, Work, defi
 use crate::cost::WRITE_COST;
 use crate::error::{ItemError, truncated};
 use crate::instance::{Apply, NewInstance, ParentLink};
-use crate::invocation::{NewItem, Snapshot};
+use crate::invocation::{Capture, NewItem};
 use crate::outbox::{FanOutKey, Start};
 
 /// Leaves room in a default id for the number of the fan-out and the index.
@@ -21,19 +21,19 @@ const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;
 fn scope<'a>(
     definition: &'a Definition,
     fan_out: &'a FanOut,
-    snapshot: &'a Snapshot,
+    capture: &'a Capture,
     variables: &'a [Data],
     meter: &'a Meter,
 ) -> Scope<'a> {
     meter.start_instance();
     Scope {
-        context: &snapshot.context,
+        context: &capture.context,
         event: variables,
-        state: definition.state_name(snapshot.leaf),
+        state: definition.state_name(capture.leaf),
         id: &fan_out.parent.instance.id,
-        actor: snapshot.actor.as_deref(),
-        now_ms: snapshot.now_ms,
-        created_ms: snapshot.created_ms,
+        actor: capture.actor.as_deref(),
+        now_ms: capture.now_ms,
+        created_ms: capture.created_ms,
         meter,
     }
 }
@@ -54,11 +54,11 @@ impl Apply<'_> {
     pub(crate) fn on_start(&mut self, start: Start) -> Option<FanOutKey> {
         let Start { number, parent, version, fan_out: id, depth } = start;
         let Some(machine_id) = self.load_at(&parent.instance).map(|it| it.machine_id) else {
-            self.release_snapshot(&parent);
+            self.release_capture(&parent);
             self.compact_if_purged(&parent.instance);
             return None;
         };
-        let snapshot = self.read_snapshot(&parent);
+        let capture = self.read_capture(&parent);
         let machine = self.db.catalog.known(&parent.instance.machine);
         let definition = Arc::clone(&machine.known_version(version).definition);
         let declared = definition.fan_out(id);
@@ -95,7 +95,7 @@ impl Apply<'_> {
             is_released: false,
             indexed_retry_ms: None,
         };
-        match declared.eval_items(&scope(&definition, &fan_out, &snapshot, &[], self.meter)) {
+        match declared.eval_items(&scope(&definition, &fan_out, &capture, &[], self.meter)) {
             Ok(items) => fan_out.total = items.count(),
             Err(error) => {
                 fan_out.error = Some(ItemError::Input(error.into()));
@@ -122,8 +122,8 @@ impl Apply<'_> {
         let definition = definition_of(self.db, fan_out).expect("the parent exists");
         let definition = &Arc::clone(definition);
         let declared = definition.fan_out(fan_out.id);
-        let snapshot = &self.read_snapshot(&fan_out.parent);
-        let items = declared.eval_items(&scope(definition, fan_out, snapshot, &[], self.meter));
+        let capture = &self.read_capture(&fan_out.parent);
+        let items = declared.eval_items(&scope(definition, fan_out, capture, &[], self.meter));
         let items = items.expect("the same expression has succeeded on the same values");
         for _ in 0..self.db.limits().max_items_per_step {
             if self.db.check_quota().is_err() {
@@ -131,7 +131,7 @@ impl Apply<'_> {
             }
             let key = fan_out.item(fan_out.started);
             let variables = items.variables(key.index);
-            let scope = scope(definition, fan_out, snapshot, &variables, self.meter);
+            let scope = scope(definition, fan_out, capture, &variables, self.meter);
             let created = match &declared.work {
                 declared::Work::Machine(child) => {
                     self.create_child(fan_out, declared, child, &scope)

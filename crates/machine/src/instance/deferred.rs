@@ -160,7 +160,7 @@ impl Apply<'_> {
             return Err(Reason::DeferredFull { events: events.len() as u64 - 1 });
         }
         self.write_deferred(instance, &events);
-        self.amend(instance);
+        self.save_without_revision(instance);
         Ok(())
     }
 

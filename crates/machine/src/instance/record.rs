@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::Database;
 use super::relations::Relations;
 use crate::catalog::{Catalog, DefinitionId, Machine, MachineId, Version};
-use crate::chart::{EvalContext, Timers, partition_cost};
+use crate::chart::{EvalContext, Timers, limit_cost};
 use crate::cost::{DECODED_ITEMS_PER_UNIT, LOOKUP_COST};
 use crate::error::{InstanceState, Reason, Rejected};
 use crate::events::{Event, EventId, History};
@@ -221,7 +221,7 @@ impl<'a> Instance<'a> {
     /// The cost of finding the index entries and the size of the instance.
     pub(super) fn index_cost(&self) -> usize {
         let InstanceRecord { state, context, .. } = &self.record;
-        field::size_cost(context) + partition_cost(&self.definition, *state, context)
+        field::size_cost(context) + limit_cost(&self.definition, *state, context)
     }
 
     /// Rejects a command that is addressed to this instance. This is not metered: it looks at each

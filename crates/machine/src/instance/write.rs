@@ -242,7 +242,7 @@ impl Apply<'_> {
     }
 
     /// Saves a change to the timers or the tasks of an instance, without a revision or an event.
-    pub(crate) fn amend(&mut self, instance: &mut Instance<'_>) {
+    pub(crate) fn save_without_revision(&mut self, instance: &mut Instance<'_>) {
         self.meter.charge(WRITE_COST + 2 * instance.index_cost());
         self.save(instance);
     }

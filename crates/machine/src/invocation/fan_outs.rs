@@ -4,14 +4,14 @@ use quorate_api::relations::EventCauseKind;
 use quorate_definition::fan_out::FanOutId;
 use quorate_definition::{Definition, StateId};
 
-use super::Movement;
-use super::capture::Snapshot;
+use super::RevisionKind;
+use super::capture::Capture;
 use crate::chart::is_above;
 use crate::error::Reason;
 use crate::instance::{Apply, Instance, OpenFanOut};
 use crate::outbox::{Message, Start};
 
-/// What a movement does to the fan-outs of an instance.
+/// What a revision does to the fan-outs of an instance.
 #[derive(Debug, Default)]
 pub(crate) struct FanOutChanges {
     pub(crate) kept: Vec<OpenFanOut>,
@@ -26,16 +26,16 @@ impl FanOutChanges {
         open: &[OpenFanOut],
         definition: &Definition,
         leaf: StateId,
-        movement: Movement<'_>,
+        revision_kind: RevisionKind<'_>,
     ) -> FanOutChanges {
         let active = definition.active_fan_outs(leaf);
-        // Pairs of a fan-out before the movement and the one that continues it.
-        let (mut continued, exited) = match movement {
-            Movement::Creation => (Vec::new(), None),
-            Movement::Transition { exited, .. } => {
+        // Pairs of a fan-out before the revision and the one that continues it.
+        let (mut continued, exited) = match revision_kind {
+            RevisionKind::Creation => (Vec::new(), None),
+            RevisionKind::Transition { exited, .. } => {
                 (active.iter().map(|id| (*id, *id)).collect(), exited)
             }
-            Movement::Migration { old, old_leaf, exited } => {
+            RevisionKind::Migration { old, old_leaf, exited } => {
                 (continued_fan_outs(old, old_leaf, definition, &active), exited)
             }
         };
@@ -62,8 +62,8 @@ impl FanOutChanges {
         exited: Option<StateId>,
     ) -> FanOutChanges {
         let Instance { record, definition: old, .. } = instance;
-        let movement = Movement::Migration { old, old_leaf: record.state, exited };
-        FanOutChanges::of(&record.relations().fan_outs, new, leaf, movement)
+        let revision_kind = RevisionKind::Migration { old, old_leaf: record.state, exited };
+        FanOutChanges::of(&record.relations().fan_outs, new, leaf, revision_kind)
     }
 
     /// Refuses a migration to `new` if that would read outputs which the items have not kept.
@@ -129,14 +129,14 @@ impl Apply<'_> {
     pub(super) fn update_fan_outs(
         &mut self,
         instance: &mut Instance<'_>,
-        movement: Movement<'_>,
+        revision_kind: RevisionKind<'_>,
     ) -> bool {
         let open = &instance.record.relations().fan_outs;
         if open.is_empty() && instance.definition.fan_outs().is_empty() {
             return false;
         }
         let FanOutChanges { mut kept, cancelled, started } =
-            FanOutChanges::of(open, &instance.definition, instance.record.state, movement);
+            FanOutChanges::of(open, &instance.definition, instance.record.state, revision_kind);
         if open.is_empty() && started.is_empty() {
             return false;
         }
@@ -147,14 +147,14 @@ impl Apply<'_> {
         let record = &instance.record;
         let parent = instance.next_origin(EventCauseKind::Parent);
         if !started.is_empty() {
-            let snapshot = Snapshot {
+            let capture = Capture {
                 leaf: record.state,
-                actor: movement.actor(self.entry).map(str::to_owned),
+                actor: revision_kind.actor(self.entry).map(str::to_owned),
                 now_ms: self.entry.timestamp_ms,
                 created_ms: record.created_ms,
                 context: record.context.clone(),
             };
-            self.insert_snapshot(&parent, &snapshot, started.len());
+            self.insert_capture(&parent, &capture, started.len());
         }
         for id in started {
             let number = self.db.outbox.next_fan_out_number();

@@ -26,7 +26,7 @@ use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
 
 pub(crate) use self::audit::audit_owners;
-pub(crate) use self::capture::{Snapshot, audit_snapshots};
+pub(crate) use self::capture::{Capture, audit_captures};
 pub(crate) use self::decide::{Decided, Refusal, done_event, is_unhandled};
 pub(crate) use self::fan_outs::FanOutChanges;
 pub(crate) use self::item::NewItem;
@@ -41,7 +41,7 @@ use crate::outbox::Message;
 /// How an instance has come to its present states. `exited` is the outermost state that it has
 /// left, even if it has entered it again.
 #[derive(Copy, Clone, Debug)]
-pub(crate) enum Movement<'a> {
+pub(crate) enum RevisionKind<'a> {
     Creation,
     Transition {
         cause: Cause,
@@ -55,13 +55,13 @@ pub(crate) enum Movement<'a> {
     },
 }
 
-impl Movement<'_> {
+impl RevisionKind<'_> {
     /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
     pub(crate) fn actor(self, entry: &Context) -> Option<&str> {
         match self {
-            Movement::Migration { .. }
-            | Movement::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
-            Movement::Creation | Movement::Transition { .. } => entry.actor.as_deref(),
+            RevisionKind::Migration { .. }
+            | RevisionKind::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
+            RevisionKind::Creation | RevisionKind::Transition { .. } => entry.actor.as_deref(),
         }
     }
 }
@@ -72,12 +72,12 @@ impl Apply<'_> {
     pub(crate) fn update_invocations(
         &mut self,
         instance: &mut Instance<'_>,
-        movement: Movement<'_>,
+        revision_kind: RevisionKind<'_>,
     ) -> Vec<EndedTask> {
-        let has_cancelled = self.update_fan_outs(instance, movement);
+        let has_cancelled = self.update_fan_outs(instance, revision_kind);
         let is_awaited = instance.record.relations().parent.as_ref().is_some_and(|it| it.is_open);
         if is_awaited && instance.is_final() {
-            let outcome = self.final_outcome(instance, movement);
+            let outcome = self.final_outcome(instance, revision_kind);
             self.report_to_parent(instance, outcome);
         }
         if instance.definition.tasks().is_empty()
@@ -86,7 +86,7 @@ impl Apply<'_> {
         {
             return Vec::new();
         }
-        self.update_tasks(instance, movement, has_cancelled)
+        self.update_tasks(instance, revision_kind, has_cancelled)
     }
 
     /// Cancels the work of an instance that is being deleted, and returns its tasks.

@@ -3,7 +3,7 @@
 use quorate_definition::fan_out::FinalResult;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 
-use super::Movement;
+use super::RevisionKind;
 use crate::chart::scope;
 use crate::error::{ItemError, truncated};
 use crate::instance::{Apply, Instance};
@@ -24,17 +24,21 @@ impl Apply<'_> {
     /// Lets a child run on without its parent, which learns of that as a failure.
     pub(crate) fn abandon_child(&mut self, child: &mut Instance<'_>) {
         self.report_to_parent(child, Err(ItemError::Abandoned));
-        self.amend(child);
+        self.save_without_revision(child);
     }
 
     /// Evaluates the `output` or the `error` of the final state that an instance is in.
-    pub(super) fn final_outcome(&self, instance: &Instance<'_>, movement: Movement<'_>) -> Outcome {
+    pub(super) fn final_outcome(
+        &self,
+        instance: &Instance<'_>,
+        revision_kind: RevisionKind<'_>,
+    ) -> Outcome {
         let Some(result) = &instance.definition.node(instance.record.state).result else {
             return Ok("{}".to_owned());
         };
         self.meter.start_instance();
         let mut eval = self.db.eval_context(instance, self.entry, None, self.meter);
-        eval.actor = movement.actor(self.entry);
+        eval.actor = revision_kind.actor(self.entry);
         let text = result.eval(&scope(&instance.definition, &eval, &[]));
         let FinalResult::Error { code, .. } = result else {
             return text.map(Option::unwrap_or_default).map_err(|it| ItemError::Output(it.into()));

@@ -112,7 +112,7 @@ impl Apply<'_> {
     ) {
         self.keep_outcomes(instance, items.into_iter().map(Outcome::from).collect());
         self.plan_stopped(instance, false);
-        self.amend(instance);
+        self.save_without_revision(instance);
     }
 
     fn keep_outcomes(&mut self, instance: &mut Instance<'_>, new: Vec<Outcome>) {

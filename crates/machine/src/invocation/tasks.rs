@@ -8,7 +8,7 @@ use quorate_definition::meter::Meter;
 use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, StateId};
 
-use super::Movement;
+use super::RevisionKind;
 use super::fan_outs::{FanOutChanges, continued_fan_outs};
 use crate::chart::{Cause, invocation, invoking_states, is_above};
 use crate::error::ItemError;
@@ -39,21 +39,21 @@ impl InstanceTasks {
     }
 }
 
-impl Movement<'_> {
+impl RevisionKind<'_> {
     /// Whether a state that was active before, or is now, has been active throughout.
     fn stays_in(self, definition: &Definition, state: StateId) -> bool {
         match self {
-            Movement::Creation => false,
-            Movement::Transition { exited, .. } | Movement::Migration { exited, .. } => {
+            RevisionKind::Creation => false,
+            RevisionKind::Transition { exited, .. } | RevisionKind::Migration { exited, .. } => {
                 is_above(definition, state, exited)
             }
         }
     }
 
-    /// Whether an active state that handles `invoke.stopped` has done so before the movement.
+    /// Whether an active state that handles `invoke.stopped` has done so before the revision.
     fn was_waiting_in(self, definition: &Definition, state: StateId) -> bool {
         let stays = self.stays_in(definition, state);
-        let Movement::Migration { old, old_leaf, .. } = self else { return stays };
+        let RevisionKind::Migration { old, old_leaf, .. } = self else { return stays };
         let earlier = old.state(definition.state_name(state));
         stays && earlier.is_some_and(|it| old.is_within(old_leaf, it) && declares_stopped(old, it))
     }
@@ -161,22 +161,22 @@ impl Apply<'_> {
     pub(super) fn update_tasks(
         &mut self,
         instance: &mut Instance<'_>,
-        movement: Movement<'_>,
+        revision_kind: RevisionKind<'_>,
         has_cancelled: bool,
     ) -> Vec<EndedTask> {
         let definition = Arc::clone(&instance.definition);
         let leaf = instance.record.state;
-        if matches!(movement, Movement::Transition { cause: Cause::Stopped, .. }) {
+        if matches!(revision_kind, RevisionKind::Transition { cause: Cause::Stopped, .. }) {
             self.consume_stopped(instance);
         }
 
         let invoking = invoking_states(&definition, leaf);
-        let mut kept = if let Movement::Migration { old, old_leaf, .. } = movement {
+        let mut kept = if let RevisionKind::Migration { old, old_leaf, .. } = revision_kind {
             kept_invocations(old, old_leaf, &definition, leaf)
         } else {
             invoking.iter().map(|state| Kept { old: *state, new: *state }).collect()
         };
-        kept.retain(|kept| movement.stays_in(&definition, kept.new));
+        kept.retain(|kept| revision_kind.stays_in(&definition, kept.new));
 
         let mut cancelled = Vec::new();
         for Invoked { state, number } in std::mem::take(&mut instance.record.tasks.invoked) {
@@ -185,7 +185,7 @@ impl Apply<'_> {
                 continue;
             };
             instance.record.tasks.invoked.push(Invoked { state: kept.new.0, number });
-            if matches!(movement, Movement::Migration { .. }) {
+            if matches!(revision_kind, RevisionKind::Migration { .. }) {
                 self.tasks_mut().move_to_state(number, definition.shared_state(kept.new));
             }
         }
@@ -193,7 +193,7 @@ impl Apply<'_> {
         for state in invoking.into_iter().filter(|state| kept.iter().all(|it| it.new != *state)) {
             let scope = input_scope(
                 instance,
-                movement.actor(self.entry),
+                revision_kind.actor(self.entry),
                 self.entry.timestamp_ms,
                 self.meter,
             );
@@ -202,7 +202,8 @@ impl Apply<'_> {
         }
 
         let begins_to_wait = definition.ancestors(leaf).any(|state| {
-            declares_stopped(&definition, state) && !movement.was_waiting_in(&definition, state)
+            declares_stopped(&definition, state)
+                && !revision_kind.was_waiting_in(&definition, state)
         });
         self.plan_stopped(instance, begins_to_wait || has_cancelled || !cancelled.is_empty());
         cancelled

@@ -17,11 +17,11 @@ pub(crate) mod kind {
     pub(crate) const INSTANCE: u8 = 3;
     pub(crate) const AGE: u8 = 4;
     pub(crate) const DEADLINE: u8 = 5;
-    pub(crate) const PARTITION: u8 = 6;
+    pub(crate) const OCCUPANCY: u8 = 6;
     pub(crate) const INDEX: u8 = 7;
     pub(crate) const DEFERRED: u8 = 8;
-    pub(crate) const SNAPSHOT: u8 = 9;
-    pub(crate) const SNAPSHOT_USAGE: u8 = 10;
+    pub(crate) const CAPTURE: u8 = 9;
+    pub(crate) const CAPTURE_USAGE: u8 = 10;
 
     // outbox
     pub(crate) const OUTBOX: u8 = 12;

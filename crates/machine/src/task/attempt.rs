@@ -79,11 +79,11 @@ impl TaskWriter<'_> {
         };
         let now_ms = self.tasks.now_ms();
         let mut new = old.clone();
-        let (Phase::Running(grant) | Phase::Cancelling(grant)) = &mut new.phase else {
+        let (Phase::Running(terms) | Phase::Cancelling(terms)) = &mut new.phase else {
             unreachable!("a task that is held has a lease");
         };
-        grant.expires_ms = now_ms.saturating_add(grant.lease_ms).min(grant.timeout_at_ms);
-        let expires_in_ms = grant.expires_ms - now_ms;
+        terms.expires_ms = now_ms.saturating_add(terms.lease_ms).min(terms.timeout_at_ms);
+        let expires_in_ms = terms.expires_ms - now_ms;
         if let Some(progress) = &renewal.progress {
             self.write_part(&mut new, Part::Progress, progress.as_bytes());
         }
@@ -94,13 +94,13 @@ impl TaskWriter<'_> {
 
     /// Counts the attempt that is ending, and returns it after the other recent ones.
     pub(crate) fn close_attempt(&mut self, task: &Task, ending: Ending<'_>) -> Vec<Attempt> {
-        let grant = task.grant().expect("an attempt has a lease");
+        let terms = task.terms().expect("an attempt has a lease");
         let tasks = &mut *self.tasks;
-        let ended_ms = tasks.now_ms().min(grant.expires_ms);
+        let ended_ms = tasks.now_ms().min(terms.expires_ms);
         let attempt = Attempt {
             attempt: task.attempt,
-            worker: Arc::clone(&grant.worker),
-            started_ms: tasks.log_time(grant.started_ms),
+            worker: Arc::clone(&terms.worker),
+            started_ms: tasks.log_time(terms.started_ms),
             ended_ms: tasks.log_time(ended_ms),
             outcome: match ending {
                 Ending::Completed(_) => AttemptOutcome::Completed,
@@ -113,7 +113,7 @@ impl TaskWriter<'_> {
             },
         };
         let statistics = &mut tasks.queue_mut(task.queue).statistics;
-        statistics.run_ms.record(ended_ms - grant.started_ms);
+        statistics.run_ms.record(ended_ms - terms.started_ms);
         statistics.failed_attempts += u64::from(attempt.error.is_some());
         let mut recent = self.read().recent_attempts(task);
         attempt.append_to(&mut recent);

@@ -78,8 +78,8 @@ impl TaskWriter<'_> {
             let phase = Phase::Ready { ready_ms, sequence: self.tasks.next_sequence() };
             self.write_task(Some(task), Some(&Task { phase, ..task.clone() }));
         }
-        let grant = task.grant()?;
-        Some(if grant.expires_ms == grant.timeout_at_ms {
+        let terms = task.terms()?;
+        Some(if terms.expires_ms == terms.timeout_at_ms {
             Failure::Timeout
         } else {
             Failure::LeaseExpired

@@ -95,9 +95,9 @@ impl TaskWriter<'_> {
 
     /// Asks the worker of a task to stop. Returns false if no worker holds the task.
     pub(crate) fn cancel_attempt(&mut self, task: &Task) -> bool {
-        let Some(grant) = task.grant() else { return false };
+        let Some(terms) = task.terms() else { return false };
         // The handler is still at work, so the task keeps its place in all limits.
-        let cancelling = Task { phase: Phase::Cancelling(grant.clone()), ..task.clone() };
+        let cancelling = Task { phase: Phase::Cancelling(terms.clone()), ..task.clone() };
         self.write_task(Some(task), Some(&cancelling));
         true
     }

@@ -8,7 +8,7 @@ use quorate_api::task::Lease;
 use super::command::LeaseRequest;
 use super::keys::{Part, Position, QueueId};
 use super::queue::Tasks;
-use super::record::{Grant, Phase, Task};
+use super::record::{LeaseTerms, Phase, Task};
 use super::rotation::{KeyState, KeyWriter};
 use super::{TaskReader, TaskWriter};
 use crate::error::PAGE_BYTES;
@@ -189,7 +189,7 @@ impl TaskReader<'_> {
     fn with_new_lease(&self, task: &Task, poll: &Poll<'_>) -> Task {
         let settings = self.tasks.queue(task.queue).settings;
         let now_ms = self.tasks.now_ms();
-        let grant = Grant {
+        let terms = LeaseTerms {
             worker: Arc::clone(&poll.worker),
             epoch: poll.epoch,
             cluster: poll.cluster,
@@ -201,7 +201,7 @@ impl TaskReader<'_> {
         Task {
             attempt: task.attempt + 1,
             starts: task.starts.wrapping_add(1),
-            phase: Phase::Running(grant),
+            phase: Phase::Running(terms),
             ..task.clone()
         }
     }

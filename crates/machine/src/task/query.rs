@@ -157,7 +157,7 @@ impl TaskReader<'_> {
         let now_ms = self.tasks.time_at(now_ms);
         let describe = |lease: &Lease| {
             let task = self.held_task(Target { machine, cluster }, *lease)?;
-            let grant = task.grant().filter(|grant| now_ms < grant.expires_ms)?;
+            let terms = task.terms().filter(|terms| now_ms < terms.expires_ms)?;
             let queue = self.tasks.queue(task.queue);
             Some(LeasedTask {
                 id: task.id(),
@@ -168,9 +168,9 @@ impl TaskReader<'_> {
                 attempt: task.attempt,
                 max_attempts: queue.settings.retry.attempts.max(task.attempt),
                 lease: *lease,
-                lease_ms: grant.lease_ms,
-                expires_in_ms: grant.expires_ms - now_ms,
-                timeout_ms: grant.timeout_at_ms - now_ms,
+                lease_ms: terms.lease_ms,
+                expires_in_ms: terms.expires_ms - now_ms,
+                timeout_ms: terms.timeout_at_ms - now_ms,
                 progress: self.json_part(&task, Part::Progress),
             })
         };
@@ -319,7 +319,7 @@ impl TaskReader<'_> {
     fn describe_task(&self, task: &Task) -> api::Task {
         let tasks = self.tasks;
         let queue = tasks.queue(task.queue);
-        let grant = task.grant();
+        let terms = task.terms();
         api::Task {
             id: task.id(),
             task: queue.name.to_string(),
@@ -337,10 +337,10 @@ impl TaskReader<'_> {
                 }
                 Phase::Running(_) | Phase::Failed { .. } | Phase::Cancelling(_) => None,
             },
-            worker: grant.map(|grant| grant.worker.to_string()),
+            worker: terms.map(|terms| terms.worker.to_string()),
             lease: task.lease(),
-            started_ms: grant.map(|grant| tasks.log_time(grant.started_ms)),
-            lease_expires_ms: grant.map(|grant| tasks.log_time(grant.expires_ms)),
+            started_ms: terms.map(|terms| tasks.log_time(terms.started_ms)),
+            lease_expires_ms: terms.map(|terms| tasks.log_time(terms.expires_ms)),
             progress: self.json_part(task, Part::Progress),
             error: self.last_failure(task).map(Into::into),
             output: self.json_part(task, Part::Output),

@@ -63,14 +63,14 @@ pub(crate) struct ItemLink {
 pub(super) enum Phase {
     Scheduled { ready_ms: u64 },
     Ready { ready_ms: u64, sequence: u64 },
-    Running(Grant),
+    Running(LeaseTerms),
     Failed { sequence: u64 },
-    Cancelling(Grant),
+    Cancelling(LeaseTerms),
 }
 
 /// The terms of a lease.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Grant {
+pub(super) struct LeaseTerms {
     pub(super) worker: Arc<str>,
     pub(super) epoch: u64,
     pub(super) cluster: u32,
@@ -109,7 +109,7 @@ impl Phase {
     pub(super) fn rank(&self) -> u64 {
         match self {
             Phase::Scheduled { ready_ms } | Phase::Ready { ready_ms, .. } => *ready_ms,
-            Phase::Running(grant) | Phase::Cancelling(grant) => grant.expires_ms,
+            Phase::Running(terms) | Phase::Cancelling(terms) => terms.expires_ms,
             Phase::Failed { sequence } => *sequence,
         }
     }
@@ -124,15 +124,15 @@ impl Task {
         TaskId { number: self.number, epoch: self.epoch }
     }
 
-    pub(super) fn grant(&self) -> Option<&Grant> {
+    pub(super) fn terms(&self) -> Option<&LeaseTerms> {
         match &self.phase {
-            Phase::Running(grant) | Phase::Cancelling(grant) => Some(grant),
+            Phase::Running(terms) | Phase::Cancelling(terms) => Some(terms),
             Phase::Scheduled { .. } | Phase::Ready { .. } | Phase::Failed { .. } => None,
         }
     }
 
     pub(crate) fn lease(&self) -> Option<Lease> {
-        Some(Lease { number: self.number, serial: self.starts, epoch: self.grant()?.epoch })
+        Some(Lease { number: self.number, serial: self.starts, epoch: self.terms()?.epoch })
     }
 
     pub(crate) fn is_cancelling(&self) -> bool {
@@ -184,10 +184,10 @@ impl TaskReader<'_> {
     /// Reads the task of a lease, if that holds at the time of the last entry.
     pub(crate) fn held_task(&self, target: Target<'_>, lease: Lease) -> Option<Task> {
         let task = self.task_of(target.machine, lease.number)?;
-        let grant = task.grant()?;
+        let terms = task.terms()?;
         let holds = task.lease() == Some(lease)
-            && grant.cluster == target.cluster
-            && self.tasks.now_ms() < grant.expires_ms;
+            && terms.cluster == target.cluster
+            && self.tasks.now_ms() < terms.expires_ms;
         holds.then_some(task)
     }
 

@@ -150,7 +150,7 @@ impl TaskReader<'_> {
             let Some(mut state) = self.key_state(id, key) else { continue };
             let own = tasks.iter().filter(|task| *task.key == *key);
             let ready: BTreeSet<_> = own.clone().filter_map(|task| task.ready_position()).collect();
-            let leased = own.clone().filter(|task| task.grant().is_some()).count();
+            let leased = own.clone().filter(|task| task.terms().is_some()).count();
             let started = started_keys.clone().filter(|started| *started == key).count();
             audit.compare("open tasks of a key", state.open, own.count() as u64);
             audit.compare("ready tasks of a key", state.ready, ready.len());
@@ -227,8 +227,8 @@ impl<'a> KeyWriter<'a> {
             (Some(_), Some(_)) | (None, None) => {}
         }
 
-        let was_leased = old.and_then(Task::grant).is_some();
-        let is_leased = new.and_then(Task::grant).is_some();
+        let was_leased = old.and_then(Task::terms).is_some();
+        let is_leased = new.and_then(Task::terms).is_some();
         if is_leased && !was_leased {
             self.count_start();
         } else if was_leased && !is_leased {

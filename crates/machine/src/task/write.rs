@@ -20,9 +20,9 @@ impl Task {
 
     /// The entries by which its worker and its instance find a cancelling task.
     pub(super) fn cancellation_entries(&self) -> Option<[Slice; 2]> {
-        let Phase::Cancelling(grant) = &self.phase else { return None };
+        let Phase::Cancelling(terms) = &self.phase else { return None };
         let prefixes =
-            [keys::by_worker(self.queue, &grant.worker), keys::by_instance(self.instance_created)];
+            [keys::by_worker(self.queue, &terms.worker), keys::by_instance(self.instance_created)];
         Some(prefixes.map(|prefix| prefix.number(self.number).into()))
     }
 }

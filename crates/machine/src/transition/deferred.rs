@@ -53,7 +53,7 @@ impl Apply<'_> {
             return self.with_entry(entry).deliver_deferred(instance, &deferred, decision);
         }
         instance.stop_offering_deferred();
-        self.amend(instance);
+        self.save_without_revision(instance);
     }
 
     fn deliver_deferred(
@@ -67,7 +67,9 @@ impl Apply<'_> {
                 let cause = event.map_or(Cause::Force, Cause::Event);
                 self.write_transition(instance, cause, change, deferred.details());
             }
-            Decision::Ignore { .. } | Decision::Defer { .. } => self.amend(instance),
+            Decision::Ignore { .. } | Decision::Defer { .. } => {
+                self.save_without_revision(instance)
+            }
             Decision::Reject { reason } => {
                 let trigger = &Trigger::Event(deferred.event.clone());
                 let code = reason.code();

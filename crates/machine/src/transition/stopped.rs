@@ -54,13 +54,13 @@ impl Apply<'_> {
             // The outcomes stay for the next state that asks for them.
             instance.record.tasks.stopping.is_waiting = false;
             instance.record.tasks.stopping.due_ms = None;
-            return self.amend(instance);
+            return self.save_without_revision(instance);
         }
         // Nobody can propose the event again, and a full state may get room. Waiting for as long as
         // the instance has been unchanged doubles the delay each time.
         let idle_ms = self.entry.timestamp_ms.saturating_sub(instance.record.changed_ms);
         let delay_ms = idle_ms.clamp(MIN_RETRY_MS, MAX_RETRY_MS);
         instance.record.tasks.stopping.due_ms = self.entry.timestamp_ms.checked_add(delay_ms);
-        self.amend(instance);
+        self.save_without_revision(instance);
     }
 }

@@ -84,7 +84,7 @@ impl Apply<'_> {
             if record.tasks.stopping.due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
                 if is_loop {
                     record.tasks.stopping.due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
-                    self.amend(&mut instance);
+                    self.save_without_revision(&mut instance);
                 } else {
                     self.with_entry(&self.anonymous_entry()).deliver_stopped(&mut instance);
                 }
@@ -100,7 +100,7 @@ impl Apply<'_> {
             if instance.definition.timer(due.id).kind == TimerKind::Retain {
                 if instance.record.relations().stopping > 0 {
                     instance.record.timers.postpone(now_ms, now_ms.saturating_add(RETAIN_PAUSE_MS));
-                    self.amend(&mut instance);
+                    self.save_without_revision(&mut instance);
                     continue;
                 }
                 self.write_deletion(instance, Details::default());
@@ -123,7 +123,7 @@ impl Apply<'_> {
         if let Some(due_ms) = &mut record.tasks.stopping.due_ms {
             *due_ms = after_pause_ms.max(*due_ms);
         }
-        self.amend(instance);
+        self.save_without_revision(instance);
     }
 
     fn fire_timer(&mut self, instance: &mut Instance<'_>, due: RunningTimer, is_loop: bool) {
@@ -148,7 +148,7 @@ impl Apply<'_> {
             let next = next.map(|timer| timer.not_before(earliest_ms));
             instance.record.timers.stop(id);
             instance.record.timers.extend(next);
-            return self.amend(instance);
+            return self.save_without_revision(instance);
         };
         if change.started.find(id).is_none() && definition.timers(change.to).any(|it| it == id) {
             change.started.extend(next);

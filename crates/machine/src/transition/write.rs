@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::chart::{Cause, StateChange};
 use crate::events::{Details, EndedTask, EventKind};
 use crate::instance::{Apply, Instance, MigratingInstance, NewInstance};
-use crate::invocation::{Decided, Movement};
+use crate::invocation::{Decided, RevisionKind};
 
 impl Apply<'_> {
     /// Adds an instance of the newest version. The id must be unused, and `change` must have a
@@ -28,7 +28,7 @@ impl Apply<'_> {
             origin: new.origin.cloned().map(Box::new),
             ..Details::of(self.entry, None)
         };
-        self.write_revision(&mut instance, Movement::Creation, kind, details);
+        self.write_revision(&mut instance, RevisionKind::Creation, kind, details);
         instance
     }
 
@@ -67,7 +67,7 @@ impl Apply<'_> {
         };
         self.write_revision(
             instance,
-            Movement::Transition { cause, exited: change.exited },
+            RevisionKind::Transition { cause, exited: change.exited },
             kind,
             details,
         );
@@ -93,15 +93,18 @@ impl Apply<'_> {
         mut to: MigratingInstance,
     ) {
         let old = Arc::clone(&instance.definition);
-        let movement =
-            Movement::Migration { old: &old, old_leaf: instance.record.state, exited: to.exited };
+        let revision_kind = RevisionKind::Migration {
+            old: &old,
+            old_leaf: instance.record.state,
+            exited: to.exited,
+        };
         let messages = std::mem::take(&mut to.messages);
         self.change_version(instance, to);
         self.send_events(instance, messages);
 
         let new = Arc::clone(&instance.definition);
         let kind = EventKind::Migrated { to: new.state_name(instance.record.state) };
-        self.write_revision(instance, movement, kind, Details::default());
+        self.write_revision(instance, revision_kind, kind, Details::default());
     }
 
     /// Deletes an instance, and cancels its work.
@@ -114,15 +117,15 @@ impl Apply<'_> {
     fn write_revision(
         &mut self,
         instance: &mut Instance<'_>,
-        movement: Movement<'_>,
+        revision_kind: RevisionKind<'_>,
         kind: EventKind<'_>,
         mut details: Details<'_>,
     ) {
         self.count_revision(instance);
-        if !matches!(movement, Movement::Transition { exited: None, .. }) {
+        if !matches!(revision_kind, RevisionKind::Transition { exited: None, .. }) {
             instance.offer_deferred_at(self.entry.timestamp_ms);
         }
-        details.tasks.append(&mut self.update_invocations(instance, movement));
+        details.tasks.append(&mut self.update_invocations(instance, revision_kind));
         self.save_revision(instance, kind, details);
     }
 }

@@ -116,7 +116,7 @@ impl Apply<'_> {
         instance.record.tasks.stopping.cancelling -= 1;
         self.keep_outcome(&mut instance, task, ending.output());
         self.plan_stopped(&mut instance, false);
-        self.amend(&mut instance);
+        self.save_without_revision(&mut instance);
     }
 
     fn record_late_outcome(

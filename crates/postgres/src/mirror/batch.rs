@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::tables::{InstanceRow, Tables};
-use crate::database::Session;
+use crate::database::Connection;
 use crate::json;
 
 const MAX_LEN: usize = 5_000;
@@ -171,13 +171,13 @@ impl Batch {
     }
 
     /// Writes the changes, within the caller's transaction.
-    pub(super) async fn write(self, session: &Session, tables: &Tables<'_>) -> Result<()> {
+    pub(super) async fn write(self, connection: &Connection, tables: &Tables<'_>) -> Result<()> {
         if !self.purged.is_empty() {
             let (machines, ids): (Vec<_>, Vec<_>) = self.purged.into_iter().unzip();
-            session.execute(ERASE_EVENTS, &[&machines, &ids]).await?;
+            connection.execute(ERASE_EVENTS, &[&machines, &ids]).await?;
         }
         let rows = json::array(self.events.iter().map(|(_, row)| row.as_str()));
-        session.execute(INSERT_EVENTS, &[&rows]).await?;
+        connection.execute(INSERT_EVENTS, &[&rows]).await?;
         for (machine, instances) in &self.instances {
             tables.write(machine, instances).await?;
         }

@@ -39,15 +39,15 @@ impl Mirror<'_> {
         tracing::info!("loading {} instances", machines.iter().map(|it| it.instances).sum::<u64>());
 
         // Unlike TRUNCATE, DELETE does not block readers.
-        self.session.batch_execute("BEGIN; DELETE FROM mirror; DELETE FROM events").await?;
+        self.connection.batch_execute("BEGIN; DELETE FROM mirror; DELETE FROM events").await?;
         self.tables.delete_all_instances().await?;
         for summary in &machines {
             self.load_instances(&summary.machine).await?;
             self.load_histories(&summary.machine, position).await?;
         }
         let insert = "INSERT INTO mirror (position, machines) VALUES ($1, $2)";
-        self.session.execute(insert, &[&position.to_string(), &self.machines]).await?;
-        self.session.batch_execute("COMMIT").await?;
+        self.connection.execute(insert, &[&position.to_string(), &self.machines]).await?;
+        self.connection.batch_execute("COMMIT").await?;
         self.metrics.loads.inc();
         tracing::info!("the mirror is loaded");
         Ok(position)
@@ -62,7 +62,7 @@ impl Mirror<'_> {
             for instance in &page.instances {
                 batch.add_listed(&mut self.tables, machine, instance).await?;
             }
-            batch.write(self.session, &self.tables).await?;
+            batch.write(self.connection, &self.tables).await?;
             cursor = page.cursor;
             if cursor.is_none() {
                 return Ok(());
@@ -87,12 +87,12 @@ impl Mirror<'_> {
                         batch.add_record(machine, &id, record)?;
                     }
                     if batch.is_full() {
-                        std::mem::take(&mut batch).write(self.session, &self.tables).await?;
+                        std::mem::take(&mut batch).write(self.connection, &self.tables).await?;
                     }
                     rest = self.continue_history(machine, &id, next).await?;
                 }
             }
-            batch.write(self.session, &self.tables).await?;
+            batch.write(self.connection, &self.tables).await?;
             cursor = page.cursor;
             if cursor.is_none() {
                 return Ok(());

@@ -21,17 +21,17 @@ use tokio::time::{Instant, timeout};
 
 use self::batch::Batch;
 use self::tables::Tables;
-use crate::database::Session;
+use crate::database::Connection;
 use crate::monitoring::Metrics;
 
-/// How often a quiet mirror saves its position. It is shorter than the idle timeout of the session,
+/// How often a quiet mirror saves its position. It is shorter than the idle timeout of the connection,
 /// and longer than one attempt of the watch to reconnect, which it would otherwise keep interrupting.
 const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long a batch takes more events. Fewer transactions leave the database more time for reports.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 struct Mirror<'a> {
-    session: &'a Session,
+    connection: &'a Connection,
     client: &'a Client,
     /// The machines to mirror, sorted. Empty for all.
     machines: Vec<String>,
@@ -39,9 +39,9 @@ struct Mirror<'a> {
     metrics: &'a Metrics,
 }
 
-/// Returns if the tables must be loaded again. `session` must hold the lock of the mirror.
+/// Returns if the tables must be loaded again. `connection` must hold the lock of the mirror.
 pub(crate) async fn run(
-    session: &Session,
+    connection: &Connection,
     client: &Client,
     machines: &[String],
     metrics: &Metrics,
@@ -49,9 +49,9 @@ pub(crate) async fn run(
     let mut machines = machines.to_vec();
     machines.sort();
     machines.dedup();
-    let tables = Tables::open(session, client).await?;
-    let mut mirror = Mirror { session, client, machines, tables, metrics };
-    let saved = session
+    let tables = Tables::open(connection, client).await?;
+    let mut mirror = Mirror { connection, client, machines, tables, metrics };
+    let saved = connection
         .query_opt("SELECT position FROM mirror WHERE machines = $1", &[&mirror.machines])
         .await?;
     let position = match saved {
@@ -63,7 +63,7 @@ pub(crate) async fn run(
     if let Some(cause) = cause.filter(|cause| cause.kind() == ErrorKind::Compacted) {
         tracing::warn!("the mirror has to be loaded again: {cause}");
         // The error may have interrupted a transaction.
-        return Ok(session.batch_execute("ROLLBACK; DELETE FROM mirror").await?);
+        return Ok(connection.batch_execute("ROLLBACK; DELETE FROM mirror").await?);
     }
     result
 }
@@ -97,13 +97,13 @@ impl Mirror<'_> {
                 batch.add_event(&mut self.tables, &event).await?;
             }
             let end = end.unwrap_or(position);
-            self.session.batch_execute("BEGIN").await?;
-            batch.write(self.session, &self.tables).await?;
+            self.connection.batch_execute("BEGIN").await?;
+            batch.write(self.connection, &self.tables).await?;
             let update = "UPDATE mirror SET position = $2 WHERE position = $1";
             let updated =
-                self.session.execute(update, &[&position.to_string(), &end.to_string()]).await?;
+                self.connection.execute(update, &[&position.to_string(), &end.to_string()]).await?;
             ensure!(updated == 1, "the position in the table `mirror` was changed or deleted");
-            self.session.batch_execute("COMMIT").await?;
+            self.connection.batch_execute("COMMIT").await?;
             position = end;
             self.metrics.events.inc_by(len as u64);
             self.metrics.mirror.on_progress();

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use quorate_client::{Client, ErrorKind};
 use serde_json::{Map, Value, json};
 
-use crate::database::{Session, identifier, quote};
+use crate::database::{Connection, identifier, quote};
 use crate::json;
 
 /// The columns that every table has.
@@ -48,27 +48,29 @@ struct Table {
 }
 
 pub(super) struct Tables<'a> {
-    session: &'a Session,
+    connection: &'a Connection,
     client: &'a Client,
     by_machine: HashMap<String, Table>,
 }
 
 impl<'a> Tables<'a> {
-    pub(super) async fn open(session: &'a Session, client: &'a Client) -> Result<Tables<'a>> {
+    pub(super) async fn open(connection: &'a Connection, client: &'a Client) -> Result<Tables<'a>> {
         // If someone has dropped a table, only a new load can bring its rows back.
         let forget_dropped = "
             WITH dropped AS (
                 DELETE FROM mirrored_machines WHERE to_regclass(quote_ident(table_name)) IS NULL RETURNING 1)
             DELETE FROM mirror WHERE EXISTS (SELECT FROM dropped)";
-        session.execute(forget_dropped, &[]).await?;
+        connection.execute(forget_dropped, &[]).await?;
         let mut by_machine = HashMap::new();
-        for row in session.query("SELECT machine, table_name FROM mirrored_machines", &[]).await? {
+        for row in
+            connection.query("SELECT machine, table_name FROM mirrored_machines", &[]).await?
+        {
             by_machine.insert(
                 row.get(0),
                 Table { name: row.get(1), columns: Vec::new(), versions: HashMap::new() },
             );
         }
-        for row in session
+        for row in connection
             .query("SELECT machine, field, type, column_name FROM mirrored_fields", &[])
             .await?
         {
@@ -80,7 +82,7 @@ impl<'a> Tables<'a> {
                 });
             }
         }
-        Ok(Tables { session, client, by_machine })
+        Ok(Tables { connection, client, by_machine })
     }
 
     /// Creates the table and the columns that instances of this version need.
@@ -132,7 +134,7 @@ impl<'a> Tables<'a> {
         let create = format!(
             "CREATE TABLE {table} ({COMMON}); INSERT INTO mirrored_machines VALUES ({values})"
         );
-        self.session.batch_execute(&create).await?;
+        self.connection.batch_execute(&create).await?;
         Ok(Table { name, columns: Vec::new(), versions: HashMap::new() })
     }
 
@@ -145,7 +147,7 @@ impl<'a> Tables<'a> {
     ) -> Result<Column> {
         // This includes the system columns, such as `xmin`, and any that users have added.
         let query = "SELECT attname::text FROM pg_attribute WHERE attrelid = to_regclass($1::text)";
-        let taken = self.session.query(query, &[&quote(table)]).await?;
+        let taken = self.connection.query(query, &[&quote(table)]).await?;
         let suffixes = [String::new(), format!("_{sql_type}")].into_iter();
         let suffixes = suffixes.chain((2..).map(|number| format!("_{sql_type}_{number}")));
         let mut names = suffixes.map(|suffix| identifier(field, &suffix));
@@ -162,14 +164,14 @@ impl<'a> Tables<'a> {
              ALTER TABLE {table} ADD {column} {sql_type};
              INSERT INTO mirrored_fields VALUES ({values})"
         );
-        let added = self.session.batch_execute(&add).await;
+        let added = self.connection.batch_execute(&add).await;
         added.with_context(|| format!("cannot add the column {column} to {table}; a long transaction may be using the table"))?;
         Ok(Column { field: field.to_owned(), sql_type: sql_type.to_owned(), name })
     }
 
     pub(super) async fn delete_all_instances(&self) -> Result<()> {
         for table in self.by_machine.values() {
-            self.session.batch_execute(&format!("DELETE FROM {}", quote(&table.name))).await?;
+            self.connection.batch_execute(&format!("DELETE FROM {}", quote(&table.name))).await?;
         }
         Ok(())
     }
@@ -185,7 +187,7 @@ impl<'a> Tables<'a> {
         let deleted: Vec<&String> =
             instances.iter().filter(|(_, row)| row.is_none()).map(|(id, _)| id).collect();
         if !deleted.is_empty() {
-            self.session
+            self.connection
                 .execute(&format!("DELETE FROM {name} WHERE id = ANY ($1)"), &[&deleted])
                 .await?;
         }
@@ -204,7 +206,7 @@ impl<'a> Tables<'a> {
              ON CONFLICT (id) DO UPDATE
              SET created_at = coalesce(excluded.created_at, existing.created_at), {updates}"
         );
-        self.session.execute(&upsert, &[&json::encode(&rows)?]).await?;
+        self.connection.execute(&upsert, &[&json::encode(&rows)?]).await?;
         Ok(())
     }
 }

@@ -25,7 +25,7 @@ use quorate_api::batch::Mutation;
 use quorate_client::{Client, ClientError};
 
 use self::row::{Finished, MAX_ROW_BYTES};
-use crate::database::Session;
+use crate::database::Connection;
 use crate::json;
 use crate::monitoring::Metrics;
 
@@ -33,7 +33,7 @@ const MAX_BATCH_LEN: i64 = 1_000;
 /// Each of these takes a round trip, for which the rest of the batch waits.
 const ROWS_PER_TURN: i64 = 8;
 const MAX_BATCH_BYTES: i64 = 4 << 20;
-/// Outcomes are committed at least this often, which also keeps the session from being idle.
+/// Outcomes are committed at least this often, which also keeps the connection from being idle.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// More than arrive between two cleanups.
@@ -128,32 +128,32 @@ pub(crate) struct Settings {
 }
 
 struct Relay<'a> {
-    session: &'a Session,
+    connection: &'a Connection,
     client: &'a Client,
     metrics: &'a Metrics,
     /// The name under which the cluster knows this connector. Empty without authentication.
     principal: String,
 }
 
-/// Returns only with an error. `session` must hold the lock of the outbox.
+/// Returns only with an error. `connection` must hold the lock of the outbox.
 pub(crate) async fn run(
-    session: &Session,
+    connection: &Connection,
     client: &Client,
     settings: Settings,
     metrics: &Metrics,
 ) -> Result<()> {
-    session.batch_execute(USE_INDEXES).await?;
+    connection.batch_execute(USE_INDEXES).await?;
     let principal = client.access().await?.name.unwrap_or_default();
-    let relay = Relay { session, client, metrics, principal };
+    let relay = Relay { connection, client, metrics, principal };
     while relay.finish_attempt(true).await? {}
 
-    let begin_attempt = session.prepare(BEGIN_ATTEMPT).await?;
+    let begin_attempt = connection.prepare(BEGIN_ATTEMPT).await?;
     let mut next_turn = i64::MIN;
     let mut cleaned_at = Instant::now();
     let mut behind_since_ms = None;
     loop {
         let limits = (ROWS_PER_TURN, MAX_BATCH_LEN, MAX_BATCH_BYTES);
-        let begun = session
+        let begun = connection
             .query_one(
                 &begin_attempt,
                 &[&relay.principal, &next_turn, &limits.0, &limits.1, &limits.2],
@@ -173,7 +173,7 @@ pub(crate) async fn run(
         }
         next_turn = last_turn.map_or(i64::MIN, |hash| hash.wrapping_add(1));
         if cleaned_at.elapsed() >= CLEANUP_INTERVAL {
-            session
+            connection
                 .execute(CLEAN_UP, &[&settings.retention.as_secs_f64(), &MAX_CLEANUP_LEN])
                 .await?;
             let was_behind = behind_since_ms.is_some();
@@ -192,10 +192,10 @@ impl Relay<'_> {
     /// Does steps 2 and 3 for the oldest unfinished attempt. Returns false if there is none.
     async fn finish_attempt(&self, is_retry: bool) -> Result<bool> {
         let read_at = Instant::now();
-        let rows = self.session.query(READ_ATTEMPT, &[&MAX_ROW_BYTES]).await?;
+        let rows = self.connection.query(READ_ATTEMPT, &[&MAX_ROW_BYTES]).await?;
         let Some(first) = rows.first() else { return Ok(false) };
         let age = duration(first.get("age_s"));
-        let waiting = self.session.query_opt(OLDEST_WAITING, &[]).await?.map(|row| row.get(0));
+        let waiting = self.connection.query_opt(OLDEST_WAITING, &[]).await?.map(|row| row.get(0));
         let oldest = duration(waiting.unwrap_or(f64::INFINITY).min(first.get("created_s")));
         self.metrics.outbox.on_behind(u64::try_from(oldest.as_millis()).unwrap_or(0));
 
@@ -237,7 +237,7 @@ impl Relay<'_> {
         }
         self.commit(&finished).await?;
         if !rejected.is_empty() {
-            self.session.execute(POSTPONE, &[&rejected, &unsent]).await?;
+            self.connection.execute(POSTPONE, &[&rejected, &unsent]).await?;
         }
         Ok(true)
     }
@@ -245,17 +245,17 @@ impl Relay<'_> {
     /// Lets the postponed rows that are due take turns again. If any row was postponed, returns the
     /// Unix time in milliseconds since which the oldest row has been waiting.
     async fn release_postponed(&self) -> Result<Option<u64>> {
-        if self.session.query_opt(ANY_POSTPONED, &[]).await?.is_none() {
+        if self.connection.query_opt(ANY_POSTPONED, &[]).await?.is_none() {
             return Ok(None);
         }
-        self.session.execute(RELEASE, &[&MAX_RELEASE_LEN]).await?;
-        let oldest = self.session.query_opt(OLDEST_WAITING, &[]).await?;
+        self.connection.execute(RELEASE, &[&MAX_RELEASE_LEN]).await?;
+        let oldest = self.connection.query_opt(OLDEST_WAITING, &[]).await?;
         Ok(oldest.and_then(|row| u64::try_from(duration(row.get(0)).as_millis()).ok()))
     }
 
     async fn commit(&self, finished: &[Finished]) -> Result<()> {
         let ids: Vec<i64> = finished.iter().map(|row| row.id).collect();
-        self.session.execute(FINISH, &[&ids, &json::encode(&finished)?]).await?;
+        self.connection.execute(FINISH, &[&ids, &json::encode(&finished)?]).await?;
         for row in finished {
             self.metrics.rows.get_or_create(&[("status", row.status)]).inc();
         }

@@ -73,7 +73,7 @@ fn parse_object(text: &str) -> Result<Option<Map<String, Value>>, String> {
 }
 
 /// Decides the status of a row. Fails if the result says nothing about the row itself, which must
-/// then be sent again. `is_retry` is true if an earlier session may have sent it.
+/// then be sent again. `is_retry` is true if an earlier connection may have sent it.
 pub(super) fn finish(
     id: i64,
     result: Result<Accepted, ClientError>,

@@ -12,21 +12,21 @@ use quorate::{Export, Pinned};
 use super::format::{
     Base, BaseName, FILES, Name, PART_BYTES, PurgesName, SegmentName, is_part_name, parts,
 };
-use super::upload::Session;
+use super::upload::Uploader;
 use super::{ArchiveError, Result, blocking};
 use crate::service::now_ms;
 
 /// A failed attempt costs a checkpoint, so the next one waits for this many intervals.
 const RETRY_INTERVALS: u32 = 3;
 
-pub(super) async fn upload_bases(session: &Session<'_>) -> Infallible {
-    let mut progress = session.progress.subscribe();
+pub(super) async fn upload_bases(uploader: &Uploader<'_>) -> Infallible {
+    let mut progress = uploader.progress.subscribe();
     let mut compacted_index = None;
     loop {
-        let error = session.renew_base(&mut compacted_index).await.err();
-        session.update(|progress| progress.base_error = error.as_ref().map(ToString::to_string));
+        let error = uploader.renew_base(&mut compacted_index).await.err();
+        uploader.update(|progress| progress.base_error = error.as_ref().map(ToString::to_string));
         if error.is_some() {
-            tokio::time::sleep(session.settings.interval.saturating_mul(RETRY_INTERVALS)).await;
+            tokio::time::sleep(uploader.settings.interval.saturating_mul(RETRY_INTERVALS)).await;
         }
         // The log is uploaded once in each interval, and may then turn out to have a gap.
         progress.mark_unchanged();
@@ -39,7 +39,7 @@ fn ago(period: Duration) -> u64 {
     now_ms().saturating_sub(u64::try_from(period.as_millis()).unwrap_or(u64::MAX))
 }
 
-impl Session<'_> {
+impl Uploader<'_> {
     /// Takes a base if one is due. `compacted_index` caches that field of the newest base.
     async fn renew_base(&self, compacted_index: &mut Option<u64>) -> Result<()> {
         let newest = {

@@ -24,7 +24,7 @@ const MAX_PURGES_PER_OBJECT: usize = 10_000;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the uploads of the log and of bases share while this node leads.
-pub(super) struct Session<'a> {
+pub(super) struct Uploader<'a> {
     pub(super) node: &'a Node<Registry>,
     pub(super) settings: &'a BackupSettings,
     pub(super) objects: Objects,
@@ -145,8 +145,8 @@ async fn lead(
         now
     };
     let progress = watch::Sender::new(Progress { head, bases, log_error: None, base_error: None });
-    let session = Session { node, settings, objects, progress, skipped, status: &service.backup };
-    let (never, _) = tokio::join!(session.upload_log(), base::upload_bases(&session));
+    let uploader = Uploader { node, settings, objects, progress, skipped, status: &service.backup };
+    let (never, _) = tokio::join!(uploader.upload_log(), base::upload_bases(&uploader));
     Ok(never)
 }
 
@@ -179,7 +179,7 @@ async fn check_history(node: &Node<Registry>, head: &Head, applied: u64) -> Resu
     }
 }
 
-impl Session<'_> {
+impl Uploader<'_> {
     pub(super) fn update(&self, change: impl FnOnce(&mut Progress)) {
         self.progress.send_modify(change);
         publish(self.status, self.progress.borrow().status());

@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 
 use crate::context::TIMEOUT;
 use crate::error::CliError;
+use crate::logins::{self, Login, Logins};
 use crate::options::GlobalArgs;
 use crate::output::Output;
 use crate::output::stderr::{note, warn};
-use crate::session::{self, Session, Sessions};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct LoginArgs {
@@ -49,12 +49,12 @@ pub(crate) async fn login(
         return Err(CliError::new(Exit::Error, "this cluster has no single sign-on")
             .hint("set oidc.issuer on its nodes, or use a token from `quorate token create`"));
     };
-    let session = sign_in(provider, args).await?;
+    let login = sign_in(provider, args).await?;
 
     // A token that the cluster refuses would only make all later commands fail.
-    config.token = Some(Token::parse(&session.id_token)?);
+    config.token = Some(Token::parse(&login.id_token)?);
     let access = Client::new(config.clone())?.access().await?;
-    Sessions::lock()?.insert(&config.endpoints, session)?;
+    Logins::lock()?.insert(&config.endpoints, login)?;
     if Token::from_env()?.is_some() {
         warn("QUORATE_TOKEN is set, and takes precedence over this session");
     }
@@ -67,7 +67,7 @@ pub(crate) async fn login(
 }
 
 pub(crate) fn logout(output: &mut Output, global: &GlobalArgs) -> Result<Exit, CliError> {
-    let was_signed_in = Sessions::lock()?.remove(&global.client_without_token()?.endpoints)?;
+    let was_signed_in = Logins::lock()?.remove(&global.client_without_token()?.endpoints)?;
     if output.is_table() {
         output.line(if was_signed_in { "signed out" } else { "you were not signed in" })?;
     } else {
@@ -77,7 +77,7 @@ pub(crate) fn logout(output: &mut Output, global: &GlobalArgs) -> Result<Exit, C
 }
 
 /// Runs the authorization code flow with PKCE (RFC 7636).
-async fn sign_in(provider: OidcClient, args: &LoginArgs) -> Result<Session, CliError> {
+async fn sign_in(provider: OidcClient, args: &LoginArgs) -> Result<Login, CliError> {
     let cannot_listen = |error| {
         CliError::new(Exit::Error, format!("cannot listen for the browser: {error}"))
             .hint("choose another --port")
@@ -85,8 +85,8 @@ async fn sign_in(provider: OidcClient, args: &LoginArgs) -> Result<Session, CliE
     let listener = TcpListener::bind(("127.0.0.1", args.port.unwrap_or(0))).await;
     let listener = listener.map_err(cannot_listen)?;
     let redirect = format!("http://{}/callback", listener.local_addr().map_err(cannot_listen)?);
-    let redirect = RedirectUrl::new(redirect).map_err(|error| session::failed(&error))?;
-    let client = session::oauth_client(&provider)?.set_redirect_uri(redirect);
+    let redirect = RedirectUrl::new(redirect).map_err(|error| logins::failed(&error))?;
+    let client = logins::oauth_client(&provider)?.set_redirect_uri(redirect);
 
     let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
     let scopes = provider.scopes.iter().cloned().map(Scope::new);
@@ -108,8 +108,8 @@ async fn sign_in(provider: OidcClient, args: &LoginArgs) -> Result<Session, CliE
         return Err(CliError::new(Exit::Error, format!("the provider has refused: {reason}")));
     };
     let request = client.exchange_code(AuthorizationCode::new(code)).set_pkce_verifier(verifier);
-    let tokens = request.request_async(&session::send).await;
-    Session::new(provider, &tokens.map_err(|error| session::failed(&error))?)
+    let tokens = request.request_async(&logins::send).await;
+    Login::new(provider, &tokens.map_err(|error| logins::failed(&error))?)
 }
 
 /// Waits for the browser. Any page can send requests to the port, but only ours knows `state`.

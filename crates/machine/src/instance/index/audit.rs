@@ -3,7 +3,7 @@
 use quorate_definition::meter::Meter;
 use quorate_store::{Slice, Table};
 
-use super::{DeadlineCache, Indexed, Reindexing, age, partition};
+use super::{DeadlineCache, Indexed, Reindexing, age, occupancy};
 use crate::instance::record::{id_of, instance_key};
 use crate::instance::{Database, Instance};
 use crate::storage::Storage;
@@ -30,7 +30,7 @@ impl Database {
                 let new = Some(Indexed::current(&instance));
                 let change = Reindexing { machine: machine.id(), id: instance.id, old: None, new };
                 deadlines.update(&mut rebuilt, &change);
-                partition::update(&mut rebuilt, &change);
+                occupancy::update(&mut rebuilt, &change);
                 age::update(&mut rebuilt, &mut counts, &change);
                 counts.indexes.update(&mut rebuilt, &mut quota, &change, meter);
 

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `age` | `AGE` definition, state, event | the id of the instance that entered the state with the event |
 //! | `deadline` | `DEADLINE` machine, time, event | the id of that instance, which has a timer then |
-//! | `partition` | `PARTITION` machine, state, value | the number of instances, for `limit.per` |
+//! | `occupancy` | `OCCUPANCY` machine, state, value | the number of instances, for `limit.per` |
 //! | `keys`, `set`, `build` | `INDEX` generation, … | nothing; the *declared* `indexes` of a machine (ADR 48) |
 
 mod age;
@@ -12,7 +12,7 @@ mod audit;
 mod build;
 mod deadline;
 mod keys;
-mod partition;
+mod occupancy;
 mod set;
 
 use quorate_definition::Definition;
@@ -86,7 +86,7 @@ impl Database {
     fn reindex(&mut self, change: &Reindexing<'_>, meter: &Meter) {
         let Database { storage, instances, quota, .. } = self;
         instances.deadlines.update(storage, change);
-        partition::update(storage, change);
+        occupancy::update(storage, change);
         let counts = instances.counts_mut(change.machine);
         age::update(storage, counts, change);
         counts.indexes.update(storage, quota, change, meter);

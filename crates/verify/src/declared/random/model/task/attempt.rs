@@ -4,7 +4,7 @@ use quorate_api::task::{Lease, LeaseStatus, ReportStatus, error_code};
 use quorate_machine::RejectionCode;
 use quorate_machine::task::{Action, Output, Renewal, Report, Resolution};
 
-use super::{Effect, Grant, Phase, Task};
+use super::{Effect, LeaseTerms, Phase, Task};
 use crate::declared::random::chart::Transition;
 use crate::declared::random::data::DECLINED;
 use crate::declared::random::model::coverage::{
@@ -29,19 +29,19 @@ fn value_of(output: &Output) -> Option<u64> {
 
 impl Model {
     /// The terms of `lease`, if it is the one valid lease of a task of `machine`.
-    fn grant_of(&mut self, machine: &str, lease: Lease) -> Option<Grant> {
+    fn grant_of(&mut self, machine: &str, lease: Lease) -> Option<LeaseTerms> {
         let task = self.tasks.open.get(&lease.number).filter(|it| it.queue.machine == machine);
-        let grant = task?.grant()?;
-        self.count(STALE_LEASE, grant.lease != lease);
-        (grant.lease == lease && self.now_ms < grant.expires_ms).then_some(grant)
+        let terms = task?.terms()?;
+        self.count(STALE_LEASE, terms.lease != lease);
+        (terms.lease == lease && self.now_ms < terms.expires_ms).then_some(terms)
     }
 
     pub(super) fn renew(&mut self, machine: &str, renewal: &Renewal) -> LeaseStatus {
-        let Some(grant) = self.grant_of(machine, renewal.lease) else { return LeaseStatus::Lost };
+        let Some(terms) = self.grant_of(machine, renewal.lease) else { return LeaseStatus::Lost };
         self.count(LEASE_RENEWED, true);
         let task = self.tasks.open.get_mut(&renewal.lease.number).expect("it has a lease");
-        let expires_ms = grant.timeout_at_ms.min(self.now_ms + grant.lease_ms);
-        task.phase = Phase::Leased(Grant { expires_ms, ..grant });
+        let expires_ms = terms.timeout_at_ms.min(self.now_ms + terms.lease_ms);
+        task.phase = Phase::Leased(LeaseTerms { expires_ms, ..terms });
         task.progress = renewal.progress.clone().or(task.progress.take());
         if task.is_cancelled { LeaseStatus::Cancelled } else { LeaseStatus::Held }
     }
@@ -166,12 +166,12 @@ impl Model {
         let Some(mut task) = self.after_timers(number) else { return };
         let is_due = task.due_ms().is_some_and(|due_ms| due_ms <= self.now_ms);
         self.require(is_due, "a lease or a delay lasts as long as promised", &task);
-        let Some(grant) = task.grant() else { return self.schedule(task, 0) };
+        let Some(terms) = task.terms() else { return self.schedule(task, 0) };
         task.effect = task.effect.max(Effect::Unknown);
         if task.is_cancelled {
             return self.confirm_cancellation(&task);
         }
-        let is_timeout = grant.expires_ms == grant.timeout_at_ms;
+        let is_timeout = terms.expires_ms == terms.timeout_at_ms;
         self.count(if is_timeout { ATTEMPT_TIMED_OUT } else { LEASE_EXPIRED }, true);
         let code = if is_timeout { error_code::TIMEOUT } else { error_code::LEASE_EXPIRED };
         self.fail(task, Failure { code, is_permanent: false, delay_ms: None });

@@ -6,7 +6,7 @@ use quorate_api::task::Lease;
 use quorate_machine::Limits;
 use quorate_machine::task::{FlowLimits, LeaseRequest};
 
-use super::{Grant, NOTHING_STARVES, Phase, QueueName, Task};
+use super::{LeaseTerms, NOTHING_STARVES, Phase, QueueName, Task};
 use crate::declared::random::chart::{Chart, TaskSettings};
 use crate::declared::random::model::Model;
 use crate::declared::random::model::coverage::{
@@ -143,9 +143,9 @@ impl Model {
         let FlowLimits { max_running, max_running_per_key, .. } = queue.limits();
         let others = || self.tasks.of_queue(task.queue);
         let is_ahead = |other: &Task| {
-            other.key == task.key && (other.id.number < task.id.number || other.grant().is_some())
+            other.key == task.key && (other.id.number < task.id.number || other.terms().is_some())
         };
-        let leased = others().filter(|other| other.grant().is_some());
+        let leased = others().filter(|other| other.terms().is_some());
         let leased: Vec<&str> = leased.map(|other| other.key.as_str()).collect();
         if !matches!(task.phase, Phase::Ready { .. }) {
             Some(Obstacle::NotReady)
@@ -173,7 +173,7 @@ impl Model {
     pub(super) fn allowances(&self, queues: &[QueueName]) -> Allowances {
         let allowance = |name: &QueueName| {
             let FlowLimits { max_running, rate, .. } = self.tasks.queues[name].limits();
-            let leased = self.tasks.of_queue(*name).filter(|task| task.grant().is_some()).count();
+            let leased = self.tasks.of_queue(*name).filter(|task| task.terms().is_some()).count();
             let by_leases = max_running.map(|max| (max as usize).saturating_sub(leased));
             // The registry may have forgotten any number of earlier starts, so this is only a bound.
             let by_rate = rate.and_then(|rate| rate.max).map(|max| max as usize);
@@ -291,7 +291,7 @@ impl Model {
         }
         let TaskSettings { lease_ms, timeout_ms, .. } = queue.settings;
         task.attempt += 1;
-        task.phase = Phase::Leased(Grant {
+        task.phase = Phase::Leased(LeaseTerms {
             lease,
             lease_ms,
             expires_ms: now_ms + lease_ms.min(timeout_ms),

@@ -70,12 +70,12 @@ struct Task {
 enum Phase {
     Scheduled { ready_ms: u64 },
     Ready { sequence: u64 },
-    Leased(Grant),
+    Leased(LeaseTerms),
     Failed,
 }
 
 #[derive(Copy, Clone, Debug)]
-struct Grant {
+struct LeaseTerms {
     lease: Lease,
     lease_ms: u64,
     expires_ms: u64,
@@ -93,8 +93,8 @@ enum Effect {
 }
 
 impl Task {
-    fn grant(&self) -> Option<Grant> {
-        if let Phase::Leased(grant) = self.phase { Some(grant) } else { None }
+    fn terms(&self) -> Option<LeaseTerms> {
+        if let Phase::Leased(terms) = self.phase { Some(terms) } else { None }
     }
 
     fn status(&self) -> TaskStatus {
@@ -111,7 +111,7 @@ impl Task {
     fn due_ms(&self) -> Option<u64> {
         match self.phase {
             Phase::Scheduled { ready_ms } => Some(ready_ms),
-            Phase::Leased(grant) => Some(grant.expires_ms),
+            Phase::Leased(terms) => Some(terms.expires_ms),
             Phase::Ready { .. } | Phase::Failed => None,
         }
     }
@@ -161,9 +161,9 @@ impl Model {
             key: task.key.clone(),
             priority: task.priority,
             attempt: task.attempt,
-            lease: task.grant().map(|grant| grant.lease),
+            lease: task.terms().map(|terms| terms.lease),
             due_ms: task.due_ms(),
-            input: task.grant().and(task.input),
+            input: task.terms().and(task.input),
             error: task.error.clone(),
             progress: task.progress.clone(),
         };

@@ -11,15 +11,15 @@ use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
 use crate::storage::{Storage, broken_invariant};
 
-fn partition_key(machine: MachineId, state: &str, value: &Data) -> Key {
-    Key::new(kind::PARTITION).bytes(&machine.to_be_bytes()).text(state).bytes(&keys::value(value))
+fn count_key(machine: MachineId, state: &str, value: &Data) -> Key {
+    Key::new(kind::OCCUPANCY).bytes(&machine.to_be_bytes()).text(state).bytes(&keys::value(value))
 }
 
 /// The keys of the counts that include an instance.
-fn partitions(machine: MachineId, instance: Option<Indexed<'_>>) -> Vec<Key> {
+fn count_keys(machine: MachineId, instance: Option<Indexed<'_>>) -> Vec<Key> {
     let Some(Indexed { definition, position, context }) = instance else { return Vec::new() };
     let key = |(state, _, per): (StateId, u64, Option<usize>)| {
-        Some(partition_key(machine, definition.state_name(state), &context[per?]))
+        Some(count_key(machine, definition.state_name(state), &context[per?]))
     };
     definition.limits(position.state).filter_map(key).collect()
 }
@@ -28,11 +28,11 @@ pub(super) fn update(storage: &mut Storage, change: &Reindexing<'_>) {
     if !change.old.iter().chain(&change.new).any(|instance| instance.definition.has_limits()) {
         return;
     }
-    let old = partitions(change.machine, change.old);
-    let new = partitions(change.machine, change.new);
+    let old = count_keys(change.machine, change.old);
+    let new = count_keys(change.machine, change.new);
     for key in old.iter().filter(|key| !new.contains(key)) {
         match count(storage, key) {
-            0 => broken_invariant("an instance is not counted in its partition"),
+            0 => broken_invariant("an instance is not counted towards its limit"),
             1 => storage.delete(key.clone()),
             count => storage.put(key.clone(), to_slice(&(count - 1))),
         }
@@ -50,10 +50,10 @@ fn count(storage: &Storage, key: &Key) -> u64 {
 }
 
 impl Occupancy for Database {
-    fn occupants(&self, machine: &str, state: &str, partition: Option<&Data>) -> u64 {
+    fn occupants(&self, machine: &str, state: &str, per_value: Option<&Data>) -> u64 {
         let machine = self.catalog.known(machine);
-        match partition {
-            Some(value) => count(&self.storage, &partition_key(machine.id(), state, value)),
+        match per_value {
+            Some(value) => count(&self.storage, &count_key(machine.id(), state, value)),
             None => self.population(machine).count_in(state),
         }
     }

@@ -1,6 +1,6 @@
-//! The sessions that `quorate login` has saved, and their renewal.
+//! The logins that `quorate login` has saved, and their renewal.
 //!
-//! A session belongs to the endpoints that it was created with, and its token goes to no others.
+//! A login belongs to the endpoints that it was created with, and its token goes to no others.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -32,7 +32,7 @@ const RENEWAL_MARGIN: Duration = Duration::from_secs(60);
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Session {
+pub(crate) struct Login {
     provider: OidcClient,
     pub(crate) id_token: String,
     refresh_token: Option<RefreshToken>,
@@ -60,12 +60,12 @@ type OAuthClient<Endpoint> = oauth2::Client<
     Endpoint,
 >;
 
-impl Session {
-    pub(crate) fn new(provider: OidcClient, tokens: &Tokens) -> Result<Session, CliError> {
+impl Login {
+    pub(crate) fn new(provider: OidcClient, tokens: &Tokens) -> Result<Login, CliError> {
         let id_token = tokens.extra_fields().id_token.clone();
         let id_token = id_token
             .ok_or_else(|| CliError::new(Exit::Error, "the provider has sent no ID token"))?;
-        Ok(Session { provider, id_token, refresh_token: tokens.refresh_token().cloned() })
+        Ok(Login { provider, id_token, refresh_token: tokens.refresh_token().cloned() })
     }
 
     /// How long the token is still valid. The cluster verifies it, so this only reads the claim.
@@ -76,11 +76,11 @@ impl Session {
         Duration::try_from_secs_f64(expires).ok()?.checked_sub(now)
     }
 
-    async fn renew(&self, refresh_token: &RefreshToken) -> Result<Session, CliError> {
+    async fn renew(&self, refresh_token: &RefreshToken) -> Result<Login, CliError> {
         let client = oauth_client(&self.provider)?;
         let tokens = client.exchange_refresh_token(refresh_token).request_async(&send).await;
         let mut renewed =
-            Session::new(self.provider.clone(), &tokens.map_err(|error| failed(&error))?)?;
+            Login::new(self.provider.clone(), &tokens.map_err(|error| failed(&error))?)?;
         renewed.refresh_token.get_or_insert_with(|| refresh_token.clone());
         Ok(renewed)
     }
@@ -90,7 +90,7 @@ impl Session {
 struct Saved {
     endpoints: Vec<String>,
     #[serde(flatten)]
-    session: Session,
+    login: Login,
 }
 
 impl Saved {
@@ -99,15 +99,15 @@ impl Saved {
     }
 }
 
-/// The file with all sessions. It is locked, because a refresh token may be good for only one use.
-pub(crate) struct Sessions {
+/// The file with all logins. It is locked, because a refresh token may be good for only one use.
+pub(crate) struct Logins {
     path: PathBuf,
     all: Vec<Saved>,
     _lock: File,
 }
 
-impl Sessions {
-    pub(crate) fn lock() -> Result<Sessions, CliError> {
+impl Logins {
+    pub(crate) fn lock() -> Result<Logins, CliError> {
         let path =
             path().ok_or_else(|| CliError::new(Exit::Error, "you have no home directory"))?;
         let read = || {
@@ -119,23 +119,19 @@ impl Sessions {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
                 bytes => serde_json::from_slice(&bytes?)?,
             };
-            Ok(Sessions { path: path.clone(), all, _lock: lock })
+            Ok(Logins { path: path.clone(), all, _lock: lock })
         };
         read().map_err(|error| CliError::file(&path, "read", &error))
     }
 
-    pub(crate) fn insert(
-        &mut self,
-        endpoints: &[Endpoint],
-        session: Session,
-    ) -> Result<(), CliError> {
+    pub(crate) fn insert(&mut self, endpoints: &[Endpoint], login: Login) -> Result<(), CliError> {
         self.remove(endpoints)?;
         let endpoints = endpoints.iter().map(|it| it.authority().to_owned()).collect();
-        self.all.push(Saved { endpoints, session });
+        self.all.push(Saved { endpoints, login });
         self.save()
     }
 
-    /// Returns whether any of the endpoints had a session.
+    /// Returns whether any of the endpoints had a login.
     pub(crate) fn remove(&mut self, endpoints: &[Endpoint]) -> Result<bool, CliError> {
         let len = self.all.len();
         self.all.retain(|saved| !endpoints.iter().any(|endpoint| saved.has(endpoint)));
@@ -157,34 +153,34 @@ impl Sessions {
     fn token(&mut self, endpoints: &[Endpoint]) -> Result<Option<Token>, CliError> {
         let covers_all = |saved: &Saved| endpoints.iter().all(|endpoint| saved.has(endpoint));
         let Some(at) = self.all.iter().position(covers_all) else { return Ok(None) };
-        let session = &self.all[at].session;
-        if session.time_left().is_none_or(|left| left < RENEWAL_MARGIN)
-            && let Some(refresh_token) = &session.refresh_token
+        let login = &self.all[at].login;
+        if login.time_left().is_none_or(|left| left < RENEWAL_MARGIN)
+            && let Some(refresh_token) = &login.refresh_token
         {
-            match block_on(session.renew(refresh_token)) {
+            match block_on(login.renew(refresh_token)) {
                 Ok(renewed) => {
-                    self.all[at].session = renewed;
+                    self.all[at].login = renewed;
                     self.save()?;
                 }
                 Err(error) => warn(&format!("cannot renew your session: {}", error.message)),
             }
         }
-        let session = &self.all[at].session;
-        if session.time_left().is_none() {
+        let login = &self.all[at].login;
+        if login.time_left().is_none() {
             return Err(CliError::new(
                 Exit::Error,
                 "your session has expired; run `quorate login`",
             ));
         }
-        Ok(Some(Token::parse(&session.id_token)?))
+        Ok(Some(Token::parse(&login.id_token)?))
     }
 }
 
-/// Returns the token of the session for `endpoints`. A session that cannot be used is only worth a
+/// Returns the token of the login for `endpoints`. A login that cannot be used is only worth a
 /// warning, because the command may still work with a client certificate.
 pub(crate) fn token(endpoints: &[Endpoint]) -> Option<Token> {
     path().filter(|path| path.exists())?;
-    let token = Sessions::lock().and_then(|mut sessions| sessions.token(endpoints));
+    let token = Logins::lock().and_then(|mut logins| logins.token(endpoints));
     token.inspect_err(|error| warn(&error.message)).ok().flatten()
 }
 
@@ -194,8 +190,8 @@ fn path() -> Option<PathBuf> {
 
 /// Clients are configured in synchronous code, on a thread that cannot block on its own runtime.
 fn block_on(
-    renewal: impl Future<Output = Result<Session, CliError>> + Send,
-) -> Result<Session, CliError> {
+    renewal: impl Future<Output = Result<Login, CliError>> + Send,
+) -> Result<Login, CliError> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.map_err(|error| failed(&error))?.block_on(renewal)

@@ -142,17 +142,19 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
     // Wait until the slow read blocks the applier thread, so that all following reads queue up
     // behind it.
     bounded(begun).await.expect("it is read");
-    let mut reads = Vec::new();
+    let mut reads = tokio::task::JoinSet::new();
     for _ in 0..80 {
         for _ in 0..1_000 {
             let node = node.clone();
-            reads.push(tokio::spawn(
-                async move { node.read(|words: &Words| words.list.len()).await },
-            ));
+            reads.spawn(async move { node.read(|words: &Words| words.list.len()).await });
         }
         // Wait until the node has received the reads queued so far. A call to `cluster_status` does
         // this, because it passes through the same queue.
         bounded(node.cluster_status(BOUND)).await;
+    }
+    // While the applier is blocked, a read can only end by being refused.
+    for _ in 0..40_000 {
+        assert_eq!(bounded(reads.join_next()).await.unwrap().unwrap(), Err(ReadError::Overloaded));
     }
     let proposer = node.clone();
     let proposed = tokio::spawn(async move { proposer.propose("second".into()).await });
@@ -162,17 +164,9 @@ async fn excess_reads_are_rejected_without_stopping_the_node() {
     drop(release);
     assert_eq!(bounded(proposed).await.expect("no panic"), Ok(2));
     assert_eq!(bounded(slow).await.expect("no panic"), Ok(true));
-    let mut refused = 0;
-    for read in reads {
-        match bounded(read).await.expect("no panic") {
-            Ok(_) => {}
-            Err(error) => {
-                assert_eq!(error, ReadError::Overloaded);
-                refused += 1;
-            }
-        }
+    for result in bounded(reads.join_all()).await {
+        assert!(matches!(result, Ok(_) | Err(ReadError::Overloaded)), "{result:?}");
     }
-    assert!(refused > 40_000, "{refused} of 80,000 reads were refused");
 }
 
 /// The argument for `skip_entry`, from the error of a node that panicked in `apply`.

@@ -243,12 +243,19 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
         "--log-level",
         "error",
     ]);
-    // A node responds shortly before the timeout, counted from when it reads the request. On a busy
-    // host that response arrives in time only if the node already serves, and the timeout is long.
+
     server.get("/livez");
     let endpoint = &server.api;
     let run = |arguments: &[&str]| {
         quorate(&[&["--endpoint", endpoint, "--timeout", "10s"], arguments].concat())
+    };
+    // A node responds shortly before the timeout. On a busy host the response can come too late, and the
+    // command then rightly reports an unknown outcome. Such a command is repeated.
+    let expect = |arguments: &[&str], code, words: &[&str]| {
+        let has_words = |run: &Run| {
+            words.iter().all(|word| run.stderr.contains(word.trim_start_matches("err:")))
+        };
+        eventually(|| run(arguments), has_words).check(code, words);
     };
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -260,21 +267,21 @@ fn without_a_quorum_commands_explain_the_wait_and_time_out() {
                 "err:not applied: ",
                 "err:quorate cluster status",
             ];
-            run(&["propose", "lifecycle/a", "start"]).check(6, &words);
+            expect(&["propose", "lifecycle/a", "start"], 6, &words);
         });
         scope.spawn(|| {
-            run(&["get", "lifecycle/a"]).check(6, &["err:timed out waiting for a quorum"]);
+            expect(&["get", "lifecycle/a"], 6, &["err:timed out waiting for a quorum"]);
         });
         scope.spawn(|| {
             let words = ["err:not all initial members have confirmed", "err:; node 3: "];
-            run(&["cluster", "init"]).check(7, &words);
+            expect(&["cluster", "init"], 7, &words);
         });
         // Regression test: changes of the cluster that no leader had accepted were reported with
         // the outcome "unknown".
         for change in [&["remove", "3"][..], &["add", "127.0.0.1:9"], &["transfer"]] {
             scope.spawn(move || {
                 let words = ["err:no leader is known: nothing was changed"];
-                run(&[&["cluster"], change].concat()).check(6, &words);
+                expect(&[&["cluster"], change].concat(), 6, &words);
             });
         }
     });

@@ -11,7 +11,7 @@
 //!
 //! A fan-out has records of its own, so its parent is written only twice: when it starts, and when
 //! it ends. In between, messages from the [outbox](crate::outbox) update its counts, and
-//! [`Apply::advance`] then does whatever has become possible, in bounded steps.
+//! [`Apply::advance_fan_out`] then does whatever has become possible, in bounded steps.
 //!
 //! | file | contents |
 //! |---|---|

@@ -20,3 +20,9 @@ pub(crate) const INDEX_ENTRY_COST: usize = 4;
 pub(crate) const SEEK_COST: usize = 40;
 /// The context values and list items that one unit decodes.
 pub(crate) const DECODED_ITEMS_PER_UNIT: usize = 4;
+
+/// Reading or writing a record of this many bytes that belongs to pending work. Such a record takes
+/// memory until the next checkpoint, so its bytes cost as much as those of an event.
+pub(crate) fn record_cost(bytes: usize) -> usize {
+    LOOKUP_COST + bytes / JSON_BYTES_PER_UNIT
+}

@@ -19,15 +19,17 @@
 //! | `events` | the event log: histories, the feed and retention |
 //! | `statistics` | counts and durations of transitions |
 //! | `suspension` | the machines whose background work is suspended after a panic |
-//! | `outbox` | the queues of messages between instances |
-//! | `quota`, `schedule` | how much is stored; when blocked work tries again |
+//! | `quota` | how much is stored |
+//! | `job` | the queues of work that is left to later entries, such as messages |
+//! | `blocked` | waiting work and incidents |
 //! | [`task`] | the queues and leases of tasks |
 //! | `instance` | records and indexes; the `Apply` through which all later modules change them |
 //! | `invocation` | decides which tasks and children an instance has, and what their outcomes mean |
 //! | `transition` | the write path; proposals, timers and deletions |
 //! | `worker` | polls, reports, and leases that expire |
-//! | `fan_out` | children, and several tasks at once |
-//! | `messaging` | delivers the messages in the outbox |
+//! | `messaging` | delivers messages |
+//! | `scheduler` | does the background work: machines take turns, within one budget |
+//! | `repair` | retries, resolves and discards incidents |
 //! | `migration`, `bulk` | commands that change many instances |
 //! | `webhook`, `access` | webhooks; principals and signed proposals |
 //! | `upgrade` | numbered migrations of the table |
@@ -37,21 +39,22 @@
 //! The definition language is in [`quorate_definition`]. Its main items are re-exported here.
 
 mod access;
+mod blocked;
 mod bulk;
 mod catalog;
 mod chart;
 mod cost;
 mod error;
 mod events;
-mod fan_out;
 mod instance;
 mod invocation;
+mod job;
 mod limits;
 mod messaging;
 mod migration;
-mod outbox;
 mod quota;
-mod schedule;
+mod repair;
+mod scheduler;
 pub mod simulation;
 mod state;
 mod statistics;
@@ -80,6 +83,7 @@ pub use instance::{
     Committed, Created, Deferred, Deleted, Filter, Ignored, ImportCommand, MAX_LIST_SCAN,
     ProposeCommand, StateUsage, Tally,
 };
+pub use invocation::Remedy;
 pub use limits::{Limits, MAX_STATES_IN_USE};
 pub use migration::Migrated;
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
@@ -99,6 +103,7 @@ pub use quorate_definition::{
     link, parse, parse_bytes, xstate,
 };
 pub use quorate_store::Tuning;
+pub use repair::{RepairCommand, Repaired};
 pub use state::{
     ApplyObserver, Command, MAX_FEATURE_LEVEL, MAX_TRANSACTION_STEPS, Registry, Reply,
     StateObserver, TableChanged, Transacted, View, snapshot_totals,

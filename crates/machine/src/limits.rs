@@ -39,15 +39,15 @@ pub struct Limits {
     pub max_edges_per_machine: usize,
     /// The maximum number of edges in the statistics of all machines. They stay in memory.
     pub max_edges: usize,
-    /// The maximum number of instances whose timers one log entry fires. It bounds how long timers
-    /// can delay other commands. At least 1.
+    /// The maximum number of instances of one machine whose timers one log entry fires.
+    /// At least 1.
     pub max_instances_per_timer_step: usize,
     /// The work after which the remaining overdue timers and deferred events of one instance are left
     /// to a later entry, in the units of a [`Meter`](crate::Meter). Nothing overtakes them meanwhile.
     pub catch_up_budget: usize,
     /// The maximum number of instances that one command migrates. At least 1.
     pub max_instances_per_migration_step: usize,
-    /// The maximum number of failed tasks that one command resolves. It is also the most of each
+    /// The maximum number of incidents that one command repairs. It is also the most of each
     /// kind of background work that one log entry does for a task queue, such as ending leases. At
     /// least 1.
     pub max_tasks_per_step: usize,
@@ -57,16 +57,16 @@ pub struct Limits {
     /// The maximum number of ready tasks that the record of their key lists. More of them save
     /// seeks, but are copied with every change to a task of the key. At least 1.
     pub max_tasks_in_key_record: usize,
-    /// The maximum number of outcomes that an instance keeps for `invoke.stopped`. At least 1.
-    pub max_stopped_tasks: usize,
-    /// The work that one timer entry spends on messages and fan-outs, in the units of a
-    /// [`Meter`](crate::Meter). A message or a small child costs about 100. At least 1.
-    pub message_budget: usize,
-    /// The maximum number of items that one fan-out starts in one log entry. At least 1.
+    /// The work that one timer entry does for all machines together, in the units of a
+    /// [`Meter`](crate::Meter). A timer, a message or a small child costs about 100. At least 1.
+    pub background_budget: usize,
+    /// The maximum number of items that one invocation starts in one log entry. At least 1.
     pub max_items_per_step: usize,
-    /// The number of ended fan-outs whose items an instance keeps for listing. At least 1.
-    pub max_ended_fan_outs: usize,
-    /// The maximum number of deferred events of an instance. Further ones are rejected.
+    /// The most waiting work of one machine that one log entry tries again. At least 1.
+    pub max_retries_per_step: usize,
+    /// The pause after such an entry if none of that work could go on, in milliseconds.
+    pub retry_pause_ms: u64,
+    /// The maximum number of events that callers can defer in an instance. Further ones are rejected.
     pub max_deferred_events: usize,
     /// The number of segments that are evicted from the feed after one command, or in one timer
     /// entry. One that has filled blocks of the event log evicts more, to make up for them. At
@@ -100,10 +100,10 @@ impl Default for Limits {
             max_tasks_per_step: 1_000,
             task_budget: 200_000,
             max_tasks_in_key_record: 16,
-            max_stopped_tasks: 64,
-            message_budget: 200_000,
+            background_budget: 200_000,
             max_items_per_step: 1_000,
-            max_ended_fan_outs: 16,
+            max_retries_per_step: 100,
+            retry_pause_ms: 100,
             max_deferred_events: 32,
             max_evictions: 64,
             sweep_budget: 20_000,

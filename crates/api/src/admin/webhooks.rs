@@ -346,6 +346,7 @@ impl From<Event> for Message {
             HistoryKind::Forced { .. } => "forced",
             HistoryKind::Migrated { .. } => "migrated",
             HistoryKind::Deleted { .. } => "deleted",
+            HistoryKind::Incident { .. } => "incident",
             HistoryKind::Defined => "defined",
             HistoryKind::Rejected { .. } => "rejected",
             HistoryKind::Other => "other",

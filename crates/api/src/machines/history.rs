@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::incident::{IncidentAction, WorkKind};
 use crate::outcome::RejectionCode;
 use crate::relations::EventCause;
 use crate::signed::Proof;
@@ -161,6 +162,20 @@ pub enum HistoryKind {
     },
     /// A new version of the machine was defined. Occurs only in the feed, not in histories.
     Defined,
+    /// Work of the instance has become an incident, or an operator has dealt with one. The instance
+    /// itself is unchanged, and may have been deleted.
+    Incident {
+        /// What has happened.
+        action: IncidentAction,
+        /// The id of the incident.
+        incident: u64,
+        /// The kind of the work.
+        work: WorkKind,
+        /// The name of the invocation, the timer or the event.
+        name: String,
+        /// The code of the error.
+        code: String,
+    },
     /// A rejected proposal, a transition of a timer that failed, or the outcome of a task that had
     /// been cancelled.
     Rejected {

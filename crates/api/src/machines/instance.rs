@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::feed::Position;
-use crate::relations::{DeferredEvent, FanOut, Parent};
+use crate::incident::{Incident, WaitingWork};
+use crate::relations::{DeferredEvent, Invocation, Parent};
 use crate::task::Task;
 use crate::token::Etag;
 
@@ -74,12 +75,23 @@ pub struct Instance<S = String, C = Map<String, Value>> {
     /// The instance that has invoked this one; absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,
-    /// The fan-outs that are running or have ended recently, oldest first; absent if there are none.
+    /// The invocations that are running or stopping, and then those that have ended and are kept;
+    /// absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub fan_outs: Vec<FanOut>,
-    /// The deferred events, oldest first; absent if there are none.
+    pub invocations: Vec<Invocation>,
+    /// The oldest 20 incidents of the instance, and the oldest 20 of its descendants; absent if there
+    /// are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incidents: Vec<Incident>,
+    /// The oldest 20 pieces of its work that are waiting; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<WaitingWork>,
+    /// The oldest 100 deferred events; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deferred: Vec<DeferredEvent>,
+    /// The number of all deferred events; absent if there are none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred_count: Option<u64>,
     /// The creation time, in milliseconds since the Unix epoch. An import can set it.
     pub created_ms: u64,
     /// The time at which the instance entered its state, in milliseconds since the Unix epoch, or 0

@@ -3,6 +3,7 @@
 pub mod definition;
 pub mod feed;
 pub mod history;
+pub mod incident;
 pub mod instance;
 pub mod migration;
 pub mod relations;

@@ -17,22 +17,24 @@ pub struct Parent {
     pub machine: String,
     /// The id of the parent. It may have been deleted since.
     pub id: String,
-    /// The `number` of the parent's fan-out.
-    pub fan_out: u64,
-    /// The position of the child among the items of that fan-out, from 0.
+    /// The `number` of the parent's invocation.
+    pub invocation: u64,
+    /// The position of the child among the items of that invocation, from 0.
     pub index: u32,
     /// Whether the parent still waits for the child's outcome.
     pub waiting: bool,
 }
 
-/// One run of an `invoke` that has a `machine` or `forEach`, or is part of a list.
+/// One run of an `invoke`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct FanOut {
+pub struct Invocation {
     /// Identifies the run. Later ones have greater numbers.
     pub number: u64,
-    /// The state that has invoked it.
+    /// The name of the invocation.
+    pub name: String,
+    /// The state that has invoked it; empty at the top level.
     pub state: String,
     /// The machine of the children; absent if the items are tasks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -41,7 +43,7 @@ pub struct FanOut {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<String>,
     /// Where it is in its life.
-    pub status: FanOutStatus,
+    pub status: InvocationStatus,
     /// The number of items.
     pub total: u32,
     /// How many items have started and not ended.
@@ -50,20 +52,19 @@ pub struct FanOut {
     pub completed: u32,
     /// How many have failed, or were cancelled.
     pub failed: u32,
-    /// The failure that has stopped the fan-out, if one has.
+    /// How many are incidents.
+    pub incidents: u32,
+    /// The failure that has stopped the invocation, if one has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<TaskError>,
-    /// Why it cannot go on, in one sentence; absent unless it is blocked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub problem: Option<String>,
 }
 
-/// Where a fan-out is in its life.
+/// Where an invocation is in its life.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 #[serde(rename_all = "snake_case")]
-pub enum FanOutStatus {
+pub enum InvocationStatus {
     /// It starts its items, or waits for them.
     Running,
     /// An item has failed or the state was exited, and it waits for the cancelled items to end.
@@ -72,13 +73,13 @@ pub enum FanOutStatus {
     Ended,
 }
 
-/// A child or a task that a fan-out has started.
+/// A child or a task that an invocation has started.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct FanOutItem {
-    /// The `number` of the fan-out.
-    pub fan_out: u64,
+pub struct InvocationItem {
+    /// The `number` of the invocation.
+    pub invocation: u64,
     /// The position of the item, from 0.
     pub index: u32,
     /// The machine of the child; absent for a task.
@@ -91,7 +92,10 @@ pub struct FanOutItem {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
     /// What has become of it.
-    pub status: FanOutItemStatus,
+    pub status: ItemStatus,
+    /// The id of its incident, if it is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incident: Option<u64>,
     /// The declared fields of its output, if it has completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output: Option<Map<String, Value>>,
@@ -100,12 +104,12 @@ pub struct FanOutItem {
     pub error: Option<TaskError>,
 }
 
-/// What has become of an item of a fan-out.
+/// What has become of an item of an invocation.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 #[serde(rename_all = "snake_case")]
-pub enum FanOutItemStatus {
+pub enum ItemStatus {
     /// It has not ended.
     Running,
     /// It was cancelled, and has not ended yet.
@@ -114,8 +118,14 @@ pub enum FanOutItemStatus {
     CancelRejected,
     /// It has succeeded.
     Completed,
-    /// It has ended in any other way.
+    /// It has ended with a failure.
     Failed,
+    /// It has ended before anyone began its work.
+    NotStarted,
+    /// It has ended, and its work may or may not have been done.
+    Unknown,
+    /// It has failed, and waits for an operator.
+    Incident,
 }
 
 /// The response to `GET /v1/machines/{machine}/instances/{id}/children`.
@@ -123,14 +133,14 @@ pub enum FanOutItemStatus {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
 pub struct ChildList {
-    /// The items that have started, sorted by fan-out and by index.
-    pub items: Vec<FanOutItem>,
+    /// The items that have started, sorted by invocation and by index.
+    pub items: Vec<InvocationItem>,
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// A fan-out that cannot go on.
+/// A invocation that cannot go on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use quorate_definition::expr::Data;
-use quorate_definition::fan_out::FanOutId;
+use quorate_definition::invocation::FanOutId;
 use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_definition::task::{Invoke, STOPPED_EVENT};
 use quorate_definition::{Definition, StateId, TimerId};
@@ -73,14 +73,10 @@ pub(crate) enum Cause {
     Timer(TimerId),
     /// An operator has forced the instance into the state.
     Force,
-    /// The task that this state invokes has completed.
-    TaskDone(StateId),
-    /// The task that this state invokes has failed its last attempt.
-    TaskError(StateId),
-    /// All items of this fan-out have ended, and none has made it stop.
-    FanOutDone(FanOutId),
-    /// This fan-out has failed, and all its items have ended.
-    FanOutError(FanOutId),
+    /// All items of this invocation have ended, and none has made it stop.
+    Done(InvocationId),
+    /// This invocation has failed, and all its items have ended.
+    Error(InvocationId),
     /// No cancelled task or child of the instance is running any more.
     Stopped,
     /// A message of the instance has been rejected.
@@ -94,19 +90,12 @@ impl Cause {
             Cause::Event(event) => definition.event_name(event).into(),
             Cause::Timer(id) => timers::label(definition.timer(id)).into(),
             Cause::Force => "(force)".into(),
-            Cause::TaskDone(state) => invocation(definition, state).task.done_name().into(),
-            Cause::TaskError(state) => invocation(definition, state).task.error_name().into(),
-            Cause::FanOutDone(id) => definition.fan_out(id).done_name().into(),
-            Cause::FanOutError(id) => definition.fan_out(id).error_name().into(),
+            Cause::Done(id) => definition.invocation(id).done_name().into(),
+            Cause::Error(id) => definition.invocation(id).error_name().into(),
             Cause::SendRejected => SEND_REJECTED_EVENT.into(),
             Cause::Stopped => STOPPED_EVENT.into(),
         }
     }
-}
-
-/// The `invoke` of a state that is known to have one.
-pub(crate) fn invocation(definition: &Definition, state: StateId) -> &Invoke {
-    definition.invoke(state).expect("a task has an invoking state")
 }
 
 /// Whether `state` stays active when `exited` and its descendants are left.
@@ -114,21 +103,17 @@ pub(crate) fn is_above(definition: &Definition, state: StateId, exited: Option<S
     exited.is_none_or(|exited| exited != state && definition.is_within(exited, state))
 }
 
-/// The active states that invoke a task, outermost first.
-pub(crate) fn invoking_states(definition: &Definition, leaf: StateId) -> Vec<StateId> {
-    let invokes = |state: &StateId| definition.invoke(*state).is_some();
-    let mut states: Vec<StateId> = definition.ancestors(leaf).filter(invokes).collect();
-    states.reverse();
-    states
-}
-
-/// The names of the tasks that a transition starts, and of the machines of its children.
-pub(crate) fn started_by(definition: &Definition, change: &StateChange) -> Vec<String> {
-    let states = invoking_states(definition, change.to).into_iter();
-    let entered = states.filter(|state| !is_above(definition, *state, change.exited));
-    let tasks = entered.map(|state| &*invocation(definition, state).task.name);
-    let fan_outs =
-        definition.active_fan_outs(change.to).into_iter().map(|id| definition.fan_out(id));
-    let fan_outs = fan_outs.filter(|fan_out| !is_above(definition, fan_out.state, change.exited));
-    tasks.chain(fan_outs.map(|fan_out| fan_out.work.name())).map(str::to_owned).collect()
+/// The names of the tasks that a transition out of `from` starts, and of the machines of its children.
+pub(crate) fn started_by(
+    definition: &Definition,
+    from: StateId,
+    change: &StateChange,
+) -> Vec<String> {
+    let active =
+        definition.active_invocations(change.to).into_iter().map(|id| definition.invocation(id));
+    let started = active.filter(|it| {
+        it.state
+            .map_or(definition.is_final(from), |state| !is_above(definition, state, change.exited))
+    });
+    started.map(|it| it.work.name().to_owned()).collect()
 }

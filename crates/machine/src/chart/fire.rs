@@ -201,7 +201,10 @@ fn choose(
                 Err(reason) => reason,
             };
             is_refused |= reason.code() != RejectionCode::GuardFailed;
-            failure.get_or_insert(reason);
+            // A full state is reported first, because a message must then wait rather than fail.
+            if failure.as_ref().is_none_or(|first: &Reason| reason.passes() && !first.passes()) {
+                failure = Some(reason);
+            }
         }
         // Only guards fall through: an outer handler must not undo a role or a limit.
         if is_refused {

@@ -92,7 +92,7 @@ impl<'a> Macrostep<'a> {
         Macrostep { definition, eval, mode, change, done: VecDeque::new(), tables: 0, max_spent }
     }
 
-    /// Raises the done event of the current leaf, because all its fan-outs have ended. It is handled
+    /// Raises the done event of the current leaf, because all its invocations have ended. It is handled
     /// after the first transition.
     pub(crate) fn raise_done(&mut self) {
         self.done.push_back(self.change.to);
@@ -105,11 +105,7 @@ impl<'a> Macrostep<'a> {
         event: EventData<'_>,
         values: &[Data],
     ) -> Result<StateChange, Reason> {
-        // Unlike in SCXML, a global transition leaves its target alone if that is active.
-        let is_active = |target: &StateId| self.definition.is_within(self.change.to, *target);
-        let source = transition
-            .source
-            .or_else(|| transition.target.filter(|_| !transition.reenter).filter(is_active));
+        let source = effective_source(self.definition, self.change.to, transition);
         self.microstep(source, transition, event, values)?;
         self.finish()
     }
@@ -370,6 +366,19 @@ impl<'a> Macrostep<'a> {
         }
         Ok(change)
     }
+}
+
+/// The state from which a transition is taken. Unlike in SCXML, a global transition leaves its target
+/// alone if that is active.
+pub(crate) fn effective_source(
+    definition: &Definition,
+    leaf: StateId,
+    transition: &Transition,
+) -> Option<StateId> {
+    let is_active = |target: &StateId| definition.is_within(leaf, *target);
+    transition
+        .source
+        .or_else(|| transition.target.filter(|_| !transition.reenter).filter(is_active))
 }
 
 /// Starts a new instance with the context of `eval`. Given a `state`, it starts in the initial leaf

@@ -58,9 +58,9 @@ pub(crate) fn failed(eval: &EvalContext<'_>, id: TimerId) -> RunningTimer {
 pub(crate) struct Expiry {
     /// `None` if the timer takes no transition.
     pub(crate) change: Option<StateChange>,
-    /// Why the first transition that has failed did so. A false guard and a full state are no
-    /// failures.
-    pub(crate) failure: Option<RejectionCode>,
+    /// Why the first transition that has failed did so. A false guard is no failure, and a
+    /// full state is one only if no other transition is taken or has failed.
+    pub(crate) failure: Option<Reason>,
     /// How a repeating timer goes on, unless the transition stops or restarts it.
     pub(crate) next: Option<RunningTimer>,
 }
@@ -75,7 +75,7 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
         Ok(recurrence) => recurrence,
         Err(reason) => {
             let next = Some(RunningTimer::off(due.id, eval.now_ms));
-            return Expiry { change: None, failure: Some(reason.code()), next };
+            return Expiry { change: None, failure: Some(reason), next };
         }
     };
     // The deadline may come from older rules of its time zone. If the new rules make it later,
@@ -91,26 +91,36 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
 /// Takes the first transition of a timer that is enabled and succeeds.
 fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Timer) -> Expiry {
     let scope = scope(definition, eval, &[]);
-    let is_enabled = |transition: &&Transition| {
-        transition.guard.as_ref().is_none_or(|guard| guard.eval(&scope) == Ok(Data::Bool(true)))
-    };
+
     let take = |transition: &Transition| {
         let change = Macrostep::new(definition, eval, Mode::Timed).expire(transition)?;
         check_capacity(definition, eval, &change).map(|()| change)
     };
     let mut failure = None;
+    let mut full_state = None;
     let max_spent = eval.meter.spent().saturating_add(MACROSTEP_BUDGET);
-    for transition in timer.transitions.iter().filter(is_enabled) {
+    for transition in &timer.transitions[..] {
+        if let Some(guard) = &transition.guard {
+            match guard.eval(&scope) {
+                Ok(Data::Bool(true)) => {}
+                Ok(_) => continue,
+                Err(error) => {
+                    failure = failure.or(Some(Reason::eval_failed(guard, error)));
+                    continue;
+                }
+            }
+        }
         if eval.meter.spent() > max_spent {
-            failure = failure.or(Some(RejectionCode::CostExceeded));
+            failure = failure.or(Some(Reason::OverBudget));
             break;
         }
-        match take(transition).map_err(|reason| reason.code()) {
+        match take(transition) {
             Ok(change) => return Expiry { change: Some(change), failure, next: None },
-            Err(RejectionCode::LimitReached) => {}
-            Err(code) => failure = failure.or(Some(code)),
+            Err(reason) if reason.passes() => full_state = full_state.or(Some(reason)),
+            Err(reason) => failure = failure.or(Some(reason)),
         }
     }
+    let failure = failure.or(full_state);
     let Some(last) = timer.transitions.last().filter(|_| timer.kind == TimerKind::Timeout) else {
         return Expiry { change: None, failure, next: None };
     };
@@ -119,11 +129,7 @@ fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Time
     let change = take(&Transition { assign: [].into(), ..last.clone() })
         .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last))
         .expect("a forced macrostep cannot fail");
-    Expiry {
-        change: Some(change),
-        failure: failure.or(Some(RejectionCode::LimitReached)),
-        next: None,
-    }
+    Expiry { change: Some(change), failure, next: None }
 }
 
 /// An instance before it migrates from one version to the next.

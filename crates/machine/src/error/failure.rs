@@ -1,4 +1,4 @@
-//! Why a task has failed. The history of an instance keeps these too.
+//! Why a piece of work has failed. Histories and incidents keep these.
 
 use quorate_api::outcome::RejectionCode;
 use quorate_api::task::{self as api, error_code};
@@ -19,10 +19,10 @@ pub struct HandlerError {
     pub stack: Option<String>,
 }
 
-/// Why an attempt or a task failed, or why a task could not be resolved.
+/// Why an attempt or another piece of work has failed, or why an incident could not be repaired.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Failure {
-    /// The handler raised an error.
+    /// The handler raised an error, or the child has ended in a state that has one.
     Handler(HandlerError),
     /// The worker neither renewed its lease nor reported in time.
     LeaseExpired,
@@ -34,12 +34,18 @@ pub enum Failure {
     KeyTooLong(usize),
     /// The output does not fit its declaration.
     Output(Box<Reason>),
-    /// `onDone` or `onError` could not be taken.
+    /// A transition could not be taken.
     Transition(Box<Reason>),
-    /// The machine has no open task with this id.
-    NotFound,
-    /// Only a failed task can be resolved, and this one has another status.
-    NotFailed(api::TaskStatus),
+    /// A message, the creation of a child or the remedy of an operator was rejected.
+    Rejected(Box<Reason>),
+    /// The child would have too many ancestors.
+    TooDeep,
+    /// The child was deleted before it ended.
+    Deleted,
+    /// The child runs on without its parent.
+    Abandoned,
+    /// The item was cancelled.
+    Cancelled,
 }
 
 impl Failure {
@@ -52,34 +58,78 @@ impl Failure {
             Failure::Input(_) | Failure::KeyTooLong(_) => error_code::INPUT_INVALID,
             Failure::Output(_) => error_code::OUTPUT_INVALID,
             Failure::Transition(_) => error_code::TRANSITION_FAILED,
-            Failure::NotFound => RejectionCode::TaskNotFound.as_str(),
-            Failure::NotFailed(_) => RejectionCode::Conflict.as_str(),
+            Failure::Rejected(reason) => reason.code().as_str(),
+            Failure::TooDeep => "too_deep",
+            Failure::Deleted => "deleted",
+            Failure::Abandoned => "abandoned",
+            Failure::Cancelled => "cancelled",
         }
     }
 
     /// The message for users.
     pub fn message(&self) -> String {
         match self {
-            // `onError` can copy these three into a context, so rewording one changes `apply`.
             Failure::Handler(error) => error.message.clone(),
             Failure::LeaseExpired => "the worker did not renew its lease in time".into(),
             Failure::Timeout => "the attempt took longer than the task's timeout".into(),
 
-            Failure::Input(reason) => format!("cannot create the task: {}", explain(reason)),
+            Failure::Input(reason) => format!("cannot evaluate the input: {}", explain(reason)),
             Failure::KeyTooLong(bytes) => InputError::KeyTooLong(*bytes).to_string(),
             Failure::Output(reason) => explain(reason),
             Failure::Transition(reason) => {
                 format!("cannot take the transition: {}", explain(reason))
             }
-            Failure::NotFound => "the task does not exist, or has ended".into(),
-            Failure::NotFailed(status) => format!("the task is {}, not failed", status.as_str()),
+            Failure::Rejected(reason) => reason.to_string(),
+            Failure::TooDeep => format!("children can be nested at most {MAX_DEPTH} levels deep"),
+            Failure::Deleted => "the child was deleted".into(),
+            Failure::Abandoned => "the child was abandoned".into(),
+            Failure::Cancelled => "the item was cancelled".into(),
         }
+    }
+
+    /// The value of `event.error.message`. A transition can copy it into a context, so rewording it changes
+    /// `apply`. That is why it leaves out a [`Reason`], whose wording is free.
+    pub(crate) fn event_message(&self) -> String {
+        self.reason()
+            .map_or_else(|| self.message(), |_| format!("the item has failed with {}", self.code()))
+    }
+
+    pub(crate) fn reason(&self) -> Option<&Reason> {
+        let (Failure::Input(reason)
+        | Failure::Output(reason)
+        | Failure::Transition(reason)
+        | Failure::Rejected(reason)) = self
+        else {
+            return None;
+        };
+        Some(reason)
+    }
+
+    /// Whether the cause passes by itself, so that the work waits instead of becoming an incident.
+    pub(crate) fn passes(&self) -> bool {
+        self.reason().is_some_and(Reason::passes)
+    }
+
+    /// Whether the work itself has failed, which `onError` and `failFast` are for. A bad input or output
+    /// is a mistake in a definition or a handler instead, and the work may even have been done.
+    pub(crate) fn is_failure_of_work(&self) -> bool {
+        !matches!(self, Failure::Input(_) | Failure::KeyTooLong(_))
+            && self.code() != error_code::OUTPUT_INVALID
+    }
+
+    /// Returns the failure for a reply, which is cached and must not quote an instance's data.
+    pub(crate) fn without_text(self) -> Failure {
+        let Failure::Handler(HandlerError { code, .. }) = self else { return self };
+        Failure::Handler(HandlerError { code, message: "it has failed again".into(), stack: None })
     }
 
     /// Removes whatever may be the data of an instance from a failure in a reply. Those never hold
     /// the error of a handler.
     pub(crate) fn redact(&mut self) {
-        if let Failure::Input(reason) | Failure::Output(reason) | Failure::Transition(reason) = self
+        if let Failure::Input(reason)
+        | Failure::Output(reason)
+        | Failure::Transition(reason)
+        | Failure::Rejected(reason) = self
         {
             reason.redact();
         }
@@ -103,6 +153,12 @@ fn explain(reason: &Reason) -> String {
         FieldSource::Assignment | FieldSource::Migration | FieldSource::Message => {
             reason.to_string()
         }
+    }
+}
+
+impl From<Reason> for Failure {
+    fn from(reason: Reason) -> Failure {
+        Failure::Rejected(reason.into())
     }
 }
 

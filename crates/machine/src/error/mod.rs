@@ -2,7 +2,6 @@
 
 mod check;
 mod failure;
-mod item;
 mod query;
 mod reason;
 mod rejected;

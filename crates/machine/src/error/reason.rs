@@ -6,8 +6,8 @@
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
-use quorate_definition::fan_out::MAX_FAN_OUT_ITEMS;
 use quorate_definition::field::{FieldError, FieldErrorKind};
+use quorate_definition::invocation::MAX_FAN_OUT_ITEMS;
 use quorate_definition::message::SEND_REJECTED_EVENT;
 use quorate_definition::task::{InputError, OutputError, STOPPED_EVENT};
 use quorate_definition::{Cron, quoted};
@@ -235,6 +235,32 @@ pub enum Reason {
     WouldDefer,
     /// The instance has more overdue timers and deferred events than one entry can handle.
     CatchingUp,
+    /// The work must not overtake the items of an invocation.
+    AwaitsInvocation {
+        /// The name of the invocation.
+        invocation: String,
+    },
+    /// A child has rejected its cancellation with the [`RejectionCode`] of this number.
+    CancelRejected(u8),
+    /// An invocation was cancelled for an `onError` that has not left its state after all.
+    CancelledInVain,
+    /// A `forEach` reads an invocation that may have run, but whose outcomes were not kept.
+    OutcomesLost {
+        /// The name of the invocation.
+        invocation: String,
+    },
+    /// A list of outcomes is too large for one event.
+    TooManyOutcomes,
+    /// The machine has no incident with this id.
+    IncidentNotFound,
+    /// The work of the incident has no output, so it cannot be resolved with one.
+    NeedsNoOutput,
+    /// A retry would repeat work that may have been done.
+    NeedsRerun,
+    /// The incident is about a timeout, which has left its state already.
+    CannotRetry,
+    /// Without the work of the incident, its instance would wait for ever.
+    CannotDiscard,
 }
 
 /// Where an invalid field value came from.
@@ -256,6 +282,24 @@ pub enum FieldSource {
 }
 
 impl Reason {
+    /// Returns what work waits for after this rejection, or `None` if the cause does not pass by itself.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "an incident is the safe default")]
+    pub(crate) fn wait_reason(&self) -> Option<WaitReason> {
+        match self {
+            Reason::QuotaExceeded { .. } | Reason::DiskSpaceLow => Some(WaitReason::Quota),
+            Reason::StateLimit { .. } => Some(WaitReason::Limit),
+            Reason::MachineSuspended => Some(WaitReason::Suspended),
+            Reason::CatchingUp => Some(WaitReason::Busy),
+            Reason::AwaitsInvocation { .. } => Some(WaitReason::Invocation),
+            Reason::CancelRejected(_) => Some(WaitReason::CancelRejected),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn passes(&self) -> bool {
+        self.wait_reason().is_some()
+    }
+
     pub(crate) fn invalid(error: &CheckError) -> Reason {
         match error {
             CheckError::Malformed { .. } => Reason::Malformed,
@@ -335,6 +379,15 @@ impl Reason {
             | Reason::UnknownCursor
             | Reason::NotFinal { .. }
             | Reason::NoParent
+            | Reason::AwaitsInvocation { .. }
+            | Reason::CancelRejected(_)
+            | Reason::CancelledInVain
+            | Reason::OutcomesLost { .. }
+            | Reason::IncidentNotFound
+            | Reason::NeedsNoOutput
+            | Reason::NeedsRerun
+            | Reason::CannotRetry
+            | Reason::CannotDiscard
             | Reason::CancelIgnored
             | Reason::OutputChanged { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
@@ -343,6 +396,7 @@ impl Reason {
             Reason::TaskNotFound { .. } => RejectionCode::TaskNotFound,
             Reason::TooLarge
             | Reason::OutputTooLarge { .. }
+            | Reason::TooManyOutcomes
             | Reason::MessageTooLarge { .. }
             | Reason::ItemCount { .. } => RejectionCode::TooLarge,
             Reason::Signature(_) | Reason::MissingRole { .. } => RejectionCode::Forbidden,
@@ -419,7 +473,7 @@ impl std::fmt::Display for Reason {
             Reason::ItemCount { count, max } => {
                 write!(f, "`forEach` has {count} items, but must have 0 to {max}")?;
                 let could_count = *max < MAX_FAN_OUT_ITEMS && *count > 0;
-                if could_count { f.write_str("; for more, set `collect` to false") } else { Ok(()) }
+                if could_count { f.write_str("; for more, let `onDone` read only the counts") } else { Ok(()) }
             }
             Reason::DeferredFull { events } => {
                 write!(f, "the instance has no room to defer another event; it keeps {events} already")
@@ -432,10 +486,40 @@ impl std::fmt::Display for Reason {
             Reason::CatchingUp => f.write_str(
                 "the instance must first work off its overdue timers and deferred events; send a new request in a moment",
             ),
+            Reason::AwaitsInvocation { invocation } => {
+                write!(f, "the items of the invocation {invocation:?} come first")
+            }
+            Reason::CancelRejected(code) => write!(
+                f,
+                "the child rejects its cancellation ({}); let it finish, or run `quorate abandon`",
+                RejectionCode::from_number(*code).map_or("unknown", RejectionCode::as_str)
+            ),
+            Reason::CancelledInVain => f.write_str(
+                "the invocation was cancelled for an `onError` that has not left the state; move the instance on",
+            ),
+            Reason::OutcomesLost { invocation } => write!(
+                f,
+                "if {invocation:?} has run before a migration or an import, its outcomes are unknown; \
+                 discard the incident to go on without them"
+            ),
+            Reason::TooManyOutcomes => f.write_str(
+                "the outcomes do not fit into one event; go through them with `forEach` instead",
+            ),
+            Reason::IncidentNotFound => f.write_str("the incident does not exist, or is over"),
+            Reason::NeedsNoOutput => f.write_str("only a task or a child can be resolved with an output"),
+            Reason::NeedsRerun => f.write_str(
+                "the work may have been done, but has left no result; resolve it with an output, or retry with `rerun`",
+            ),
+            Reason::CannotRetry => f.write_str(
+                "the timeout has left its state already; check the instance, and discard the incident",
+            ),
+            Reason::CannotDiscard => f.write_str(
+                "the instance would wait for ever; retry or resolve the incident, or move the instance on",
+            ),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::OutputChanged { work, field } => write!(
                 f,
-                "the running fan-out of {} does not keep the output field {} as the new version declares it; migrate once it has ended",
+                "the running invocation {} does not keep the output field {} as the new version declares it; migrate once it has ended",
                 quoted(work),
                 quoted(field)
             ),

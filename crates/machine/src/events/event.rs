@@ -92,6 +92,14 @@ pub(crate) enum EventKind<'a> {
     Purged {
         from: &'a str,
     },
+    /// It makes no revision, so the history keeps its copy among the rejections.
+    Incident {
+        action: IncidentAction,
+        incident: u64,
+        work: WorkKind,
+        name: &'a str,
+        code: &'a str,
+    },
 }
 
 /// Who asked for a change, and with which data.
@@ -132,6 +140,7 @@ impl<'a> EventKind<'a> {
             | EventKind::Migrated { to } => Some(to),
             EventKind::Deleted { .. }
             | EventKind::Purged { .. }
+            | EventKind::Incident { .. }
             | EventKind::Defined
             | EventKind::Rejected { .. } => None,
         }
@@ -182,6 +191,10 @@ impl<'a> Event<'a> {
 
     pub(crate) fn position(&self) -> LogPosition {
         LogPosition { index: self.index, sub: self.sub }
+    }
+
+    pub(super) fn is_revision(&self) -> bool {
+        self.kind.target().is_some()
     }
 
     pub(super) fn is_deletion(&self) -> bool {
@@ -269,6 +282,13 @@ impl From<EventKind<'_>> for HistoryKind {
             }
             EventKind::Purged { from } => HistoryKind::Deleted { from: from.into(), purged: true },
             EventKind::Defined => HistoryKind::Defined,
+            EventKind::Incident { action, incident, work, name, code } => HistoryKind::Incident {
+                action,
+                incident,
+                work,
+                name: name.into(),
+                code: code.into(),
+            },
             EventKind::Rejected { event, to, state, code } => HistoryKind::Rejected {
                 event: event.map(Into::into),
                 to: to.map(Into::into),

@@ -83,7 +83,7 @@ impl History {
 
     /// Whether the history has the event `id`, which is about an instance with the same id.
     pub(super) fn contains(&self, id: EventId, event: &Event<'_>) -> bool {
-        id >= self.created && event.revision >= self.oldest_revision
+        event.is_revision() && id >= self.created && event.revision >= self.oldest_revision
     }
 
     /// Adds a rejected proposal, and evicts the oldest ones above the limits.

@@ -151,6 +151,11 @@ impl EventLog {
         self.feed.set_deleted(definition.name(), matches!(kind, EventKind::Deleted { .. }));
     }
 
+    /// Appends an event that no history refers to.
+    pub(crate) fn append_to_feed(&mut self, storage: &mut Storage, mut event: Event<'_>) {
+        self.append(storage, &mut event, |bytes| bytes);
+    }
+
     /// Appends an event to the log and the feed. `garbage` gets the size of the event, and returns
     /// how many bytes of the log only the feed needs from now on.
     fn append(

@@ -64,6 +64,7 @@ impl FeedEvent {
             | HistoryKind::Forced { to, .. }
             | HistoryKind::Migrated { to } => to,
             HistoryKind::Deleted { .. }
+            | HistoryKind::Incident { .. }
             | HistoryKind::Defined
             | HistoryKind::Rejected { .. }
             | HistoryKind::Other => "",

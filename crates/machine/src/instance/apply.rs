@@ -45,6 +45,42 @@ impl Apply<'_> {
         self.db.tasks.writer(&mut self.db.storage, &mut self.db.quota, self.meter)
     }
 
+    pub(crate) fn jobs_mut(&mut self) -> JobWriter<'_> {
+        self.db.jobs.writer(&mut self.db.storage, &mut self.db.quota, self.meter)
+    }
+
+    pub(crate) fn blocked_mut(&mut self) -> BlockedWriter<'_> {
+        self.db.blocked.writer(
+            &mut self.db.storage,
+            &mut self.db.quota,
+            self.meter,
+            self.entry.timestamp_ms,
+        )
+    }
+
+    /// Does work in another machine unless that is suspended. A panic then names that machine.
+    pub(crate) fn in_machine(
+        &mut self,
+        machine: &Arc<str>,
+        work: impl FnOnce(&mut Self) -> Result<(), Reason>,
+    ) -> Result<(), Reason> {
+        if self.db.suspensions.contains(machine) {
+            return Err(Reason::MachineSuspended);
+        }
+        let outer = self.db.suspensions.begin_work(machine);
+        let result = work(self);
+        self.db.suspensions.end_work(outer);
+        result
+    }
+
+    /// Call this after removing data of a deleted instance. The removal may have had to wait, so the
+    /// compaction after a purge may be over.
+    pub(crate) fn compact_if_purged(&mut self, instance: &Address) {
+        if self.db.events.was_purged(&self.db.storage, instance) {
+            self.db.events.compact_after(COMPACTION_DELAY_MS);
+        }
+    }
+
     /// Runs a change to instances and tasks, and undoes it if it fails. Calls must not be nested.
     pub(crate) fn atomically<T>(
         &mut self,

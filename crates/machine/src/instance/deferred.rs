@@ -1,88 +1,75 @@
-//! Deferred events: those that arrive before the state that handles them (UML 2.5, 14.2.3.4.4).
-//!
-//! After each change of state they are due like a timer of the instance, and are in the same index.
-//! So they are offered before any later command.
+//! Stores deferred events: those that arrive before the state that handles them (UML 2.5,
+//! 14.2.3.4.4).
 //!
 //! | key | value |
 //! |---|---|
-//! | `DEFERRED` the event that created the instance | its deferred events, oldest first |
-
-use std::borrow::Cow;
+//! | `DEFERRED` instance, name of the event, sequence number | a [`Message`] |
+//! | `DEFERRED_BY` instance, sender | how many of them this sender has sent |
+//!
+//! An instance is given by the event that created it. Each name has a queue of its own, so a change
+//! of state costs nothing for the events that stay deferred, however many there are.
 
 use quorate_api::relations as api;
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
-use serde::{Deserialize, Serialize};
 
-use super::Database;
-use super::apply::Apply;
-use super::record::Instance;
-use crate::cost::{LOOKUP_COST, WRITE_COST};
-use crate::error::Reason;
-use crate::events::{Details, Origin, Signature};
-use crate::storage::broken_invariant;
-use crate::storage::key::{Key, kind};
-use crate::storage::record::{decode, to_slice};
-
-/// The maximum size of all deferred events of an instance, in bytes.
-const MAX_DEFERRED_BYTES: usize = 256 << 10;
+/// The maximum size of the events that callers have deferred in one instance, in bytes.
+const MAX_CALLER_BYTES: usize = 256 << 10;
+/// The most deferred events that the description of an instance lists.
+const MAX_LISTED: usize = 100;
 
 /// What the record of an instance holds about its deferred events.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Deferred {
-    /// The size of the stored events, or 0 if there are none.
-    pub(super) bytes: usize,
+pub(super) struct DeferredEvents {
+    queues: Vec<EventQueue>,
+    next_sequence: u64,
+    pub(super) len: u64,
+    /// The number and the size of those from callers. Nobody could send a message again, so messages
+    /// have no such limit.
+    from_callers: usize,
+    caller_bytes: usize,
     /// The log time at which they are to be offered.
     pub(super) due_ms: Option<u64>,
 }
 
-impl Deferred {
-    pub(super) const NONE: Deferred = Deferred { bytes: 0, due_ms: None };
+/// The deferred events with one name. It is never empty.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct EventQueue {
+    event: Arc<str>,
+    /// The sequence number of the oldest event.
+    first: u64,
+    /// That of the oldest event that the current state has not been offered.
+    unoffered: Option<u64>,
 }
 
-/// A proposal with all that its transition and the history will need.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct DeferredEvent {
-    pub(crate) event: String,
-    pub(crate) data: Option<String>,
-    /// The roles that the caller had. `None`: every role.
-    pub(crate) roles: Option<Vec<String>>,
-    pub(crate) actor: Option<String>,
-    request_id: Option<String>,
-    time_ms: u64,
-    signed: Option<Signed>,
-    pub(crate) origin: Option<Box<Origin>>,
+/// The deferred event whose turn it is.
+pub(crate) struct Offer {
+    pub(crate) message: Message,
+    queue: usize,
+    sequence: u64,
+    bytes: usize,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Signed {
-    text: String,
-    signature: Vec<u8>,
-    public_key: Vec<u8>,
+impl DeferredEvents {
+    pub(super) const NONE: DeferredEvents = DeferredEvents {
+        queues: Vec::new(),
+        next_sequence: 0,
+        len: 0,
+        from_callers: 0,
+        caller_bytes: 0,
+        due_ms: None,
+    };
 }
 
-impl DeferredEvent {
-    pub(crate) fn details(&self) -> Details<'_> {
-        let mut details = Details::default();
-        if let Some(Signed { text, signature, public_key }) = &self.signed {
-            details.signed = Some(Signature { text, signature, public_key });
-        } else {
-            details.actor = self.actor.as_deref();
-            details.request_id = self.request_id.as_deref().map(Cow::Borrowed);
-            details.data = self.data.as_deref();
-        }
-        details.origin.clone_from(&self.origin);
-        details.deferred_ms = Some(self.time_ms);
-        details
-    }
+fn events_of(instance: EventId) -> Key {
+    Key::new(kind::DEFERRED).number(instance.0)
+}
+
+fn sender_key(instance: EventId, sender: &Origin) -> Key {
+    Key::new(kind::DEFERRED_BY).number(instance.0).number(sender.instance.created.0)
 }
 
 impl Instance<'_> {
-    pub(super) fn deferred_key(&self) -> Key {
-        Key::new(kind::DEFERRED).number(self.record.history.created().0)
-    }
-
     pub(crate) fn has_deferred(&self) -> bool {
-        self.record.relations().deferred.bytes > 0
+        self.record.relations().deferred.len > 0
     }
 
     /// The log time at which the deferred events are to be offered.
@@ -90,46 +77,59 @@ impl Instance<'_> {
         self.record.relations().deferred.due_ms
     }
 
-    /// Leaves the deferred events alone until the next change of state.
-    pub(crate) fn stop_offering_deferred(&mut self) {
-        self.record.relations_mut().deferred.due_ms = None;
+    pub(crate) fn set_deferred_due_ms(&mut self, due_ms: Option<u64>) {
+        self.record.relations_mut().deferred.due_ms = due_ms;
     }
 
-    /// Makes the deferred events due, if there are any.
+    /// Makes all events due that the current state does not defer.
     pub(crate) fn offer_deferred_at(&mut self, time_ms: u64) {
-        if self.has_deferred() {
-            self.record.relations_mut().deferred.due_ms = Some(time_ms);
+        if !self.has_deferred() {
+            return;
         }
-    }
-}
-
-impl Database {
-    pub(crate) fn read_deferred(
-        &self,
-        instance: &Instance<'_>,
-        meter: &Meter,
-    ) -> Vec<DeferredEvent> {
-        let bytes = instance.record.relations().deferred.bytes;
-        if bytes == 0 {
-            return Vec::new();
+        let state = self.record.state;
+        let is_final = self.is_final();
+        let deferred = &mut self.record.relations_mut().deferred;
+        for queue in &mut deferred.queues {
+            let first_handler = self.definition.matching(state, &queue.event).next();
+            let stays =
+                !is_final && first_handler.is_some_and(|(_, handler)| *handler == Handler::Defer);
+            queue.unoffered = (!stays).then_some(queue.first);
         }
-        meter.charge(LOOKUP_COST + bytes / COPY_BYTES_PER_UNIT);
-        let record = self.storage.get(&instance.deferred_key());
-        decode(&record.unwrap_or_else(|| broken_invariant("deferred events are missing")))
+        deferred.due_ms = Some(time_ms);
     }
 
-    pub(super) fn describe_deferred(&self, instance: &Instance<'_>) -> Vec<api::DeferredEvent> {
-        let describe = |DeferredEvent { event, time_ms, actor, .. }| api::DeferredEvent {
-            event,
-            time_ms,
-            actor,
-        };
-        self.read_deferred(instance, &Meter::default()).into_iter().map(describe).collect()
+    fn queue_key(&self, event: &str) -> Key {
+        events_of(self.record.history.created()).text(event)
+    }
+
+    /// Whether some deferred events are messages of `sender`.
+    pub(crate) fn has_deferred_from(&self, storage: &Storage, sender: &Origin) -> bool {
+        storage.get(&sender_key(self.record.history.created(), sender)).is_some()
+    }
+
+    /// Describes the oldest deferred events.
+    pub(super) fn describe_deferred(&self, storage: &Storage) -> Vec<api::DeferredEvent> {
+        let mut oldest = BTreeMap::new();
+        for queue in &self.record.relations().deferred.queues {
+            let prefix = self.queue_key(&queue.event);
+            for (key, record) in
+                storage.scan_from(&prefix, &prefix.clone().number(queue.first)).take(MAX_LISTED)
+            {
+                let message: Message = decode(&record);
+                let event = api::DeferredEvent {
+                    event: queue.event.to_string(),
+                    time_ms: message.time_ms,
+                    actor: message.actor(),
+                };
+                oldest.insert(last_number(&key), event);
+            }
+        }
+        oldest.into_values().take(MAX_LISTED).collect()
     }
 }
 
 impl Apply<'_> {
-    /// Adds a proposed event to the deferred ones, if there is room for it.
+    /// Adds a proposed event to the deferred ones, and saves the instance.
     pub(crate) fn defer(
         &mut self,
         instance: &mut Instance<'_>,
@@ -138,41 +138,150 @@ impl Apply<'_> {
         roles: Option<&[String]>,
         details: &Details<'_>,
     ) -> Result<(), Reason> {
-        self.db.check_quota()?;
-        let mut events = self.db.read_deferred(instance, self.meter);
-        events.push(DeferredEvent {
-            event: event.to_owned(),
-            data: data.map(str::to_owned),
+        let sender = match details.origin.as_deref() {
+            Some(origin) => Sender::Instance { origin: origin.clone(), creating_runs: Vec::new() },
+            None => Sender::Caller {
+                receiver: instance.address(),
+                actor: self.entry.actor.clone(),
+                request_id: details.request_id.as_deref().map(str::to_owned),
+                signed: details.signed.map(Into::into),
+            },
+        };
+        let message = Message {
+            event: Outgoing {
+                machine: instance.definition.shared_name(),
+                id: instance.id.to_owned(),
+                event: event.into(),
+                data: data.map(str::to_owned),
+                create: None,
+            },
+            sender,
             roles: roles.map(<[String]>::to_vec),
-            actor: self.entry.actor.clone(),
-            request_id: details.request_id.as_deref().map(str::to_owned),
             time_ms: self.entry.timestamp_ms,
-            signed: details.signed.map(|signed| Signed {
-                text: signed.text.to_owned(),
-                signature: signed.signature.to_vec(),
-                public_key: signed.public_key.to_vec(),
-            }),
-            origin: details.origin.clone(),
-        });
-        if events.len() > self.db.limits().max_deferred_events
-            || to_slice(&events).len() > MAX_DEFERRED_BYTES
-        {
-            return Err(Reason::DeferredFull { events: events.len() as u64 - 1 });
+        };
+        let record = to_slice(&message);
+        let prefix = instance.queue_key(event);
+        if let Some(origin) = message.origin() {
+            self.count_sender(instance.record.history.created(), origin, 1);
+        } else {
+            self.db.admit(Demand::NewData)?;
+            let DeferredEvents { from_callers, caller_bytes, .. } =
+                instance.record.relations().deferred;
+            if from_callers >= self.db.limits().max_deferred_events
+                || caller_bytes + record.len() > MAX_CALLER_BYTES
+            {
+                return Err(Reason::DeferredFull { events: from_callers as u64 });
+            }
+            let deferred = &mut instance.record.relations_mut().deferred;
+            deferred.from_callers += 1;
+            deferred.caller_bytes += record.len();
         }
-        self.write_deferred(instance, &events);
+
+        let deferred = &mut instance.record.relations_mut().deferred;
+        let sequence = deferred.next_sequence;
+        deferred.next_sequence += 1;
+        deferred.len += 1;
+        if deferred.queues.iter().all(|queue| *queue.event != *event) {
+            deferred.queues.push(EventQueue {
+                event: event.into(),
+                first: sequence,
+                unoffered: None,
+            });
+        }
+        self.meter.charge(record_cost(record.len()));
+        self.db.quota.resize(0, record.len() as u64);
+        self.db.storage.insert(prefix.number(sequence), record);
         self.save_without_revision(instance);
         Ok(())
     }
 
-    /// Replaces the deferred events of an instance. The caller must then save that.
-    pub(crate) fn write_deferred(&mut self, instance: &mut Instance<'_>, events: &[DeferredEvent]) {
-        if events.is_empty() {
-            instance.record.relations_mut().deferred = Deferred::NONE;
-            return self.db.storage.delete(instance.deferred_key());
-        }
-        let record = to_slice(&events);
-        self.meter.charge(WRITE_COST + record.len() / COPY_BYTES_PER_UNIT);
-        instance.record.relations_mut().deferred.bytes = record.len();
-        self.db.storage.put(instance.deferred_key(), record);
+    /// Reads the oldest deferred event that the current state has not been offered.
+    pub(crate) fn next_offer(&self, instance: &Instance<'_>) -> Option<Offer> {
+        let queues = &instance.record.relations().deferred.queues;
+        let (sequence, queue) = queues
+            .iter()
+            .enumerate()
+            .filter_map(|(index, queue)| Some((queue.unoffered?, index)))
+            .min()?;
+        let record =
+            self.db.storage.get(&instance.queue_key(&queues[queue].event).number(sequence));
+        let record = record.unwrap_or_else(|| broken_invariant("a deferred event is missing"));
+        self.meter.charge(queues.len() + record_cost(record.len()));
+        Some(Offer { message: decode(&record), queue, sequence, bytes: record.len() })
     }
+
+    /// Leaves an offered event deferred. The caller must then save the instance.
+    pub(crate) fn skip_offer(&self, instance: &mut Instance<'_>, offer: &Offer) {
+        self.meter.charge(SEEK_COST);
+        let prefix = instance.queue_key(&offer.message.event.event);
+        let next =
+            self.db.storage.scan_from(&prefix, &prefix.clone().number(offer.sequence + 1)).next();
+        instance.record.relations_mut().deferred.queues[offer.queue].unoffered =
+            next.map(|(key, _)| last_number(&key));
+    }
+
+    /// Removes an offered event. The caller must then save the instance.
+    pub(crate) fn take_offer(&mut self, instance: &mut Instance<'_>, offer: &Offer) {
+        self.skip_offer(instance, offer);
+        let key = instance.queue_key(&offer.message.event.event).number(offer.sequence);
+        self.remove_deferred(
+            instance.record.history.created(),
+            key.into(),
+            &offer.message,
+            offer.bytes,
+        );
+
+        let deferred = &mut instance.record.relations_mut().deferred;
+        deferred.len -= 1;
+        if offer.message.origin().is_none() {
+            deferred.from_callers -= 1;
+            deferred.caller_bytes -= offer.bytes;
+        }
+        let queue = &mut deferred.queues[offer.queue];
+        if queue.first == offer.sequence {
+            match queue.unoffered {
+                Some(next) => queue.first = next,
+                None => drop(deferred.queues.remove(offer.queue)),
+            }
+        }
+        deferred.due_ms.take_if(|_| deferred.len == 0);
+    }
+
+    /// Removes one deferred event of a deleted instance, and returns it.
+    pub(crate) fn pop_deferred(&mut self, instance: EventId) -> Option<Message> {
+        let (key, record) = self.db.storage.scan(&events_of(instance)).next()?;
+        self.meter.charge(SEEK_COST + record_cost(record.len()));
+        let message = decode(&record);
+        self.remove_deferred(instance, key, &message, record.len());
+        Some(message)
+    }
+
+    fn remove_deferred(&mut self, instance: EventId, key: Slice, message: &Message, bytes: usize) {
+        self.db.quota.resize(bytes as u64, 0);
+        self.db.storage.delete(key);
+        if let Some(origin) = message.origin() {
+            self.count_sender(instance, origin, -1);
+        }
+    }
+
+    fn count_sender(&mut self, instance: EventId, sender: &Origin, change: i64) {
+        self.meter.charge(LOOKUP_COST);
+        let key = sender_key(instance, sender);
+        match self.db.storage.get(&key).map_or(0, |record| decode::<i64>(&record)) + change {
+            0 => self.db.storage.delete(key),
+            count => self.db.storage.put(key, to_slice(&count)),
+        }
+    }
+}
+
+/// Recounts the deferred events of an instance, which may have been deleted, and returns their number.
+pub(crate) fn audit_deferred(storage: &Storage, instance: EventId, audit: &mut Audit) -> u64 {
+    let records = audit.records(storage, &events_of(instance));
+    for (_, record) in &records {
+        audit.quota_bytes += record.len() as u64;
+        if let Some(origin) = decode::<Message>(record).origin() {
+            audit.expect_key(sender_key(instance, origin));
+        }
+    }
+    records.len() as u64
 }

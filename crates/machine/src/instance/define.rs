@@ -30,7 +30,7 @@ impl Database {
         if self.quota.is_watermark_reached {
             return DefineOutcome::DiskSpaceLow;
         }
-        if self.check_quota().is_err() {
+        if self.admit(Demand::NewData).is_err() {
             return DefineOutcome::Full { max_bytes: self.quota.settings().quota_bytes };
         }
         self.catalog.add(&mut self.storage, definition, author);

@@ -12,8 +12,9 @@
 //! | `quota` | the storage quota, and the watermark of the disks | |
 //! | `apply` | the context in which a log entry changes the database | |
 //! | `write` | keeps record, history, indexes and counts consistent | |
-//! | `relations` | the parent and the fan-outs of an instance, and the messages that it sends | |
-//! | `deferred` | events that wait for a later state | `DEFERRED` instance |
+//! | `relations` | the parent of an instance, and the roles of its messages | |
+//! | `stalled` | its own steps that are blocked | |
+//! | `deferred` | events that wait for a later state | see there |
 //! | `define` | adds and deletes machines | |
 //! | `condition`, `query/` | `where` expressions, and reads | |
 
@@ -29,6 +30,7 @@ mod quota;
 mod record;
 mod relations;
 mod reply;
+mod stalled;
 mod write;
 
 use std::io;
@@ -55,12 +57,11 @@ pub(crate) use self::relations::{OpenFanOut, ParentLink};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};
 pub(crate) use self::write::{MigratingInstance, NewInstance};
+use crate::blocked::BlockedWork;
 use crate::catalog::{Catalog, Machine, MachineId};
 use crate::events::{EventLog, FeedReader};
 use crate::limits::Limits;
-use crate::outbox::Outbox;
 use crate::quota::Quota;
-use crate::schedule::Schedule;
 use crate::statistics::Statistics;
 use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
@@ -79,8 +80,8 @@ pub(crate) struct Database {
     pub(crate) events: EventLog,
     pub(crate) statistics: Statistics,
     pub(crate) quota: Quota,
-    pub(crate) outbox: Outbox,
-    pub(crate) schedule: Schedule,
+    pub(crate) jobs: Jobs,
+    pub(crate) blocked: BlockedWork,
     pub(crate) suspensions: Suspensions,
     pub(crate) tasks: Tasks,
     instances: Instances,
@@ -94,8 +95,7 @@ struct Instances {
     #[serde(with = "crate::storage::record::map")]
     machines: SharedMap<MachineId, Counts>,
     index_work: Arc<IndexWork>,
-    /// The machine whose timers fired last. The next timer entry starts with the one after it.
-    last_timer_turn: Option<Arc<str>>,
+    last_run_number: u64,
     #[serde(skip)]
     deadlines: DeadlineCache,
 }
@@ -105,7 +105,8 @@ struct Savepoint {
     events: EventLog,
     statistics: Statistics,
     quota: Quota,
-    outbox: Outbox,
+    jobs: Jobs,
+    blocked: BlockedWork,
     tasks: Tasks,
     instances: Instances,
 }
@@ -157,8 +158,8 @@ impl Database {
             events: EventLog::default(),
             statistics: Statistics::default(),
             quota: Quota::default(),
-            outbox: Outbox::default(),
-            schedule: Schedule::default(),
+            jobs: Jobs::default(),
+            blocked: BlockedWork::default(),
             suspensions: Suspensions::default(),
             tasks: Tasks::default(),
         }
@@ -171,9 +172,9 @@ impl Database {
         self.events = EventLog::load(&self.storage)?;
         self.statistics = Statistics::load(&self.storage, &self.catalog)?;
         self.quota = self.storage.load_metadata(&Feature::Quota.key())?;
-        self.outbox = self.storage.load_metadata(&Feature::Outbox.key())?;
+        self.jobs = self.storage.load_metadata(&Feature::Jobs.key())?;
         self.suspensions = self.storage.load_metadata(&Feature::Suspensions.key())?;
-        self.schedule = self.storage.load_metadata(&Feature::Schedule.key())?;
+        self.blocked = self.storage.load_metadata(&Feature::Blocked.key())?;
         self.tasks = Tasks::load(&self.storage)?;
         self.instances = Instances::load(&self.storage, &self.catalog)?;
         Ok(())
@@ -184,9 +185,9 @@ impl Database {
         self.events.save(&mut self.storage);
         self.statistics.save(&mut self.storage);
         self.tasks.save(&mut self.storage);
-        self.storage.put(Feature::Schedule.key(), to_slice(&self.schedule));
+        self.storage.put(Feature::Blocked.key(), to_slice(&self.blocked));
         self.storage.put(Feature::Quota.key(), to_slice(&self.quota));
-        self.storage.put(Feature::Outbox.key(), to_slice(&self.outbox));
+        self.storage.put(Feature::Jobs.key(), to_slice(&self.jobs));
         self.storage.put(Feature::Suspensions.key(), to_slice(&self.suspensions));
         self.storage.put(Feature::Instances.key(), to_slice(&self.instances));
     }
@@ -199,7 +200,8 @@ impl Database {
             events: self.events.clone(),
             statistics: self.statistics.clone(),
             quota: self.quota,
-            outbox: self.outbox.clone(),
+            jobs: self.jobs.clone(),
+            blocked: self.blocked.clone(),
             tasks: self.tasks.clone(),
             instances: self.instances.clone(),
         }
@@ -214,7 +216,8 @@ impl Database {
         self.events = savepoint.events;
         self.statistics = savepoint.statistics;
         self.quota = savepoint.quota;
-        self.outbox = savepoint.outbox;
+        self.jobs = savepoint.jobs;
+        self.blocked = savepoint.blocked;
         self.tasks = savepoint.tasks;
         self.instances = savepoint.instances;
     }
@@ -228,6 +231,12 @@ impl Database {
         self.events.now_ms()
     }
 
+    /// Returns a number that no run of an invocation has had.
+    pub(crate) fn next_run_number(&mut self) -> u64 {
+        self.instances.last_run_number += 1;
+        self.instances.last_run_number
+    }
+
     pub(crate) fn instance_count(&self) -> u64 {
         self.instances.total
     }
@@ -236,22 +245,7 @@ impl Database {
         FeedReader { log: &self.events, storage: &self.storage, catalog: &self.catalog }
     }
 
-    /// The log time at which a timer entry has work to do.
-    pub(crate) fn wake_at_ms(&self) -> Option<u64> {
-        let has_backlog =
-            self.next_index_build().is_some() || self.outbox.has_deliverable(&self.suspensions);
-        let backlog_ms = has_backlog.then_some(self.now_ms());
-        let all = [
-            backlog_ms,
-            self.next_deadline_ms(),
-            self.tasks.wake_at_ms(&self.suspensions),
-            self.schedule.wake_at_ms(),
-            self.housekeeping_at_ms(),
-        ];
-        all.into_iter().flatten().min()
-    }
-
-    fn housekeeping_at_ms(&self) -> Option<u64> {
+    pub(crate) fn housekeeping_at_ms(&self) -> Option<u64> {
         if self.suspensions.contains(HOUSEKEEPING) {
             return None;
         }

@@ -2,8 +2,9 @@
 //!
 //! Above the quota, nothing new may begin, but what exists may end. Callers cannot create instances
 //! or definitions. An instance can still take as many steps as its definition has states. After
-//! that it must be going round in a loop, which is slowed down: callers, timers and tasks each take
-//! one step a minute. A step into a final state never waits.
+//! that it must be going round in a loop, which is slowed down: it takes one step a minute,
+//! whatever drives it. A step into a final state never waits. Each invocation runs one item at a time,
+//! so that a backlog can finish and free its space.
 //!
 //! The same rules hold while the disks are above their watermark. Free space differs between nodes, so
 //! the leader watches it, and sets a flag here through the log.
@@ -16,7 +17,18 @@ use crate::error::Reason;
 
 /// The least time between two steps of a loop above the quota. Timeouts and the outcomes of tasks
 /// cannot be rejected, and one that leads back to its state would otherwise fill the disk.
-pub(crate) const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
+const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
+
+/// Something that would use more storage.
+#[derive(Copy, Clone)]
+pub(crate) enum Demand<'a> {
+    /// An instance that no parent waits for, a definition, or an event that a caller defers.
+    NewData,
+    /// The next item of a run that has `running` items. `slowed_ms` is when a loop has opened the run.
+    Item { running: u32, slowed_ms: Option<u64> },
+    /// A transition of an instance into this state.
+    Step(&'a Instance<'a>, StateId),
+}
 
 impl Instance<'_> {
     /// How long a new task or `invoke.stopped` must wait after the current revision.
@@ -43,8 +55,43 @@ impl Database {
         self.quota.data_bytes() + self.catalog.stored_bytes()
     }
 
+    /// The one function that decides what may happen above the quota. A caller is refused if it fails, and
+    /// any other work waits.
+    pub(crate) fn admit(&self, demand: Demand<'_>) -> Result<(), Reason> {
+        let Err(reason) = self.check_quota() else { return Ok(()) };
+        // After a restore, a time can seem to lie in the future.
+        let has_paused =
+            |since_ms: u64| self.now_ms().abs_diff(since_ms) >= LOOP_PAUSE_MS_OVER_QUOTA;
+        let is_allowed = match demand {
+            Demand::NewData => false,
+            Demand::Item { running, slowed_ms } => running == 0 && slowed_ms.is_none_or(has_paused),
+            Demand::Step(instance, to) => {
+                self.pause_after_step_ms(instance, to).is_none()
+                    || has_paused(instance.record.changed_ms)
+            }
+        };
+        if is_allowed { Ok(()) } else { Err(reason) }
+    }
+
+    pub(crate) fn has_room(&self) -> bool {
+        self.check_quota().is_ok()
+    }
+
+    /// The least time between two steps of a loop. `None` while there is room.
+    pub(crate) fn loop_pause_ms(&self) -> Option<u64> {
+        (!self.has_room()).then_some(LOOP_PAUSE_MS_OVER_QUOTA)
+    }
+
+    /// The pause that must follow if the transition of an instance into `to` is a step of a loop.
+    pub(crate) fn pause_after_step_ms(&self, instance: &Instance<'_>, to: StateId) -> Option<u64> {
+        let Instance { record, definition, .. } = instance;
+        self.loop_pause_ms().filter(|_| {
+            record.revisions_over_quota >= definition.state_count() && !definition.is_final(to)
+        })
+    }
+
     /// Checks that the quota and the disks leave room for something new.
-    pub(crate) fn check_quota(&self) -> Result<(), Reason> {
+    fn check_quota(&self) -> Result<(), Reason> {
         if self.quota.is_watermark_reached {
             return Err(Reason::DiskSpaceLow);
         }
@@ -54,20 +101,5 @@ impl Database {
             return Ok(());
         }
         Err(Reason::QuotaExceeded { used_bytes, quota_bytes })
-    }
-
-    /// Checks that an instance may take a step at `now_ms`: it is not in a loop above the quota, or
-    /// its last step was long enough ago.
-    pub(crate) fn check_pace(&self, instance: &Instance<'_>, now_ms: u64) -> Result<(), Reason> {
-        let idle_ms = now_ms.saturating_sub(instance.record.changed_ms);
-        if idle_ms < LOOP_PAUSE_MS_OVER_QUOTA { self.check_quota_for(instance) } else { Ok(()) }
-    }
-
-    /// Checks that the next revision of an instance would not be a step of a loop above the quota.
-    pub(crate) fn check_quota_for(&self, instance: &Instance<'_>) -> Result<(), Reason> {
-        if instance.record.revisions_over_quota < instance.definition.state_count() {
-            return Ok(());
-        }
-        self.check_quota()
     }
 }

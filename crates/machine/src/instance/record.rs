@@ -65,7 +65,7 @@ pub(crate) struct InstanceRecord {
     /// How many revisions in a row it has got while the quota was exceeded.
     pub(super) revisions_over_quota: usize,
     pub(crate) timers: Timers,
-    pub(crate) tasks: InstanceTasks,
+    pub(crate) runs: Runs,
     /// The values of the fields that the definition declares.
     #[serde(with = "crate::storage::values")]
     pub(crate) context: Box<[Data]>,
@@ -76,32 +76,31 @@ pub(crate) struct InstanceRecord {
     pub(crate) is_imported: bool,
 }
 
-/// What the record of an instance holds about its tasks. Attempts never change it.
+/// What the record of an instance holds about the runs of its invocations. Items never change it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct InstanceTasks {
-    /// The open tasks of its active states.
-    pub(crate) invoked: Vec<Invoked>,
-    pub(crate) stopping: Stopping,
+pub(crate) struct Runs {
+    /// One run for each invocation of the active states.
+    pub(crate) active: Vec<ActiveRun>,
+    /// The number of the latest run of each invocation whose outcomes are kept. `None` if the invocation may
+    /// have run when they were not kept.
+    pub(crate) latest: BTreeMap<Arc<str>, Option<u64>>,
+    /// The number of closed runs that have not ended.
+    pub(crate) stopping: usize,
+    /// The last of the runs that the next `invoke.stopped` lists. Each refers to the one before it.
+    pub(crate) last_stopped: Option<u64>,
+    /// Whether an active state waits for `invoke.stopped`.
+    pub(crate) awaits_stopped: bool,
+    /// The log time at which that event is to be delivered.
+    pub(crate) stopped_due_ms: Option<u64>,
 }
 
-/// An open task, and the state that has invoked it.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Invoked {
-    pub(crate) state: u16,
+pub(crate) struct ActiveRun {
+    /// Its declaration in the instance's present version.
+    pub(crate) id: InvocationId,
     pub(crate) number: u64,
-}
-
-/// The cancelled tasks of an instance, about which it is told with the event `invoke.stopped`.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Stopping {
-    /// The number of those that a worker still holds.
-    pub(crate) cancelling: usize,
-    /// The size of the stored outcomes of the others, or 0 if there are none.
-    pub(crate) outcome_bytes: usize,
-    /// Whether an active state waits for the event.
-    pub(crate) is_waiting: bool,
-    /// The log time at which it is to be delivered.
-    pub(crate) due_ms: Option<u64>,
+    /// Whether the instance has taken its `onDone` or `onError`.
+    pub(crate) is_finished: bool,
 }
 
 /// An instance that was read from the table, or that is about to be added to it.
@@ -146,7 +145,7 @@ impl InstanceRecord {
         // An `at` in the past must not count as overdue at times before it has started.
         let timer_ms =
             self.timers.scheduled().next().map(|timer| timer.at_ms.max(timer.started_ms));
-        let due_ms = [timer_ms, self.tasks.stopping.due_ms, self.relations().deferred.due_ms];
+        let due_ms = [timer_ms, self.runs.stopped_due_ms, self.relations().deferred.due_ms];
         let due_ms = due_ms.into_iter().flatten().min();
         IndexPosition { definition_id, state: self.state, entered: self.entered, due_ms }
     }
@@ -190,6 +189,25 @@ impl<'a> Instance<'a> {
         self.record.index_position(self.definition_id).due_ms
     }
 
+    /// What expressions read if they have no event.
+    pub(crate) fn scope<'b>(
+        &'b self,
+        actor: Option<&'b str>,
+        now_ms: u64,
+        meter: &'b Meter,
+    ) -> Scope<'b> {
+        Scope {
+            context: &self.record.context,
+            event: &[],
+            state: self.state_name(),
+            id: self.id,
+            actor,
+            now_ms,
+            created_ms: self.record.created_ms,
+            meter,
+        }
+    }
+
     /// Replaces the context, and keeps the stored one until the indexes are updated.
     pub(super) fn set_context(&mut self, values: Box<[Data]>) {
         let old = std::mem::replace(&mut self.record.context, values);
@@ -208,14 +226,14 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// The logical size of the instance with its history, in bytes. Open tasks count for
-    /// themselves.
+    /// The logical size of the instance with its history, in bytes. Its pending work counts
+    /// separately.
     pub(super) fn size(&self) -> u64 {
-        let InstanceRecord { context, history, timers, tasks, .. } = &self.record;
+        let InstanceRecord { context, history, timers, .. } = &self.record;
         let timer_bytes = TIMER_BYTES * timers.len().saturating_sub(1);
-        let texts = self.id.len() + field::bytes(context) + tasks.stopping.outcome_bytes;
-        let deferred_bytes = self.record.relations().deferred.bytes;
-        (INSTANCE_BYTES + timer_bytes + texts + deferred_bytes) as u64 + history.bytes()
+        let texts = self.id.len() + field::bytes(context);
+
+        (INSTANCE_BYTES + timer_bytes + texts) as u64 + history.bytes()
     }
 
     /// The cost of finding the index entries and the size of the instance.
@@ -271,6 +289,12 @@ impl Database {
     ) -> Option<Instance<'a>> {
         let bytes = self.storage.get(&instance_key(machine.id(), id))?;
         Some(Instance::decode(machine, id, &bytes, meter))
+    }
+
+    /// Reads the instance at an address, unless it has been deleted.
+    pub(crate) fn load_at<'a>(&self, address: &'a Address, meter: &Meter) -> Option<Instance<'a>> {
+        let instance = self.load(self.catalog.get(&address.machine)?, &address.id, meter);
+        instance.filter(|instance| instance.record.history.created() == address.created)
     }
 
     /// Reads an instance that an index or a task refers to.

@@ -1,12 +1,9 @@
-//! What an instance knows of its parent and its fan-outs, and the messages that it sends as it moves.
-//!
-//! A change to one instance never touches another. Starting and cancelling a fan-out, and reporting
-//! to a parent, only put messages into the [outbox](crate::outbox).
+//! What an instance knows of its parent, and the roles with which its messages arrive.
 
 use std::sync::Arc;
 
 use quorate_api::relations::{self as api, EventCauseKind};
-use quorate_definition::fan_out::FanOutId;
+use quorate_definition::invocation::FanOutId;
 use serde::{Deserialize, Serialize};
 
 use super::Database;
@@ -21,50 +18,34 @@ use crate::outbox::{FanOutKey, ItemKey, Message};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Relations {
     pub(crate) parent: Option<ParentLink>,
-    /// The fan-outs of its active states whose outcome it has yet to get.
-    pub(crate) fan_outs: Vec<OpenFanOut>,
-    /// The number of fan-outs that it has cancelled, and that have not ended.
-    pub(crate) stopping: usize,
-    /// Whether it has ever started a fan-out.
-    pub(crate) has_fan_outs: bool,
-    pub(super) deferred: Deferred,
+    pub(super) stalled: Vec<Stalled>,
+    pub(super) deferred: DeferredEvents,
 }
 
 /// Ties a child to its parent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ParentLink {
-    pub(crate) machine: Arc<str>,
-    pub(crate) id: Arc<str>,
+    pub(crate) address: Address,
     pub(crate) item: ItemKey,
-    /// The number of the child's ancestors.
-    pub(crate) depth: u8,
-    /// Whether the child has yet to report its outcome. It does so once.
-    pub(crate) is_open: bool,
+    /// The events that created the child's ancestors, ending with that of the parent.
+    pub(crate) ancestors: Vec<EventId>,
+    pub(crate) status: LinkStatus,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct OpenFanOut {
-    /// Its declaration in the instance's present version.
-    pub(crate) id: FanOutId,
-    pub(crate) number: u64,
+pub(crate) enum LinkStatus {
+    /// The child has yet to report its outcome.
+    Awaited,
+    Reported,
+    /// The child runs on without its parent.
+    Abandoned,
 }
 
 impl InstanceRecord {
     pub(crate) fn relations(&self) -> &Relations {
-        static NONE: Relations = Relations {
-            parent: None,
-            fan_outs: Vec::new(),
-            stopping: 0,
-            has_fan_outs: false,
-            deferred: Deferred::NONE,
-        };
+        static NONE: Relations =
+            Relations { parent: None, stalled: Vec::new(), deferred: DeferredEvents::NONE };
         self.relations.as_deref().unwrap_or(&NONE)
-    }
-
-    /// Notes that the outcome is being reported. Returns the item, unless no parent waits for it.
-    pub(crate) fn close_parent_link(&mut self) -> Option<ItemKey> {
-        let link = self.relations.as_mut()?.parent.as_mut()?;
-        std::mem::take(&mut link.is_open).then_some(link.item)
     }
 
     pub(crate) fn relations_mut(&mut self) -> &mut Relations {
@@ -75,11 +56,11 @@ impl InstanceRecord {
 impl ParentLink {
     pub(super) fn describe(&self) -> api::Parent {
         api::Parent {
-            machine: self.machine.to_string(),
-            id: self.id.to_string(),
-            fan_out: self.item.fan_out.number,
+            machine: self.address.machine.to_string(),
+            id: self.address.id.to_string(),
+            invocation: self.item.run.number,
             index: self.item.index,
-            waiting: self.is_open,
+            waiting: self.status == LinkStatus::Awaited,
         }
     }
 }
@@ -90,8 +71,16 @@ impl Instance<'_> {
         Address { machine: self.definition.shared_name(), id: self.id.into(), created }
     }
 
-    pub(crate) fn fan_out_key(&self, number: u64) -> FanOutKey {
-        FanOutKey { owner: self.record.history.created(), number }
+    pub(crate) fn parent(&self) -> Option<&ParentLink> {
+        self.record.relations().parent.as_ref()
+    }
+
+    pub(crate) fn ancestors(&self) -> &[EventId] {
+        self.parent().map_or(&[], |link| &link.ancestors)
+    }
+
+    pub(crate) fn run_key(&self, number: u64) -> RunKey {
+        RunKey { owner: self.record.history.created(), number }
     }
 
     /// Names the revision that the instance is about to get as a cause.
@@ -101,6 +90,13 @@ impl Instance<'_> {
 }
 
 impl Database {
+    /// Returns the roles with which a message is proposed. `None` stands for every role.
+    pub(crate) fn current_roles(&self, message: &Message) -> Option<Vec<String>> {
+        let roles = message.roles.as_ref()?;
+        let Some(origin) = message.origin() else { return Some(roles.clone()) };
+        Some(self.current_send_roles(&origin.instance.machine, &message.event.machine, roles))
+    }
+
     /// Returns those of a message's `roles` that the newest version of the sending machine still
     /// lists. So a new version revokes a role at once, for all instances and pending messages.
     ///
@@ -117,29 +113,5 @@ impl Database {
             latest.filter(|it| !roles.is_empty() && it.reached_machines().contains(receiver));
         let current = current.map_or(&[][..], |it| it.send_roles());
         roles.iter().filter(|role| current.contains(role)).cloned().collect()
-    }
-}
-
-impl Apply<'_> {
-    /// Sends the events of a transition. Call this before the sender gets its revision.
-    pub(crate) fn send_events(&mut self, sender: &Instance<'_>, events: Vec<Outgoing>) {
-        for event in events {
-            let origin = sender.next_origin(EventCauseKind::Message);
-            let roles = sender.definition.send_roles().to_vec();
-            let message = Message::Event { origin, roles, event };
-            self.send(&sender.definition.shared_name(), &message);
-        }
-    }
-
-    /// Puts a message into the queue of `machine`. It counts towards the quota until it is delivered.
-    pub(crate) fn send(&mut self, machine: &Arc<str>, message: &Message) {
-        let bytes = self.db.outbox.push(&mut self.db.storage, machine, message, self.meter);
-        self.db.quota.resize(0, bytes);
-    }
-
-    /// Removes the oldest message, which has this size, from the queue of `machine`.
-    pub(crate) fn remove_message(&mut self, machine: &str, bytes: u64) {
-        self.db.outbox.pop(&mut self.db.storage, machine);
-        self.db.quota.resize(bytes, 0);
     }
 }

@@ -79,7 +79,7 @@ impl Apply<'_> {
             bytes: 0,
             revisions_over_quota: 0,
             timers: change.started,
-            tasks: InstanceTasks::default(),
+            runs: Runs::default(),
             context: change.context.unwrap_or_default().into(),
             relations: None,
             is_imported: new.is_imported,
@@ -201,7 +201,7 @@ impl Apply<'_> {
     pub(crate) fn count_revision(&self, instance: &mut Instance<'_>) {
         let record = &mut instance.record;
         record.revisions_over_quota =
-            if self.db.check_quota().is_ok() { 0 } else { record.revisions_over_quota + 1 };
+            if self.db.has_room() { 0 } else { record.revisions_over_quota + 1 };
     }
 
     /// Gives a changed instance its next revision, appends the event, and saves the instance.

@@ -1,33 +1,116 @@
-//! Checks the links between instances and their tasks.
+//! Recounts runs, and checks that something will move each open item and each open run.
 
-use std::collections::BTreeMap;
+/// `jobs` are all queued and waiting jobs. Returns the holds that runs and items have.
+pub(crate) fn audit_runs(
+    storage: &Storage,
+    instances: &[Instance<'_>],
+    tasks: &[Task],
+    jobs: &[&Job],
+    audit: &mut Audit,
+) -> Vec<Hold> {
+    let meter = &Meter::default();
+    let records = audit.records(storage, &Key::new(kind::RUN));
+    let runs: Vec<Run> = records.iter().map(|(_, record)| Run::decode(record, meter)).collect();
+    audit_captures(storage, &runs, audit);
+    audit_references(instances, &runs, audit);
 
-use super::stopped::stopped_key;
-use crate::events::EventId;
-use crate::instance::Instance;
-use crate::storage::audit::Audit;
-use crate::task::Task;
-
-/// Checks what the instances have recorded about their tasks.
-pub(crate) fn audit_owners(instances: &[Instance<'_>], tasks: &[Task], audit: &mut Audit) {
-    let mut invoked: BTreeMap<u64, EventId> = BTreeMap::new();
-    let mut cancelling: BTreeMap<EventId, usize> = BTreeMap::new();
-    for task in tasks.iter().filter(|task| task.item.is_none()) {
-        if task.is_cancelling() {
-            *cancelling.entry(task.instance_created).or_default() += 1;
-        } else {
-            invoked.insert(task.number, task.instance_created);
+    let awaited = instances
+        .iter()
+        .filter_map(Instance::parent)
+        .filter(|link| link.status == LinkStatus::Awaited);
+    let mut will_report: BTreeSet<ItemKey> = awaited.map(|link| link.item).collect();
+    let mut scheduled = BTreeSet::new();
+    for job in jobs {
+        if let Job::ReportChild(report) = job
+            && report.outcome.is_some()
+        {
+            will_report.insert(report.item);
+        } else if let Job::AdvanceRun(key) = job {
+            scheduled.insert(*key);
         }
     }
-    let mut listed = BTreeMap::new();
+
+    let mut holds = Vec::new();
+    let mut open_tasks = BTreeSet::new();
+    for run in &runs {
+        audit.quota_bytes += run.bytes;
+        holds.extend(run.hold);
+        audit.require(
+            "a run with work is scheduled",
+            !(run.needs_job() || run.is_queued) || scheduled.contains(&run.key),
+            run,
+        );
+        let mut ended = [0; 4];
+        let mut incidents = 0;
+        for item in (0..run.started).map(|index| run.read_item(storage, index, meter)) {
+            let key = run.item_key(item.index);
+            if run.only_item.is_none() {
+                audit.quota_bytes += item.bytes;
+                audit.expect_key(item_key(key));
+            }
+            if let ItemStatus::Ended(outcome) = &item.status {
+                ended[outcome.kind as usize] += 1;
+                continue;
+            }
+            let is_incident = matches!(item.status, ItemStatus::Incident(_));
+            incidents += u32::from(is_incident);
+            holds.extend(item.hold.filter(|hold| is_incident || hold.is_waiting()));
+            if let Target::Task { number, .. } = item.target {
+                open_tasks.insert((key, number, is_incident));
+            } else {
+                audit.require(
+                    "a running child will report",
+                    is_incident || will_report.contains(&key),
+                    &item,
+                );
+            }
+        }
+        if !run.is_obsolete() {
+            audit.compare("ended items", run.ended, ended);
+            audit.compare("items that are incidents", run.incidents, incidents);
+        }
+    }
+    let in_queues =
+        tasks.iter().map(|task| (task.item, task.number, task.status() == TaskStatus::Failed));
+    audit.compare("tasks of runs", open_tasks, in_queues.collect());
+    holds
+}
+
+fn audit_references(instances: &[Instance<'_>], runs: &[Run], audit: &mut Audit) {
+    let mut references: BTreeMap<u64, u32> = BTreeMap::new();
+    let mut refer = |number| *references.entry(number).or_default() += 1;
+    let mut stopping: BTreeMap<EventId, usize> = BTreeMap::new();
+    for run in runs {
+        run.previous_stopped.into_iter().for_each(&mut refer);
+        if let Source::Run { number, .. } = run.source {
+            refer(number);
+        }
+        *stopping.entry(run.key.owner).or_default() +=
+            usize::from(run.is_closed && run.phase != Phase::Ended);
+    }
+    let mut active = BTreeSet::new();
     for Instance { record, .. } in instances {
-        let owner = record.history.created();
-        listed.extend(record.tasks.numbers().map(|number| (number, owner)));
-        let recounted = cancelling.get(&owner).copied().unwrap_or(0);
-        audit.compare("cancelling tasks", record.tasks.stopping.cancelling, recounted);
-        if record.tasks.stopping.outcome_bytes > 0 {
-            audit.expect_key(stopped_key(owner));
-        }
+        let own = &record.runs;
+        active.extend(own.active.iter().map(|run| (run.number, run.is_finished)));
+        let latest = own.latest.values().flatten().copied();
+        own.active
+            .iter()
+            .map(|run| run.number)
+            .chain(latest)
+            .chain(own.last_stopped)
+            .for_each(&mut refer);
+        audit.compare(
+            "stopping runs",
+            own.stopping,
+            stopping.get(&record.history.created()).copied().unwrap_or(0),
+        );
     }
-    audit.compare("tasks of instances", listed, invoked);
+    let open = runs
+        .iter()
+        .filter(|run| !run.is_closed)
+        .map(|run| (run.key.number, run.phase == Phase::Ended));
+    audit.compare("active runs", active, open.collect());
+    let stored =
+        runs.iter().filter(|run| run.references > 0).map(|run| (run.key.number, run.references));
+    audit.compare("references to runs", stored.collect(), references);
 }

@@ -1,101 +1,127 @@
-//! The copy of an instance from which its fan-outs create their items.
+//! The copy of an instance from which its runs start their items.
 //!
-//! One transition can start hundreds of fan-outs. They share one copy, which goes with the last.
+//! One transition can open hundreds of runs. They share one capture, which goes with the last of them.
 //!
 //! | key | value |
 //! |---|---|
-//! | `CAPTURE` instance, revision | a [`Capture`] |
-//! | `CAPTURE_USAGE` instance, revision | its [`Usage`] |
+//! | `CAPTURE` number | a [`Capture`] |
+//! | `CAPTURE_USAGE` number | its [`Usage`] |
 
-use quorate_definition::expr::Data;
-use quorate_definition::meter::{COPY_BYTES_PER_UNIT, JSON_BYTES_PER_UNIT};
-use quorate_definition::{StateId, field};
-use serde::{Deserialize, Serialize};
-
-use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST};
-use crate::events::Origin;
-use crate::instance::Apply;
-use crate::storage::audit::Audit;
-use crate::storage::key::{Key, kind};
-use crate::storage::record::{decode, to_slice};
-use crate::storage::{Storage, broken_invariant};
-
-/// What the expressions of a fan-out read: the parent as it was when it entered the state. Items
-/// can start much later, and must not depend on what has happened to it since.
+/// What the expressions of a run read: the parent as it was when it entered the state. Items can start
+/// much later, and must not depend on what has happened to the parent since.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Capture {
-    pub(crate) leaf: StateId,
-    pub(crate) actor: Option<String>,
-    pub(crate) now_ms: u64,
-    pub(crate) created_ms: u64,
+pub(super) struct Capture {
+    state: String,
+    id: String,
+    actor: Option<String>,
+    now_ms: u64,
+    created_ms: u64,
     #[serde(with = "crate::storage::values")]
-    pub(crate) context: Box<[Data]>,
+    context: Box<[Data]>,
 }
 
-/// It is stored apart, so that counting down does not rewrite the context.
+/// It is stored apart, so that counting does not rewrite the context.
 #[derive(Debug, Serialize, Deserialize)]
 struct Usage {
-    /// The number of fan-outs that have not ended, including those that are yet to start.
-    fan_outs: usize,
+    runs: usize,
     /// What the capture adds to the storage quota.
     bytes: u64,
 }
 
-fn key_of(kind: u8, parent: &Origin) -> Key {
-    Key::new(kind).number(parent.instance.created.0).number(parent.revision)
+impl Capture {
+    pub(super) fn scope<'a>(&'a self, meter: &'a Meter) -> Scope<'a> {
+        Scope {
+            context: &self.context,
+            event: &[],
+            state: &self.state,
+            id: &self.id,
+            actor: self.actor.as_deref(),
+            now_ms: self.now_ms,
+            created_ms: self.created_ms,
+            meter,
+        }
+    }
+}
+
+fn capture_key(number: u64) -> Key {
+    Key::new(kind::CAPTURE).number(number)
+}
+
+fn usage_key(number: u64) -> Key {
+    Key::new(kind::CAPTURE_USAGE).number(number)
+}
+
+fn read_usage(storage: &Storage, number: u64) -> Usage {
+    decode(
+        &storage
+            .get(&usage_key(number))
+            .unwrap_or_else(|| broken_invariant("a capture is missing")),
+    )
 }
 
 impl Apply<'_> {
-    /// Stores the capture for the `fan_outs` that one revision of a parent starts.
-    pub(super) fn insert_capture(&mut self, parent: &Origin, capture: &Capture, fan_outs: usize) {
-        // Unlike a passing copy, it takes memory until the next checkpoint. So it costs as much as the
-        // same data does in the event log.
-        self.meter
-            .charge(2 * INDEX_ENTRY_COST + field::bytes(&capture.context) / JSON_BYTES_PER_UNIT);
-        let record = to_slice(capture);
-        let usage = Usage { fan_outs, bytes: record.len() as u64 };
-        self.db.quota.resize(0, usage.bytes);
-        self.db.storage.insert(key_of(kind::CAPTURE, parent), record);
-        self.db.storage.insert(key_of(kind::CAPTURE_USAGE, parent), to_slice(&usage));
+    /// Gives a run a capture of `scope`. `shared` has the number of that capture once it is stored.
+    pub(super) fn capture(&mut self, run: &mut Run, scope: &Scope<'_>, shared: &mut Option<u64>) {
+        let number = *shared.get_or_insert_with(|| self.insert_capture(scope));
+        let mut usage = read_usage(&self.db.storage, number);
+        usage.runs += 1;
+        self.db.storage.put(usage_key(number), to_slice(&usage));
+        run.capture = Some((number, run.declaration));
     }
 
-    pub(crate) fn read_capture(&self, parent: &Origin) -> Capture {
-        let record = self.db.storage.get(&key_of(kind::CAPTURE, parent));
-        let record = record.unwrap_or_else(|| broken_invariant("a capture is missing"));
+    fn insert_capture(&mut self, scope: &Scope<'_>) -> u64 {
+        let number = self.db.next_run_number();
+        let record = to_slice(&Capture {
+            state: scope.state.to_owned(),
+            id: scope.id.to_owned(),
+            actor: scope.actor.map(str::to_owned),
+            now_ms: scope.now_ms,
+            created_ms: scope.created_ms,
+            context: scope.context.into(),
+        });
+        self.meter.charge(record_cost(record.len()));
+        let usage = Usage { runs: 0, bytes: record.len() as u64 };
+        self.db.quota.resize(0, usage.bytes);
+        self.db.storage.insert(capture_key(number), record);
+        self.db.storage.insert(usage_key(number), to_slice(&usage));
+        number
+    }
+
+    pub(super) fn read_capture(&self, number: u64) -> Capture {
+        let record = self
+            .db
+            .storage
+            .get(&capture_key(number))
+            .unwrap_or_else(|| broken_invariant("a capture is missing"));
         let capture: Capture = decode(&record);
-        let size_cost = field::size_cost(&capture.context);
-        self.meter.charge(LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT + size_cost);
+        self.meter.charge(
+            LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT + field::size_cost(&capture.context),
+        );
         capture
     }
 
-    /// Notes that one fan-out no longer needs its capture.
-    pub(crate) fn release_capture(&mut self, parent: &Origin) {
+    pub(super) fn release_capture(&mut self, run: &mut Run) {
+        let Some((number, _)) = run.capture.take() else { return };
         self.meter.charge(LOOKUP_COST);
-        let mut usage = capture_usage(&self.db.storage, parent);
-        usage.fan_outs -= 1;
-        if usage.fan_outs > 0 {
-            return self.db.storage.put(key_of(kind::CAPTURE_USAGE, parent), to_slice(&usage));
+        let mut usage = read_usage(&self.db.storage, number);
+        usage.runs -= 1;
+        if usage.runs > 0 {
+            return self.db.storage.put(usage_key(number), to_slice(&usage));
         }
         self.db.quota.resize(usage.bytes, 0);
-        self.db.storage.delete(key_of(kind::CAPTURE, parent));
-        self.db.storage.delete(key_of(kind::CAPTURE_USAGE, parent));
+        self.db.storage.delete(capture_key(number));
+        self.db.storage.delete(usage_key(number));
     }
 }
 
-fn capture_usage(storage: &Storage, parent: &Origin) -> Usage {
-    let record = storage.get(&key_of(kind::CAPTURE_USAGE, parent));
-    decode(&record.unwrap_or_else(|| broken_invariant("a capture is missing")))
-}
-
-/// `parents` has the origin of each fan-out that has not ended.
-pub(crate) fn audit_captures(storage: &Storage, mut parents: Vec<Origin>, audit: &mut Audit) {
-    let id = |parent: &Origin| (parent.instance.created, parent.revision);
-    parents.sort_by_key(id);
-    for users in parents.chunk_by(|a, b| id(a) == id(b)) {
-        let usage = capture_usage(storage, &users[0]);
-        audit.compare("fan-outs of a capture", usage.fan_outs, users.len());
+pub(super) fn audit_captures(storage: &Storage, runs: &[Run], audit: &mut Audit) {
+    let mut numbers: Vec<u64> = runs.iter().filter_map(|run| Some(run.capture?.0)).collect();
+    numbers.sort_unstable();
+    for users in numbers.chunk_by(|a, b| a == b) {
+        let usage = read_usage(storage, users[0]);
+        audit.compare("runs of a capture", usage.runs, users.len());
         audit.quota_bytes += usage.bytes;
-        audit.expect_key(key_of(kind::CAPTURE, &users[0]));
-        audit.expect_key(key_of(kind::CAPTURE_USAGE, &users[0]));
+        audit.expect_key(capture_key(users[0]));
+        audit.expect_key(usage_key(users[0]));
     }
 }

@@ -22,21 +22,8 @@ pub(crate) struct Decided {
     pub(crate) change: StateChange,
     /// What its expressions saw as `event`, as JSON.
     pub(crate) data: String,
-}
-
-/// Why a success cannot be applied.
-pub(crate) enum Refusal {
-    Output(Reason),
-    Transition(Reason),
-}
-
-impl From<Refusal> for Failure {
-    fn from(refusal: Refusal) -> Failure {
-        match refusal {
-            Refusal::Output(reason) => Failure::Output(reason.into()),
-            Refusal::Transition(reason) => Failure::Transition(reason.into()),
-        }
-    }
+    /// The task that ends with the transition.
+    pub(crate) task: Option<EndedTask>,
 }
 
 /// Whether no transition was meant for an event, as opposed to one that was meant and failed.
@@ -44,70 +31,41 @@ pub(crate) fn is_unhandled(reason: &Reason) -> bool {
     matches!(reason, Reason::GuardFalse { .. } | Reason::NotHandled { .. })
 }
 
-/// Whether `cause` is the end of the last open fan-out of the instance's leaf.
-fn ends_last_fan_out(instance: &Instance<'_>, cause: Cause) -> bool {
-    let (Cause::FanOutDone(id) | Cause::FanOutError(id)) = cause else { return false };
-    let is_of_leaf = |id| instance.definition.fan_out(id).state == instance.record.state;
-    let mut open = instance.record.relations().fan_outs.iter();
-    is_of_leaf(id) && open.all(|other| other.id == id || !is_of_leaf(other.id))
-}
-
-pub(crate) fn done_event<'a>(
-    task: &'a declared::Task,
-    output: &Output,
-    meter: &Meter,
-) -> Result<TaskEvent<'a>, Reason> {
-    // Undeclared output is ignored, whatever its size.
-    if let Output::TooLarge(bytes) = *output
-        && !task.output().is_empty()
-    {
-        return Err(Reason::OutputTooLarge { bytes });
-    }
-    task.done_event(output.text(), meter).map_err(|it| Reason::invalid_output(task.done_name(), it))
+/// Whether `cause` is the end of the last unfinished run of the instance's leaf.
+fn ends_last_run(instance: &Instance<'_>, cause: Cause) -> bool {
+    let (Cause::Done(id) | Cause::Error(id)) = cause else { return false };
+    let is_of_leaf = |id| instance.definition.invocation(id).state == Some(instance.record.state);
+    let mut active = instance.record.runs.active.iter();
+    is_of_leaf(id)
+        && active.all(|other| other.id == id || other.is_finished || !is_of_leaf(other.id))
 }
 
 impl Apply<'_> {
-    /// Reads the instance of a task that is not cancelled.
-    pub(crate) fn instance_of<'a>(&self, task: &'a Task) -> Instance<'a> {
-        let machine = self.db.catalog.known(self.db.tasks.machine_of(task));
-        self.db.load_indexed(machine, &task.instance, self.meter)
-    }
-
-    /// Reads the instance of any task, unless that has been deleted.
-    pub(crate) fn surviving_instance<'a>(&self, task: &'a Task) -> Option<Instance<'a>> {
-        let machine = self.db.catalog.get(self.db.tasks.machine_of(task))?;
-        let instance = self.db.load(machine, &task.instance, self.meter)?;
-        (instance.record.history.created() == task.instance_created).then_some(instance)
-    }
-
-    /// Decides `onDone`. A state without one takes an empty transition, so that the history and
-    /// the feed still have the attempts and the output.
-    pub(crate) fn decide_done(
+    /// Returns the first transition of `onError` whose guard holds, or else the failure for the incident.
+    pub(super) fn choose_on_error<'a>(
         &self,
-        instance: &Instance<'_>,
-        task: &Task,
-        output: &Output,
-    ) -> Result<Decided, Refusal> {
-        let state = instance.record.tasks.state_of(task);
-        let invoke = invocation(&instance.definition, state);
-        let event = done_event(&invoke.task, output, self.meter).map_err(Refusal::Output)?;
-        let empty = invoke.on_done.is_empty().then(Transition::default);
-        let transitions = invoke.on_done.iter().chain(&empty);
-        self.decide(instance, Cause::TaskDone(state), transitions, &event)
-            .map_err(Refusal::Transition)
-    }
-
-    /// Decides `onError`.
-    pub(crate) fn decide_error(
-        &self,
-        instance: &Instance<'_>,
-        task: &Task,
+        instance: &'a Instance<'_>,
+        id: InvocationId,
         failure: &Failure,
-    ) -> Result<Decided, Reason> {
-        let state = instance.record.tasks.state_of(task);
-        let invoke = invocation(&instance.definition, state);
-        let event = invoke.task.error_event(failure.code(), &failure.message());
-        self.decide(instance, Cause::TaskError(state), &invoke.on_error, &event)
+    ) -> Result<&'a Transition, Failure> {
+        let declared = instance.definition.invocation(id);
+        let event = declared.error_event(failure.code(), &failure.event_message());
+        self.meter.start_instance();
+        let eval = self.db.eval_context(instance, self.entry, None, self.meter);
+        let scope = scope(&instance.definition, &eval, &event.values);
+        let mut broken_guard = None;
+        for transition in declared.on_error.iter().filter(|_| failure.is_failure_of_work()) {
+            match permit(&eval, &scope, &event.name, transition) {
+                Ok(()) => return Ok(transition),
+                Err(reason) if reason.code() == RejectionCode::CostExceeded => {
+                    return Err(Failure::Transition(reason.into()));
+                }
+                Err(reason) if is_unhandled(&reason) => {}
+                Err(reason) => broken_guard = broken_guard.or(Some(reason)),
+            }
+        }
+        Err(broken_guard
+            .map_or_else(|| failure.clone(), |reason| Failure::Transition(reason.into())))
     }
 
     /// Selects the first of `transitions` that its guard and the limits permit, as for a proposal.
@@ -138,14 +96,14 @@ impl Apply<'_> {
             let reason = match permit(&eval, &scope, &event.name, transition) {
                 Ok(()) => {
                     let mut step = Macrostep::new(definition, &eval, Mode::Proposed);
-                    if transition.target.is_none() && ends_last_fan_out(instance, cause) {
+                    if transition.target.is_none() && ends_last_run(instance, cause) {
                         step.raise_done();
                     }
                     let change = step.propose(transition, payload, &event.values)?;
                     let Err(reason) = check_capacity(definition, &eval, &change) else {
                         let data = event.to_json();
                         self.meter.charge(data.len() / JSON_BYTES_PER_UNIT);
-                        return Ok(Decided { cause, change, data });
+                        return Ok(Decided { cause, change, data, task: None });
                     };
                     limited_in = Some(transition.source);
                     reason
@@ -153,7 +111,7 @@ impl Apply<'_> {
                 Err(reason) if reason.code() == RejectionCode::CostExceeded => return Err(reason),
                 Err(reason) => reason,
             };
-            if failure.as_ref().is_none_or(is_unhandled) {
+            if failure.as_ref().is_none_or(is_unhandled) || reason.passes() {
                 failure = Some(reason);
             }
         }

@@ -1,123 +1,141 @@
-//! The tasks that are items of a fan-out.
-//!
-//! They are scheduled, leased and retried like any other. But they do not move their instance:
-//! each reports its outcome through the outbox, as a child does.
-
-use std::sync::Arc;
-
-use quorate_definition::Definition;
-use quorate_definition::expr::Scope;
-use quorate_definition::fan_out::FanOut;
-
-use super::decide::done_event;
-use crate::error::{Failure, ItemError, Reason};
-use crate::events::Address;
-use crate::instance::Apply;
-use crate::outbox::{ItemKey, Message, Outcome};
-use crate::storage::broken_invariant;
-use crate::task::{Arguments, Effect, ItemLink, NewTask, Output, Task};
-
-/// A task that a fan-out wants to create.
-pub(crate) struct NewItem<'a> {
-    pub(crate) key: ItemKey,
-    pub(crate) parent: &'a Address,
-    pub(crate) definition: &'a Definition,
-    pub(crate) fan_out: &'a FanOut,
-}
+//! The one set of rules for an item that ends, whether it is a task or a child.
 
 impl Apply<'_> {
-    /// Checks the output of an item, and returns its declared fields as JSON.
-    pub(crate) fn item_output(
-        &self,
-        task: &Task,
-        link: ItemLink,
-        output: &Output,
-    ) -> Result<String, Reason> {
-        let tasks = &self.db.tasks;
-        // The parent and its machine can be deleted before the fan-out has cancelled its tasks.
-        let machine =
-            self.db.catalog.get(tasks.machine_of(task)).filter(|_| !tasks.has_lost_machine(task));
-        let Some(machine) = machine else { return Ok("{}".to_owned()) };
-        let declared = machine.definition(link.version).task(tasks.name_of(task));
-        let declared = declared.unwrap_or_else(|| broken_invariant("a task is not declared"));
-        Ok(done_event(declared, output, self.meter)?.values[0].to_string())
-    }
-
-    /// The outcome of an item that has been cancelled.
-    pub(crate) fn cancelled_outcome(
-        &self,
-        task: &Task,
-        link: ItemLink,
-        output: Option<&str>,
-        failure: Option<Failure>,
-    ) -> Outcome {
-        match task.effect {
-            Effect::NotStarted => Err(ItemError::NotStarted),
-            Effect::Unknown => Err(ItemError::Unknown),
-            Effect::Failed => {
-                let failure = failure.or_else(|| self.tasks().last_failure(task));
-                Err(failure.map_or(ItemError::Unknown, ItemError::Task))
-            }
-            // The work was done, which a compensation must learn even if the output is not valid.
-            Effect::Completed => {
-                let output = output.map_or(Output::None, |text| Output::Json(text.into()));
-                Ok(self.item_output(task, link, &output).unwrap_or_else(|_| "{}".into()))
-            }
-        }
-    }
-
-    /// Creates a task, and returns its number. `scope` has the variables of the item.
-    pub(crate) fn create_item(
+    /// Takes the outcome of an item. Returns the failure if the item becomes an incident instead of
+    /// ending. The caller must then save the run.
+    pub(super) fn settle_item(
         &mut self,
-        new: &NewItem<'_>,
-        scope: &Scope<'_>,
-    ) -> Result<u64, Failure> {
-        let NewItem { key, parent, definition, fan_out } = *new;
-        let declared = fan_out.work.task().expect("the items are tasks");
-        let arguments = Arguments::evaluate(declared, scope, || {
-            fan_out.eval_input(definition.context(), scope)
-        });
-        arguments.check()?;
-        let reports_failure = !fan_out.fail_fast || !fan_out.on_error.is_empty();
-
-        let new = NewTask {
-            epoch: self.entry.epoch,
-            instance: parent,
-            name: &declared.name,
-            state: definition.shared_state(fan_out.state),
-            delay_ms: 0,
-            item: Some(ItemLink { key, version: definition.version(), reports_failure }),
+        run: &mut Run,
+        item: Item,
+        mut outcome: Outcome,
+    ) -> Option<Failure> {
+        outcome.result = outcome.result.and_then(|output| self.accept_output(run, &output));
+        let failure = match &outcome.result {
+            Err(failure)
+                if run.phase == Phase::Running
+                    && (run.fail_fast || !failure.is_failure_of_work()) =>
+            {
+                failure.clone()
+            }
+            Ok(_) | Err(_) => {
+                self.end_item(run, item, outcome);
+                return None;
+            }
         };
-        Ok(self.tasks_mut().create(new, arguments))
-    }
-
-    /// Cancels the task with this number, unless it has ended. If a worker holds it, it reports its
-    /// outcome when that attempt ends, unless `parent` has been purged.
-    pub(crate) fn cancel_item(&mut self, parent: &Address, number: u64) {
-        let Some(task) = self.tasks().read_task(number) else { return };
-        let link = task.item.unwrap_or_else(|| broken_invariant("a task is not an item"));
-        if self.db.events.was_purged(&self.db.storage, parent) {
-            return self.end_item(&task, link, Err(ItemError::Unknown));
+        let address = run.parent().clone();
+        let parent = self.known_parent(&address);
+        match self.choose_on_error(&parent, run.declaration.id, &failure) {
+            Ok(transition) => {
+                let guard = transition.guard.as_ref().map(|guard| guard.text().to_owned());
+                self.end_item(run, item, outcome);
+                run.error = Some(HandledError { failure, guard });
+                self.stop_run(run);
+                self.stop_overtaken_runs(run, &parent, transition);
+                None
+            }
+            Err(failure) => {
+                self.raise_on_item(run, item, outcome.kind, failure.clone());
+                Some(failure)
+            }
         }
-        if self.tasks_mut().cancel_attempt(&task) {
-            return;
+    }
+
+    /// Checks an output against its declaration, and returns the declared fields.
+    pub(super) fn accept_output(&self, run: &Run, output: &str) -> Result<String, Failure> {
+        let declared = self.declaration_of(run).ok_or(Failure::Cancelled)?;
+        declared.accept_output(output, self.meter).map_err(|error| {
+            Failure::Output(Reason::invalid_output(declared.done_name(), error).into())
+        })
+    }
+
+    /// Returns what a worker or an operator has reported, as JSON.
+    pub(super) fn output_text(&self, run: &Run, output: &Output) -> Result<String, Failure> {
+        // Undeclared output is ignored, whatever its size.
+        if let Output::TooLarge(bytes) = *output
+            && self.declaration_of(run).is_some_and(|it| !it.output().is_empty())
+        {
+            return Err(Failure::Output(Reason::OutputTooLarge { bytes }.into()));
         }
-        let output = self.tasks().kept_output(&task);
-        let output = output.as_deref();
-        let outcome = self.cancelled_outcome(&task, link, output, None);
-        self.end_item(&task, link, outcome);
+        Ok(output.text().unwrap_or("{}").to_owned())
     }
 
-    /// Ends an item with an output that [`Apply::item_output`] has accepted.
-    pub(crate) fn complete_item(&mut self, task: &Task, link: ItemLink, output: String) {
-        self.tasks_mut().count_completed(task);
-        self.end_item(task, link, Ok(output));
+    pub(super) fn end_item(&mut self, run: &mut Run, mut item: Item, outcome: Outcome) {
+        item.reported = None;
+        run.ended[outcome.kind as usize] += 1;
+        run.completed += u32::from(outcome.result.is_ok());
+        self.blocked_mut().lift(&run.parent().machine, item.hold.take());
+        self.set_status(run, item, ItemStatus::Ended(outcome));
     }
 
-    /// Removes a task, and sends its outcome to its fan-out.
-    pub(crate) fn end_item(&mut self, task: &Task, link: ItemLink, outcome: Outcome) {
-        let machine = Arc::clone(self.db.tasks.machine_of(task));
-        self.tasks_mut().remove(task);
-        self.send(&machine, &Message::Ended { item: link.key, outcome });
+    pub(super) fn raise_on_item(
+        &mut self,
+        run: &mut Run,
+        mut item: Item,
+        kind: OutcomeKind,
+        failure: Failure,
+    ) {
+        let job = Job::RepairItem(run.item_key(item.index));
+        item.hold = Some(self.blocked_mut().set_aside(
+            run.subject(Some(&item)),
+            Some(job),
+            failure.clone(),
+            item.hold,
+        ));
+        run.incidents += 1;
+        self.set_status(run, item, ItemStatus::Incident(Outcome::without_output(kind, failure)));
+    }
+
+    /// Notes that an item is running, which ends its incident if it has one.
+    pub(super) fn resume_item(&mut self, run: &mut Run, item: Item) {
+        self.blocked_mut().lift(&run.parent().machine, item.hold);
+        self.set_status(run, item, ItemStatus::Running);
+    }
+
+    fn set_status(&mut self, run: &mut Run, item: Item, status: ItemStatus) {
+        run.incidents -= u32::from(matches!(item.status, ItemStatus::Incident(_)));
+        self.save_item(run, Item { status, ..item });
+        // Above the quota, the next item has waited for this one.
+        let hold = run.hold.take_if(|hold| hold.is_waiting());
+        self.blocked_mut().lift(&run.parent().machine, hold);
+    }
+
+    /// Starts no further items, and begins to cancel those that have started.
+    pub(super) fn stop_run(&mut self, run: &mut Run) {
+        run.phase = Phase::Stopping;
+        let hold = run.hold.take();
+        self.blocked_mut().lift(&run.parent().machine, hold);
+        // The first task is cancelled at once, just as it was started. Children are left to the job, so
+        // that the messages of the same transition reach them first.
+        if run.cancelled == 0 && run.can_cancel() && matches!(run.work, RunWork::Tasks { .. }) {
+            self.cancel_next_item(run);
+        }
+    }
+
+    pub(super) fn cancel_next_item(&mut self, run: &mut Run) {
+        let item = self.item_of(run, run.cancelled);
+        run.cancelled += 1;
+        // A child that is to be abandoned must be created first, so its incident stays.
+        if !(run.is_abandoning() && matches!(item.target, Target::None)) {
+            self.cancel_item(run, item);
+        }
+    }
+
+    /// Cancelling only asks. A child gets an event, and runs on to a final state of its own, so that it
+    /// can undo its work. A task that a worker holds ends with that attempt.
+    pub(super) fn cancel_item(&mut self, run: &mut Run, item: Item) {
+        match (&item.status, &item.target) {
+            (ItemStatus::Ended(_), _) => {}
+            (_, Target::Task { number, .. }) => {
+                let task = self.tasks().indexed_task(*number);
+                self.cancel_task(run, item, &task);
+            }
+            (ItemStatus::Incident(outcome), _) => {
+                let outcome = outcome.clone();
+                self.end_item(run, item, outcome);
+            }
+            (ItemStatus::Running, _) => self
+                .jobs_mut()
+                .push(&run.parent().machine, &Job::CancelChild(run.item_key(item.index))),
+        }
     }
 }

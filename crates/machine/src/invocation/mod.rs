@@ -1,42 +1,46 @@
-//! Invocations: decides which tasks and children an instance has, and what their outcomes mean for
-//! it (SCXML, section 6.4).
+//! Invocations: which tasks and children an instance has, and what their outcomes mean for it (SCXML,
+//! section 6.4; `docs/reference/invocations.md`; ADR 99).
 //!
-//! Nothing here moves an instance. `transition` calls this module after each macrostep, and takes
-//! the transitions that this module decides.
+//! Entering a state opens a *run* of each of its invocations, and leaving the state closes it. A run
+//! has *items*, which are tasks or children. A plain `invoke` is a run with one item.
+//!
+//! ```text
+//!   state entered ──▶ running ───── all items have ended ─────▶ ended: onDone
+//!                        │
+//!                        │ an `onError` matches, or the state is exited
+//!                        ▼
+//!                     stopping ──── all items have ended ─────▶ ended: onError or invoke.stopped
+//! ```
+//!
+//! Nothing here moves an instance. `transition` calls this module after each macrostep, and takes the
+//! transitions that this module decides.
 //!
 //! | file | contents |
 //! |---|---|
-//! | `tasks`, `fan_outs` | start and cancel work as an instance moves |
-//! | `capture` | the values that the items of a fan-out read |
-//! | `item`, `parent` | report the outcome of a task or a child to its fan-out |
-//! | `decide` | selects `onDone` and `onError` |
-//! | `stopped` | collects the outcomes for `invoke.stopped` |
-//! | `audit` | recounts, for tests |
+//! | `record`, `capture` | what is stored |
+//! | `changes`, `open` | open and close runs as an instance moves |
+//! | `start`, `item` | start items, and end or cancel them |
+//! | `tasks`, `children` | what is particular to each kind of item |
+//! | `finish`, `decide`, `stopped` | select `onDone` and `onError`, and build `invoke.stopped` |
+//! | `remedy` | what an operator can do about an incident |
+//! | `query`, `audit` | read, and recount for tests |
 
 mod audit;
 mod capture;
+mod changes;
+mod children;
 mod decide;
-mod fan_outs;
+mod finish;
 mod item;
-mod parent;
+mod open;
+mod query;
+mod record;
+mod remedy;
+mod start;
 mod stopped;
 mod tasks;
 
-use quorate_definition::{Definition, StateId};
-use quorate_replica::state_machine::Context;
-
-pub(crate) use self::audit::audit_owners;
-pub(crate) use self::capture::{Capture, audit_captures};
-pub(crate) use self::decide::{Decided, Refusal, done_event, is_unhandled};
-pub(crate) use self::fan_outs::FanOutChanges;
-pub(crate) use self::item::NewItem;
-pub(crate) use self::stopped::StoppedItem;
-pub(crate) use self::tasks::{TaskForecast, evaluate, input_scope};
-use crate::chart::Cause;
-use crate::error::ItemError;
-use crate::events::EndedTask;
-use crate::instance::{Apply, Instance, InstanceTasks};
-use crate::outbox::Message;
+pub use self::remedy::Remedy;
 
 /// How an instance has come to its present states. `exited` is the outermost state that it has
 /// left, even if it has entered it again.
@@ -56,6 +60,21 @@ pub(crate) enum RevisionKind<'a> {
 }
 
 impl RevisionKind<'_> {
+    /// Whether a state that was active before, or is now, has been active throughout.
+    pub(crate) fn stays_in(self, definition: &Definition, state: StateId) -> bool {
+        match self {
+            RevisionKind::Creation => false,
+            RevisionKind::Transition { exited, .. } | RevisionKind::Migration { exited, .. } => {
+                is_above(definition, state, exited)
+            }
+        }
+    }
+
+    /// Whether other handlers may be active now.
+    pub(crate) fn may_change_state(self) -> bool {
+        !matches!(self, RevisionKind::Transition { exited: None, .. })
+    }
+
     /// The `actor` for expressions. Whoever happens to set off a timer has nothing to do with it.
     pub(crate) fn actor(self, entry: &Context) -> Option<&str> {
         match self {
@@ -63,40 +82,5 @@ impl RevisionKind<'_> {
             | RevisionKind::Transition { cause: Cause::Timer(_) | Cause::Stopped, .. } => None,
             RevisionKind::Creation | RevisionKind::Transition { .. } => entry.actor.as_deref(),
         }
-    }
-}
-
-impl Apply<'_> {
-    /// Starts and cancels the work of an instance that has moved, and tells its parent if it has
-    /// ended. Returns the cancelled tasks. The caller must then save the instance.
-    pub(crate) fn update_invocations(
-        &mut self,
-        instance: &mut Instance<'_>,
-        revision_kind: RevisionKind<'_>,
-    ) -> Vec<EndedTask> {
-        let has_cancelled = self.update_fan_outs(instance, revision_kind);
-        let is_awaited = instance.record.relations().parent.as_ref().is_some_and(|it| it.is_open);
-        if is_awaited && instance.is_final() {
-            let outcome = self.final_outcome(instance, revision_kind);
-            self.report_to_parent(instance, outcome);
-        }
-        if instance.definition.tasks().is_empty()
-            && !instance.definition.has_stopped_event()
-            && instance.record.tasks == InstanceTasks::default()
-        {
-            return Vec::new();
-        }
-        self.update_tasks(instance, revision_kind, has_cancelled)
-    }
-
-    /// Cancels the work of an instance that is being deleted, and returns its tasks.
-    pub(crate) fn end_invocations(&mut self, instance: &mut Instance<'_>) -> Vec<EndedTask> {
-        self.report_to_parent(instance, Err(ItemError::Deleted));
-        if instance.record.relations().has_fan_outs {
-            let owner = instance.record.history.created();
-            let message = Message::Release { owner, numbers: 0..u64::MAX };
-            self.send(&instance.definition.shared_name(), &message);
-        }
-        self.delete_tasks(instance)
     }
 }

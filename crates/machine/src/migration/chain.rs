@@ -13,7 +13,7 @@ use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
 use crate::instance::{Instance, Leaf, MigratingInstance};
-use crate::invocation::FanOutChanges;
+use crate::invocation::RunChanges;
 use crate::time_zone::TimeZones;
 
 /// A problem that blocks the migration of all instances with some version and state.
@@ -98,11 +98,14 @@ impl<'a> Chain<'a> {
             zones,
             meter: &own,
         };
+        // The new version may have corrected a timer that has failed, so that timer is due again.
+        let mut timers = record.timers.clone();
+        timers.extend(instance.stalled_steps().iter().filter_map(|stalled| stalled.timer));
         let start = MigratingInstance {
             state: record.state,
             context: record.context.clone(),
             ended_ms: record.ended_ms,
-            timers: record.timers.clone(),
+            timers,
             exited: None,
             messages: Vec::new(),
         };
@@ -193,10 +196,10 @@ impl Circumstances<'_> {
         definition: &Definition,
         mut migrated: MigratingInstance,
     ) -> Result<MigratingInstance, Reason> {
-        // The new version may lack the last of the fan-outs that the state was waiting for.
-        let fan_outs = FanOutChanges::in_migration(instance, definition, migrated.state, None);
-        fan_outs.check_outputs(instance, definition)?;
-        let is_done = fan_outs.is_done(definition, migrated.state);
+        // The new version may lack the last of the invocations that the state was waiting for.
+        let runs = RunChanges::in_migration(instance, definition, migrated.state, None);
+        runs.check_outputs(instance, definition)?;
+        let is_done = runs.is_done(definition, migrated.state);
         if !is_done && !definition.may_continue(migrated.state) {
             return Ok(migrated);
         }

@@ -57,11 +57,11 @@ pub(crate) fn plan_migration(
             Ok(to) => {
                 let sample = sample(db, &chain, leaf, now_ms, &sample_meter);
                 let old = population.machine.definition(leaf.version);
-                let each = TaskForecast::by_states(old, leaf.state, latest, to);
+                let each = RunChanges::between(old, leaf.state, latest, to);
                 let others = row.instances - sample.tried;
                 row.to = Some(latest.state_name(to).to_owned());
-                row.tasks_cancelled = sample.tasks_cancelled + others * each.cancelled;
-                row.tasks_started = sample.tasks_started + others * each.started;
+                row.tasks_cancelled = sample.tasks_cancelled + others * each.cancelled();
+                row.tasks_started = sample.tasks_started + others * each.started();
                 row.error = sample.error;
             }
             Err(blocker) => row.error = Some(blocker.to_string()),
@@ -81,9 +81,14 @@ fn sample(db: &Database, chain: &Chain<'_>, leaf: Leaf, now_ms: u64, meter: &Met
         sample.tried += 1;
         match chain.migrate(&instance, &db.zones, now_ms, meter) {
             Ok(migrated) => {
-                let tasks = TaskForecast::exact(&instance, chain.machine.latest(), &migrated);
-                sample.tasks_cancelled += tasks.cancelled;
-                sample.tasks_started += tasks.started;
+                let tasks = RunChanges::in_migration(
+                    &instance,
+                    chain.machine.latest(),
+                    migrated.state,
+                    migrated.exited,
+                );
+                sample.tasks_cancelled += tasks.cancelled();
+                sample.tasks_started += tasks.started();
             }
             Err(reason) => sample.error = Some(format!("{id}: {reason}")),
         }

@@ -48,7 +48,9 @@ impl Simulation {
     /// Creates a registry that has `definition`, with the clock at `now_ms`.
     pub fn new(definition: &Definition, now_ms: u64) -> Simulation {
         let machine = definition.name().to_owned();
-        let mut simulation = Simulation { registry: Registry::new(), machine, index: 0, now_ms };
+        // Waiting work must go on as soon as it can, although the clock stands still.
+        let registry = Registry::with_limits(Limits { retry_pause_ms: 0, ..Limits::default() });
+        let mut simulation = Simulation { registry, machine, index: 0, now_ms };
         simulation.define(definition);
         simulation
     }

@@ -93,7 +93,7 @@ pub fn simulate(
     }
     let Run { simulation, records, rejections, .. } = run;
     let describe = |machine: &str, id: &str| {
-        simulation.registry.instance(machine, id).ok().map(|it| simulation.with_fan_out_tasks(it))
+        simulation.registry.instance(machine, id).ok().map(|it| simulation.with_all_tasks(it))
     };
     let mut other_instances = Vec::new();
     for machine in others.iter().map(|other| other.name()).chain([definition.name()]) {

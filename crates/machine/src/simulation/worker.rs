@@ -85,17 +85,20 @@ impl Simulation {
     /// Returns the open tasks of an instance, including those of its fan-outs. One that does not
     /// exist has none.
     pub fn open_tasks(&self, id: &str) -> Vec<Task> {
-        self.instance(id).map(|it| self.with_fan_out_tasks(it).tasks).unwrap_or_default()
+        self.instance(id).map(|it| self.with_all_tasks(it).tasks).unwrap_or_default()
     }
 
     /// Adds the open tasks of an instance's fan-outs to its own.
-    pub(super) fn with_fan_out_tasks(&self, mut instance: Instance) -> Instance {
-        let Instance { machine, id, tasks, fan_outs, .. } = &mut instance;
+    pub(super) fn with_all_tasks(&self, mut instance: Instance) -> Instance {
+        let Instance { machine, id, tasks, invocations, .. } = &mut instance;
         let mut cursor = None;
-        while !fan_outs.is_empty()
+        while invocations.iter().any(|it| it.total > 1)
             && let Ok(page) = self.registry.children(machine, id, usize::MAX, cursor.as_deref())
         {
             let items = page.items.into_iter().filter(|item| item.task.is_some());
+            let items = items.filter(|item| {
+                invocations.iter().any(|it| it.number == item.invocation && it.total > 1)
+            });
             let ids = items.filter_map(|item| item.id?.parse().ok());
             let open = ids.filter_map(|id| self.registry.task(machine, id).ok());
             tasks.extend(open.map(|task| Task { input: None, ..task }));

@@ -28,6 +28,7 @@ impl View {
         self.db.save_metadata();
         let storage = &mut self.db.storage;
         storage.put(Key::new(kind::METADATA), Slice::new(&[FORMAT_VERSION]));
+        storage.put(Feature::Scheduler.key(), to_slice(&self.scheduler));
         storage.put(Feature::Access.key(), to_slice(&self.access));
         storage.put(Feature::Webhooks.key(), to_slice(&self.webhooks));
         storage.put(Feature::Upgrade.key(), to_slice(&self.upgrade));
@@ -40,6 +41,7 @@ impl View {
             check_format(*bytes.first().ok_or_else(|| inconsistent("the format is missing"))?)?;
         }
         self.upgrade = Upgrade::load(storage, migrations)?;
+        self.scheduler = storage.load_metadata(&Feature::Scheduler.key())?;
         self.access = storage.load_metadata(&Feature::Access.key())?;
         self.webhooks = storage.load_metadata(&Feature::Webhooks.key())?;
         self.db.load_metadata()

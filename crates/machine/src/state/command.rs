@@ -142,6 +142,8 @@ pub enum Command {
         /// The name of a machine, which may have been deleted, or [`HOUSEKEEPING`].
         machine: String,
     },
+    /// Retries, resolves or discards incidents.
+    Repair(Box<RepairCommand>),
 }
 
 /// The stored form of a change. Its JSON leaves out fields, which a format without names cannot.
@@ -218,6 +220,7 @@ impl Command {
             Command::Task(command) => command.check(),
             Command::Transact(steps) => check_steps(steps),
             Command::Bulk(bulk) => bulk.check(),
+            Command::Repair(repair) => repair.check(),
             Command::Delete { machine, id, .. }
             | Command::Purge { machine, id, .. }
             | Command::Abandon { machine, id } => check_instance(machine, id),
@@ -250,6 +253,7 @@ impl Command {
                 Some(&proposal.machine)
             }
             Command::Bulk(bulk) => Some(&bulk.machine),
+            Command::Repair(repair) => Some(&repair.machine),
             // Workers keep their leases, so that they can report once the machine is resumed.
             Command::Task(TaskCommand {
                 operation: Operation::Identify | Operation::Renew(_),

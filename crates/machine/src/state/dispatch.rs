@@ -46,6 +46,9 @@ impl Registry {
                 })
                 .into(),
             Command::Signed(signed) => self.propose_signed(entry, &signed, meter).into(),
+            Command::Task(step) if step.is_step() => self.with_apply(entry, meter, |apply| {
+                apply.atomically(|apply| apply.apply_task_command(step)).into()
+            }),
             Command::Create { .. }
             | Command::Import(ImportCommand::Instance { .. })
             | Command::Task(_) => self.with_apply(entry, meter, |apply| apply.apply_step(command)),
@@ -60,6 +63,9 @@ impl Registry {
             }
             Command::Abandon { machine, id } => self.with_apply(entry, meter, |apply| {
                 apply.abandon(&machine, &id).map(|()| Reply::Abandoned).into()
+            }),
+            Command::Repair(repair) => self.with_apply(entry, meter, |apply| {
+                apply.repair(&repair).map(Reply::Repaired).into()
             }),
             Command::Bulk(bulk) => self.with_apply(entry, meter, |apply| apply.bulk(&bulk).into()),
             Command::Migrate { machine, after, version } => {
@@ -147,6 +153,7 @@ impl Registry {
     fn drop_machine(&mut self, entry: &Context, name: &str) -> Applied<Reply> {
         let machine = self.view.db.drop_machine(entry, name)?;
         self.view.db.tasks.drop_machine(name);
+        self.with_apply(entry, &Meter::default(), |apply| apply.erase_incidents_later(name, None));
         self.dropped.extend(machine.versions().map(|version| Arc::clone(&version.definition)));
         Ok(Reply::Dropped { index: entry.entry.index.0, term: entry.entry.term.0 })
     }
@@ -182,6 +189,7 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::Delete { .. }
         | Command::Purge { .. }
         | Command::Abandon { .. }
+        | Command::Repair(_)
         | Command::Bulk(_)
         | Command::Drop { .. }
         | Command::Migrate { .. } => {

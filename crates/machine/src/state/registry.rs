@@ -151,6 +151,7 @@ impl Registry {
             view: View {
                 db: Database::new(Storage::new(table, limits)),
 
+                scheduler: Scheduler::default(),
                 access: Access::default(),
                 webhooks: Webhooks::default(),
                 upgrade: Upgrade::default(),
@@ -299,7 +300,11 @@ impl StateMachine for Registry {
         let reply = self.dispatch(entry, command, &meter);
         self.view.webhooks.discard_purged(&mut self.view.db, earlier_purges);
         self.count_rejection(&reply);
-        self.with_apply(entry, &meter, |apply| apply.deliver_newly_stopped());
+        self.with_apply(entry, &meter, |apply| {
+            apply.deliver_newly_stopped();
+            apply.publish_notices();
+        });
+        self.view.db.blocked.note_change();
         for observer in &self.observers.state {
             observer.applied(&self.view, entry, &reply);
         }
@@ -339,22 +344,21 @@ impl StateMachine for Registry {
         let suspensions = &self.db.suspensions;
         let must_upgrade =
             self.upgrade.pending(self.migrations).is_some() && !suspensions.contains(HOUSEKEEPING);
-        let all = [self.db.wake_at_ms(), must_upgrade.then_some(self.db.now_ms())];
+        let all = [
+            Scheduler::wake_at_ms(&self.db),
+            self.db.housekeeping_at_ms(),
+            must_upgrade.then_some(self.db.now_ms()),
+        ];
         all.into_iter().flatten().min()
     }
 
     fn wake(&mut self, entry: &Context) {
-        // Each kind of work has a budget of its own, so that none can starve another.
         self.begin(entry);
-        // Messages come first, so that those which this entry sends wait for the next one.
-        self.with_apply(entry, &Meter::default(), |apply| {
-            apply.deliver_messages();
-            apply.fire_due_timers();
-            apply.wake_tasks();
-            apply.with_meter(&Meter::default()).deliver_newly_stopped();
-        });
+        let meter = Meter::new(self.db.limits().background_budget);
+        let mut scheduler = self.view.scheduler.clone();
+        self.with_apply(entry, &meter, |apply| scheduler.run(apply));
+        self.view.scheduler = scheduler;
         self.finish(&Meter::default());
-        self.view.db.build_indexes();
         let migrations = self.migrations;
         self.do_housekeeping(|view| {
             view.db.maintain(entry);

@@ -47,6 +47,8 @@ pub enum Reply {
     Deferred(Deferred),
     /// Reply to `Abandon`: the parent no longer waits for the child.
     Abandoned,
+    /// The reply to `Repair`.
+    Repaired(Repaired),
 }
 
 /// The reply to a transaction.
@@ -90,8 +92,8 @@ impl Reply {
             Reply::Task(TaskReply::Polled { results, index, .. }) if *index < purged => {
                 results.iter_mut().flat_map(|it| &mut it.error).for_each(Failure::redact);
             }
-            Reply::Task(TaskReply::Resolved(resolved)) => {
-                resolved.skipped.iter_mut().for_each(|skipped| skipped.error.redact());
+            Reply::Repaired(step) => {
+                step.failed.iter_mut().for_each(|(_, failure)| failure.redact())
             }
             _ => {}
         }

@@ -20,11 +20,11 @@ pub(crate) mod kind {
     pub(crate) const OCCUPANCY: u8 = 6;
     pub(crate) const INDEX: u8 = 7;
     pub(crate) const DEFERRED: u8 = 8;
-    pub(crate) const CAPTURE: u8 = 9;
-    pub(crate) const CAPTURE_USAGE: u8 = 10;
-
-    // outbox
-    pub(crate) const OUTBOX: u8 = 12;
+    pub(crate) const DEFERRED_BY: u8 = 9;
+    // job
+    pub(crate) const JOB: u8 = 12;
+    pub(crate) const CHANNEL: u8 = 13;
+    pub(crate) const HELD_JOB: u8 = 14;
 
     // events
     pub(crate) const BLOCK: u8 = 16;
@@ -41,11 +41,15 @@ pub(crate) mod kind {
     pub(crate) const PARKED: u8 = 36;
     pub(crate) const TIME_ZONES: u8 = 40;
 
-    /// The first of 10 kinds that belong to tasks.
+    /// The first of 16 kinds that belong to tasks.
     pub(crate) const TASKS: u8 = 48;
-    pub(crate) const STOPPED: u8 = 58;
-    /// The first of 16 kinds that belong to fan-outs.
-    pub(crate) const FAN_OUTS: u8 = 64;
+    // invocation
+    pub(crate) const RUN: u8 = 64;
+    pub(crate) const ITEM: u8 = 65;
+    pub(crate) const CAPTURE: u8 = 66;
+    pub(crate) const CAPTURE_USAGE: u8 = 67;
+    /// The first of 16 kinds that belong to blocked work.
+    pub(crate) const BLOCKED: u8 = 80;
 }
 
 /// The features that save metadata. The numbers are stored.
@@ -60,9 +64,10 @@ pub(crate) enum Feature {
     Tasks = 7,
     Webhooks = 8,
     Upgrade = 9,
-    Outbox = 10,
-    Schedule = 11,
+    Jobs = 10,
+    Blocked = 11,
     Suspensions = 12,
+    Scheduler = 13,
 }
 
 impl Feature {

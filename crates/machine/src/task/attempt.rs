@@ -7,7 +7,7 @@ use quorate_api::task::{AttemptOutcome, LeaseStatus, ReportStatus, error_code};
 use super::command::{Output, Renewal};
 use super::keys::Part;
 use super::queue::Tasks;
-use super::record::{Effect, Phase, Task};
+use super::record::{OutcomeKind, Phase, Task};
 use super::reply::{RenewalResult, ReportResult};
 use super::{Target, TaskWriter};
 use crate::error::Failure;
@@ -23,30 +23,19 @@ pub(crate) enum Ending<'a> {
 }
 
 impl<'a> Ending<'a> {
-    pub(crate) fn effect(self) -> Effect {
+    pub(crate) fn effect(self) -> OutcomeKind {
         match self {
-            Ending::Completed(_) => Effect::Completed,
+            Ending::Completed(_) => OutcomeKind::Completed,
             // With this code, a client says that the handler succeeded but its output cannot be
             // sent.
             Ending::Failed { failure, .. } if failure.code() == error_code::OUTPUT_INVALID => {
-                Effect::Completed
+                OutcomeKind::Completed
             }
-            Ending::Failed { failure, .. } if failure.is_lost_lease() => Effect::Unknown,
-            Ending::Failed { .. } => Effect::Failed,
-            Ending::Released { .. } => Effect::NotStarted,
+            Ending::Failed { failure, .. } if failure.is_lost_lease() => OutcomeKind::Unknown,
+            Ending::Failed { .. } => OutcomeKind::Failed,
+            Ending::Released { .. } => OutcomeKind::NotStarted,
         }
     }
-
-    pub(crate) fn output(self) -> Option<&'a str> {
-        if let Ending::Completed(output) = self { output.text() } else { None }
-    }
-}
-
-/// What follows from the end of an attempt, if the task stays open.
-pub(crate) enum Next {
-    Release { delay_ms: u64 },
-    Retry { failure: Failure, delay_ms: u64 },
-    WaitForOperator(Failure),
 }
 
 /// Shortens a delay by up to half, so that tasks that fail together do not return together. All
@@ -61,14 +50,6 @@ impl Task {
     /// Returns the task with the effect that its attempts have had, including the one that is ending.
     pub(crate) fn after(&self, ending: Ending<'_>) -> Task {
         Task { effect: self.effect.max(ending.effect()), ..self.clone() }
-    }
-}
-
-impl Tasks {
-    /// The wait before the next attempt of a task. `None` if its retry policy allows no further one.
-    pub(crate) fn retry_delay_ms(&self, task: &Task) -> Option<u64> {
-        let retry = self.queue(task.queue).settings.retry;
-        (task.attempt < retry.attempts).then(|| with_jitter(retry.delay_after(task.attempt), task))
     }
 }
 
@@ -120,34 +101,54 @@ impl TaskWriter<'_> {
         recent
     }
 
-    pub(crate) fn keep_open(
+    /// Makes a task ready again if it was released, or has attempts left. Returns `None` if the attempt that
+    /// is ending is its last.
+    pub(crate) fn schedule_next_attempt(
         &mut self,
         old: &Task,
-        next: Next,
+        ending: Ending<'_>,
+        attempts: &[Attempt],
+    ) -> Option<ReportStatus> {
+        // If the work was done, another attempt would do it twice.
+        if old.is_cancelling() || ending.effect() == OutcomeKind::Completed {
+            return None;
+        }
+        let retry = self.tasks.queue(old.queue).settings.retry;
+        let mut new = old.clone();
+        let (status, delay_ms) = match ending {
+            Ending::Released { delay_ms } => {
+                new.attempt -= 1;
+                (ReportStatus::Released, delay_ms)
+            }
+            Ending::Failed { failure, permanent: false, delay_ms }
+                if old.attempt < retry.attempts =>
+            {
+                self.write_part(&mut new, Part::Error, &to_slice(failure));
+                (
+                    ReportStatus::Retrying,
+                    delay_ms.unwrap_or(with_jitter(retry.delay_after(old.attempt), old)),
+                )
+            }
+            Ending::Failed { .. } | Ending::Completed(_) => return None,
+        };
+        self.write_part(&mut new, Part::Attempts, &to_slice(&attempts));
+        new.phase = self.tasks.ready_in(delay_ms);
+        self.write_task(Some(old), Some(&new));
+        Some(status)
+    }
+
+    /// Keeps a task that has become an incident, so that it still holds up its key if that is `ordered`.
+    pub(crate) fn fail(
+        &mut self,
+        old: &Task,
+        failure: &Failure,
         attempts: &[Attempt],
         output: Option<&str>,
-    ) -> ReportResult {
+    ) {
         let mut new = old.clone();
         self.write_part(&mut new, Part::Attempts, &to_slice(&attempts));
-        let result = match next {
-            Next::Release { delay_ms } => {
-                new.attempt -= 1;
-                new.phase = self.tasks.ready_in(delay_ms);
-                ReportStatus::Released.into()
-            }
-            Next::Retry { failure, delay_ms } => {
-                self.write_part(&mut new, Part::Error, &to_slice(&failure));
-                new.phase = self.tasks.ready_in(delay_ms);
-                ReportStatus::Retrying.into()
-            }
-            Next::WaitForOperator(failure) => {
-                self.write_part(&mut new, Part::Output, output.unwrap_or("").as_bytes());
-                self.mark_failed(&mut new, &failure);
-                let error = Some(failure).filter(|it| !matches!(it, Failure::Handler(_)));
-                ReportResult { result: ReportStatus::Failed, error }
-            }
-        };
+        self.write_part(&mut new, Part::Output, output.unwrap_or_default().as_bytes());
+        self.mark_failed(&mut new, failure);
         self.write_task(Some(old), Some(&new));
-        result
     }
 }

@@ -20,7 +20,7 @@ impl TaskReader<'_> {
             audit.quota_bytes += task.size();
             audit.expect_key(task.status_entry());
             audit.expect_key(keys::open(task.queue, &task.key).number(task.number));
-            for entry in task.cancellation_entries().into_iter().flatten() {
+            if let Some(entry) = task.cancellation_entry() {
                 audit.expect_key(entry);
             }
             for part in Part::ALL.into_iter().filter(|part| task.bytes_of(*part) > 0) {

@@ -57,15 +57,7 @@ pub enum Operation {
         /// What the handler returned.
         output: Output,
     },
-    /// Retries or completes failed tasks, as many as one entry has room for.
-    Resolve {
-        /// What to do with each.
-        resolution: Resolution,
-        /// Which ones.
-        selection: Selection,
-        /// Where the previous step of the operation stopped.
-        cursor: Option<ResolveCursor>,
-    },
+
     /// Pauses or resumes a queue, or overrides its limits.
     Update {
         /// The name of the task.
@@ -145,36 +137,6 @@ pub struct Renewal {
     pub progress: Option<String>,
 }
 
-/// What an operator does with a failed task.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Resolution {
-    /// Makes it ready, with a fresh set of attempts.
-    Retry,
-    /// Takes `onDone`. [`Output::None`] stands for the output that the worker reported.
-    Complete(Output),
-}
-
-/// The failed tasks that an operator resolves.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Selection {
-    /// These, at most [`api::MAX_RESOLVE_IDS`].
-    Ids(Vec<TaskId>),
-    /// Those of a queue that had failed when the operation began.
-    Queue {
-        /// The name of the task.
-        task: String,
-        /// Only those whose error has this code.
-        code: Option<String>,
-    },
-}
-
-/// What is left of a [`Selection`]: a range of positions in its ids, or in the order of failure.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ResolveCursor {
-    pub(crate) next: u64,
-    pub(crate) end: u64,
-}
-
 /// Limits on a queue. Each count is from 1 to 1,000,000, and `None` sets no limit.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct FlowLimits {
@@ -212,15 +174,7 @@ impl TaskCommand {
                 all.try_for_each(|text| at_most("progress", text.len(), api::MAX_PROGRESS_BYTES))
             }
             Operation::Complete { output, .. } => output.check(),
-            Operation::Resolve { resolution, selection, .. } => {
-                if let Resolution::Complete(output) = resolution {
-                    output.check()?;
-                }
-                match selection {
-                    Selection::Ids(ids) => check_count("ids", ids.len(), 1, api::MAX_RESOLVE_IDS),
-                    Selection::Queue { task, .. } => check_task(task),
-                }
-            }
+
             Operation::Update { task, overrides, .. } => {
                 check_task(task)?;
                 overrides.iter().try_for_each(FlowLimits::check)
@@ -270,7 +224,7 @@ impl Output {
         }
     }
 
-    fn check(&self) -> Result<(), CheckError> {
+    pub(crate) fn check(&self) -> Result<(), CheckError> {
         at_most("output", self.text().map_or(0, str::len), MAX_OUTPUT_BYTES)
     }
 }
@@ -349,30 +303,6 @@ impl From<api::CompleteTask> for Operation {
     }
 }
 
-impl TryFrom<api::Resolve> for Operation {
-    type Error = CheckError;
-
-    fn try_from(body: api::Resolve) -> Result<Operation, CheckError> {
-        let resolution = match body.action {
-            api::ResolveAction::Complete => Resolution::Complete(body.output.into()),
-            api::ResolveAction::Retry if body.output.is_none() => Resolution::Retry,
-            api::ResolveAction::Retry => {
-                return Err(malformed("output")("needs the action `complete`"));
-            }
-        };
-        let selection = match body.task {
-            Some(task) if body.ids.is_empty() => Selection::Queue { task, code: body.code },
-            None if !body.ids.is_empty() && body.code.is_none() => Selection::Ids(body.ids),
-            Some(_) | None => {
-                let detail = "give either `ids`, or `task` with an optional `code`".to_owned();
-                return Err(CheckError::Malformed { detail });
-            }
-        };
-        let cursor = body.cursor.as_deref().map(str::parse).transpose()?;
-        Ok(Operation::Resolve { resolution, selection, cursor })
-    }
-}
-
 impl From<api::Report> for Report {
     fn from(report: api::Report) -> Report {
         let lease = report.lease();
@@ -448,23 +378,5 @@ impl From<FlowLimits> for api::TaskLimits {
             concurrency: max.or(per_key).map(|_| api::ConcurrencyLimit { max, per_key }),
             rate: limits.rate.map(rate),
         }
-    }
-}
-
-impl fmt::Display for ResolveCursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}", self.next, self.end)
-    }
-}
-
-impl FromStr for ResolveCursor {
-    type Err = CheckError;
-
-    fn from_str(text: &str) -> Result<ResolveCursor, CheckError> {
-        let read = || {
-            let (next, end) = text.split_once('-')?;
-            Some(ResolveCursor { next: next.parse().ok()?, end: end.parse().ok()? })
-        };
-        read().ok_or_else(|| malformed("cursor")("pass that of the previous response, unchanged"))
     }
 }

@@ -11,9 +11,8 @@
 //! | `ROTATION` queue, priority, sequence | a key that may start a task |
 //! | `START` queue, time, sequence | the key of a start that still counts towards the rate |
 //! | `BY_WORKER` queue, worker, task | nothing; the task is cancelling |
-//! | `BY_INSTANCE` instance, task | nothing; the task is cancelling |
 //!
-//! A task is given by its number, and an instance by the event that created it.
+//! A task is given by its number.
 
 use std::cmp::Reverse;
 
@@ -32,7 +31,6 @@ const READY: u8 = kind::TASKS + 5;
 const ROTATION: u8 = kind::TASKS + 6;
 const START: u8 = kind::TASKS + 7;
 const BY_WORKER: u8 = kind::TASKS + 8;
-const BY_INSTANCE: u8 = kind::TASKS + 9;
 
 /// Stands for a queue in keys. It is never reused.
 pub(crate) type QueueId = u64;
@@ -111,10 +109,6 @@ pub(super) fn starts(queue: QueueId) -> Key {
 
 pub(super) fn by_worker(queue: QueueId, worker: &str) -> Key {
     Key::new(BY_WORKER).number(queue).text(worker)
-}
-
-pub(super) fn by_instance(instance: EventId) -> Key {
-    Key::new(BY_INSTANCE).number(instance.0)
 }
 
 /// The position that a key ends with.

@@ -7,7 +7,7 @@ use quorate_definition::task::InputError;
 
 use super::TaskWriter;
 use super::keys::Part;
-use super::record::{Effect, ItemLink, Phase, Task};
+use super::record::{ItemLink, OutcomeKind, Phase, Task};
 use crate::error::Failure;
 use crate::events::Address;
 use crate::storage::broken_invariant;
@@ -22,7 +22,7 @@ pub(crate) struct NewTask<'a> {
     pub(crate) state: Arc<str>,
     /// The wait before the task is ready.
     pub(crate) delay_ms: u64,
-    pub(crate) item: Option<ItemLink>,
+    pub(crate) item: ItemKey,
 }
 
 /// What the expressions of a task have yielded.
@@ -40,16 +40,18 @@ impl Arguments {
         scope: &Scope<'_>,
         eval_input: impl FnOnce() -> Result<String, InputError>,
     ) -> Arguments {
-        let failed =
-            |key, error: InputError| Arguments { key, priority: 0, input: Err(error.into()) };
         let key = match task.eval_key(scope) {
             Ok(key) => key.into(),
-            Err(error) => return failed(Arc::default(), error),
+            Err(error) => return Arguments::failed(Arc::default(), error),
         };
         match task.eval_priority(scope).and_then(|priority| Ok((priority, eval_input()?))) {
             Ok((priority, input)) => Arguments { key, priority, input: Ok(input) },
-            Err(error) => failed(key, error),
+            Err(error) => Arguments::failed(key, error),
         }
+    }
+
+    pub(crate) fn failed(key: Arc<str>, error: InputError) -> Arguments {
+        Arguments { key, priority: 0, input: Err(error.into()) }
     }
 
     /// Fails if one of the expressions has failed.
@@ -67,7 +69,7 @@ impl TaskWriter<'_> {
             epoch: new.epoch,
             queue: queue.unwrap_or_else(|_| broken_invariant("a task has no queue")),
             instance: Arc::clone(&new.instance.id),
-            instance_created: new.instance.created,
+
             state: new.state,
             key: arguments.key,
             priority: arguments.priority,
@@ -75,7 +77,7 @@ impl TaskWriter<'_> {
             attempt: 0,
             starts: 0,
             phase: self.tasks.ready_in(new.delay_ms),
-            effect: Effect::NotStarted,
+            effect: OutcomeKind::NotStarted,
             part_bytes: [0; Part::ALL.len()],
             item: new.item,
         };

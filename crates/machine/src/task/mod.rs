@@ -52,7 +52,6 @@
 //! | `write` | the one function that changes a task, with all its indexes and counts |
 //! | `lifecycle` | creates, cancels, retries and removes a task |
 //! | `poll`, `attempt` | start an attempt, and end one |
-//! | `selection` | finds failed tasks for an operator |
 //! | `expiry` | what the passing of time does |
 //! | `query` | reads |
 //! | `audit` | recounts, for tests |
@@ -69,7 +68,6 @@ mod queue;
 mod record;
 mod reply;
 mod rotation;
-mod selection;
 mod write;
 
 use quorate_api::task::{Lease, TaskId};
@@ -85,7 +83,7 @@ pub(crate) use self::keys::QueueId;
 pub(crate) use self::lifecycle::{Arguments, NewTask};
 pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
-pub(crate) use self::record::{Effect, ItemLink, TIMED_STATUSES, Task};
+pub(crate) use self::record::{ItemLink, OutcomeKind, TIMED_STATUSES, Task};
 pub use self::reply::{RenewalResult, ReportResult, Resolved, Skipped, TaskReply};
 pub(crate) use self::selection::Selected;
 pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
@@ -110,8 +108,8 @@ pub enum TaskStep<'a> {
     Expire(u64),
     /// Starts an attempt.
     Start(Lease),
-    /// Looks at a task that an operator has selected.
-    Resolve(TaskId),
+    /// Looks at the incident with this id, which an operator has selected.
+    Repair(u64),
 }
 
 /// The machine and the cluster that a command or a query is about. A lease is valid only for those

@@ -19,8 +19,6 @@ use crate::events::{Attempt, EventId};
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, second_last_number};
 
-/// The most cancelling tasks that an instance shows. The list of tasks has all of them.
-const MAX_CANCELLING_SHOWN: usize = 100;
 /// Progress and outputs that are nested deeper are not shown. Parsers have limits of their own, and
 /// one such value would keep a client from reading all other tasks in the response.
 const MAX_SHOWN_DEPTH: usize = 64;
@@ -300,23 +298,7 @@ impl TaskReader<'_> {
         }
     }
 
-    /// Describes the tasks with these `numbers`, and then the `cancelling` tasks of their instance.
-    pub(crate) fn tasks_of_instance(
-        &self,
-        instance: EventId,
-        mut numbers: Vec<u64>,
-        cancelling: usize,
-    ) -> Vec<api::Task> {
-        let len = cancelling.min(MAX_CANCELLING_SHOWN);
-        if len > 0 {
-            let cancelling = self.storage.scan(&keys::by_instance(instance));
-            numbers.extend(cancelling.take(len).map(|(key, _)| last_number(&key)));
-        }
-        let describe = |number| self.describe_task(&self.indexed_task(number));
-        numbers.into_iter().map(describe).collect()
-    }
-
-    fn describe_task(&self, task: &Task) -> api::Task {
+    pub(crate) fn describe_task(&self, task: &Task) -> api::Task {
         let tasks = self.tasks;
         let queue = tasks.queue(task.queue);
         let terms = task.terms();

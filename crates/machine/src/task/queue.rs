@@ -302,21 +302,12 @@ impl Tasks {
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
     }
 
-    pub(crate) fn name_of(&self, task: &Task) -> &Arc<str> {
-        &self.queue(task.queue).name
-    }
-
     pub(crate) fn machine_of(&self, task: &Task) -> &Arc<str> {
         self.machine_of_queue(task.queue)
     }
 
     pub(crate) fn machine_of_queue(&self, id: QueueId) -> &Arc<str> {
         &self.queue(id).machine
-    }
-
-    /// Whether the machine of a task has been deleted. Another machine may have its name by now.
-    pub(crate) fn has_lost_machine(&self, task: &Task) -> bool {
-        self.queue(task.queue).is_dropped
     }
 
     /// All queues, including those of deleted machines.

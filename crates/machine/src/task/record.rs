@@ -28,9 +28,7 @@ pub(crate) struct Task {
     pub(super) epoch: u64,
     pub(super) queue: QueueId,
     pub(crate) instance: Arc<str>,
-    /// The event that created the instance. A cancelling task can outlive its instance, and must
-    /// not be taken for a task of a later one with the same id.
-    pub(crate) instance_created: EventId,
+
     /// The path of the invoking state.
     pub(super) state: Arc<str>,
     pub(super) key: Arc<str>,
@@ -41,21 +39,12 @@ pub(crate) struct Task {
     /// The number of leases that it has had.
     pub(super) starts: u32,
     pub(super) phase: Phase,
-    pub(crate) effect: Effect,
+    /// What is known about the effect of all attempts on the outside world. It only ever rises: a failure
+    /// of the second attempt does not prove that a silent first one did nothing.
+    pub(crate) effect: OutcomeKind,
     /// The size of each [`Part`], or 0 if the task does not have it.
     pub(super) part_bytes: [usize; Part::ALL.len()],
-    /// Set if the task belongs to a fan-out. The record of its instance then does not list it.
-    pub(crate) item: Option<ItemLink>,
-}
-
-/// Ties a task to its fan-out.
-#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ItemLink {
-    pub(crate) key: ItemKey,
-    /// The version of the definition that declares the output.
-    pub(crate) version: u64,
-    /// Whether a failure ends the item. Otherwise the task waits for an operator.
-    pub(crate) reports_failure: bool,
+    pub(crate) item: ItemKey,
 }
 
 /// The status of a task, with what belongs to it.
@@ -81,16 +70,6 @@ pub(super) struct LeaseTerms {
     /// The first time at which it no longer holds. Never after `timeout_at_ms`.
     pub(super) expires_ms: u64,
     pub(super) timeout_at_ms: u64,
-}
-
-/// What is known about the effect of all attempts on the outside world. It only ever rises: a
-/// failure of the second attempt does not prove that a silent first one did nothing.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub(crate) enum Effect {
-    NotStarted,
-    Failed,
-    Unknown,
-    Completed,
 }
 
 impl Phase {

@@ -22,8 +22,7 @@ pub enum TaskReply {
     },
     /// The reply to `Renew`: the result for each lease, in order.
     Renewed(Vec<RenewalResult>),
-    /// The reply to `Resolve`.
-    Resolved(Resolved),
+
     /// The reply to `Update` and `Identify`.
     Done,
 }
@@ -46,26 +45,6 @@ pub struct RenewalResult {
     pub expires_in_ms: u64,
 }
 
-/// One step of resolving failed tasks.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Resolved {
-    /// The number of tasks that were retried or completed.
-    pub resolved: u64,
-    /// The selected tasks that were not. They are unchanged.
-    pub skipped: Vec<Skipped>,
-    /// Where the next step continues. `None` after the last one.
-    pub cursor: Option<ResolveCursor>,
-}
-
-/// A task that could not be resolved.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Skipped {
-    /// Its id.
-    pub id: TaskId,
-    /// Why not.
-    pub error: Failure,
-}
-
 impl From<ReportStatus> for ReportResult {
     fn from(result: ReportStatus) -> ReportResult {
         ReportResult { result, error: None }
@@ -75,16 +54,5 @@ impl From<ReportStatus> for ReportResult {
 impl From<ReportResult> for api::ReportResult {
     fn from(ReportResult { result, error }: ReportResult) -> api::ReportResult {
         api::ReportResult { result, error: error.map(Into::into) }
-    }
-}
-
-impl From<Resolved> for api::Resolved {
-    fn from(step: Resolved) -> api::Resolved {
-        let convert = |Skipped { id, error }| api::SkippedTask { id, error: error.into() };
-        api::Resolved {
-            resolved: step.resolved,
-            skipped: step.skipped.into_iter().map(convert).collect(),
-            cursor: step.cursor.map(|cursor| cursor.to_string()),
-        }
     }
 }

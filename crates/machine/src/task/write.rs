@@ -18,12 +18,10 @@ impl Task {
         of_status.number(self.phase.rank()).number(self.number).into()
     }
 
-    /// The entries by which its worker and its instance find a cancelling task.
-    pub(super) fn cancellation_entries(&self) -> Option<[Slice; 2]> {
+    /// The entry by which its worker finds a cancelling task.
+    pub(super) fn cancellation_entry(&self) -> Option<Key> {
         let Phase::Cancelling(terms) = &self.phase else { return None };
-        let prefixes =
-            [keys::by_worker(self.queue, &terms.worker), keys::by_instance(self.instance_created)];
-        Some(prefixes.map(|prefix| prefix.number(self.number).into()))
+        Some(keys::by_worker(self.queue, &terms.worker).number(self.number))
     }
 }
 
@@ -109,14 +107,14 @@ impl TaskWriter<'_> {
         if let Some(old) = old {
             queue.count(&old.state, old.phase.status(), -1);
             self.storage.delete(old.status_entry());
-            for entry in old.cancellation_entries().into_iter().flatten() {
+            if let Some(entry) = old.cancellation_entry() {
                 self.storage.delete(entry);
             }
         }
         if let Some(new) = new {
             queue.count(&new.state, new.phase.status(), 1);
             self.storage.insert(new.status_entry(), Slice::new(&[]));
-            for entry in new.cancellation_entries().into_iter().flatten() {
+            if let Some(entry) = new.cancellation_entry() {
                 self.storage.insert(entry, Slice::new(&[]));
             }
             if TIMED_STATUSES.contains(&new.phase.status()) {

@@ -1,113 +1,92 @@
 //! Offers the deferred events of an instance after a change of state.
-
-use quorate_api::outcome::RejectionCode;
-use quorate_api::proposal::Expect;
-use quorate_api::relations::EventCauseKind;
-use quorate_definition::Handler;
-
-use crate::chart::{Cause, Decision, Payload, Trigger, fire};
-use crate::cost::LOOKUP_COST;
-use crate::instance::{Apply, DeferredEvent, Instance};
-use crate::outbox::{Message, RejectedEvent};
-
-impl Instance<'_> {
-    /// Whether the current state has nothing to say about an event that a later one may handle.
-    fn keeps(&self, event: &str) -> bool {
-        let first = self.definition.matching(self.record.state, event).next();
-        !self.is_final()
-            && self.definition.knows_event(event)
-            && first.is_none_or(|(_, handler)| *handler == Handler::Defer)
-    }
-}
+//!
+//! They are due like a timer of the instance, and are in the same index. So they are offered before any
+//! later command or message.
 
 impl Apply<'_> {
-    /// Delivers the oldest deferred event that the current state does not keep, and saves the
-    /// instance. The others stay due until there is no such event.
+    /// Offers the next deferred event, and saves the instance. The others stay due until all have been
+    /// offered.
     pub(super) fn offer_deferred(&mut self, instance: &mut Instance<'_>) {
-        let meter = self.meter;
-        let mut events = self.db.read_deferred(instance, meter);
-        for index in 0..events.len() {
-            meter.charge(LOOKUP_COST);
-            let deferred = &events[index];
-            if instance.keeps(&deferred.event) {
-                continue;
-            }
-            let entry = &self.entry.clone().with_actor(deferred.actor.clone());
-            meter.start_instance();
-            let mut roles = deferred.roles.clone();
-            if let (Some(origin), Some(roles)) = (&deferred.origin, &mut roles) {
-                let sender = &origin.instance.machine;
-                let receiver = instance.definition.name();
-                *roles = self.db.current_send_roles(sender, receiver, roles);
-            }
-            let eval = self.db.eval_context(instance, entry, roles.as_deref(), meter);
-            let trigger = Trigger::Event(deferred.event.clone());
-            let payload = Payload::new(deferred.data.as_deref());
-            let decision =
-                fire(&instance.definition, &eval, &trigger, &payload, &Expect::default());
-            if matches!(decision, Decision::Defer { .. }) {
-                continue;
-            }
-            let deferred = events.remove(index);
-            self.write_deferred(instance, &events);
-            return self.with_entry(entry).deliver_deferred(instance, &deferred, decision);
-        }
-        instance.stop_offering_deferred();
-        self.save_without_revision(instance);
+        let Some(offer) = self.next_offer(instance) else {
+            instance.set_deferred_due_ms(None);
+            self.lift_stalled(instance, |step| step == Step::Deferred);
+            return self.save_without_revision(instance);
+        };
+        let entry = self.anonymous_entry().with_actor(offer.message.actor());
+        self.with_entry(&entry).decide_offer(instance, offer);
     }
 
-    fn deliver_deferred(
-        &mut self,
-        instance: &mut Instance<'_>,
-        deferred: &DeferredEvent,
-        decision: Decision,
-    ) {
+    fn decide_offer(&mut self, instance: &mut Instance<'_>, offer: Offer) {
+        let Outgoing { event, data, .. } = &offer.message.event;
+        let trigger = Trigger::Event(event.to_string());
+        let roles = self.db.current_roles(&offer.message);
+        self.meter.start_instance();
+        let eval = self.db.eval_context(instance, self.entry, roles.as_deref(), self.meter);
+        let decision = fire(
+            &instance.definition,
+            &eval,
+            &trigger,
+            &Payload::new(data.as_deref()),
+            &Expect::default(),
+        );
+        if let Decision::Reject { reason } = &decision
+            && reason.passes()
+        {
+            instance.set_deferred_due_ms(None);
+            let subject = instance.subject(WorkKind::DeferredEvent, event);
+            self.stall(instance, Step::Deferred, None, subject, reason.clone());
+            return self.save_without_revision(instance);
+        }
+
+        self.lift_stalled(instance, |step| step == Step::Deferred);
+        if matches!(decision, Decision::Defer { .. }) {
+            self.skip_offer(instance, &offer);
+        } else {
+            self.take_offer(instance, &offer);
+        }
+        let details = offer.message.details(self.entry.actor.as_deref());
         match decision {
-            Decision::Transition { event, change } => {
-                let cause = event.map_or(Cause::Force, Cause::Event);
-                self.write_transition(instance, cause, change, deferred.details());
-            }
+            Decision::Transition { event, change } => self.write_transition(
+                instance,
+                event.map_or(Cause::Force, Cause::Event),
+                change,
+                details,
+            ),
             Decision::Ignore { .. } | Decision::Defer { .. } => {
                 self.save_without_revision(instance)
             }
             Decision::Reject { reason } => {
-                let trigger = &Trigger::Event(deferred.event.clone());
-                let code = reason.code();
-                self.db.statistics.count_rejection(Some(instance.machine_id), code);
-                self.record_rejection(instance, trigger, code, deferred.details());
-                self.tell_sender(instance, deferred, code);
+                self.db.statistics.count_rejection(Some(instance.machine_id), reason.code());
+                self.record_rejection(instance, &trigger, reason.code(), details);
+                self.return_later(offer.message, reason);
             }
         }
     }
 
-    /// Removes the deferred events of an instance that is being deleted.
-    pub(super) fn discard_deferred(&mut self, instance: &mut Instance<'_>) {
-        let events = self.db.read_deferred(instance, self.meter);
-        for deferred in &events {
-            self.tell_sender(instance, deferred, RejectionCode::InstanceNotFound);
+    /// Does [`Job::DropDeferred`]. The deletion has cancelled the events of callers, but the senders of
+    /// messages must be told.
+    pub(crate) fn drop_deferred(&mut self, receiver: &Address) {
+        while let Some(message) = self.pop_deferred(receiver.created) {
+            if message.origin().is_some() {
+                self.return_later(
+                    message,
+                    Reason::InstanceNotFound {
+                        machine: receiver.machine.to_string(),
+                        id: receiver.id.to_string(),
+                    },
+                );
+            }
+            if self.meter.is_exhausted() {
+                return self
+                    .jobs_mut()
+                    .push(&receiver.machine, &Job::DropDeferred(receiver.clone()));
+            }
         }
-        if !events.is_empty() {
-            self.write_deferred(instance, &[]);
-        }
+        self.compact_if_purged(receiver);
     }
 
-    /// If a deferred event was a message, tells its sender that it has been rejected after all.
-    fn tell_sender(
-        &mut self,
-        instance: &Instance<'_>,
-        deferred: &DeferredEvent,
-        code: RejectionCode,
-    ) {
-        let origin = deferred.origin.as_ref().filter(|it| it.kind == EventCauseKind::Message);
-        let Some(origin) = origin else { return };
-        let machine = instance.definition.shared_name();
-        let rejected = RejectedEvent {
-            sender: origin.instance.clone(),
-            machine: machine.clone(),
-            id: instance.id.to_owned(),
-            event: deferred.event.as_str().into(),
-            code: code.number(),
-        };
-        self.send(&machine, &Message::Rejected(rejected));
+    fn return_later(&mut self, message: Message, reason: Reason) {
+        let machine = Arc::clone(&message.owner().machine);
+        self.jobs_mut().push(&machine, &Job::Return(message.into(), reason));
     }
 }

@@ -58,9 +58,20 @@ impl Apply<'_> {
     /// Erases the events and the tasks of an instance that has been deleted.
     pub(crate) fn write_purge(&mut self, machine: &str, id: &str, state: &str, revision: u64) {
         self.meter.charge(2 * WRITE_COST);
-        self.purge_tasks(machine, id);
+
         let db = &mut *self.db;
         let definition = &db.catalog.known(machine).latest_version().definition;
         db.events.append_purge(&mut db.storage, self.entry, definition, id, (state, revision));
+        self.purge_tasks(machine, id);
+        self.erase_incidents_later(machine, Some(id));
+    }
+
+    /// Erases the incidents that have outlived their instances: those with this id, or all of a machine.
+    pub(crate) fn erase_incidents_later(&mut self, machine: &str, id: Option<&str>) {
+        if self.db.blocked.has_incidents(machine) {
+            let job =
+                Job::EraseIncidents { id: id.map(Into::into), last: self.db.blocked.last_number() };
+            self.jobs_mut().push(&machine.into(), &job);
+        }
     }
 }

@@ -6,10 +6,12 @@
 //! | `deferred`, `stopped` | deliver deferred events, and `invoke.stopped` |
 //! | `timers` | fires what is overdue in an instance, before anything else may move it |
 //! | `propose`, `delete` | carry out commands |
+//! | `runs` | creates and cancels children, and takes `onDone` and `onError` |
 
 mod deferred;
 mod delete;
 mod propose;
+mod runs;
 mod stopped;
 mod timers;
 mod write;

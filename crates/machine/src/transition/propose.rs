@@ -27,6 +27,8 @@ pub(crate) enum Source<'a> {
     Import(Option<u64>),
     /// Another instance.
     Instance(&'a Origin),
+    /// A caller whose deferred event has become an incident, which an operator retries.
+    Retry(Option<Signature<'a>>),
 }
 
 impl<'a> Source<'a> {
@@ -42,6 +44,12 @@ impl<'a> Source<'a> {
     /// and the next line of an import all rely on its taking effect now.
     fn may_defer(self, expect: &Expect) -> bool {
         !matches!(self, Source::Transaction | Source::Import(_)) && *expect == Expect::default()
+    }
+
+    /// Whether the cluster will repeat the event. Recording each try would flood the history.
+    fn tries_again_after(self, reason: &Reason) -> bool {
+        self.is_parent()
+            || (matches!(self, Source::Instance(_) | Source::Retry(_)) && reason.passes())
     }
 
     fn is_import(self) -> bool {
@@ -88,7 +96,10 @@ impl Apply<'_> {
             definition.state(name).ok_or_else(|| Reason::UnknownState { to: name.to_owned() })
         };
         let state = new.state.map(find).transpose()?;
-        self.db.check_quota()?;
+        // The run of a child has admitted it already.
+        if new.parent.is_none() {
+            self.db.admit(Demand::NewData)?;
+        }
         self.meter.start_instance();
         let mut eval = EvalContext {
             id: new.id,
@@ -179,11 +190,18 @@ impl Apply<'_> {
         if let Err(reason) = instance.check_ready_for(trigger, entry.timestamp_ms) {
             return Err(instance.reject(entry, reason));
         }
+        // A message must not overtake the deferred ones of its sender that wait for a place.
+        if let Some(sender) = source.origin().filter(|_| !source.is_parent())
+            && instance.stalled(Step::Deferred).is_some()
+            && instance.has_deferred_from(&self.db.storage, sender)
+        {
+            return Err(instance.reject(entry, Reason::CatchingUp));
+        }
         // Revision 0 stands for a missing instance, as version 0 does in etcd.
         let expect = &mut proposal.expect.clone();
         expect.revision.take_if(|revision| has_created && *revision == 0);
         let mut details = Details::default();
-        if let Source::Signed(signed) = source {
+        if let Source::Signed(signed) | Source::Retry(Some(signed)) = source {
             details.signed = Some(signed);
         } else {
             details = Details::of(entry, data);
@@ -222,7 +240,7 @@ impl Apply<'_> {
             }
             Decision::Reject { reason } => reason,
         };
-        if self.db.check_quota().is_ok() {
+        if self.db.has_room() && !source.tries_again_after(&reason) {
             self.record_rejection(instance, trigger, reason.code(), details);
         }
         Err(instance.reject(entry, reason))
@@ -238,15 +256,18 @@ impl Apply<'_> {
         details: Details<'_>,
     ) -> Result<Committed, Reason> {
         let definition = &instance.definition;
-        // Nobody could send a message again. One that leads to no other cannot be part of a loop, so
-        // the pace of its sender is enough.
-        let ends_chain = details.origin.is_some() && change.messages.is_empty();
-        if event.is_some() && !definition.is_final(change.to) && !ends_chain {
-            self.db.check_pace(instance, self.entry.timestamp_ms)?;
+        let is_cancellation =
+            details.origin.as_ref().is_some_and(|it| it.kind == EventCauseKind::Parent);
+        if event.is_some() && !is_cancellation {
+            self.db.admit(Demand::Step(instance, change.to))?;
         }
         let name = event.map_or(FORCED, |event| change.event_name(definition, event)).to_owned();
         let from = instance.state_name().to_owned();
-        let started = if event.is_none() { started_by(definition, &change) } else { Vec::new() };
+        let started = if event.is_none() {
+            started_by(definition, instance.record.state, &change)
+        } else {
+            Vec::new()
+        };
         self.write_transition(instance, event.map_or(Cause::Force, Cause::Event), change, details);
         let mut committed = self.committed(instance, name, from);
         committed.started_tasks = started;

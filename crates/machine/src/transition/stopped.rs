@@ -11,10 +11,6 @@ use crate::instance::{Apply, Instance};
 use crate::invocation::is_unhandled;
 use crate::task::TaskStep;
 
-/// The bounds of the wait before a transition that has failed is tried again.
-const MIN_RETRY_MS: u64 = 1_000;
-const MAX_RETRY_MS: u64 = 5 * 60_000;
-
 impl Apply<'_> {
     /// Delivers the events that the current command has made due. Timer entries deliver those for
     /// which the budget does not suffice.
@@ -31,36 +27,36 @@ impl Apply<'_> {
         self.db.tasks.newly_stopped.clear();
     }
 
-    /// Delivers an event that is due.
+    /// Delivers an event that is due, and saves the instance.
     pub(super) fn deliver_stopped(&mut self, instance: &mut Instance<'_>) {
         let definition = Arc::clone(&instance.definition);
-        let event = self.stopped_event(instance, &definition);
         let transitions = definition.transitions(instance.record.state, STOPPED_EVENT);
-        let reason = match self.decide(instance, Cause::Stopped, transitions, &event) {
-            Ok(decided) => return self.write_decided(instance, decided, None),
-            Err(reason) => reason,
-        };
-
-        let data = event.to_json();
-        self.meter.charge(data.len() / JSON_BYTES_PER_UNIT);
-        let trigger = &Trigger::Event(STOPPED_EVENT.to_owned());
-        self.record_rejection(
-            instance,
-            trigger,
-            reason.code(),
-            Details::of(self.entry, Some(&data)),
-        );
-        if is_unhandled(&reason) {
+        instance.record.runs.stopped_due_ms = None;
+        let event = self.stopped_event(instance, &definition);
+        match event
+            .clone()
+            .and_then(|event| self.decide(instance, Cause::Stopped, transitions, &event))
+        {
+            Ok(decided) => self.write_decided(instance, decided),
             // The outcomes stay for the next state that asks for them.
-            instance.record.tasks.stopping.is_waiting = false;
-            instance.record.tasks.stopping.due_ms = None;
-            return self.save_without_revision(instance);
+            Err(reason) if is_unhandled(&reason) => {
+                instance.record.runs.awaits_stopped = false;
+                self.lift_stalled(instance, |step| step == Step::Stopped);
+                let data = event.map(|event| event.to_json()).unwrap_or_default();
+                self.meter.charge(data.len() / JSON_BYTES_PER_UNIT);
+                let trigger = &Trigger::Event(STOPPED_EVENT.to_owned());
+                self.record_rejection(
+                    instance,
+                    trigger,
+                    reason.code(),
+                    Details::of(self.entry, Some(&data)),
+                );
+            }
+            Err(reason) => {
+                let subject = instance.subject(WorkKind::Transition, STOPPED_EVENT);
+                self.stall(instance, Step::Stopped, None, subject, reason);
+                self.save_without_revision(instance);
+            }
         }
-        // Nobody can propose the event again, and a full state may get room. Waiting for as long as
-        // the instance has been unchanged doubles the delay each time.
-        let idle_ms = self.entry.timestamp_ms.saturating_sub(instance.record.changed_ms);
-        let delay_ms = idle_ms.clamp(MIN_RETRY_MS, MAX_RETRY_MS);
-        instance.record.tasks.stopping.due_ms = self.entry.timestamp_ms.checked_add(delay_ms);
-        self.save_without_revision(instance);
     }
 }

@@ -15,7 +15,7 @@ use crate::storage::key::text_of;
 /// row, or after [`MACROSTEP_BUDGET`], new ones wait for at least [`LOOP_PAUSE_MS`].
 const MAX_TIMERS_IN_A_ROW: usize = 100;
 const LOOP_PAUSE_MS: u64 = 1_000;
-/// By how much `retain` is put off, each time that it finds an instance whose children still run.
+/// By how much `retain` is put off, each time that it finds an instance whose cancelled work still runs.
 const RETAIN_PAUSE_MS: u64 = 60_000;
 
 impl Instance<'_> {
@@ -37,6 +37,9 @@ impl Apply<'_> {
     /// Fires what is overdue in an instance, if that exists. Fails if some of it is left.
     pub(crate) fn catch_up(&mut self, machine: &str, id: &str) -> Result<(), Reason> {
         let now_ms = self.entry.timestamp_ms;
+        if !self.db.has_due_timer(machine, now_ms) {
+            return Ok(());
+        }
         self.load_current(machine, id).map_or(Ok(()), |instance| instance.check_caught_up(now_ms))
     }
 
@@ -81,9 +84,9 @@ impl Apply<'_> {
             let timer = record.timers.first().copied().filter(|timer| timer.at_ms <= now_ms);
             let next_ms = timer.map_or(now_ms, |timer| timer.at_ms);
             // Once it is due, `invoke.stopped` counts as a timer of the instance.
-            if record.tasks.stopping.due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
+            if record.runs.stopped_due_ms.is_some_and(|due_ms| due_ms <= next_ms) {
                 if is_loop {
-                    record.tasks.stopping.due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
+                    record.runs.stopped_due_ms = now_ms.checked_add(LOOP_PAUSE_MS);
                     self.save_without_revision(&mut instance);
                 } else {
                     self.with_entry(&self.anonymous_entry()).deliver_stopped(&mut instance);
@@ -98,7 +101,7 @@ impl Apply<'_> {
             }
             let Some(due) = timer else { break };
             if instance.definition.timer(due.id).kind == TimerKind::Retain {
-                if instance.record.relations().stopping > 0 {
+                if instance.record.runs.stopping > 0 {
                     instance.record.timers.postpone(now_ms, now_ms.saturating_add(RETAIN_PAUSE_MS));
                     self.save_without_revision(&mut instance);
                     continue;
@@ -120,7 +123,7 @@ impl Apply<'_> {
         let new = record.timers.iter().filter(|timer| timer.started_ms >= now_ms);
         let paused: Vec<_> = new.map(|timer| timer.not_before(after_pause_ms)).collect();
         record.timers.extend(paused);
-        if let Some(due_ms) = &mut record.tasks.stopping.due_ms {
+        if let Some(due_ms) = &mut record.runs.stopped_due_ms {
             *due_ms = after_pause_ms.max(*due_ms);
         }
         self.save_without_revision(instance);
@@ -135,13 +138,7 @@ impl Apply<'_> {
         // The caller of the command that finds a timer overdue has nothing to do with it.
         eval.actor = None;
         let Expiry { change, failure, next } = timers::expire(&definition, &eval, due);
-        if let Some(code) = failure {
-            self.db.statistics.count_timer_failure(instance.machine_id, &definition, id);
-            if self.db.check_quota().is_ok() {
-                let trigger = Trigger::Event(timers::label(definition.timer(id)));
-                self.record_rejection(instance, &trigger, code, Details::default());
-            }
-        }
+        self.settle_timer(instance, due, failure, change.is_some());
         let after_pause_ms = entry.timestamp_ms.saturating_add(LOOP_PAUSE_MS);
         let Some(mut change) = change else {
             let earliest_ms = if is_loop { after_pause_ms } else { 0 };
@@ -153,44 +150,97 @@ impl Apply<'_> {
         if change.started.find(id).is_none() && definition.timers(change.to).any(|it| it == id) {
             change.started.extend(next);
         }
-        if !definition.is_final(change.to) {
-            let now_ms = entry.timestamp_ms;
-            if self.db.check_quota_for(instance).is_err() {
-                let earliest_ms = now_ms.saturating_add(LOOP_PAUSE_MS_OVER_QUOTA);
-                change.started.postpone(earliest_ms, earliest_ms);
-            } else if is_loop {
-                change.started.postpone(after_pause_ms, after_pause_ms);
-            }
+        if let Some(pause_ms) = self.db.pause_after_step_ms(instance, change.to) {
+            let earliest_ms = entry.timestamp_ms.saturating_add(pause_ms);
+            change.started.postpone(earliest_ms, earliest_ms);
+        } else if is_loop && !definition.is_final(change.to) {
+            change.started.postpone(after_pause_ms, after_pause_ms);
         }
         self.write_transition(instance, Cause::Timer(id), change, Details::default());
     }
 
-    /// Fires expired timers until the limit or the budget of an entry is reached. Later entries
-    /// fire the rest.
-    ///
-    /// The machines take turns in the order of their names, and each gets an equal part of what is
-    /// left of the entry. So a backlog in one machine delays the others by one entry at most.
-    pub(crate) fn fire_due_timers(&mut self) {
-        let now_ms = self.entry.timestamp_ms;
-        let machines = self.db.machines_due(now_ms);
+    /// Deals with the failure of an expired timer, or with its success after an earlier failure. `moves` says
+    /// whether the timer takes a transition.
+    fn settle_timer(
+        &mut self,
+        instance: &mut Instance<'_>,
+        due: RunningTimer,
+        failure: Option<Reason>,
+        moves: bool,
+    ) {
+        let step = Step::Timer(due.id);
+        // A later occurrence of a repeating timer does not make up for one that has failed.
+        let earlier =
+            instance.stalled(step).filter(|it| it.hold.is_incident() && it.timer != Some(due));
+        if earlier.is_none() && (moves || failure.is_none()) {
+            self.lift_stalled(instance, |other| other == step);
+        }
+        let Some(reason) = failure else { return };
 
-        let mut room = self.db.limits().max_instances_per_timer_step;
-        for (number, machine) in machines.iter().enumerate() {
-            if room == 0 || self.meter.is_exhausted() {
+        let definition = Arc::clone(&instance.definition);
+        let timer = definition.timer(due.id);
+        let subject = instance.subject(WorkKind::Timer, &timer.name);
+        if moves || !reason.passes() {
+            self.db.statistics.count_timer_failure(instance.machine_id, &definition, due.id);
+        }
+        if moves && timer.kind != TimerKind::Timeout {
+            // The definition has a further transition for this case.
+            let trigger = Trigger::Event(timers::label(timer));
+            self.record_rejection(instance, &trigger, reason.code(), Details::default());
+        } else if moves {
+            // A timeout leaves its state at any price. So there is nothing to retry, but someone should look at
+            // what was left out.
+            self.blocked_mut().set_aside(subject, None, Failure::Transition(reason.into()), None);
+        } else if earlier.is_none() || !reason.passes() {
+            self.stall(instance, step, Some(due), subject, reason);
+        }
+    }
+
+    /// Fires the expired timers of a machine, as far as the budget goes.
+    pub(crate) fn fire_due_timers(&mut self, machine: &str) {
+        self.meter.charge(SEEK_COST);
+        let max = self
+            .db
+            .limits()
+            .max_instances_per_timer_step
+            .min(self.meter.budget().div_ceil(WRITE_COST));
+        for id in self.db.instances_due(machine, self.entry.timestamp_ms, max) {
+            self.load_current(machine, text_of(&id));
+            if self.meter.is_exhausted() {
                 return;
             }
-            self.db.begin_timer_turn(machine);
-            self.meter.charge(SEEK_COST);
-            let part = (room / (machines.len() - number)).max(1);
-            for id in self.db.instances_due(machine, now_ms, part) {
-                room -= 1;
-                let outer = self.db.suspensions.begin_work(machine);
-                self.load_current(machine, text_of(&id));
-                self.db.suspensions.end_work(outer);
-                if self.meter.is_exhausted() {
-                    return;
-                }
+        }
+    }
+
+    /// Does [`Job::RetryStep`].
+    pub(crate) fn retry_step(&mut self, address: &Address, step: Step) {
+        let now_ms = self.entry.timestamp_ms;
+        let Some(instance) =
+            &mut self.load_at(address).filter(|it| it.check_caught_up(now_ms).is_ok())
+        else {
+            return;
+        };
+        // An overdue timer may just have left the state.
+        let Some(stalled) = instance.stalled(step) else { return };
+        match step {
+            Step::Timer(_) => {
+                self.fire_timer(instance, stalled.timer.expect("the step is a timer"), false)
+            }
+            Step::Stopped => self.with_entry(&self.anonymous_entry()).deliver_stopped(instance),
+            Step::Deferred => {
+                instance.set_deferred_due_ms(Some(now_ms));
+                self.offer_deferred(instance);
             }
         }
+    }
+
+    /// Gives up a step that is an incident.
+    pub(crate) fn discard_step(&mut self, address: &Address, step: Step) {
+        let Some(instance) = &mut self.load_at(address) else { return };
+        self.lift_stalled(instance, |other| other == step);
+        if step == Step::Stopped {
+            self.consume_stopped(instance);
+        }
+        self.save_without_revision(instance);
     }
 }

@@ -18,9 +18,7 @@ impl Apply<'_> {
     ) -> Instance<'a> {
         let messages = std::mem::take(&mut change.messages);
         let mut instance = self.new_instance(new, change);
-        if !new.is_imported {
-            self.send_events(&instance, messages);
-        }
+
         let definition = Arc::clone(&instance.definition);
         let kind = EventKind::Created { to: definition.state_name(instance.record.state) };
         let details = Details {
@@ -28,7 +26,7 @@ impl Apply<'_> {
             origin: new.origin.cloned().map(Box::new),
             ..Details::of(self.entry, None)
         };
-        self.write_revision(&mut instance, RevisionKind::Creation, kind, details);
+        self.write_revision(&mut instance, RevisionKind::Creation, messages, kind, details);
         instance
     }
 
@@ -43,14 +41,13 @@ impl Apply<'_> {
         if cause != Cause::Stopped {
             instance.record.is_imported = change.is_imported;
         }
-        if !instance.record.is_imported {
-            self.send_events(instance, std::mem::take(&mut change.messages));
-        }
+
         let definition = Arc::clone(&instance.definition);
         let from = definition.state_name(instance.record.state);
         let to = definition.state_name(change.to);
         self.change_state(instance, cause, &mut change, details.original_time_ms);
 
+        let messages = std::mem::take(&mut change.messages);
         let label = cause.label(&definition);
         let kind = match cause {
             Cause::Event(event) => {
@@ -58,31 +55,23 @@ impl Apply<'_> {
             }
             Cause::Timer(id) => EventKind::TimedOut { timer: &definition.timer(id).name, from, to },
             Cause::Force => EventKind::Forced { from, to },
-            Cause::TaskDone(_)
-            | Cause::TaskError(_)
-            | Cause::FanOutDone(_)
-            | Cause::FanOutError(_)
-            | Cause::Stopped
-            | Cause::SendRejected => EventKind::Committed { event: &label, from, to },
+            Cause::Done(_) | Cause::Error(_) | Cause::Stopped | Cause::SendRejected => {
+                EventKind::Committed { event: &label, from, to }
+            }
         };
         self.write_revision(
             instance,
             RevisionKind::Transition { cause, exited: change.exited },
+            messages,
             kind,
             details,
         );
     }
 
-    /// Takes the transition for an event that the cluster has raised. `task` is the task that ends
-    /// with this transition, if any.
-    pub(crate) fn write_decided(
-        &mut self,
-        instance: &mut Instance<'_>,
-        decided: Decided,
-        task: Option<EndedTask>,
-    ) {
+    /// Takes the transition for an event that the cluster has raised.
+    pub(crate) fn write_decided(&mut self, instance: &mut Instance<'_>, decided: Decided) {
         let mut details = Details::of(self.entry, Some(&decided.data));
-        details.tasks.extend(task);
+        details.tasks.extend(decided.task);
         self.write_transition(instance, decided.cause, decided.change, details);
     }
 
@@ -100,32 +89,77 @@ impl Apply<'_> {
         };
         let messages = std::mem::take(&mut to.messages);
         self.change_version(instance, to);
-        self.send_events(instance, messages);
 
         let new = Arc::clone(&instance.definition);
         let kind = EventKind::Migrated { to: new.state_name(instance.record.state) };
-        self.write_revision(instance, revision_kind, kind, Details::default());
+        self.write_revision(instance, revision_kind, messages, kind, Details::default());
     }
 
     /// Deletes an instance, and cancels its work.
     pub(crate) fn write_deletion(&mut self, mut instance: Instance<'_>, mut details: Details<'_>) {
-        self.discard_deferred(&mut instance);
-        details.tasks = self.end_invocations(&mut instance);
+        if instance.has_deferred() {
+            self.jobs_mut()
+                .push(&instance.definition.shared_name(), &Job::DropDeferred(instance.address()));
+        }
+        self.lift_stalled(&mut instance, |_| true);
+        self.detach_child(&mut instance, Failure::Deleted);
+        details.tasks = self.close_all_runs(&mut instance);
         self.remove_instance(&instance, details);
     }
 
     fn write_revision(
         &mut self,
         instance: &mut Instance<'_>,
-        revision_kind: RevisionKind<'_>,
+        revision: RevisionKind<'_>,
+        messages: Vec<Outgoing>,
         kind: EventKind<'_>,
         mut details: Details<'_>,
     ) {
         self.count_revision(instance);
-        if !matches!(revision_kind, RevisionKind::Transition { exited: None, .. }) {
+        self.lift_stopped_timers(instance, revision);
+        let is_releasing =
+            instance.deferred_due_ms().is_some() || instance.stalled(Step::Deferred).is_some();
+        if revision.may_change_state() || is_releasing {
             instance.offer_deferred_at(self.entry.timestamp_ms);
         }
-        details.tasks.append(&mut self.update_invocations(instance, revision_kind));
+        // Jobs are done in order: children are created before they get messages, and a parent gets the messages
+        // of its child before the outcome.
+        details.tasks.append(&mut self.update_runs(instance, revision));
+        if !instance.record.is_imported {
+            messages.into_iter().for_each(|event| self.send(instance, event));
+        }
+        self.update_parent(instance, revision);
         self.save_revision(instance, kind, details);
+    }
+
+    /// Forgets the blocked timers whose state was left. A migration has made all of them due again.
+    fn lift_stopped_timers(&mut self, instance: &mut Instance<'_>, revision: RevisionKind<'_>) {
+        if instance.stalled_steps().is_empty() {
+            return;
+        }
+        let definition = Arc::clone(&instance.definition);
+        let stops_all = instance.is_final() || matches!(revision, RevisionKind::Migration { .. });
+        self.lift_stalled(instance, |step| {
+            let Step::Timer(id) = step else { return false };
+            stops_all
+                || definition
+                    .timer(id)
+                    .state
+                    .is_some_and(|state| !revision.stays_in(&definition, state))
+        });
+    }
+
+    fn send(&mut self, sender: &Instance<'_>, event: Outgoing) {
+        self.meter.charge(sender.definition.invocations().len());
+        let message = Message {
+            sender: Sender::Instance {
+                origin: sender.next_origin(EventCauseKind::Message),
+                creating_runs: sender.runs_with_named_children(&event.machine),
+            },
+            event,
+            roles: Some(sender.definition.send_roles().to_vec()),
+            time_ms: self.entry.timestamp_ms,
+        };
+        self.jobs_mut().push(&sender.definition.shared_name(), &Job::Deliver(message.into()));
     }
 }

@@ -4,17 +4,8 @@ use crate::instance::{Apply, Database};
 use crate::task::{Ending, QueueId, TIMED_STATUSES, TaskStep};
 
 impl Apply<'_> {
-    /// Does the background work of the task queues in a timer entry.
-    pub(crate) fn wake_tasks(&mut self) {
-        let Database { tasks, suspensions, .. } = &*self.db;
-        let due =
-            tasks.due_queues().filter(|id| !suspensions.contains(tasks.machine_of_queue(*id)));
-        let due: Vec<QueueId> = due.take(self.db.limits().max_tasks_per_step).collect();
-        self.with_meter(&self.task_meter()).catch_up_queues(due);
-    }
-
     /// Does one step for each of these queues that is due, until the budget is spent.
-    pub(super) fn catch_up_queues(&mut self, queues: impl IntoIterator<Item = QueueId>) {
+    pub(crate) fn catch_up_queues(&mut self, queues: impl IntoIterator<Item = QueueId>) {
         for id in queues {
             if self.meter.is_exhausted() || !self.db.tasks.is_due(id) {
                 continue;
@@ -41,7 +32,7 @@ impl Apply<'_> {
         // The expiry of another task of the instance may have cancelled this one.
         let Some(task) = self.tasks().read_task(number) else { return };
         // If its instance must catch up first, the task stays due.
-        let Ok(Some(task)) = self.after_timers(task) else { return };
+        let Ok(Some(task)) = self.current_task(task) else { return };
         if let Some(failure) = self.tasks_mut().expire(&task) {
             self.end_attempt(
                 &task,

@@ -6,7 +6,6 @@
 mod expiry;
 mod poll;
 mod report;
-mod resolve;
 
 use std::sync::Arc;
 
@@ -48,9 +47,6 @@ impl Apply<'_> {
                     renewals.iter().map(|renewal| self.tasks_mut().renew(target, renewal));
                 Ok(TaskReply::Renewed(results.collect()))
             }
-            Operation::Resolve { resolution, selection, cursor } => self
-                .with_meter(&self.task_meter())
-                .resolve(target.machine, &resolution, &selection, cursor),
             Operation::Update { task, paused, overrides } => {
                 self.db.tasks.find(target.machine, &task).map(|id| {
                     self.db.tasks.update_queue(id, target.cluster, paused, overrides);
@@ -71,13 +67,13 @@ impl Apply<'_> {
     /// Fires the overdue timers of a task's instance, and returns the task as it is then. A state
     /// that has timed out must not start or finish its task just because timer entries are late.
     /// Fails if the instance needs a further entry to catch up.
-    fn after_timers(&mut self, task: Task) -> Result<Option<Task>, Reason> {
+    fn current_task(&mut self, task: Task) -> Result<Option<Task>, Reason> {
         let machine = self.db.tasks.machine_of(&task);
         if !self.db.has_due_timer(machine, self.entry.timestamp_ms) {
-            return Ok(Some(task));
+            return Ok(self.cancel_if_stopping(task));
         }
         let machine = Arc::clone(machine);
         self.catch_up(&machine, &task.instance)?;
-        Ok(self.tasks().read_task(task.number))
+        Ok(self.tasks().read_task(task.number).and_then(|task| self.cancel_if_stopping(task)))
     }
 }

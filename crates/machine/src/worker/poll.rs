@@ -61,7 +61,7 @@ impl Apply<'_> {
                 machine: self.db.tasks.machine_of(&task),
                 id: &task.instance,
             });
-            match self.after_timers(task) {
+            match self.current_task(task) {
                 Ok(Some(task)) => {
                     if let Some(lease) = self.tasks_mut().start(&mut poll, &task, place) {
                         (self.on_step)(TaskStep::Start(lease));

@@ -36,9 +36,13 @@ impl Database {
 
                 audit.quota_bytes += instance.size();
                 instance.record.history.audit(&self.storage, audit);
-                if instance.record.relations().deferred.bytes > 0 {
-                    audit.expect_key(instance.deferred_key());
-                }
+                let deferred =
+                    audit_deferred(&self.storage, instance.record.history.created(), audit);
+                audit.compare(
+                    "deferred events",
+                    instance.record.relations().deferred.len,
+                    deferred,
+                );
                 instances.push(instance);
             }
             stored.audit(&counts, audit);

@@ -20,7 +20,7 @@ use crate::quota::Quota;
 use crate::storage::Storage;
 use crate::storage::audit::Audit;
 
-/// The budget for building in one entry.
+/// The budget for the first step of a build, which the new version takes at once.
 const BUILD_BUDGET: usize = 50_000;
 /// How many entries are removed in the time that it takes to index one instance.
 const REMOVALS_PER_INSTANCE: usize = 4;
@@ -80,8 +80,8 @@ impl Indexes {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::instance) struct IndexWork {
     next_generation: u64,
-    /// The machines that may have a build in progress. They take turns.
-    builds: VecDeque<Arc<str>>,
+    /// The machines that may have a build in progress.
+    builds: BTreeSet<Arc<str>>,
     obsolete: VecDeque<Generation>,
 }
 
@@ -98,9 +98,9 @@ impl Database {
         !self.instances.index_work.obsolete.is_empty()
     }
 
-    /// The place of the first build in the queue that is not suspended.
-    pub(in crate::instance) fn next_index_build(&self) -> Option<usize> {
-        self.instances.index_work.builds.iter().position(|name| !self.suspensions.contains(name))
+    /// The machines that may have a build in progress.
+    pub(crate) fn index_builds(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.instances.index_work.builds.iter()
     }
 
     /// Starts a build if the newest version of a machine needs other indexes, and does its first
@@ -132,26 +132,21 @@ impl Database {
         indexes.built = None;
         indexes.end = end;
         if !self.suspensions.contains(name) {
-            self.build_step(name);
+            self.build_step(name, &Meter::new(BUILD_BUDGET));
         }
-        let is_queued = self.instances.index_work.builds.iter().any(|other| **other == *name);
-        if self.is_building_indexes(name) && !is_queued {
-            self.index_work_mut().builds.push_back(name.into());
+
+        if self.is_building_indexes(name) {
+            self.index_work_mut().builds.insert(name.into());
         }
     }
 
-    /// Does one step of a build.
-    pub(crate) fn build_indexes(&mut self) {
-        if let Some(place) = self.next_index_build()
-            && let Some(name) = self.index_work_mut().builds.remove(place)
-            && self.is_building_indexes(&name)
-        {
-            let outer = self.suspensions.begin_work(&name);
-            self.build_step(&name);
-            self.suspensions.end_work(outer);
-            if self.is_building_indexes(&name) {
-                self.index_work_mut().builds.push_back(name);
-            }
+    /// Does one step of the build of a machine.
+    pub(crate) fn build_indexes(&mut self, name: &str, meter: &Meter) {
+        if self.is_building_indexes(name) {
+            self.build_step(name, meter);
+        }
+        if !self.is_building_indexes(name) {
+            self.index_work_mut().builds.remove(name);
         }
     }
 
@@ -171,7 +166,7 @@ impl Database {
         self.catalog.get(name).is_some_and(|machine| self.population(machine).is_building_indexes())
     }
 
-    fn build_step(&mut self, name: &str) {
+    fn build_step(&mut self, name: &str, meter: &Meter) {
         let machine = self.catalog.known(name);
         let population = self.population(machine);
         let max = self.limits().max_instances_per_build_step;
@@ -181,18 +176,18 @@ impl Database {
         let missing = self.by_age(population, &population.occupied(None), built, &seeks);
         let missing = missing.take_while(|(entered, _)| *entered < end);
         let missing: Vec<_> = missing.take(max.saturating_add(1)).collect();
-        let meter = Meter::new(BUILD_BUDGET);
+
         for (number, (entered, id)) in missing.into_iter().enumerate() {
             if number == max || meter.is_exhausted() {
                 return;
             }
             meter.charge(LOOKUP_COST);
-            let instance = self.load_indexed(machine, &id, &meter);
+            let instance = self.load_indexed(machine, &id, meter);
             let new = Some(Indexed::current(&instance));
             let change = Reindexing { machine: machine.id(), id: &id, old: None, new };
             let indexes = &mut self.instances.counts_mut(machine.id()).indexes;
             let pending = indexes.pending.as_mut().expect("a build is in progress");
-            pending.update(&mut self.storage, &mut self.quota, &change, &meter);
+            pending.update(&mut self.storage, &mut self.quota, &change, meter);
             indexes.built = Some(entered);
         }
         let indexes = self.indexes_mut(name);

@@ -137,7 +137,7 @@ impl Clone for DeadlineCache {
 
 impl Database {
     /// The earliest deadline of all machines that are not suspended.
-    pub(in crate::instance) fn next_deadline_ms(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
         let mut bounds = self.instances.deadlines.lock();
         loop {
             let (at_ms, name) =
@@ -153,24 +153,14 @@ impl Database {
         self.instances.deadlines.lock().earliest(&self.storage, machine, now_ms).is_some()
     }
 
-    /// The machines with a timer that is due at `now_ms`, in the order of their turns. Suspended
-    /// machines get no turn.
+    /// The machines with a timer that is due at `now_ms`.
     pub(crate) fn machines_due(&self, now_ms: u64) -> Vec<Arc<str>> {
         let mut bounds = self.instances.deadlines.lock();
         let candidates = bounds.by_time.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
         let mut names: Vec<_> = candidates.map(|(_, name)| Arc::clone(name)).collect();
         names.retain(|name| bounds.earliest(&self.storage, name, now_ms).is_some());
-        names.retain(|name| !self.suspensions.contains(name));
-        names.sort_unstable();
-        let last_turn = self.instances.last_timer_turn.as_ref();
-        let first = names.partition_point(|name| Some(name) <= last_turn);
-        names.rotate_left(first);
-        names
-    }
 
-    /// Notes that the timers of `machine` are firing, so that the next entry begins after it.
-    pub(crate) fn begin_timer_turn(&mut self, machine: &Arc<str>) {
-        self.instances.last_timer_turn = Some(Arc::clone(machine));
+        names
     }
 
     /// The ids of the `max` most overdue instances of a machine.

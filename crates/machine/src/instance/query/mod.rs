@@ -30,7 +30,7 @@ impl Database {
         })
     }
 
-    /// Describes an instance, without its tasks and fan-outs.
+    /// Describes an instance, without its invocations and its blocked work.
     pub(crate) fn describe_instance(&self, instance: &Instance<'_>) -> api::Instance {
         let Instance { record, definition, .. } = instance;
         api::Instance {
@@ -46,8 +46,11 @@ impl Database {
             timers: record.timers.scheduled().map(|timer| timer.describe(definition)).collect(),
             tasks: Vec::new(),
             parent: record.relations().parent.as_ref().map(ParentLink::describe),
-            fan_outs: Vec::new(),
-            deferred: self.describe_deferred(instance),
+            invocations: Vec::new(),
+            incidents: Vec::new(),
+            waiting: Vec::new(),
+            deferred: instance.describe_deferred(&self.storage),
+            deferred_count: instance.has_deferred().then_some(record.relations().deferred.len),
             created_ms: record.created_ms,
             since_ms: record.since_ms,
             changed_ms: record.changed_ms,

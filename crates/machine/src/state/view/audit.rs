@@ -27,17 +27,49 @@ impl View {
         }
         let records = audit.records(storage, &Key::new(kind::INSTANCE));
         let instances = self.db.audit_instances(&records, &mut audit);
-        let messages = self.db.outbox.audit(storage, &mut audit);
-        let tasks = self.read_tasks(|tasks| tasks.audit(&mut audit));
-        audit_owners(&instances, &tasks, &mut audit);
-        let task_items: Vec<_> = tasks.iter().filter_map(|task| Some(task.item?.key)).collect();
-        audit_fan_outs(&self.db, &instances, &messages, &task_items, &mut audit);
+        self.audit_work(&instances, &mut audit);
         self.db.catalog.audit(&mut audit);
         self.db.events.audit(storage, &mut audit);
         self.access.audit(storage, &mut audit);
         self.webhooks.audit(&mut audit);
         audit.compare("used bytes", self.storage_usage().used_bytes, audit.quota_bytes);
         audit.finish(storage)
+    }
+
+    fn audit_work(&self, instances: &[Instance<'_>], audit: &mut Audit) {
+        let storage = &self.db.storage;
+        let blocked = self.db.blocked.audit(storage, audit);
+        let waiting =
+            blocked.iter().filter(|it| it.hold.is_waiting()).filter_map(|it| it.job.as_ref());
+        let channels: Vec<_> = waiting.clone().filter_map(Job::channel).collect();
+        let queued = self.db.jobs.audit(storage, &channels, audit);
+        for job in &queued {
+            if let Job::DropDeferred(receiver) = job {
+                audit_deferred(storage, receiver.created, audit);
+            }
+        }
+        let tasks = self.read_tasks(|tasks| tasks.audit(audit));
+        let jobs: Vec<&Job> = queued.iter().chain(waiting).collect();
+        let mut holds = audit_runs(storage, instances, &tasks, &jobs, audit);
+        holds
+            .extend(instances.iter().flat_map(Instance::stalled_steps).map(|stalled| stalled.hold));
+
+        // The other jobs carry their work with them, so nothing else refers to them.
+        let has_owner = |it: &&Blocked| {
+            matches!(
+                it.job,
+                Some(
+                    Job::AdvanceRun(_)
+                        | Job::CancelChild(_)
+                        | Job::RepairItem(_)
+                        | Job::RetryStep(..)
+                )
+            )
+        };
+        let mut owned: Vec<_> = blocked.iter().filter(has_owner).map(|it| it.hold).collect();
+        holds.sort_by_key(|hold| hold.number);
+        owned.sort_by_key(|hold| hold.number);
+        audit.compare("holds of runs, items and instances", holds, owned);
     }
 
     /// Returns the keys in the table, apart from those that are never deleted. None should be left

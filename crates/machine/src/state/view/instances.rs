@@ -22,15 +22,8 @@ impl View {
         reading(|| {
             let instance = self.db.find(machine, id)?;
             let mut described = self.db.describe_instance(&instance);
-            let InstanceRecord { history, tasks: own, .. } = &instance.record;
-            described.tasks = self.read_tasks(|tasks| {
-                tasks.tasks_of_instance(
-                    history.created(),
-                    own.numbers().collect(),
-                    own.stopping.cancelling,
-                )
-            });
-            described.fan_outs = describe_fan_outs(&self.db, &instance);
+            describe_runs(&self.db, &instance, &mut described);
+            self.describe_blocked(&instance, &mut described);
             Ok(described)
         })
     }

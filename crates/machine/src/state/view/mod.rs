@@ -1,6 +1,7 @@
 //! The read-only queries of the registry. Each is implemented by the feature that owns its data.
 
 mod audit;
+mod blocked;
 mod feed;
 mod instances;
 mod relations;
@@ -41,6 +42,7 @@ use crate::webhook::{Parked, Webhook, Webhooks};
 pub struct View {
     pub(crate) db: Database,
 
+    pub(super) scheduler: Scheduler,
     pub(super) access: Access,
     pub(super) webhooks: Webhooks,
     pub(super) upgrade: Upgrade,

@@ -18,7 +18,7 @@ impl View {
         others.filter(|it| it.reached_machines().contains(machine)).cloned().collect()
     }
 
-    /// Returns at most `limit` of the children and tasks that the fan-outs of an instance have
+    /// Returns at most `limit` of the children and tasks that the invocations of an instance have
     /// started. `cursor` is that of the previous page.
     ///
     /// # Errors
@@ -38,23 +38,13 @@ impl View {
         reading(|| Ok(list_items(&self.db, &self.db.find(machine, id)?, from, limit)))
     }
 
-    /// Returns fan-outs that cannot go on, sorted by machine. There are at most three for each.
-    ///
-    /// # Errors
-    /// If the store fails.
-    pub fn blocked_fan_outs(&self) -> Result<Vec<BlockedFanOut>, QueryError> {
-        reading(|| Ok(blocked_fan_outs(&self.db)))
-    }
-
-    /// Returns how many messages of a machine are in the outbox. That includes all that passes
-    /// between parents and children, and those to the machine that its suspension has held back.
-    pub fn pending_messages(&self, machine: &str) -> u64 {
-        self.db.outbox.len_of(machine) + self.db.outbox.len_of(&holding_queue(machine))
-    }
-
-    /// Returns each machine that has [pending messages](Self::pending_messages), with their number.
-    pub fn outbox_lengths(&self) -> Vec<(String, u64)> {
-        let machines = self.db.outbox.machines().into_iter();
-        machines.map(|machine| (machine.to_owned(), self.pending_messages(machine))).collect()
+    /// Returns each machine that has queued jobs, with their number. Jobs deliver messages, and start, cancel
+    /// and remove the items of invocations.
+    pub fn queued_jobs(&self) -> Vec<(String, u64)> {
+        self.db
+            .jobs
+            .machines()
+            .map(|machine| (machine.to_string(), self.db.jobs.len_of(machine)))
+            .collect()
     }
 }

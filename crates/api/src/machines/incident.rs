@@ -1,0 +1,276 @@
+//! Accepted work that cannot be done now: incidents, which need an operator, and waiting work, which
+//! goes on by itself (`docs/reference/incidents.md`).
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::task::TaskError;
+
+/// The most `ids` in a [`RepairIncidents`].
+pub const MAX_REPAIR_IDS: usize = 1_000;
+
+/// A kind of work that a write can cause.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkKind {
+    /// A task, or the `forEach` that starts tasks.
+    Task,
+    /// A child, or the `forEach` that starts children.
+    Child,
+    /// The transition of a timer.
+    Timer,
+    /// The event of a `send`.
+    Message,
+    /// An event that an instance has deferred.
+    DeferredEvent,
+    /// The transition for `onDone`, `onError` or `invoke.stopped`.
+    Transition,
+}
+
+/// Work that has failed in a way that its definition does not handle.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Incident {
+    /// Identifies the incident. It stays the same if a retry fails again.
+    pub id: u64,
+    /// The machine of the instance that has caused the work. For a message, that is its sender.
+    pub machine: String,
+    /// The id of that instance. It may have been deleted since.
+    pub instance: String,
+    /// The kind of the work.
+    pub kind: WorkKind,
+    /// The state that the work belongs to, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The name of the invocation, the timer or the event.
+    pub name: String,
+    /// The id of the task, or `MACHINE/ID` of the child or of the receiver of the message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// The latest failure.
+    pub error: TaskError,
+    /// When the work first failed, in milliseconds since the Unix epoch.
+    pub created_ms: u64,
+    /// When it last failed, in milliseconds since the Unix epoch.
+    pub failed_ms: u64,
+    /// How often it has failed. A set of attempts of a task counts once.
+    pub failures: u32,
+}
+
+/// The incidents of one machine that have the same cause.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct IncidentCause {
+    /// The kind of the work.
+    pub kind: WorkKind,
+    /// The state that the work belongs to, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The name of the invocation, the timer or the event.
+    pub name: String,
+    /// The code of the error.
+    pub code: String,
+    /// The number of incidents.
+    pub count: u64,
+}
+
+/// A page of the incidents of a machine.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct IncidentList {
+    /// The number of all incidents of the machine, whatever the filter.
+    pub total: u64,
+    /// Their causes, the most frequent first. There are at most 1,000, and only on the first page.
+    pub causes: Vec<IncidentCause>,
+    /// The incidents that match the filter, oldest first. A page can be empty and still have a cursor.
+    pub incidents: Vec<Incident>,
+    /// The value of `?cursor=` for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// Selects the incidents that match all of its fields.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct IncidentFilter {
+    /// The id of the instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
+    /// The kind of the work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kind: Option<WorkKind>,
+    /// The state that the work belongs to, or an ancestor of that state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The name of the invocation, the timer or the event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The code of the error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
+}
+
+/// What an operator does with incidents.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum RepairAction {
+    /// Tries the work again, under the present version of its instance.
+    Retry,
+    /// Completes a task or a child with a given output.
+    Resolve,
+    /// Gives the work up. This is refused if an instance would then wait for ever.
+    Discard,
+}
+
+/// A request to repair incidents. It needs either `ids` or `filter`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RepairIncidents {
+    /// What to do with each incident.
+    pub action: RepairAction,
+    /// The ids of at most 1,000 incidents.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ids: Vec<u64>,
+    /// Selects the matching incidents that exist when the first request arrives. `{}` selects all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<IncidentFilter>,
+    /// For `resolve`, the output. By default, `{}`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<Value>,
+    /// For `retry`, whether to repeat work that has been done: to run a handler again whose output does
+    /// not fit, or to replace a deleted child.
+    #[serde(default)]
+    pub rerun: bool,
+    /// Whether only to find out what would happen.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// The `cursor` of the previous response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// One step of repairing incidents.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct Repaired {
+    /// The number of incidents that are gone. A retried task may still fail again later.
+    pub repaired: u64,
+    /// The selected incidents that could not be repaired.
+    pub failed: Vec<FailedRepair>,
+    /// Repeat the request with this `cursor` for the next step; absent after the last step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// An incident that could not be repaired.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct FailedRepair {
+    /// The id of the incident.
+    pub id: u64,
+    /// Why not.
+    pub error: TaskError,
+}
+
+/// What has happened to an incident.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum IncidentAction {
+    /// The work has failed.
+    Raised,
+    /// An operator has tried the work again.
+    Retried,
+    /// An operator has supplied its output.
+    Resolved,
+    /// An operator has given it up.
+    Discarded,
+}
+
+/// A cause that passes by itself.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum WaitReason {
+    /// The storage quota is exceeded, or the disks are almost full.
+    Quota,
+    /// A state is at its `limit`.
+    Limit,
+    /// A machine is suspended.
+    Suspended,
+    /// The receiver must first work off its overdue timers or deferred events.
+    Busy,
+    /// The items of an invocation have yet to start or to end.
+    Invocation,
+    /// A child does not take its cancellation in its present state.
+    CancelRejected,
+}
+
+/// Work that goes on by itself once its cause has passed.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct WaitingWork {
+    /// The machine of the instance that has caused the work. For a message, that is its sender.
+    pub machine: String,
+    /// The id of that instance. It may have been deleted since.
+    pub instance: String,
+    /// The kind of the work.
+    pub kind: WorkKind,
+    /// The state that the work belongs to, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
+    /// The name of the invocation, the timer or the event.
+    pub name: String,
+    /// The id of the task, or `MACHINE/ID` of the child or of the receiver of the message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// What it waits for.
+    pub reason: WaitReason,
+    /// The reason with its details, for people.
+    pub message: String,
+    /// When it began to wait, in milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// The number of later messages between the same two instances that wait behind it.
+    pub held: u64,
+}
+
+/// A page of the waiting work of a machine.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct WaitingList {
+    /// The number of all waiting work of the machine.
+    pub total: u64,
+    /// The work, oldest first.
+    pub waiting: Vec<WaitingWork>,
+    /// The value of `?cursor=` for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+}
+
+/// How much of a machine's work is blocked.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct BlockedCounts {
+    /// The name of the machine.
+    pub machine: String,
+    /// The number of its incidents.
+    pub incidents: u64,
+    /// The number of its pieces of waiting work.
+    pub waiting: u64,
+}

@@ -1,0 +1,174 @@
+//! Finds blocked work, and describes it for clients.
+
+use quorate_api::incident::{self as api, IncidentFilter};
+
+/// The most causes that the list of one machine has. Handlers choose their codes freely.
+const MAX_CAUSES: usize = 1_000;
+
+impl Blocked {
+    pub(crate) fn matches(&self, filter: &IncidentFilter) -> bool {
+        let fits = |expected: &Option<String>, found: &str| {
+            expected.as_deref().is_none_or(|it| it == found)
+        };
+        filter.kind.is_none_or(|kind| kind == self.subject.kind)
+            && filter
+                .state
+                .as_deref()
+                .is_none_or(|state| is_within_path(&self.subject.state, state))
+            && fits(&filter.instance, &self.subject.instance.id)
+            && fits(&filter.name, &self.subject.name)
+            && fits(&filter.code, self.failure.code())
+    }
+
+    /// Iterates over the numbers of a machine's blocked work, or only that of the instances with one id,
+    /// starting with `first`.
+    pub(crate) fn numbers(
+        storage: &Storage,
+        machine: &str,
+        id: Option<&str>,
+        status: Status,
+        first: u64,
+    ) -> impl Iterator<Item = u64> {
+        let prefix = match id {
+            Some(id) => by_instance(machine, truncated(id, MAX_ID_BYTES), status),
+            None => records_of(machine, status),
+        };
+        storage.scan_from(&prefix, &prefix.clone().number(first)).map(|(key, _)| last_number(&key))
+    }
+
+    /// Returns a page of the work that matches a filter, and the number with which the next page starts.
+    pub(crate) fn page(
+        storage: &Storage,
+        machine: &str,
+        status: Status,
+        filter: &IncidentFilter,
+        first: u64,
+        limit: usize,
+    ) -> (Vec<Blocked>, Option<u64>) {
+        let meter = &Meter::default();
+        let mut page = Vec::new();
+        for number in Blocked::numbers(storage, machine, filter.instance.as_deref(), status, first)
+        {
+            if page.len() >= limit.max(1) || meter.is_exhausted() {
+                return (page, Some(number));
+            }
+            page.extend(
+                Blocked::read(storage, machine, status, number, meter)
+                    .filter(|it| it.matches(filter)),
+            );
+        }
+        (page, None)
+    }
+
+    pub(crate) fn describe_incident(self) -> api::Incident {
+        let Subject { kind, instance, state, name, target, .. } = self.subject;
+        api::Incident {
+            id: self.hold.number,
+            machine: instance.machine.to_string(),
+            instance: instance.id.to_string(),
+            kind,
+            state: shown_state(&state),
+            name: name.to_string(),
+            target,
+            error: self.failure.into(),
+            created_ms: self.hold.since_ms,
+            failed_ms: self.failed_ms,
+            failures: self.hold.failures,
+        }
+    }
+
+    pub(crate) fn describe_waiting(self, storage: &Storage) -> api::WaitingWork {
+        let Subject { kind, instance, state, name, target, .. } = self.subject;
+        let reason = self
+            .failure
+            .reason()
+            .unwrap_or_else(|| broken_invariant("work waits without a reason"));
+        api::WaitingWork {
+            machine: instance.machine.to_string(),
+            instance: instance.id.to_string(),
+            kind,
+            state: shown_state(&state),
+            name: name.to_string(),
+            target,
+            reason: reason
+                .wait_reason()
+                .unwrap_or_else(|| broken_invariant("work waits for a lasting cause")),
+            message: reason.to_string(),
+            since_ms: self.hold.since_ms,
+            held: self
+                .job
+                .and_then(|job| job.channel())
+                .map_or(0, |channel| channel.held_len(storage)),
+        }
+    }
+}
+
+impl BlockedWork {
+    /// Returns the counts of each machine that has blocked work, sorted by name.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = api::BlockedCounts> {
+        self.machines.iter().map(|(machine, backlog)| api::BlockedCounts {
+            machine: machine.to_string(),
+            incidents: backlog.incidents,
+            waiting: backlog.waiting,
+        })
+    }
+
+    pub(crate) fn len_of(&self, machine: &str, status: Status) -> u64 {
+        self.machines.get(machine).map_or(0, |backlog| match status {
+            Status::Waiting => backlog.waiting,
+            Status::Incident => backlog.incidents,
+        })
+    }
+
+    /// Returns the causes of a machine's incidents, the most frequent first.
+    pub(crate) fn causes(storage: &Storage, machine: &str) -> Vec<api::IncidentCause> {
+        let describe = |CauseCount { count, kind, state, name, code }| api::IncidentCause {
+            kind,
+            state: shown_state(&state),
+            name: name.to_string(),
+            code,
+            count,
+        };
+        let records = storage.scan(&causes_of(machine)).take(MAX_CAUSES);
+        let mut causes: Vec<_> = records.map(|(_, record)| describe(decode(&record))).collect();
+        causes.sort_by_key(|cause| Reverse(cause.count));
+        causes
+    }
+
+    /// Reads the oldest blocked work of an instance.
+    pub(crate) fn of_instance(
+        &self,
+        storage: &Storage,
+        instance: &Address,
+        status: Status,
+        limit: usize,
+    ) -> Vec<Blocked> {
+        let Address { machine, id, created } = instance;
+        if self.len_of(machine, status) == 0 {
+            return Vec::new();
+        }
+        let meter = &Meter::default();
+        let numbers = Blocked::numbers(storage, machine, Some(id), status, 0)
+            .take_while(|_| !meter.is_exhausted());
+        let all =
+            numbers.filter_map(|number| Blocked::read(storage, machine, status, number, meter));
+        all.filter(|it| it.subject.instance.created == *created).take(limit).collect()
+    }
+
+    /// Iterates over the incidents of an instance's descendants, oldest first.
+    pub(crate) fn of_descendants(
+        &self,
+        storage: &Storage,
+        ancestor: EventId,
+        meter: &Meter,
+    ) -> impl Iterator<Item = Blocked> {
+        let entries = (!self.machines.is_empty()).then(|| storage.scan(&by_ancestor(ancestor)));
+        entries.into_iter().flatten().filter_map(|(key, machine)| {
+            Blocked::read(storage, text_of(&machine), Status::Incident, last_number(&key), meter)
+        })
+    }
+}
+
+fn shown_state(path: &str) -> Option<String> {
+    (!path.is_empty()).then(|| path.to_owned())
+}

@@ -1,0 +1,262 @@
+//! What is stored for blocked work. It counts towards the quota.
+//!
+//! | key | value |
+//! |---|---|
+//! | `RECORD` machine, status, number | a [`Blocked`] |
+//! | `BY_INSTANCE` machine, id, status, number | the machine |
+//! | `BY_ANCESTOR` the event that created an ancestor, number | the machine of the incident |
+//! | `CAUSE` machine, kind, state, name, code | a [`CauseCount`] |
+
+use quorate_api::incident::WorkKind;
+
+const RECORD: u8 = kind::BLOCKED;
+const BY_INSTANCE: u8 = kind::BLOCKED + 1;
+const BY_ANCESTOR: u8 = kind::BLOCKED + 2;
+const CAUSE: u8 = kind::BLOCKED + 3;
+
+/// The logical size of the keys of one record.
+const KEY_BYTES: u64 = 128;
+
+/// Refers to blocked work. The owner of the work keeps it, to lift it when the work is done or
+/// cancelled.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Hold {
+    pub(crate) status: Status,
+    pub(crate) number: u64,
+    pub(super) since_ms: u64,
+    /// How often the work has failed as an incident.
+    pub(super) failures: u32,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Status {
+    Waiting,
+    Incident,
+}
+
+/// Describes work for the people who look at it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Subject {
+    pub(crate) kind: WorkKind,
+    /// The instance that has caused the work.
+    pub(crate) instance: Address,
+    pub(crate) ancestors: Vec<EventId>,
+    /// The path of the state that the work belongs to, or empty.
+    pub(crate) state: Arc<str>,
+    /// The name of the invocation, the timer or the event.
+    pub(crate) name: Arc<str>,
+    /// The id of the task, or `MACHINE/ID` of the child or the receiver.
+    pub(crate) target: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Blocked {
+    pub(crate) hold: Hold,
+    pub(crate) subject: Subject,
+    pub(crate) failure: Failure,
+    pub(super) failed_ms: u64,
+    /// What tries the work again. `None` if its moment has passed, as for a timeout.
+    pub(crate) job: Option<Job>,
+}
+
+/// The number of incidents that have the same cause.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct CauseCount {
+    pub(super) count: u64,
+    pub(super) kind: WorkKind,
+    pub(super) state: Arc<str>,
+    pub(super) name: Arc<str>,
+    pub(super) code: String,
+}
+
+pub(super) fn records_of(machine: &str, status: Status) -> Key {
+    Key::new(RECORD).text(machine).bytes(&[status as u8])
+}
+
+pub(super) fn by_instance(machine: &str, id: &str, status: Status) -> Key {
+    Key::new(BY_INSTANCE).text(machine).text(id).bytes(&[status as u8])
+}
+
+pub(super) fn by_ancestor(ancestor: EventId) -> Key {
+    Key::new(BY_ANCESTOR).number(ancestor.0)
+}
+
+pub(super) fn causes_of(machine: &str) -> Key {
+    Key::new(CAUSE).text(machine)
+}
+
+impl Hold {
+    pub(crate) fn is_incident(self) -> bool {
+        self.status == Status::Incident
+    }
+
+    pub(crate) fn is_waiting(self) -> bool {
+        self.status == Status::Waiting
+    }
+}
+
+impl Blocked {
+    pub(crate) fn read(
+        storage: &Storage,
+        machine: &str,
+        status: Status,
+        number: u64,
+        meter: &Meter,
+    ) -> Option<Blocked> {
+        let record = storage.get(&records_of(machine, status).number(number))?;
+        meter.charge(record_cost(record.len()));
+        Some(decode(&record))
+    }
+
+    pub(crate) fn notice(&self, action: IncidentAction) -> Notice {
+        Notice {
+            action,
+            number: self.hold.number,
+            subject: self.subject.clone(),
+            code: self.failure.code().to_owned(),
+        }
+    }
+
+    fn index_keys(&self) -> impl Iterator<Item = Key> {
+        let Subject { instance, ancestors, .. } = &self.subject;
+        let own = by_instance(&instance.machine, &instance.id, self.hold.status);
+        let inherited =
+            ancestors.iter().filter(|_| self.hold.is_incident()).copied().map(by_ancestor);
+        std::iter::once(own).chain(inherited).map(|prefix| prefix.number(self.hold.number))
+    }
+
+    fn cause_key(&self) -> Key {
+        let Subject { kind, instance, state, name, .. } = &self.subject;
+        causes_of(&instance.machine)
+            .bytes(&[*kind as u8])
+            .text(state)
+            .text(name)
+            .text(self.failure.code())
+    }
+}
+
+impl BlockedWriter<'_> {
+    /// Keeps work that has failed: as waiting if the cause passes by itself, and otherwise as an
+    /// incident. `previous` is the hold from an earlier failure of the same work, whose number stays.
+    pub(crate) fn set_aside(
+        &mut self,
+        subject: Subject,
+        job: Option<Job>,
+        failure: Failure,
+        previous: Option<Hold>,
+    ) -> Hold {
+        let status =
+            if failure.passes() && job.is_some() { Status::Waiting } else { Status::Incident };
+        let machine = Arc::clone(&subject.instance.machine);
+        let continued = previous.filter(|hold| hold.status == status);
+        let was_stored = previous.is_some_and(|hold| self.remove(&machine, hold));
+        let mut hold = continued.unwrap_or_else(|| {
+            self.work.last_number += 1;
+            Hold { status, number: self.work.last_number, since_ms: self.now_ms, failures: 0 }
+        });
+        hold.failures = hold.failures.saturating_add(hold.is_incident().into());
+        let blocked = Blocked { hold, subject, failure, failed_ms: self.now_ms, job };
+        if hold.is_incident() && !(was_stored && continued.is_some()) {
+            self.meter.charge(2 * WRITE_COST);
+            self.work.add_notice(blocked.notice(IncidentAction::Raised));
+        }
+
+        let record = to_slice(&blocked);
+        self.meter.charge(WRITE_COST + record_cost(record.len()));
+        self.quota.resize(0, KEY_BYTES + record.len() as u64);
+        self.storage.insert(records_of(&machine, status).number(hold.number), record);
+        for key in blocked.index_keys() {
+            self.storage.insert(key, (*machine).into());
+        }
+        self.count(&blocked, 1);
+        hold
+    }
+
+    /// Forgets work that is no longer blocked, because it has been done or cancelled.
+    pub(crate) fn lift(&mut self, machine: &str, hold: Option<Hold>) {
+        if hold.is_some_and(|hold| self.remove(machine, hold)) {
+            self.work.note_change();
+            let Backlog { incidents, waiting, .. } = self.work.machines[machine];
+            if incidents + waiting == 0 {
+                self.work.machines.remove_mut(machine);
+            }
+        }
+    }
+
+    /// Returns whether there was a record.
+    fn remove(&mut self, machine: &str, hold: Hold) -> bool {
+        let key = records_of(machine, hold.status).number(hold.number);
+        let Some(record) = self.storage.get(&key) else { return false };
+        self.meter.charge(record_cost(record.len()));
+        self.quota.resize(KEY_BYTES + record.len() as u64, 0);
+        self.storage.delete(key);
+        let blocked: Blocked = decode(&record);
+        blocked.index_keys().for_each(|key| self.storage.delete(key));
+        self.count(&blocked, -1);
+        true
+    }
+
+    fn count(&mut self, blocked: &Blocked, change: i64) {
+        let add = |count: u64| {
+            count
+                .checked_add_signed(change)
+                .unwrap_or_else(|| broken_invariant("blocked work is not counted"))
+        };
+        let Subject { kind, instance, state, name, .. } = &blocked.subject;
+        let mut backlog = self.work.machines.get(&instance.machine).copied().unwrap_or_default();
+        if blocked.hold.is_waiting() {
+            backlog.waiting = add(backlog.waiting);
+        } else {
+            backlog.incidents = add(backlog.incidents);
+            let key = blocked.cause_key();
+            let count = add(self.storage.get(&key).map_or(0, |record| decode(&record)));
+            if count == 0 {
+                self.storage.delete(key);
+            } else {
+                let code = blocked.failure.code().to_owned();
+                let cause = CauseCount {
+                    count,
+                    kind: *kind,
+                    state: state.clone(),
+                    name: name.clone(),
+                    code,
+                };
+                self.storage.put(key, to_slice(&cause));
+            }
+        }
+        self.work.machines.insert_mut(Arc::clone(&instance.machine), backlog);
+    }
+}
+
+impl BlockedWork {
+    /// Recounts the blocked work, and returns it.
+    pub(crate) fn audit(&self, storage: &Storage, audit: &mut Audit) -> Vec<Blocked> {
+        let mut all = Vec::new();
+        let mut causes: BTreeMap<Slice, u64> = BTreeMap::new();
+        let mut counts: BTreeMap<Arc<str>, [u64; 2]> = BTreeMap::new();
+        for (_, record) in audit.records(storage, &Key::new(RECORD)) {
+            let blocked: Blocked = decode(&record);
+            audit.quota_bytes += KEY_BYTES + record.len() as u64;
+            blocked.index_keys().for_each(|key| audit.expect_key(key));
+            counts.entry(blocked.subject.instance.machine.clone()).or_default()
+                [blocked.hold.status as usize] += 1;
+            if blocked.hold.is_incident() {
+                *causes.entry(blocked.cause_key().into()).or_default() += 1;
+            }
+            all.push(blocked);
+        }
+        for (key, count) in causes {
+            audit.compare(
+                "incidents of a cause",
+                storage.get(&key).map(|it| decode(&it)),
+                Some(count),
+            );
+            audit.expect_key(key);
+        }
+        let stored =
+            self.machines.iter().map(|(name, it)| (name.clone(), [it.waiting, it.incidents]));
+        audit.compare("blocked work of machines", stored.collect(), counts);
+        audit.require("all notices are in the feed", self.notices.is_empty(), &self.notices);
+        all
+    }
+}

@@ -1,0 +1,73 @@
+//! When waiting work is tried again.
+//!
+//! No record says which change would end its wait, so no wake-up can be missed. Instead, each machine
+//! goes through its waiting work in *rounds*, oldest first. It pauses after a batch in which nothing
+//! could go on, which bounds the cost of any backlog. It rests after a whole round during which
+//! nothing has changed in the cluster.
+
+/// How far a machine has got in trying its waiting work again.
+#[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Round {
+    /// The number from which the round goes on, or 0 between rounds.
+    next: u64,
+    /// The round ends with this number, so that new arrivals cannot keep it from returning to the oldest
+    /// work.
+    last: u64,
+    /// The count of changes when the round began.
+    changes: u64,
+    /// The log time at which the last pause began.
+    paused_ms: u64,
+}
+
+impl BlockedWork {
+    /// Notes something that may have ended a wait.
+    pub(crate) fn note_change(&mut self) {
+        self.changes += 1;
+    }
+
+    /// Returns each machine that will try its waiting work again, with the log time for that.
+    /// `max_rest_ms` is set if the mere passing of time can end a wait.
+    pub(crate) fn retries(
+        &self,
+        now_ms: u64,
+        pause_ms: u64,
+        max_rest_ms: Option<u64>,
+    ) -> impl Iterator<Item = (&Arc<str>, u64)> {
+        self.machines.iter().filter(|(_, backlog)| backlog.waiting > 0).filter_map(
+            move |(name, Backlog { round, .. })| {
+                let is_resting = round.next == 0 && round.changes == self.changes;
+                let delay_ms = if is_resting { max_rest_ms? } else { pause_ms };
+                // After a restore, the pause may seem to begin in the future.
+                let at_ms = if round.paused_ms > now_ms {
+                    now_ms
+                } else {
+                    round.paused_ms.saturating_add(delay_ms)
+                };
+                Some((name, at_ms.max(now_ms)))
+            },
+        )
+    }
+}
+
+impl BlockedWriter<'_> {
+    /// Takes the next waiting work of a machine's round. Returns `None` at the end of the round.
+    pub(crate) fn next_waiting(&mut self, machine: &str) -> Option<Blocked> {
+        let round = &mut self.work.machines.get_mut(machine)?.round;
+        if round.next == 0 {
+            round.changes = self.work.changes;
+            round.last = self.work.last_number;
+        }
+        let key = |number| records_of(machine, Status::Waiting).number(number);
+        let record = self.storage.range(&key(round.next), &key(round.last + 1)).next();
+        round.next = record.as_ref().map_or(0, |(key, _)| last_number(key) + 1);
+        self.meter
+            .charge(SEEK_COST + record.as_ref().map_or(0, |(_, record)| record_cost(record.len())));
+        record.map(|(_, record)| decode(&record))
+    }
+
+    pub(crate) fn pause(&mut self, machine: &str) {
+        if let Some(backlog) = self.work.machines.get_mut(machine) {
+            backlog.round.paused_ms = self.now_ms;
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Describes runs and their items for clients.
+
+use quorate_api::relations as api;
+
+/// The most stopping runs that the description of an instance has. The list of its items covers all runs.
+const MAX_DESCRIBED: usize = 512;
+
+impl Run {
+    /// The machine of the children, and the name of the tasks.
+    fn work_names(&self) -> (Option<String>, Option<String>) {
+        match &self.work {
+            RunWork::Children { machine, .. } => (Some(machine.to_string()), None),
+            RunWork::Tasks { name } => (None, Some(name.to_string())),
+        }
+    }
+
+    fn describe(&self) -> api::Invocation {
+        let (machine, task) = self.work_names();
+        api::Invocation {
+            number: self.key.number,
+            name: self.name.to_string(),
+            state: self.state.to_string(),
+            machine,
+            task,
+            status: match self.phase {
+                Phase::Running => api::InvocationStatus::Running,
+                Phase::Stopping => api::InvocationStatus::Stopping,
+                Phase::Ended => api::InvocationStatus::Ended,
+            },
+            total: self.total.unwrap_or(0),
+            running: self.running(),
+            completed: self.completed,
+            failed: self.ended() - self.completed,
+            incidents: self.incidents,
+            error: self.error.as_ref().map(|error| error.failure.clone().into()),
+        }
+    }
+
+    fn describe_item(&self, item: Item) -> api::InvocationItem {
+        let (machine, task) = self.work_names();
+        let (status, outcome) = match item.status {
+            ItemStatus::Running if self.phase == Phase::Running => (api::ItemStatus::Running, None),
+            ItemStatus::Running if item.hold.is_some_and(Hold::is_waiting) => {
+                (api::ItemStatus::CancelRejected, None)
+            }
+            ItemStatus::Running => (api::ItemStatus::Cancelling, None),
+            ItemStatus::Incident(outcome) => (api::ItemStatus::Incident, Some(outcome)),
+            ItemStatus::Ended(outcome) => {
+                let status = match outcome.kind {
+                    OutcomeKind::NotStarted => api::ItemStatus::NotStarted,
+                    OutcomeKind::Failed => api::ItemStatus::Failed,
+                    OutcomeKind::Unknown => api::ItemStatus::Unknown,
+                    OutcomeKind::Completed => api::ItemStatus::Completed,
+                };
+                (status, Some(outcome))
+            }
+        };
+        api::InvocationItem {
+            invocation: self.key.number,
+            index: item.index,
+            machine,
+            task,
+            id: item.target.id(),
+            status,
+            incident: item
+                .hold
+                .filter(|_| status == api::ItemStatus::Incident)
+                .map(|hold| hold.number),
+            output: outcome
+                .as_ref()
+                .and_then(|it| serde_json::from_str(it.result.as_ref().ok()?).ok()),
+            error: outcome.and_then(|it| Some(it.result.err()?.into())),
+        }
+    }
+}
+
+/// Iterates over the runs of an instance from the number `first` on, without those that are being
+/// removed.
+fn runs_from(
+    db: &Database,
+    instance: &Instance<'_>,
+    first: u64,
+    meter: &Meter,
+) -> impl Iterator<Item = Run> {
+    let records =
+        db.storage.range(&run_key(instance.run_key(first)), &run_key(instance.run_key(u64::MAX)));
+    records.map(|(_, record)| Run::decode(&record, meter)).filter(|run| !run.is_obsolete())
+}
+
+/// Adds the runs of an instance to its description, and the tasks of the runs that have one item.
+pub(crate) fn describe_runs(
+    db: &Database,
+    instance: &Instance<'_>,
+    described: &mut quorate_api::instance::Instance,
+) {
+    let meter = &Meter::default();
+    let own = &instance.record.runs;
+    let numbers =
+        own.active.iter().map(|run| run.number).chain(own.latest.values().flatten().copied());
+    let mut runs: Vec<Run> = numbers
+        .filter_map(|number| Run::read(&db.storage, instance.run_key(number), meter))
+        .collect();
+    // Only this needs a seek, which a read of a recent instance must avoid to stay in memory.
+    if own.stopping > 0 {
+        let stopping = runs_from(db, instance, 0, meter).filter(|run| run.phase == Phase::Stopping);
+        runs.extend(stopping.take(own.stopping.min(MAX_DESCRIBED)));
+    }
+    runs.sort_by_key(|run| (run.phase as u8, run.key.number));
+    runs.dedup_by_key(|run| run.key);
+
+    let tasks = db.tasks.reader(&db.storage, meter);
+    for run in runs.iter().filter(|run| run.ended() == 0) {
+        if let Some(Item { target: Target::Task { number, .. }, .. }) = run.only_item {
+            described.tasks.push(tasks.describe_task(&tasks.indexed_task(number)));
+        }
+    }
+    described.invocations = runs.iter().map(Run::describe).collect();
+}
+
+/// Implements [`View::children`](crate::View::children). `from` is the number of a run and the index of
+/// an item.
+pub(crate) fn list_items(
+    db: &Database,
+    instance: &Instance<'_>,
+    from: (u64, u32),
+    limit: usize,
+) -> api::ChildList {
+    let meter = &Meter::default();
+    let mut page = api::ChildList { items: Vec::new(), cursor: None };
+    for run in runs_from(db, instance, from.0, meter) {
+        let number = run.key.number;
+        let first = if number == from.0 { from.1 } else { 0 };
+        for index in first..run.started {
+            if !page.items.is_empty() && (page.items.len() >= limit || meter.is_exhausted()) {
+                page.cursor = Some(format!("{number}.{index}"));
+                return page;
+            }
+            page.items.push(run.describe_item(run.read_item(&db.storage, index, meter)));
+        }
+    }
+    page
+}

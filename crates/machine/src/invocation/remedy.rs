@@ -1,0 +1,199 @@
+//! Applies an operator's remedy to an item or a run that is an incident.
+
+/// What an operator does with an incident.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Remedy {
+    /// Tries the work again, under the present version of its instance. A task gets a fresh set of
+    /// attempts, and a child gives its present result.
+    Retry {
+        /// Whether to repeat work that has been done, or may have been: to run a handler whose output
+        /// does not fit, or to replace a deleted child.
+        rerun: bool,
+    },
+    /// Completes a task or a child with this output.
+    Resolve(Output),
+    /// Gives the work up. This is refused if an instance would then wait for ever.
+    Discard,
+}
+
+impl Apply<'_> {
+    /// If this succeeds, the caller must save the run. If it fails, nothing has changed.
+    pub(crate) fn remedy_item(
+        &mut self,
+        run: &mut Run,
+        index: u32,
+        remedy: &Remedy,
+        create: CreateChild,
+    ) -> Result<(), Failure> {
+        let item = self.item_of(run, index);
+        let is_wanted = run.phase == Phase::Running
+            || (run.is_abandoning() && matches!(item.target, Target::None) && !self.is_erased(run));
+        match (remedy, item.target.clone()) {
+            _ if !is_wanted => self.cancel_item(run, item),
+            (Remedy::Discard, _) if run.fail_fast && run.phase == Phase::Running => {
+                return Err(Reason::CannotDiscard.into());
+            }
+            (Remedy::Discard, _) => self.cancel_item(run, item),
+            (Remedy::Resolve(output), _) => self.resolve_item(run, item, output)?,
+            (Remedy::Retry { rerun }, Target::Task { number, .. }) => {
+                self.retry_task(run, item, number, *rerun)?
+            }
+            (Remedy::Retry { rerun }, Target::Child { id }) => {
+                self.retry_child(run, item, &id, rerun.then_some(create))?
+            }
+            (Remedy::Retry { .. }, Target::None) => self.recreate_child(run, item, create)?,
+        }
+        Ok(())
+    }
+
+    fn resolve_item(&mut self, run: &mut Run, item: Item, output: &Output) -> Result<(), Failure> {
+        let accepted = self.accept_output(run, &self.output_text(run, output)?)?;
+        let Target::Task { number, .. } = item.target else {
+            self.end_item(run, item, Outcome::completed(accepted));
+            return Ok(());
+        };
+        let ending = Ending::Completed(output);
+        let task = self.tasks().indexed_task(number).after(ending);
+        self.settle_task(run, &task, ending, self.tasks().recent_attempts(&task))
+    }
+
+    fn retry_task(
+        &mut self,
+        run: &mut Run,
+        item: Item,
+        number: u64,
+        rerun: bool,
+    ) -> Result<(), Failure> {
+        let task = self.tasks().indexed_task(number);
+        if task.effect == OutcomeKind::Completed && !rerun {
+            let output = self.tasks().kept_output(&task).ok_or(Reason::NeedsRerun)?;
+            return self.resolve_item(run, item, &Output::Json(output));
+        }
+        let arguments = (!task.has_input()).then(|| {
+            self.with_template(run, |apply, run, template| {
+                apply.task_arguments(run, &item, template)
+            })
+        });
+        self.tasks_mut().retry(&task, arguments)?;
+        self.resume_item(run, item);
+        Ok(())
+    }
+
+    fn retry_child(
+        &mut self,
+        run: &mut Run,
+        item: Item,
+        id: &str,
+        recreate: Option<CreateChild>,
+    ) -> Result<(), Failure> {
+        let RunWork::Children { machine, .. } = &run.work else {
+            broken_invariant("a task is a child")
+        };
+        let child =
+            self.db.catalog.get(machine).and_then(|machine| self.db.load(machine, id, self.meter));
+        let is_own = |child: &Instance<'_>| {
+            child.parent().is_some_and(|link| link.item == run.item_key(item.index))
+        };
+        match (child.filter(is_own), recreate) {
+            (Some(child), _) if child.is_final() => {
+                let outcome = self.final_outcome(&child, self.entry.actor.as_deref());
+                self.settle_item(run, item, outcome);
+            }
+            (Some(mut child), _) => {
+                child
+                    .record
+                    .relations_mut()
+                    .parent
+                    .iter_mut()
+                    .for_each(|link| link.status = LinkStatus::Awaited);
+                self.save_without_revision(&mut child);
+                self.resume_item(run, item);
+            }
+            (None, Some(create)) => self.recreate_child(run, item, create)?,
+            (None, None) => {
+                let output = item.reported.clone().ok_or(Reason::NeedsRerun)?;
+                self.resolve_item(run, item, &Output::Json(output))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn recreate_child(
+        &mut self,
+        run: &mut Run,
+        item: Item,
+        create: CreateChild,
+    ) -> Result<(), Failure> {
+        self.admit_item(run)?;
+        self.with_template(run, |apply, run, template| {
+            let child = template.declared.work.child().expect("the items are children");
+            apply.start_child(run, item, template, child, create)
+        })
+    }
+
+    /// A retry reads the parent as it is now, so that a corrected context or definition helps. Once the
+    /// parent has left the state, only the capture is left.
+    fn with_template<T>(
+        &mut self,
+        run: &mut Run,
+        work: impl FnOnce(&mut Self, &mut Run, Template<'_>) -> T,
+    ) -> T {
+        let Apply { entry, meter, .. } = *self;
+        if let Some((number, declaration)) = run.capture.filter(|_| run.is_closed) {
+            let definition = &Arc::clone(
+                self.definition_of(run, declaration.version).expect("the run is not erased"),
+            );
+            let capture = self.read_capture(number);
+            return work(
+                self,
+                run,
+                Template {
+                    definition,
+                    declared: definition.invocation(declaration.id),
+                    scope: &capture.scope(meter),
+                },
+            );
+        }
+        let address = run.parent().clone();
+        let parent = self.known_parent(&address);
+        let definition = &parent.definition;
+        let declared = definition.invocation(run.declaration.id);
+        work(
+            self,
+            run,
+            Template {
+                definition,
+                declared,
+                scope: &parent.scope(entry.actor.as_deref(), entry.timestamp_ms, meter),
+            },
+        )
+    }
+
+    /// Prepares a run whose `forEach` or whose transition has failed for another try. If this succeeds,
+    /// the caller must advance the run.
+    pub(crate) fn remedy_run(&mut self, run: &mut Run, remedy: &Remedy) -> Result<(), Failure> {
+        match remedy {
+            Remedy::Retry { .. } if run.total.is_none() && !run.is_closed => {
+                self.release_capture(run);
+                self.with_template(run, |apply, run, template| {
+                    apply.capture(run, template.scope, &mut None)
+                });
+            }
+            Remedy::Retry { .. } => {}
+            Remedy::Resolve(output) if run.completed == 1 && run.only_item.is_some() => {
+                let outcome =
+                    Outcome::completed(self.accept_output(run, &self.output_text(run, output)?)?);
+                let item = self.item_of(run, 0);
+                self.save_item(run, Item { status: ItemStatus::Ended(outcome), ..item });
+            }
+            Remedy::Resolve(_) => return Err(Reason::NeedsNoOutput.into()),
+            Remedy::Discard
+                if run.total.is_none() && (run.is_closed || run.source == Source::Lost) =>
+            {
+                run.total = Some(0)
+            }
+            Remedy::Discard => return Err(Reason::CannotDiscard.into()),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,336 @@
+//! Counts the items of a run, and starts them.
+
+use quorate_definition::invocation::{Child, ForEach, Items, MAX_DEPTH, Work};
+
+/// Leaves room in a default id for the number of the run and the index.
+const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;
+
+/// Creates an instance. That is a transition, which only a later module can write.
+pub(crate) type CreateChild = fn(&mut Apply<'_>, NewInstance<'_>) -> Result<(), Reason>;
+
+/// All that the expressions of an item need, besides the item itself.
+#[derive(Copy, Clone)]
+pub(super) struct Template<'a> {
+    pub(super) definition: &'a Definition,
+    pub(super) declared: &'a Invocation,
+    pub(super) scope: &'a Scope<'a>,
+}
+
+/// Where the items of a run come from.
+enum Supply<'a> {
+    Values(Items),
+    Outcomes(Box<Run>, &'a [OutcomeKind]),
+    Nothing,
+}
+
+/// The id of a child for which the definition chooses none. No two runs have the same number, so it
+/// never repeats. It starts with the id of the parent, so that people can tell whose child it is.
+fn default_id(run: &Run, index: Option<u32>) -> String {
+    let parent = truncated(&run.parent().id, MAX_PARENT_ID_BYTES);
+    let number = run.key.number;
+    match index {
+        Some(index) => format!("{parent}.{number}.{index}"),
+        None => format!("{parent}.{number}"),
+    }
+}
+
+impl Apply<'_> {
+    /// Starts the first task of a run in the entry that opens the run. Most runs have no other item, and
+    /// so need neither a capture nor a job. If anything is in the way, the job deals with it.
+    pub(super) fn start_first_task(
+        &mut self,
+        run: &mut Run,
+        definition: &Definition,
+        scope: &Scope<'_>,
+    ) {
+        let template =
+            Template { definition, declared: definition.invocation(run.declaration.id), scope };
+        if template.declared.work.task().is_some()
+            && let Ok(supply) = self.count_items(run, template)
+            && run.can_start()
+            && let Some(item) = self.next_item(run, &supply)
+        {
+            // A delayed task shows in its queue, so it needs no further reason for its wait.
+            let delay_ms = run.slowed_ms.and(self.db.loop_pause_ms()).unwrap_or(0);
+            self.start_task(run, item, template, delay_ms);
+        }
+    }
+
+    /// Starts at least one item, and more as far as the concurrency and the budget allow. In a stopping
+    /// run, the items are only recorded as not started, so that its outcomes are complete.
+    pub(super) fn start_items(
+        &mut self,
+        run: &mut Run,
+        create: CreateChild,
+    ) -> Result<(), Failure> {
+        let (number, declaration) =
+            run.capture.unwrap_or_else(|| broken_invariant("a run has no capture"));
+        let is_needed = (run.references > 0 || run.is_abandoning()) && !self.is_erased(run);
+        let Some(definition) =
+            self.definition_of(run, declaration.version).filter(|_| is_needed).cloned()
+        else {
+            run.total = Some(run.started);
+            return Ok(());
+        };
+        let capture = self.read_capture(number);
+        let template = Template {
+            definition: &definition,
+            declared: definition.invocation(declaration.id),
+            scope: &capture.scope(self.meter),
+        };
+        let is_cancelled = run.phase == Phase::Stopping && !run.is_abandoning();
+        let supply = match self.count_items(run, template) {
+            Err(failure) if is_cancelled && !failure.passes() => {
+                run.total = Some(0);
+                return Ok(());
+            }
+            result => result?,
+        };
+        let phase = run.phase;
+        for _ in 0..self.db.limits().max_items_per_step {
+            if !run.can_start() || run.phase != phase {
+                break;
+            }
+            if !is_cancelled {
+                self.admit_item(run)?;
+            }
+            let before = (run.started, run.source);
+            match (self.next_item(run, &supply), &template.declared.work) {
+                (None, _) => {}
+                (Some(item), _) if is_cancelled => self.end_item(
+                    run,
+                    item,
+                    Outcome::without_output(OutcomeKind::NotStarted, Failure::Cancelled),
+                ),
+                (Some(item), Work::Task(_)) => self.start_task(run, item, template, 0),
+                (Some(item), Work::Machine(child)) => self
+                    .start_child(run, item, template, child, create)
+                    .inspect_err(|_| (run.started, run.source) = before)?,
+            }
+            if self.meter.is_exhausted() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the parent has been purged, or its machine deleted.
+    pub(super) fn is_erased(&self, run: &Run) -> bool {
+        self.declaration_of(run).is_none()
+            || self.db.events.was_purged(&self.db.storage, run.parent())
+    }
+
+    pub(super) fn admit_item(&self, run: &Run) -> Result<(), Reason> {
+        if run.is_abandoning() {
+            // Nobody waits for such a child, so the children cannot run one at a time.
+            return self.db.admit(Demand::NewData);
+        }
+        self.db.admit(Demand::Item { running: run.running(), slowed_ms: run.slowed_ms })
+    }
+
+    /// Evaluates `forEach`, and sets the total of a run.
+    fn count_items<'a>(
+        &self,
+        run: &mut Run,
+        template: Template<'a>,
+    ) -> Result<Supply<'a>, Failure> {
+        let Some(ForEach::Outcomes { invocation, outcomes }) = &template.declared.for_each else {
+            self.meter.start_instance();
+            let items = template.declared.eval_items(template.scope)?;
+            run.total = Some(items.count());
+            return Ok(Supply::Values(items));
+        };
+        match run.source {
+            Source::Lost => Err(Failure::Input(
+                Reason::OutcomesLost { invocation: invocation.to_string() }.into(),
+            )),
+            Source::None => {
+                run.total = Some(0);
+                Ok(Supply::Nothing)
+            }
+            Source::Run { number, .. } => {
+                let source = self.known_run(run.sibling(number));
+                if !source.have_all_items_ended() {
+                    return Err(source.awaited().into());
+                }
+                run.total = Some(outcomes.iter().map(|kind| source.ended_as(*kind)).sum());
+                Ok(Supply::Outcomes(source.into(), outcomes))
+            }
+        }
+    }
+
+    /// Counts the next item as started, and returns it. Returns `None` after skipping an earlier outcome
+    /// that `forEach` does not select.
+    fn next_item(&self, run: &mut Run, supply: &Supply<'_>) -> Option<Item> {
+        let index = run.started;
+        let (value, source) = match (supply, &mut run.source) {
+            (Supply::Values(items), _) => ([items.item(index)].into(), None),
+            (Supply::Outcomes(source, selected), Source::Run { next, .. }) => {
+                let earlier = self.item_of(source, *next);
+                *next += 1;
+                if !matches!(&earlier.status, ItemStatus::Ended(outcome) if selected.contains(&outcome.kind))
+                {
+                    return None;
+                }
+                (earlier.value, Some(earlier.index))
+            }
+            (Supply::Outcomes(..) | Supply::Nothing, _) => broken_invariant("a run has no source"),
+        };
+        run.started += 1;
+        Some(Item {
+            index,
+            value,
+            source,
+            target: Target::None,
+            status: ItemStatus::Running,
+            reported: None,
+            hold: None,
+            bytes: 0,
+        })
+    }
+
+    /// Returns the values of `index`, `item` and `outcome`.
+    fn variables(
+        &self,
+        run: &Run,
+        item: &Item,
+        declared: &Invocation,
+    ) -> Result<Vec<Data>, InputError> {
+        let mut outcome = None;
+        if let (Source::Run { number, .. }, Some(index)) = (run.source, item.source) {
+            outcome = Some(self.item_outcome(&self.known_run(run.sibling(number)), index));
+        }
+        self.meter.start_instance();
+        declared.variables(item.index, &item.value[0], outcome.as_ref(), self.meter)
+    }
+
+    pub(super) fn task_arguments(
+        &self,
+        run: &Run,
+        item: &Item,
+        template: Template<'_>,
+    ) -> Arguments {
+        let Template { definition, declared, scope } = template;
+        let task = declared.work.task().expect("the items are tasks");
+        match self.variables(run, item, declared) {
+            Ok(variables) => {
+                let scope = &Scope { event: &variables, ..*scope };
+                Arguments::evaluate(task, scope, || {
+                    declared.eval_input(definition.context(), scope)
+                })
+            }
+            Err(error) => Arguments::failed(Arc::default(), error),
+        }
+    }
+
+    fn start_task(&mut self, run: &mut Run, mut item: Item, template: Template<'_>, delay_ms: u64) {
+        let arguments = self.task_arguments(run, &item, template);
+        let checked = arguments.check();
+        let epoch = self.entry.epoch;
+        let new = NewTask {
+            epoch,
+            instance: run.parent(),
+            name: template.declared.work.name(),
+            state: run.state.clone(),
+            delay_ms,
+            item: run.item_key(item.index),
+        };
+        item.target = Target::Task { number: self.tasks_mut().create(new, arguments), epoch };
+        match checked {
+            Ok(()) => self.save_item(run, item),
+            Err(failure) => self.raise_on_item(run, item, OutcomeKind::NotStarted, failure),
+        }
+    }
+
+    /// Fails, and leaves the item alone, only if the child must wait.
+    pub(super) fn start_child(
+        &mut self,
+        run: &mut Run,
+        mut item: Item,
+        template: Template<'_>,
+        child: &Child,
+        create: CreateChild,
+    ) -> Result<(), Failure> {
+        match self.create_child(run, &item, template, child, create) {
+            Ok(id) => {
+                item.target = Target::Child { id };
+                if run.is_abandoning() {
+                    self.end_item(
+                        run,
+                        item,
+                        Outcome::without_output(OutcomeKind::Unknown, Failure::Abandoned),
+                    );
+                } else {
+                    self.resume_item(run, item);
+                }
+            }
+            Err(failure) if failure.passes() => return Err(failure),
+            Err(failure) => {
+                // An earlier child of this item may have had an effect.
+                let kind = if let ItemStatus::Incident(earlier) = &item.status {
+                    earlier.kind
+                } else {
+                    OutcomeKind::NotStarted
+                };
+                if run.is_abandoning() {
+                    self.raise_on_item(run, item, kind, failure);
+                } else {
+                    self.settle_item(run, item, Outcome::without_output(kind, failure));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the id of the new child.
+    fn create_child(
+        &mut self,
+        run: &Run,
+        item: &Item,
+        template: Template<'_>,
+        child: &Child,
+        create: CreateChild,
+    ) -> Result<String, Failure> {
+        self.meter.charge(WRITE_COST);
+        if run.ancestors.len() >= MAX_DEPTH.into() {
+            return Err(Failure::TooDeep);
+        }
+        let declared = template.declared;
+        let scope = &Scope { event: &self.variables(run, item, declared)?, ..*template.scope };
+        let id = child
+            .eval_id(scope)?
+            .unwrap_or_else(|| default_id(run, declared.for_each.is_some().then_some(item.index)));
+        let context = declared.eval_input(&[], scope)?;
+        let parent = ParentLink {
+            address: run.parent().clone(),
+            item: run.item_key(item.index),
+            ancestors: [&run.ancestors[..], &[run.key.owner]].concat(),
+            status: if run.is_abandoning() { LinkStatus::Abandoned } else { LinkStatus::Awaited },
+        };
+        let new = NewInstance {
+            machine: &child.machine,
+            id: &id,
+            context: Some(&context),
+            state: None,
+            is_imported: false,
+            original_time_ms: None,
+            origin: Some(&run.parent),
+            parent: Some(&parent),
+        };
+        let entry = self.anonymous_entry().with_actor(Some(run.parent.actor()));
+        self.with_entry(&entry).in_machine(&child.machine, |apply| create(apply, new))?;
+        Ok(id)
+    }
+
+    /// Fails while one of these runs of `owner` has yet to create some of its children.
+    pub(crate) fn check_children_created(
+        &self,
+        owner: EventId,
+        runs: &[u64],
+    ) -> Result<(), Reason> {
+        let mut runs = runs.iter().filter_map(|&number| {
+            Run::read(&self.db.storage, RunKey { owner, number }, self.meter)
+        });
+        runs.find(Run::has_unstarted_items).map_or(Ok(()), |run| Err(run.awaited()))
+    }
+}

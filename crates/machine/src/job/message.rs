@@ -1,0 +1,86 @@
+//! An event that the cluster has accepted, and that its receiver has yet to take.
+
+/// The event of a `send`, or a deferred event, with all that its transition and the history need.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Message {
+    pub(crate) event: Outgoing,
+    pub(crate) sender: Sender,
+    /// The roles that the sender had. `None` stands for every role.
+    pub(crate) roles: Option<Vec<String>>,
+    /// When it was sent, or else deferred.
+    pub(crate) time_ms: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Sender {
+    Instance {
+        origin: Origin,
+        /// The numbers of the sender's runs that may yet create the receiver as a child.
+        creating_runs: Vec<u64>,
+    },
+    Caller {
+        /// The instance that has deferred the event.
+        receiver: Address,
+        actor: Option<String>,
+        request_id: Option<String>,
+        signed: Option<Signed>,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Signed {
+    text: String,
+    signature: Vec<u8>,
+    public_key: Vec<u8>,
+}
+
+impl From<Signature<'_>> for Signed {
+    fn from(Signature { text, signature, public_key }: Signature<'_>) -> Signed {
+        Signed { text: text.into(), signature: signature.into(), public_key: public_key.into() }
+    }
+}
+
+impl Message {
+    pub(crate) fn origin(&self) -> Option<&Origin> {
+        if let Sender::Instance { origin, .. } = &self.sender { Some(origin) } else { None }
+    }
+
+    /// The instance that answers for the message: its sender, or the receiver of a caller's event.
+    pub(crate) fn owner(&self) -> &Address {
+        match &self.sender {
+            Sender::Instance { origin, .. } => &origin.instance,
+            Sender::Caller { receiver, .. } => receiver,
+        }
+    }
+
+    pub(crate) fn actor(&self) -> Option<String> {
+        match &self.sender {
+            Sender::Instance { origin, .. } => Some(origin.actor()),
+            Sender::Caller { actor, .. } => actor.clone(),
+        }
+    }
+
+    pub(crate) fn signature(&self) -> Option<Signature<'_>> {
+        let Sender::Caller { signed: Some(signed), .. } = &self.sender else { return None };
+        let Signed { text, signature, public_key } = signed;
+        Some(Signature { text, signature, public_key })
+    }
+
+    /// What the history records when the message is released after it was deferred.
+    pub(crate) fn details<'a>(&'a self, actor: Option<&'a str>) -> Details<'a> {
+        let mut details = Details {
+            signed: self.signature(),
+            origin: self.origin().cloned().map(Box::new),
+            deferred_ms: Some(self.time_ms),
+            ..Details::default()
+        };
+        if details.signed.is_none() {
+            details.actor = actor;
+            details.data = self.event.data.as_deref();
+            if let Sender::Caller { request_id, .. } = &self.sender {
+                details.request_id = request_id.as_deref().map(Cow::Borrowed);
+            }
+        }
+        details
+    }
+}

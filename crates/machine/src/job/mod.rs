@@ -1,0 +1,119 @@
+//! Jobs: the work that one log entry leaves to a later one (ADR 99).
+//!
+//! A job is written together with the change that causes it, and removed in the entry that does it.
+//! Both are steps of the state machine, so a job is done exactly once.
+//!
+//! This module only stores jobs. `scheduler` runs them, and `blocked` keeps those that cannot run.
+
+mod message;
+mod queue;
+
+/// A piece of work. Variants are stored by number, so add new ones at the end.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Job {
+    /// Proposes an event to its receiver.
+    Deliver(Box<Message>),
+    /// Tells the sender of an event why the receiver has rejected it.
+    Return(Box<Message>, Reason),
+    /// Starts or cancels the items of a run, gives its parent the outcome, or removes it.
+    AdvanceRun(RunKey),
+    /// Gives a run the outcome of a child.
+    ReportChild(Box<ChildReport>),
+    /// Asks a child to stop.
+    CancelChild(ItemKey),
+    /// Repairs an item that has failed. Only an operator starts this job.
+    RepairItem(ItemKey),
+    /// Tries a step of an instance again.
+    RetryStep(Address, Step),
+    /// Removes the deferred events of a deleted instance.
+    DropDeferred(Address),
+    /// Runs the jobs that a waiting job has held up.
+    Drain(Channel),
+    /// Discards the incidents of a purged instance, or without an id those of a deleted machine, up to
+    /// the number `last`.
+    EraseIncidents { id: Option<Arc<str>>, last: u64 },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ChildReport {
+    pub(crate) child: Address,
+    pub(crate) parent: Address,
+    pub(crate) item: ItemKey,
+    /// `None` if an operator has taken the child out of its final state.
+    pub(crate) outcome: Option<Outcome>,
+}
+
+/// A transition that an instance takes by itself.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Step {
+    Timer(TimerId),
+    /// The event `invoke.stopped`.
+    Stopped,
+    /// The next deferred event.
+    Deferred,
+}
+
+/// Identifies one run of an invocation.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct RunKey {
+    /// The event that created the parent.
+    pub(crate) owner: EventId,
+    /// No two runs have the same number, and later runs have greater numbers.
+    pub(crate) number: u64,
+}
+
+/// Identifies a task or a child within its run.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct ItemKey {
+    pub(crate) run: RunKey,
+    pub(crate) index: u32,
+}
+
+/// How an item has ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    /// What is known about its effect. An item that has done its work is `Completed` even if it has no
+    /// valid output.
+    pub(crate) kind: OutcomeKind,
+    /// The output as a JSON object, or why there is none.
+    pub(crate) result: Result<String, Failure>,
+}
+
+/// The way from one instance to another. The jobs of a channel are done in order.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Channel {
+    sender: EventId,
+    /// The machine and the id of the receiver.
+    machine: Arc<str>,
+    id: Arc<str>,
+}
+
+impl Outcome {
+    pub(crate) fn completed(output: String) -> Outcome {
+        Outcome { kind: OutcomeKind::Completed, result: Ok(output) }
+    }
+
+    pub(crate) fn without_output(kind: OutcomeKind, failure: Failure) -> Outcome {
+        Outcome { kind, result: Err(failure) }
+    }
+}
+
+impl Job {
+    /// A cancellation has no channel: a child may need a later message before it can stop.
+    pub(crate) fn channel(&self) -> Option<Channel> {
+        if let Job::ReportChild(report) = self {
+            let ChildReport { child, parent, .. } = &**report;
+            return Some(Channel {
+                sender: child.created,
+                machine: parent.machine.clone(),
+                id: parent.id.clone(),
+            });
+        }
+        let Job::Deliver(message) = self else { return None };
+        Some(Channel {
+            sender: message.origin()?.instance.created,
+            machine: message.event.machine.clone(),
+            id: message.event.id.as_str().into(),
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! The queues of jobs, which are first in, first out. They count towards the quota.
+//!
+//! | key | value |
+//! |---|---|
+//! | `JOB` machine, sequence number | a [`Job`] that this machine has caused |
+//! | `CHANNEL` channel | the sequence numbers of its held jobs; exists while a job of it waits |
+//! | `HELD_JOB` channel, sequence number | a [`Job`] that must not overtake the waiting one |
+
+/// The metadata of the queues. A clone is cheap.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Jobs {
+    /// The sequence numbers of each machine's jobs. No range is empty.
+    #[serde(with = "crate::storage::record::map")]
+    queues: SharedMap<Arc<str>, Range<u64>>,
+    /// While this is 0, a job need not look for its channel.
+    blocked_channels: u64,
+}
+
+/// Changes the queues.
+pub(crate) struct JobWriter<'a> {
+    jobs: &'a mut Jobs,
+    storage: &'a mut Storage,
+    quota: &'a mut Quota,
+    meter: &'a Meter,
+}
+
+fn job_key(machine: &str, sequence: u64) -> Key {
+    Key::new(kind::JOB).text(machine).number(sequence)
+}
+
+impl Channel {
+    fn key(&self, kind: u8) -> Key {
+        Key::new(kind).number(self.sender.0).text(&self.machine).text(&self.id)
+    }
+
+    fn held(&self, storage: &Storage) -> Option<Range<u64>> {
+        storage.get(&self.key(kind::CHANNEL)).map(|record| decode(&record))
+    }
+
+    /// The number of jobs that the waiting job of this channel holds up.
+    pub(crate) fn held_len(&self, storage: &Storage) -> u64 {
+        self.held(storage).map_or(0, |held| held.end - held.start)
+    }
+}
+
+impl Jobs {
+    pub(crate) fn writer<'a>(
+        &'a mut self,
+        storage: &'a mut Storage,
+        quota: &'a mut Quota,
+        meter: &'a Meter,
+    ) -> JobWriter<'a> {
+        JobWriter { jobs: self, storage, quota, meter }
+    }
+
+    /// The machines that have jobs, sorted by name.
+    pub(crate) fn machines(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.queues.keys()
+    }
+
+    pub(crate) fn len_of(&self, machine: &str) -> u64 {
+        self.queues.get(machine).map_or(0, |queue| queue.end - queue.start)
+    }
+
+    /// Recounts the jobs, and returns them. `channels` are those of the waiting jobs.
+    pub(crate) fn audit(
+        &self,
+        storage: &Storage,
+        channels: &[Channel],
+        audit: &mut Audit,
+    ) -> Vec<Job> {
+        for (machine, queue) in &self.queues {
+            queue.clone().for_each(|sequence| audit.expect_key(job_key(machine, sequence)));
+        }
+        let mut jobs = Vec::new();
+        for (_, record) in
+            storage.scan(&Key::new(kind::JOB)).chain(storage.scan(&Key::new(kind::HELD_JOB)))
+        {
+            audit.quota_bytes += record.len() as u64;
+            jobs.push(decode(&record));
+        }
+        let draining = jobs
+            .iter()
+            .filter_map(|job| if let Job::Drain(channel) = job { Some(channel) } else { None });
+        let blocked: Vec<_> = channels.iter().chain(draining).collect();
+        audit.compare("blocked channels", self.blocked_channels, blocked.len() as u64);
+        for channel in blocked {
+            audit.expect_key(channel.key(kind::CHANNEL));
+            for sequence in channel.held(storage).unwrap_or_default() {
+                audit.expect_key(channel.key(kind::HELD_JOB).number(sequence));
+            }
+        }
+        jobs
+    }
+}
+
+impl JobWriter<'_> {
+    /// Appends a job to the queue of the machine that has caused it.
+    pub(crate) fn push(&mut self, machine: &Arc<str>, job: &Job) {
+        if !self.jobs.queues.contains_key(machine) {
+            self.jobs.queues.insert_mut(Arc::clone(machine), 0..0);
+        }
+        let queue = self.jobs.queues.get_mut(machine).expect("it was just added");
+        let key = job_key(machine, queue.end);
+        queue.end += 1;
+        self.insert(key, job);
+    }
+
+    pub(crate) fn pop(&mut self, machine: &str) -> Option<Job> {
+        let queue = self.jobs.queues.get_mut(machine)?;
+        let key = job_key(machine, queue.next()?);
+        if queue.is_empty() {
+            self.jobs.queues.remove_mut(machine);
+        }
+        Some(self.take(key))
+    }
+
+    /// Holds up the later jobs of a channel, because one of its jobs has begun to wait.
+    pub(crate) fn block(&mut self, channel: &Channel) {
+        self.jobs.blocked_channels += 1;
+        self.storage.insert(channel.key(kind::CHANNEL), to_slice(&(0..0_u64)));
+    }
+
+    /// Appends a job to its channel if that is blocked, and returns whether it has done so.
+    pub(crate) fn hold_if_blocked(&mut self, channel: &Channel, job: &Job) -> bool {
+        if self.jobs.blocked_channels == 0 {
+            return false;
+        }
+        self.meter.charge(LOOKUP_COST);
+        let Some(held) = channel.held(self.storage) else { return false };
+        self.insert(channel.key(kind::HELD_JOB).number(held.end), job);
+        self.storage.put(channel.key(kind::CHANNEL), to_slice(&(held.start..held.end + 1)));
+        true
+    }
+
+    /// Takes the next job from a blocked channel. If there is none, the channel is free again.
+    pub(crate) fn pop_held(&mut self, channel: &Channel) -> Option<Job> {
+        self.meter.charge(LOOKUP_COST);
+        let mut held =
+            channel.held(self.storage).unwrap_or_else(|| broken_invariant("a channel is missing"));
+        let Some(sequence) = held.next() else {
+            self.jobs.blocked_channels -= 1;
+            self.storage.delete(channel.key(kind::CHANNEL));
+            return None;
+        };
+        self.storage.put(channel.key(kind::CHANNEL), to_slice(&held));
+        Some(self.take(channel.key(kind::HELD_JOB).number(sequence)))
+    }
+
+    fn insert(&mut self, key: Key, job: &Job) {
+        let record = to_slice(job);
+        self.meter.charge(record_cost(record.len()));
+        self.quota.resize(0, record.len() as u64);
+        self.storage.insert(key, record);
+    }
+
+    fn take(&mut self, key: Key) -> Job {
+        let record = self.storage.get(&key).unwrap_or_else(|| broken_invariant("a job is missing"));
+        self.meter.charge(record_cost(record.len()));
+        self.quota.resize(record.len() as u64, 0);
+        self.storage.delete(key);
+        decode(&record)
+    }
+}

@@ -1,0 +1,135 @@
+//! Queries about incidents and waiting work.
+
+use quorate_api::incident::{BlockedCounts, Incident, IncidentFilter, IncidentList, WaitingList};
+
+/// How many of each sort of blocked work the description of an instance has.
+const MAX_DESCRIBED: usize = 20;
+
+fn read_cursor(cursor: Option<&str>) -> Result<u64, QueryError> {
+    cursor.map_or(Ok(0), |text| text.parse().map_err(|_| QueryError::InvalidCursor))
+}
+
+impl View {
+    /// Returns the machines that have incidents or waiting work, sorted by name, without reading the disk.
+    /// They can include deleted machines, whose messages are still delivered.
+    pub fn blocked_counts(&self) -> Vec<BlockedCounts> {
+        self.db.blocked.counts().collect()
+    }
+
+    /// Returns at most `limit` incidents of a machine. `cursor` is that of the previous page.
+    ///
+    /// ```
+    /// let registry = quorate_machine::Registry::new();
+    /// assert_eq!(registry.incidents("lifecycle", &Default::default(), 100, None)?.total, 0);
+    /// # Ok::<(), quorate_machine::QueryError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// If the machine does not exist, the cursor is not valid, or the store fails.
+    pub fn incidents(
+        &self,
+        machine: &str,
+        filter: &IncidentFilter,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<IncidentList, QueryError> {
+        self.db.catalog.find(machine)?;
+        let storage = &self.db.storage;
+        reading(|| {
+            let (page, next) = Blocked::page(
+                storage,
+                machine,
+                Status::Incident,
+                filter,
+                read_cursor(cursor)?,
+                limit,
+            );
+            let shown = page
+                .into_iter()
+                .filter(|it| !self.db.events.was_purged(storage, &it.subject.instance));
+            Ok(IncidentList {
+                total: self.db.blocked.len_of(machine, Status::Incident),
+                causes: if cursor.is_none() {
+                    BlockedWork::causes(storage, machine)
+                } else {
+                    Vec::new()
+                },
+                incidents: shown.map(Blocked::describe_incident).collect(),
+                cursor: next.map(|number| number.to_string()),
+            })
+        })
+    }
+
+    /// Returns at most `limit` pieces of the waiting work of a machine. `cursor` is that of the previous page.
+    ///
+    /// # Errors
+    /// If the machine neither exists nor has such work, the cursor is not valid, or the store fails.
+    pub fn waiting_work(
+        &self,
+        machine: &str,
+        limit: usize,
+        cursor: Option<&str>,
+    ) -> Result<WaitingList, QueryError> {
+        let total = self.db.blocked.len_of(machine, Status::Waiting);
+        if total == 0 {
+            self.db.catalog.find(machine)?;
+        }
+        let storage = &self.db.storage;
+        reading(|| {
+            let (page, next) = Blocked::page(
+                storage,
+                machine,
+                Status::Waiting,
+                &IncidentFilter::default(),
+                read_cursor(cursor)?,
+                limit,
+            );
+            Ok(WaitingList {
+                total,
+                waiting: page.into_iter().map(|it| it.describe_waiting(storage)).collect(),
+                cursor: next.map(|number| number.to_string()),
+            })
+        })
+    }
+
+    pub(super) fn describe_blocked(
+        &self,
+        instance: &Instance<'_>,
+        described: &mut quorate_api::instance::Instance,
+    ) {
+        let Database { blocked, storage, .. } = &self.db;
+        let address = instance.address();
+        let own =
+            |status| blocked.of_instance(storage, &address, status, MAX_DESCRIBED).into_iter();
+        described.waiting = own(Status::Waiting).map(|it| it.describe_waiting(storage)).collect();
+        described.incidents = own(Status::Incident).map(Blocked::describe_incident).collect();
+        // An instance that has had children keeps their run.
+        if !instance.record.runs.latest.is_empty() || instance.record.runs.stopping > 0 {
+            described.incidents.extend(self.incidents_below(address.created));
+        }
+    }
+
+    fn incidents_below(&self, ancestor: EventId) -> Vec<Incident> {
+        let meter = &Meter::default();
+        let all = self
+            .db
+            .blocked
+            .of_descendants(&self.db.storage, ancestor, meter)
+            .take_while(|_| !meter.is_exhausted());
+        let attached = all.filter(|it| !self.is_detached(&it.subject.instance, ancestor, meter));
+        attached.take(MAX_DESCRIBED).map(Blocked::describe_incident).collect()
+    }
+
+    /// Whether an instance, or one between it and `ancestor`, has been abandoned or purged.
+    fn is_detached(&self, address: &Address, ancestor: EventId, meter: &Meter) -> bool {
+        if address.created == ancestor {
+            return false;
+        }
+        let Some(instance) = self.db.load_at(address, meter) else {
+            return self.db.events.was_purged(&self.db.storage, address);
+        };
+        instance.parent().is_none_or(|link| {
+            link.status == LinkStatus::Abandoned || self.is_detached(&link.address, ancestor, meter)
+        })
+    }
+}

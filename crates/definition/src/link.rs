@@ -30,7 +30,7 @@ use crate::expr::{Expression, Type};
 use crate::foundation::suggest::did_you_mean;
 use crate::model::chart::{State, Transition};
 use crate::model::definition::Definition;
-use crate::model::fan_out::{Child, FanOut, FinalResult};
+use crate::model::invocation::{Child, FinalResult, Invocation};
 use crate::model::message::SendAction;
 use crate::model::references::Reference;
 use crate::model::task::Input;
@@ -60,7 +60,7 @@ pub fn check(definition: &Definition, other: &Definition) -> Vec<LinkError> {
         let mut link =
             Link { definition, other, path: key_path(state, &reference), errors: &mut errors };
         match reference {
-            Reference::Invoke(fan_out, child) => link.check_invoke(fan_out, child),
+            Reference::Invoke(invocation, child) => link.check_invoke(invocation, child),
             Reference::Send(action) => link.check_send(action),
         }
     }
@@ -99,19 +99,23 @@ impl Link<'_> {
         self.errors.insert(LinkError { path: self.path.clone(), message, hint: hint.into() });
     }
 
-    fn check_invoke(&mut self, fan_out: &FanOut, child: &Child) {
+    fn check_invoke(&mut self, invocation: &Invocation, child: &Child) {
         let other = self.other;
         let name = other.name();
         let context = format!("the context of {name:?}");
-        self.check_fields(fan_out.input.as_deref().unwrap_or_default(), other.context(), &context);
-        if let Some(event) = child.cancel_event.as_deref().filter(|_| self.may_cancel(fan_out)) {
+        self.check_fields(
+            invocation.input.as_deref().unwrap_or_default(),
+            other.context(),
+            &context,
+        );
+        if let Some(event) = child.cancel_event.as_deref().filter(|_| self.may_cancel(invocation)) {
             let hint = "children get this event when they are cancelled; handle it, name another \
                         with `cancelEvent`, or set `abandon` to let them run on";
             self.check_event(event, &[], hint);
         }
 
         let mut ends = other.states().filter(|state| other.is_final(*state)).peekable();
-        if ends.peek().is_none() && !fan_out.on_done.is_empty() {
+        if ends.peek().is_none() && !invocation.on_done.is_empty() {
             let message =
                 format!("machine {name:?} has no final state, so `onDone` is never taken");
             self.error(message, "a child is done when it enters a final state at the top level");
@@ -123,33 +127,37 @@ impl Link<'_> {
                 None => &[],
             };
             // The parent ignores what it does not declare.
-            let is_declared = |name: &str| field::position(fan_out.output(), name).is_some();
+            let is_declared = |name: &str| field::position(invocation.output(), name).is_some();
             let output: Input = output.iter().filter(|it| is_declared(&it.0)).cloned().collect();
             let what = format!("the `output` that is expected of {name:?} in {:?}", state.path);
-            self.check_fields(&output, fan_out.output(), &what);
+            self.check_fields(&output, invocation.output(), &what);
         }
     }
 
-    /// Whether a definition can end a fan-out while children are running. Cancellations by
+    /// Whether a definition can end an invocation while children are running. Cancellations by
     /// operators are always possible, and are not considered.
-    fn may_cancel(&self, fan_out: &FanOut) -> bool {
+    fn may_cancel(&self, invocation: &Invocation) -> bool {
         let definition = self.definition;
-        let is_own = |it: &Transition| fan_out.transitions().any(|own| std::ptr::eq(own, it));
+        let is_own = |it: &Transition| invocation.transitions().any(|own| std::ptr::eq(own, it));
+        let contains = |state| match invocation.state {
+            Some(owner) => definition.is_within(state, owner),
+            None => !definition.is_final(state),
+        };
         let is_related = |state: &_| {
-            definition.is_within(*state, fan_out.state)
-                || definition.is_within(fan_out.state, *state)
+            contains(*state) || invocation.state.is_some_and(|it| definition.is_within(it, *state))
         };
         let states = definition.states().filter(is_related).map(|state| definition.node(state));
         // The `onDone` of a leaf waits for all its invocations.
         let waits = |it: &Transition| {
-            let on_done = &definition.node(fan_out.state).on_done;
-            definition.is_leaf(fan_out.state) && on_done.iter().any(|own| std::ptr::eq(own, it))
+            let owner = definition.tree.node(invocation.state);
+            owner.children.is_empty() && owner.on_done.iter().any(|own| std::ptr::eq(own, it))
         };
+        // The top level is never entered again.
         let leaves = |it: &Transition| {
-            it.target.is_some_and(|to| it.reenter || !definition.is_within(to, fan_out.state))
+            it.target.is_some_and(|to| (it.reenter && invocation.state.is_some()) || !contains(to))
         };
         let all = states.chain([definition.root()]).flat_map(|it| definition.transitions_of(it));
-        (fan_out.for_each.is_some() && fan_out.fail_fast)
+        (invocation.for_each.is_some() && invocation.fail_fast)
             || all.filter(|it| !is_own(it) && !waits(it)).any(leaves)
     }
 

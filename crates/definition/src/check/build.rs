@@ -1,17 +1,17 @@
 //! Builds a [`Definition`] from a draft that has passed validation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::check::draft::{Draft, DraftHandler, DraftState, DraftTransition};
+use crate::check::reads::EventReads;
 use crate::foundation::hash::Hash;
 use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard};
 use crate::model::chart::{Handler, StateId, Timer, TimerId, Transition, index_u16, with_type};
 use crate::model::definition::Definition;
-use crate::model::fan_out::{FanOut, FanOutId};
+use crate::model::invocation::stopped::stopped_fields;
+use crate::model::invocation::{Invocation, InvocationId};
 use crate::model::message::SEND_REJECTED_FIELDS;
-use crate::model::task::Invoke;
-use crate::model::task::event::stopped_fields;
 use crate::syntax::canonical::canonical;
 
 pub(crate) fn build(draft: &Draft) -> Definition {
@@ -25,9 +25,10 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         index_u16(events.binary_search(&name).expect("every event was collected above"))
     };
 
+    let reads = EventReads::new(draft);
     let mut tree = draft.tree.clone();
     let mut timers = Vec::new();
-    let mut fan_outs = Vec::new();
+    let mut invocations = Vec::new();
     for (id, handlers) in handlers(draft, number) {
         tree.node_mut(id).handlers = handlers.into_iter().collect();
     }
@@ -39,17 +40,16 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         state.exit = declared.exit.clone();
         state.entry_event = declared.entry_event.clone();
         state.limit = declared.limit.clone();
-        state.invoke = declared.invoke.as_ref().map(|invoke| Invoke {
-            task: Arc::clone(&invoke.task),
-            input: invoke.input.clone(),
-            on_done: plain(&invoke.on_done),
-            on_error: plain(&invoke.on_error),
-        });
-        for it in &declared.fan_outs {
-            state.fan_outs.push(FanOutId(index_u16(fan_outs.len())));
+        for it in &declared.invocations {
+            state.invocations.push(InvocationId(index_u16(invocations.len())));
             let on_done = plain(&it.on_done);
             let on_error = plain(&it.on_error);
-            fan_outs.push(FanOut { on_done, on_error, ..it.fan_out.clone() });
+            invocations.push(Invocation {
+                on_done,
+                on_error,
+                done_reads: reads.done(it),
+                ..it.invocation.clone()
+            });
         }
         state.result = declared.result.clone();
         state.description = declared.description.as_deref().map(Arc::from);
@@ -77,11 +77,12 @@ pub(crate) fn build(draft: &Draft) -> Definition {
     let mut payloads: BTreeMap<_, _> =
         draft.payloads.iter().map(|(event, fields)| (number(event), fields.clone())).collect();
     if let Some(stopped) = events.iter().find(|event| **event == STOPPED_EVENT) {
-        payloads.insert(number(stopped), stopped_fields(&draft.tasks, fan_outs.iter()));
+        payloads.insert(number(stopped), stopped_fields(invocations.iter()));
     }
     if let Some(rejected) = events.iter().find(|event| **event == SEND_REJECTED_EVENT) {
         payloads.insert(number(rejected), SEND_REJECTED_FIELDS.to_vec());
     }
+    let outcomes_read: BTreeSet<_> = invocations.iter().filter_map(Invocation::source).collect();
     let mut definition = Definition {
         name: draft.machine.as_str().into(),
         version: draft.version,
@@ -97,7 +98,9 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         context: draft.context.clone(),
         indexes: draft.indexes.clone(),
         tasks: draft.tasks.clone(),
-        fan_outs,
+        outcomes_read: outcomes_read.into_iter().cloned().collect(),
+        stopped_reads: BTreeMap::new(),
+        invocations,
         send_roles: draft.send_roles.clone(),
         reached_machines: Vec::new(),
         payloads,
@@ -106,6 +109,7 @@ pub(crate) fn build(draft: &Draft) -> Definition {
         tree,
     };
     definition.reached_machines = definition.find_reached_machines();
+    definition.stopped_reads = reads.stopped(&definition);
     definition.footprint = crate::model::footprint::footprint(&definition);
     definition
 }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use crate::expr::field::Field;
 use crate::model::chart::{Assignments, Limit, Schedule, StateId, TimerKind, Transition, Tree};
 use crate::model::definition::Migration;
-use crate::model::fan_out::{FanOut, FinalResult};
-use crate::model::task::{Input, Task};
+use crate::model::invocation::{FinalResult, Invocation};
+use crate::model::task::Task;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::tree::{Member, Value};
 
@@ -38,26 +38,16 @@ pub(crate) struct Draft {
     pub(crate) migration: Option<Migration>,
 }
 
-/// A parsed `invoke`.
+/// A parsed invocation.
 #[derive(Clone, Debug)]
-pub(crate) struct DraftInvoke {
-    pub(crate) key_span: Span,
-    pub(crate) task: Arc<Task>,
-    pub(crate) input: Option<Input>,
-    pub(crate) on_done: Vec<DraftTransition>,
-    pub(crate) on_error: Vec<DraftTransition>,
-}
-
-/// A parsed fan-out.
-#[derive(Clone, Debug)]
-pub(crate) struct DraftFanOut {
+pub(crate) struct DraftInvocation {
     pub(crate) key_span: Span,
     pub(crate) key_path: String,
-    /// A unique key for the done event. Fan-outs with the same work share the event's name, but not
+    /// A unique key for the done event. Invocations with the same name share the event's name, but not
     /// necessarily its fields.
     pub(crate) done_cause: String,
     /// The settings. The transitions stay in `on_done` and `on_error` until the draft is built.
-    pub(crate) fan_out: FanOut,
+    pub(crate) invocation: Invocation,
     pub(crate) on_done: Vec<DraftTransition>,
     pub(crate) on_error: Vec<DraftTransition>,
 }
@@ -83,8 +73,7 @@ pub(crate) struct DraftState {
     pub(crate) entry_event: Vec<Field>,
     pub(crate) exit: Vec<Assignments>,
     pub(crate) limit: Option<Limit>,
-    pub(crate) invoke: Option<DraftInvoke>,
-    pub(crate) fan_outs: Vec<DraftFanOut>,
+    pub(crate) invocations: Vec<DraftInvocation>,
     pub(crate) result: Option<FinalResult>,
     /// The timers under `after`, sorted by key, and then `timeout` or `retain`.
     pub(crate) timers: Vec<DraftTimer>,

@@ -9,7 +9,6 @@ use crate::foundation::names::{STOPPED_EVENT, is_built_in_event, is_wildcard};
 use crate::foundation::quote::quoted;
 use crate::model::chart::{Handler, Repeat, Schedule, Setting, StateId, TimerKind, Transition};
 use crate::model::definition::Definition;
-use crate::model::task::Invoke;
 use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::members::find;
 use crate::syntax::tree::{Item, KeyPath, Value};
@@ -37,7 +36,7 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
             warn(format!("`onDone` is never taken, because {name:?} has no final child"), None);
         }
         if is_stranded_by_success(definition, id) {
-            let message = format!("an instance never leaves {name:?} once its task has completed");
+            let message = format!("an instance never leaves {name:?} once its work is done");
             let hint = "add `onDone` to its `invoke`, with the next state as the target";
             warn(message, Some(hint.to_owned()));
             continue;
@@ -66,7 +65,6 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         missing_reentries(definition, state, report);
         unknown_task_events(definition, state, report);
         unhandled_deferrals(definition, state, report);
-        unhandled_fan_outs(definition, state, report);
     }
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
@@ -95,13 +93,9 @@ fn exits(
     for owner in definition.ancestors(state).map(Some).chain([None]) {
         let node = definition.tree.node(owner);
         add(&node.always);
-        if let Some(invoke) = &node.invoke {
-            add(&invoke.on_done);
-            add(&invoke.on_error);
-        }
-        for fan_out in node.fan_outs.iter().map(|id| definition.fan_out(*id)) {
-            add(&fan_out.on_done);
-            add(&fan_out.on_error);
+        for invocation in node.invocations.iter().map(|id| definition.invocation(*id)) {
+            add(&invocation.on_done);
+            add(&invocation.on_error);
         }
         if owner == Some(state) {
             add(&node.on_done);
@@ -162,11 +156,8 @@ fn dead_transitions(
     let mut warn = |span: Span, path: &str, message| report.warning(span, path, message, None);
     let on = state.on.iter().flat_map(|(_, handler)| handler.transitions());
     let timers = state.timers.iter().flat_map(|timer| &timer.transitions);
-    let outcomes = state.invoke.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
-    let fan_outs = state.fan_outs.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
-    for draft in
-        on.chain(timers).chain(outcomes).chain(fan_outs).chain(&state.always).chain(&state.on_done)
-    {
+    let invocations = state.invocations.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
+    for draft in on.chain(timers).chain(invocations).chain(&state.always).chain(&state.on_done) {
         if draft.transition.guard.as_ref().is_some_and(|guard| guard.is_always_false()) {
             let which = match draft.transition.target {
                 Some(target) => format!("the transition to {:?}", definition.state_name(target)),
@@ -193,7 +184,12 @@ fn dead_transitions(
 /// Warns of each task whose state is always left before a worker can run it.
 fn skipped_tasks(definition: &Definition, draft: &Draft, report: &mut Report) {
     for (id, state) in definition.states().zip(&draft.states) {
-        let Some(invoke) = state.invoke.as_ref().filter(|_| definition.is_leaf(id)) else {
+        let Some(invoke) = state
+            .invocations
+            .iter()
+            .find(|it| it.invocation.work.task().is_some())
+            .filter(|_| definition.is_leaf(id))
+        else {
             continue;
         };
         let leaves = |it: &Transition| it.guard.is_none() && it.target.is_some_and(|to| to != id);
@@ -204,41 +200,43 @@ fn skipped_tasks(definition: &Definition, draft: &Draft, report: &mut Report) {
         } else {
             continue;
         };
-        let message = format!("the state is left before the task {:?} is done", invoke.task.name);
-        let path = join(&state.key_path, "invoke");
-        report.warning(invoke.key_span, &path, message, Some(hint.to_owned()));
+        let message = format!(
+            "the state is left before the task {:?} is done",
+            invoke.invocation.work.name()
+        );
+        report.warning(invoke.key_span, &invoke.key_path, message, Some(hint.to_owned()));
     }
 }
 
-/// Whether `state` is a leaf with a task, and nothing but a failure of that task leads out of it.
+/// Whether `state` is a leaf with invocations, and nothing but their failure leads out of it.
 fn is_stranded_by_success(definition: &Definition, state: StateId) -> bool {
-    let Some(invoke) = definition.invoke(state) else { return false };
-    let active = definition.active(state);
-    let outer_tasks = active.clone().skip(1).filter_map(|node| node.invoke.as_ref());
-    let outer_fan_outs = active.clone().flat_map(|node| &node.fan_outs);
-    let handlers = active.clone().flat_map(|node| &node.handlers);
-    let timers = active.clone().flat_map(|node| &node.timers);
-    let mut transitions = active
-        .flat_map(|node| &node.always)
-        .chain(&invoke.on_done)
-        .chain(outer_tasks.flat_map(Invoke::transitions))
-        .chain(outer_fan_outs.flat_map(|id| definition.fan_out(*id).transitions()))
-        .chain(handlers.flat_map(|(_, handler)| handler.transitions()))
-        .chain(timers.flat_map(|timer| &definition.timer(*timer).transitions));
-    definition.is_leaf(state) && transitions.all(|transition| transition.target.is_none())
+    let own = &definition.node(state).invocations;
+    if own.is_empty() || !definition.is_leaf(state) {
+        return false;
+    }
+    let has_target = |transition: &&Transition| transition.target.is_some();
+    let on_error = own.iter().flat_map(|id| &definition.invocation(*id).on_error);
+    // The `onDone` of an ancestor needs a final child, which this leaf is not.
+    let outer_on_done = definition.active(state).skip(1).flat_map(|node| &node.on_done);
+    let unavailable = on_error.chain(outer_on_done).filter(has_target).count();
+    let all = definition.active(state).flat_map(|node| definition.transitions_of(node));
+    all.filter(has_target).nth(unavailable).is_none()
 }
 
 /// Warns of an outcome that targets its own leaf without `reenter`. That reads like "try again",
 /// but leaves the instance without a task, and so without anything that an operator would notice.
 fn missing_reentries(definition: &Definition, state: &DraftState, report: &mut Report) {
-    let Some(invoke) = &state.invoke else { return };
     let Some(leaf) = state.id.filter(|id| definition.is_leaf(*id)) else { return };
-    for (key, drafts) in [("onDone", &invoke.on_done), ("onError", &invoke.on_error)] {
+    let outcomes = state
+        .invocations
+        .iter()
+        .flat_map(|it| [(it, "onDone", &it.on_done), (it, "onError", &it.on_error)]);
+    for (invoke, key, drafts) in outcomes {
         if drafts.iter().any(|it| it.transition.target == Some(leaf) && !it.transition.reenter) {
             let message = format!("`{key}` targets its own state, but does not run the task again");
             let reenter = assignment(report, "reenter", "true");
             let hint = format!("add {reenter} to run it again, or remove the target to stay");
-            let path = join(&join(&state.key_path, "invoke"), key);
+            let path = join(&invoke.key_path, key);
             report.warning(invoke.key_span, &path, message, Some(hint));
         }
     }
@@ -246,7 +244,7 @@ fn missing_reentries(definition: &Definition, state: &DraftState, report: &mut R
 
 /// Warns of a handler such as `invoke.done`, which waits for an event that only looks built in.
 fn unknown_task_events(definition: &Definition, state: &DraftState, report: &mut Report) {
-    if definition.tasks().is_empty() && definition.fan_outs().is_empty() {
+    if definition.invocations().is_empty() {
         return;
     }
     for (event, _) in &state.on {
@@ -271,20 +269,6 @@ fn unhandled_deferrals(definition: &Definition, state: &DraftState, report: &mut
             let path = join(&join(&state.key_path, "on"), event);
             report.warning(state.key_span, &path, message, Some(hint));
         }
-    }
-}
-
-/// Warns of a leaf that does nothing when its fan-outs succeed, and has no other way out.
-fn unhandled_fan_outs(definition: &Definition, state: &DraftState, report: &mut Report) {
-    let Some(first) = state.fan_outs.first() else { return };
-    let Some(leaf) = state.id.filter(|id| definition.is_leaf(*id)) else { return };
-    let errors = definition.node(leaf).fan_outs.iter().map(|id| &definition.fan_out(*id).on_error);
-    let on_error = errors.flatten().filter(|it| it.target.is_some()).count();
-    let all = definition.active(leaf).flat_map(|node| definition.transitions_of(node));
-    if on_error > 0 && all.filter(|it| it.target.is_some()).count() == on_error {
-        let message = format!("an instance never leaves {:?} once its work is done", state.name);
-        let hint = "add `onDone`, with the next state as the target".to_owned();
-        report.warning(first.key_span, &first.key_path, message, Some(hint));
     }
 }
 

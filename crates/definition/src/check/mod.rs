@@ -18,5 +18,6 @@ mod draft;
 mod lint;
 pub(crate) mod parse;
 pub(crate) mod read;
+mod reads;
 pub(crate) mod schema;
 mod write;

@@ -10,6 +10,7 @@ use crate::model::chart::{
     Assignments, Handler, Repeat, Schedule, Setting, State, StateId, Timer, TimerKind, Transition,
 };
 use crate::model::definition::Definition;
+use crate::model::invocation::{ForEach, Invocation};
 
 /// Longer labels are cut, in characters. A transition with `from` repeats its guard for each state.
 const MAX_LABEL_CHARS: usize = 200;
@@ -88,19 +89,11 @@ impl Chart {
             }
         }
         let mut all: Vec<(String, &[Transition])> = Vec::new();
-        if let Some(invoke) = &state.invoke {
-            self.nodes[from].notes.push(format!("invoke {}", invoke.task.name));
-            all.push((format!("{} done", invoke.task.name), &invoke.on_done));
-            all.push((format!("{} error", invoke.task.name), &invoke.on_error));
-        }
-        for fan_out in state.fan_outs.iter().map(|id| definition.fan_out(*id)) {
-            let name = fan_out.work.name();
-            let items = fan_out.for_each.as_ref().map(|it| format!(" for each of {}", it.text));
-            self.nodes[from]
-                .notes
-                .push(label(&format!("invoke {name}{}", items.unwrap_or_default())));
-            all.push((format!("{name} done"), &fan_out.on_done));
-            all.push((format!("{name} error"), &fan_out.on_error));
+        for invocation in state.invocations.iter().map(|id| definition.invocation(*id)) {
+            let name = &invocation.name;
+            self.nodes[from].notes.push(label(&invocation_note(invocation)));
+            all.push((format!("{name} done"), &invocation.on_done));
+            all.push((format!("{name} error"), &invocation.on_error));
         }
         for (event, handler) in &state.handlers {
             let event = definition.event_name(*event);
@@ -253,4 +246,20 @@ fn label(text: &str) -> String {
     let end = text.char_indices().nth(MAX_LABEL_CHARS).map_or(text.len(), |(end, _)| end);
     let words: Vec<&str> = text[..end].split_whitespace().collect();
     escape(&words.join(" ")).into_owned() + if end < text.len() { "…" } else { "" }
+}
+
+/// Describes an invocation, as in `invoke refund for each completed item of charge`.
+fn invocation_note(invocation: &Invocation) -> String {
+    let mut note = format!("invoke {}", invocation.work.name());
+    if *invocation.name != *invocation.work.name() {
+        note = format!("{note} as {}", invocation.name);
+    }
+    match &invocation.for_each {
+        None => note,
+        Some(ForEach::Expression(list)) => format!("{note} for each of {}", list.text),
+        Some(ForEach::Outcomes { invocation, outcomes }) => {
+            let outcomes: Vec<&str> = outcomes.iter().map(|kind| kind.as_str()).collect();
+            format!("{note} for each {} item of {invocation}", outcomes.join(" or "))
+        }
+    }
 }

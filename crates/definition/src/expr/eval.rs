@@ -20,7 +20,7 @@ pub(crate) const MAX_EXPRESSION_DEPTH: u32 = 32;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expression {
     pub(crate) text: Arc<str>,
-    root: Node,
+    pub(super) root: Node,
     pub(crate) kind: Type,
 }
 

@@ -28,6 +28,7 @@ mod infer;
 mod lexer;
 pub mod object;
 pub(crate) mod parser;
+pub(crate) mod reads;
 mod time;
 mod tree;
 pub(crate) mod types;

@@ -84,7 +84,7 @@ pub(super) enum Macro {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "each analysis concerns a few operations")]
 impl Node {
-    fn operands(&self) -> &[Node] {
+    pub(super) fn operands(&self) -> &[Node] {
         use Operation as O;
         match &self.what {
             O::Value(_) | O::Context(_) | O::Event(_) | O::Local(_) => &[],

@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::expr::field::Field;
 use crate::expr::{Data, Expression, Type};
-use crate::model::fan_out::{FanOutId, FinalResult};
+use crate::model::invocation::{FinalResult, InvocationId};
 use crate::model::message::SendAction;
-use crate::model::task::Invoke;
 
 /// The index of a state in its definition, where all states, including parents, are sorted by the
 /// bytes of their paths. A parent therefore comes before its descendants.
@@ -45,12 +44,10 @@ pub struct State {
     /// The transitions that need no event.
     pub always: Vec<Transition>,
     /// The transitions that are tried when a final child has been entered, or in a leaf, when all
-    /// its `fan_outs` have ended.
+    /// its `invocations` have ended.
     pub on_done: Vec<Transition>,
-    /// The task that runs while the state is active. The root and final states have none.
-    pub invoke: Option<Invoke>,
-    /// The invocations of the state if it has more than a single task. `invoke` is then `None`.
-    pub fan_outs: Vec<FanOutId>,
+    /// The work that runs while the state is active, as `invoke` lists it. Final states have none.
+    pub invocations: Vec<InvocationId>,
     /// The `output` or the `error` of a final state at the top level.
     pub result: Option<FinalResult>,
     /// The tables that are applied in turn when the state is entered.

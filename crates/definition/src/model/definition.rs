@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::expr::Data;
 use crate::expr::field::Field;
+use crate::expr::reads::Reads;
 use crate::foundation::hash::Hash;
 use crate::foundation::limits::MAX_WILDCARDS;
 use crate::foundation::names::{STOPPED_EVENT, is_built_in_event, is_wildcard, matches_wildcard};
@@ -15,8 +16,8 @@ use crate::model::chart::{
     Assignments, Handler, Repeat, Schedule, State, StateId, Timer, TimerId, Transition, Tree,
     index_u16,
 };
-use crate::model::fan_out::{FanOut, FanOutId};
-use crate::model::task::{Invoke, Task};
+use crate::model::invocation::{Invocation, InvocationId};
+use crate::model::task::Task;
 
 /// The `migrate` section: how instances of an older version move to this one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,8 +62,12 @@ pub struct Definition {
     pub(crate) indexes: Vec<usize>,
     /// Sorted by name.
     pub(crate) tasks: Vec<Arc<Task>>,
-    /// Indexed by [`FanOutId`].
-    pub(crate) fan_outs: Vec<FanOut>,
+    /// Indexed by [`InvocationId`].
+    pub(crate) invocations: Vec<Invocation>,
+    /// Sorted and distinct.
+    pub(crate) outcomes_read: Vec<Arc<str>>,
+    /// What the handlers of `invoke.stopped` read, for each leaf in which they read a list.
+    pub(crate) stopped_reads: BTreeMap<StateId, Reads>,
     pub(crate) send_roles: Vec<String>,
     /// Sorted.
     pub(crate) reached_machines: Vec<Arc<str>>,
@@ -114,7 +119,7 @@ impl Definition {
         &self.indexes
     }
 
-    /// Returns all tasks, sorted by name. Each is invoked by at least one state.
+    /// Returns all tasks, sorted by name. Each is invoked at least once.
     pub fn tasks(&self) -> &[Arc<Task>] {
         &self.tasks
     }
@@ -125,32 +130,27 @@ impl Definition {
         Some(&self.tasks[index])
     }
 
-    /// Returns the `invoke` of the state itself.
-    pub fn invoke(&self, state: StateId) -> Option<&Invoke> {
-        self.get(state).invoke.as_ref()
+    /// Returns all invocations, in the order of their ids.
+    pub fn invocations(&self) -> &[Invocation] {
+        &self.invocations
     }
 
-    /// Returns the [`ancestors`](Self::ancestors) of `state` that invoke a task, innermost first.
-    pub fn invocations(&self, state: StateId) -> impl Iterator<Item = (StateId, &Invoke)> + Clone {
-        self.ancestors(state).filter_map(|state| Some((state, self.invoke(state)?)))
+    /// Returns the declaration of an invocation.
+    pub fn invocation(&self, id: InvocationId) -> &Invocation {
+        &self.invocations[usize::from(id.0)]
     }
 
-    /// Returns all fan-outs, in the order of their ids.
-    pub fn fan_outs(&self) -> &[FanOut] {
-        &self.fan_outs
-    }
-
-    /// Returns the declaration of a fan-out.
-    pub fn fan_out(&self, id: FanOutId) -> &FanOut {
-        &self.fan_outs[usize::from(id.0)]
-    }
-
-    /// Returns the fan-outs of `state` and its [`ancestors`](Self::ancestors), outermost first.
-    pub fn active_fan_outs(&self, state: StateId) -> Vec<FanOutId> {
-        let all = self.ancestors(state).flat_map(|state| &self.get(state).fan_outs);
-        let mut ids: Vec<FanOutId> = all.copied().collect();
+    /// Returns the invocations of all [active](Self::active) states, from the top level inwards.
+    pub fn active_invocations(&self, state: StateId) -> Vec<InvocationId> {
+        let all = self.active(state).flat_map(|state| &state.invocations);
+        let mut ids: Vec<InvocationId> = all.copied().collect();
         ids.sort_unstable();
         ids
+    }
+
+    /// Returns the names of the invocations whose outcomes a `forEach` reads, sorted.
+    pub fn outcomes_read(&self) -> &[Arc<str>] {
+        &self.outcomes_read
     }
 
     /// Returns whether `state` has [`transitions`](Self::transitions) for [`STOPPED_EVENT`], of its
@@ -500,14 +500,9 @@ impl Definition {
     pub fn transitions_of<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Transition> {
         let handlers = state.handlers.iter().flat_map(|(_, handler)| handler.transitions());
         let timers = state.timers.iter().flat_map(|timer| &self.timer(*timer).transitions);
-        let task = state.invoke.iter().flat_map(|invoke| invoke.transitions());
-        let fan_outs = state.fan_outs.iter().flat_map(|id| self.fan_out(*id).transitions());
-        handlers
-            .chain(timers)
-            .chain(task)
-            .chain(fan_outs)
-            .chain(&state.always)
-            .chain(&state.on_done)
+        let invocations =
+            state.invocations.iter().flat_map(|id| self.invocation(*id).transitions());
+        handlers.chain(timers).chain(invocations).chain(&state.always).chain(&state.on_done)
     }
 
     /// Returns the transitions of all states for `event`, including those of wildcards.

@@ -10,15 +10,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::expr::field::Field;
+use crate::expr::reads::Reads;
 use crate::expr::{Data, Expression, Type};
 use crate::model::chart::{Assignments, Handler, Repeat, Schedule, Setting, State, Transition};
 use crate::model::definition::Definition;
-use crate::model::fan_out::{FanOut, FinalResult};
+use crate::model::invocation::{FinalResult, ForEach, Invocation};
 use crate::model::task::{Input, Task};
 
 const DEFINITION_BYTES: usize = 1_024;
 const STATE_BYTES: usize = 576;
-/// A task or a fan-out.
+/// A task or an invocation.
 const TASK_BYTES: usize = 1_024;
 const FIELD_BYTES: usize = 256;
 const TRANSITION_BYTES: usize = 192;
@@ -34,9 +35,10 @@ pub(crate) fn footprint(definition: &Definition) -> u64 {
     definition.tree.states.iter().for_each(|state| sum.state(state));
     definition.events.iter().for_each(|event| sum.text(event));
     definition.tasks.iter().for_each(|task| sum.task(task));
-    definition.fan_outs.iter().for_each(|fan_out| sum.fan_out(fan_out));
+    definition.invocations.iter().for_each(|invocation| sum.invocation(invocation));
     definition.reached_machines.iter().for_each(|name| sum.text(name));
     definition.send_roles.iter().for_each(|role| sum.text(role));
+    definition.stopped_reads.values().for_each(|reads| sum.reads(reads));
     sum.fields(&definition.context);
     for fields in definition.payloads.values().chain(definition.wildcards.iter().map(|it| &it.1)) {
         sum.bytes += ITEM_BYTES;
@@ -93,11 +95,6 @@ impl Sum {
         self.assignments(&state.entry);
         self.assignments(&state.exit);
         self.fields(&state.entry_event);
-        if let Some(invoke) = &state.invoke {
-            invoke.input.iter().for_each(|input| self.input(input));
-            self.transitions(&invoke.on_done);
-            self.transitions(&invoke.on_error);
-        }
         match &state.result {
             Some(FinalResult::Output(output)) => self.input(output),
             Some(FinalResult::Error { code, message }) => {
@@ -115,15 +112,23 @@ impl Sum {
         }
     }
 
-    fn fan_out(&mut self, fan_out: &FanOut) {
+    fn invocation(&mut self, invocation: &Invocation) {
         self.bytes += TASK_BYTES;
-        let id = fan_out.work.child().and_then(|child| child.id.as_ref());
-        fan_out.for_each.iter().chain(id).for_each(|expression| self.expression(expression));
-        fan_out.input.iter().for_each(|input| self.input(input));
-        self.fields(std::slice::from_ref(&fan_out.output));
-        self.fields(&fan_out.done_fields);
-        self.transitions(&fan_out.on_done);
-        self.transitions(&fan_out.on_error);
+        let id = invocation.work.child().and_then(|child| child.id.as_ref());
+        let list = invocation.for_each.as_ref().and_then(ForEach::expression);
+        list.into_iter().chain(id).for_each(|expression| self.expression(expression));
+        invocation.input.iter().for_each(|input| self.input(input));
+        self.fields(std::slice::from_ref(&invocation.output));
+        self.fields(&invocation.done_fields);
+        self.fields(&invocation.variable_fields);
+        self.reads(&invocation.done_reads);
+        self.reads(&invocation.variable_reads);
+        self.transitions(&invocation.on_done);
+        self.transitions(&invocation.on_error);
+    }
+
+    fn reads(&mut self, reads: &Reads) {
+        self.bytes += FIELD_BYTES * reads.len();
     }
 
     fn transitions(&mut self, transitions: &[Transition]) {

@@ -1,13 +1,13 @@
 //! A compiled [`Definition`](definition::Definition) and its parts, as the interpreter reads them.
 //!
-//! [`chart`] has the states, transitions and timers. [`task`], [`fan_out`] and [`message`] describe
+//! [`chart`] has the states, transitions and timers. [`task`], [`invocation`] and [`message`] describe
 //! the work that a chart starts. The model knows nothing about source text: `check` builds it.
 
 pub(crate) mod chart;
 pub(crate) mod cron;
 pub(crate) mod definition;
-pub mod fan_out;
 pub(crate) mod footprint;
+pub mod invocation;
 pub mod message;
 pub(crate) mod paths;
 pub(crate) mod references;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use crate::model::chart::State;
 use crate::model::definition::Definition;
-use crate::model::fan_out::{Child, FanOut};
+use crate::model::invocation::{Child, Invocation};
 use crate::model::message::SendAction;
 
 /// One place in a definition that names another machine.
 pub(crate) enum Reference<'a> {
-    Invoke(&'a FanOut, &'a Child),
+    Invoke(&'a Invocation, &'a Child),
     Send(&'a SendAction),
 }
 
@@ -39,8 +39,10 @@ impl Definition {
     pub(crate) fn references(&self) -> Vec<(&State, Reference<'_>)> {
         let mut all = Vec::new();
         for state in self.tree.states.iter().chain([self.root()]) {
-            for fan_out in state.fan_outs.iter().map(|id| self.fan_out(*id)) {
-                all.extend(fan_out.work.child().map(|it| (state, Reference::Invoke(fan_out, it))));
+            for invocation in state.invocations.iter().map(|id| self.invocation(*id)) {
+                all.extend(
+                    invocation.work.child().map(|it| (state, Reference::Invoke(invocation, it))),
+                );
             }
             let actions = self.transitions_of(state).flat_map(|transition| transition.send.iter());
             all.extend(actions.map(|action| (state, Reference::Send(action))));

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::check::read::invocation::fan_out::is_fan_out;
 use crate::check::schema::keys::SCHEDULE_KEYS;
 use crate::foundation::duration::{duration_ms, format_duration};
 use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT};
@@ -123,13 +122,17 @@ impl<'a> Exporter<'a, '_> {
             out.list(key, actions(members, key));
         }
         match find(members, "invoke") {
-            Some(found) if is_fan_out(&found.item) => {
-                let message = "left out of the chart: only a single task can be converted";
+            Some(found) if !as_list(&found.item).iter().all(is_single_task) => {
+                let message =
+                    "left out of the chart: only tasks without `forEach` can be converted";
                 let hint = Some("it is kept under `meta.quorate`".to_owned());
                 self.report.warning(found.key_span, &join(place, "invoke"), message, hint);
                 saved.members.push(found.clone());
             }
-            Some(found) => out.nest("invoke", self.invoke(index, &found.item)),
+            Some(found) => {
+                let all = as_list(&found.item).iter().map(|it| self.invoke(index, it).item());
+                out.list("invoke", all.collect());
+            }
             None => {}
         }
         let on = self.handlers(index, &mut saved);
@@ -158,6 +161,9 @@ impl<'a> Exporter<'a, '_> {
         let place = join(&self.tree.nodes[index].place, "invoke");
         let task = get_str(members, "task").unwrap_or_default();
         let mut out = Table::new(invoke.span).with("src", text(task, invoke.span));
+        if let Some(name) = get(members, "name") {
+            out.put("id", name.clone());
+        }
         if let Some(input) = get(members, "input") {
             out.put("input", cel(input));
         }
@@ -434,4 +440,9 @@ fn actions(members: &[Member], key: &str) -> Vec<Item> {
 fn cel(expr: &Item) -> Item {
     let params = Table::new(expr.span).with("expr", expr.clone());
     Table::new(expr.span).with("type", text("cel", expr.span)).with("params", params.item()).item()
+}
+
+/// Whether an invocation runs one task, which is what an actor of XState can stand for.
+fn is_single_task(invoke: &Item) -> bool {
+    as_object(invoke).is_some_and(|it| get(it, "task").is_some() && get(it, "forEach").is_none())
 }

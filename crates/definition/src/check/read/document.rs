@@ -1,7 +1,6 @@
 //! Reads the top level of a definition and its states.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use crate::check::draft::{Draft, DraftState};
 use crate::check::read::annotations::annotated;
@@ -9,7 +8,6 @@ use crate::check::read::chart::outline::{Source, outline};
 use crate::check::read::chart::transitions::check_event_key;
 use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields;
-use crate::check::read::invocation::fan_out::is_fan_out;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{EventTable, MachineTable, StateTable, check_keys};
 use crate::expr::field::Field;
@@ -17,8 +15,7 @@ use crate::expr::parser::{TOO_MUCH_WORK, TOO_MUCH_WORK_HINT};
 use crate::foundation::limits::{MAX_EVENTS, MAX_TRANSITIONS, MAX_WILDCARDS};
 use crate::foundation::names::{is_built_in_event, is_wildcard, matches_wildcard};
 use crate::model::chart::StateId;
-use crate::model::task::Task;
-use crate::model::task::event::stopped_fields;
+use crate::model::invocation::stopped::stopped_fields;
 use crate::syntax::diagnostic::Report;
 use crate::syntax::format::Format;
 use crate::syntax::members::{find, named, object, root_span, string, type_mismatch};
@@ -49,14 +46,15 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         report: &mut *report,
     };
     let tasks = reader.read_tasks(members, &sources);
+    let mut states: Vec<_> =
+        tree.ids().zip(&sources).map(|(id, source)| reader.start_state(id, source)).collect();
     // Invocations come first, because the fields of `invoke.stopped` depend on all of them.
-    let mut states: Vec<_> = tree
-        .ids()
-        .zip(&sources)
-        .map(|(id, source)| reader.invoking_state(id, source, &tasks))
-        .collect();
-    let fan_outs = states.iter().flat_map(|state| &state.fan_outs).map(|it| &it.fan_out);
-    let stopped_fields = stopped_fields(&tasks, fan_outs);
+    let invocations = reader.invocations(members, &sources, &tasks);
+    let stopped_fields = stopped_fields(invocations.iter().map(|it| &it.invocation));
+    for draft in invocations {
+        let state = draft.invocation.state.map_or(&mut top, |id| &mut states[usize::from(id.0)]);
+        state.invocations.push(draft);
+    }
     reader.behavior(members, "", &stopped_fields, &mut top);
     if let Some(found) = find(members, "entry") {
         top.entry = reader.tables(found, "", Environment::new(&context));
@@ -67,9 +65,9 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
     let send_roles = find(members, "sendRoles").map(|found| reader.roles(found, ""));
     // The checks across states take time in proportion to these numbers.
     if reader.check_sizes(root, members, &top, &states) {
-        reader.entries(&top, &mut states, &sources, &tasks, &stopped_fields);
+        reader.entries(&top, &mut states, &sources, &stopped_fields);
         reader.check_timers(&top, &states);
-        reader.check_inferred_inputs(&states);
+        reader.check_inferred_inputs(&top, &states);
     }
     let migration = find(members, "migrate").and_then(|found| reader.migration(found));
     let indexes = reader.indexes(members);
@@ -207,26 +205,19 @@ fn history(members: &[Member], report: &mut Report) -> Option<u64> {
 }
 
 impl Reader<'_, '_> {
-    /// Starts the draft of a state with its annotations and its `invoke`.
-    fn invoking_state(
-        &mut self,
-        id: StateId,
-        source: &Source<'_>,
-        tasks: &[Arc<Task>],
-    ) -> DraftState {
+    /// Starts the draft of a state with its annotations.
+    fn start_state(&mut self, id: StateId, source: &Source<'_>) -> DraftState {
         let members = source.members;
         let path = source.key_path.as_str();
         let node = self.tree.get(id);
         check_keys(members, path, &StateTable::KEYS, self.report);
-        let mut draft = DraftState {
+        DraftState {
             id: Some(id),
             name: node.path.to_string(),
             key_span: source.key_span,
             is_final: node.is_final,
             ..annotated(members, path, self.report)
-        };
-        self.invoke(members, tasks, &mut draft);
-        draft
+        }
     }
 
     /// Reads the rest of a state, except for its children and its `entry`.
@@ -253,14 +244,10 @@ impl Reader<'_, '_> {
         if let Some(found) = find(members, "onDone") {
             let path = join(path, "onDone");
             draft.on_done = self.eventless(found, &path, draft.id);
-            let invoke = find(members, "invoke");
-            if node.children.is_empty() && !invoke.is_some_and(|it| is_fan_out(&it.item)) {
-                let hint = match invoke {
-                    Some(_) => "to react to the task, move it into `invoke`",
-                    None => "it is taken when a final child of this state is entered",
-                };
-                let hint = Some(hint.to_owned());
-                self.report.error(found.key_span, &path, "`onDone` requires child states", hint);
+            if node.children.is_empty() && find(members, "invoke").is_none() {
+                let message = "`onDone` requires child states or `invoke`";
+                let hint = "it is taken when a final child is entered, or all invocations are done";
+                self.report.error(found.key_span, &path, message, Some(hint.to_owned()));
             }
         }
         self.timeout(members, path, draft);

@@ -11,6 +11,7 @@ use crate::check::schema::keys::{ITEM_KEYS, TYPES, TransitionTable, schemas};
 use crate::expr::field::MAX_FIELDS;
 use crate::foundation::limits::{MAX_ALTERNATIVES, MAX_DESCRIPTION_BYTES, MAX_TABLES, MAX_TAGS};
 use crate::foundation::names::MAX_NAME_BYTES;
+use crate::model::invocation::OutcomeKind;
 use crate::model::message::MAX_MESSAGES_PER_TRANSITION;
 use crate::model::task::MAX_COUNT;
 
@@ -21,7 +22,7 @@ pub(super) use crate::expr::field::MAX_CONTEXT_BYTES;
 pub(super) use crate::foundation::limits::MAX_INDEXES;
 pub(super) use crate::foundation::limits::MAX_ROLES;
 pub(super) use crate::foundation::limits::MAX_VALUES;
-pub(super) use crate::model::fan_out::{MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE};
+pub(super) use crate::model::invocation::{MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE};
 
 pub(super) const NAME: &str = "^[A-Za-z0-9_-]{1,64}$";
 pub(super) const DURATION: &str = "^([0-9]+(ms|s|m|h|d))+$";
@@ -121,6 +122,7 @@ fn shared_values() -> Value {
         ),
         "fields": described("Field declarations, by name.", fields),
         "type": described("The type of a value.", json!({ "enum": TYPES })),
+        "outcome": json!({ "enum": OutcomeKind::ALL.map(OutcomeKind::as_str) }),
         "count": positive_up_to(MAX_COUNT),
         "duration": matching(DURATION),
     })

@@ -143,13 +143,15 @@ tables! {
         entry: shared("assignments"),
         /// Assignments that run when an instance ends.
         exit: shared("assignments"),
+        /// A task or a child machine, or a list of them, that runs until the instance ends.
+        invoke: one_or_list(shared("invoke"), 1..=MAX_INVOCATIONS_PER_STATE),
         states: shared("states"),
         migrate: shared("migration"),
     }
     rules { "required": ["format", "machine", "version", "initial", "states"] }
     unsupported &[
         "actions", "actors", "bind", "delays", "deletable", "effects", "guards", "invariants",
-        "invoke", "limit", "onDone", "onTimeout", "output", "retain", "roles", "schemas",
+        "limit", "onDone", "onTimeout", "output", "retain", "roles", "schemas",
         "sequence", "timeout", "timers", "type", "types",
     ];
 
@@ -167,7 +169,8 @@ tables! {
         after: shared("after"),
         /// Transitions without an event, taken as soon as their guard is true.
         always: shared("transitions"),
-        /// Transitions that are taken when a final child is entered.
+        /// Transitions that are taken when a final child is entered, or in a state without
+        /// children, when all its invocations are done.
         on_done as "onDone": shared("transitions"),
         /// Assignments that run when the state is entered.
         entry: shared("assignments"),
@@ -282,20 +285,21 @@ tables! {
         task: matching(NAME),
         /// The machine of the child instance.
         machine: matching(NAME),
+        /// The name of the invocation, unique in its state. By default, the task or the machine.
+        name: matching(NAME),
         /// A CEL expression for each field of the input. By default, the context.
         input: map(string()),
         /// Transitions for a completed task. They can read `event.output`.
         on_done as "onDone": shared("transitions"),
         /// Transitions after the last attempt has failed. They can read `event.error`.
         on_error as "onError": shared("transitions"),
-        /// A CEL expression for a list or a count. `input` and `id` can read `item` and `index`.
-        for_each as "forEach": types(["string", "integer"]),
+        /// A CEL expression for a list or a count, or the outcomes of an earlier invocation.
+        /// `input` and `id` can read `item` and `index`.
+        for_each as "forEach": either([types(["string", "integer"]), shared("outcomes")]),
         /// How many items may run at once.
         max_concurrency as "maxConcurrency": positive_up_to(MAX_FAN_OUT_ITEMS),
         /// If false, all items run, and `onDone` gets the outcome of each.
         fail_fast as "failFast": boolean(),
-        /// If false, `onDone` gets only counts.
-        collect: boolean(),
         /// A CEL expression for the id of a child. By default, one that never repeats.
         id: string(),
         /// The fields that the parent reads from the output of a child.
@@ -308,6 +312,15 @@ tables! {
     rules { "oneOf": [{ "required": ["task"] }, { "required": ["machine"] }] }
     // The settings of the task are easily put here by mistake.
     unsupported TaskTable::KEYS.known;
+
+    /// The items of an earlier invocation. `input` and `id` can also read `outcome`.
+    OutcomesTable("`forEach`") {
+        /// The name of the invocation. Its latest run is read.
+        invocation: matching(NAME),
+        /// Only the items that have ended in one of these ways are used.
+        outcomes: either([shared("outcome"), non_empty_list(shared("outcome"))]),
+    }
+    rules { "required": ["invocation", "outcomes"] }
 
     /// The failure that the parent of an instance gets.
     ErrorTable("`error`") {
@@ -433,7 +446,6 @@ fn alternative(key: &str, keys: &Keys) -> &'static str {
         "actions" | "activities" | "effects" | "emit" => {
             "update the context with `assign`, `entry` or `exit`; to run code, `invoke` a task"
         }
-        "invoke" => "only a state can invoke a task; put the states into a parent that does",
         "actors" | "spawn" => "let a state `invoke` a task, which a worker runs, or a `machine`",
         "onError" => "move it into the `invoke` of the state",
         "order" => "let the state `invoke` a task, and set `priority` under `tasks.NAME`",

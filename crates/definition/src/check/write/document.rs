@@ -1,13 +1,12 @@
 //! The canonical form of the top level, the states and their transitions.
 
 use crate::check::draft::{
-    Draft, DraftFanOut, DraftHandler, DraftState, DraftTimer, DraftTransition,
+    Draft, DraftHandler, DraftInvocation, DraftState, DraftTimer, DraftTransition,
 };
 use crate::check::schema::keys::{
-    EventTable, InvokeTable, LimitTable, MachineTable, MigrationTable, StateTable, TimerTable,
-    TransitionTable,
+    EventTable, LimitTable, MachineTable, MigrationTable, StateTable, TimerTable, TransitionTable,
 };
-use crate::check::write::work::{self, input_value};
+use crate::check::write::work;
 use crate::check::write::{fields, tasks};
 use crate::expr::field::Field;
 use crate::model::chart::{Assignments, Limit, StateId, TimerKind};
@@ -46,6 +45,7 @@ impl Draft {
             always: root.always,
             entry: root.entry,
             exit: root.exit,
+            invoke: root.invoke,
             states: root.states,
             migrate: self.migration.as_ref().map(|migration| migration_value(migration, &name)),
         }
@@ -91,7 +91,7 @@ impl Draft {
             on_timeout: timers(TimerKind::Timeout).find_map(|it| self.transitions(&it.transitions)),
             retain: duration(TimerKind::Retain),
             limit: state.limit.as_ref().map(|limit| self.limit(limit)),
-            invoke: self.invoke(state),
+            invoke: one_or_many(state.invocations.iter().map(|it| self.invocation(it)).collect()),
             output: state.result.as_ref().and_then(work::output_value),
             error: state.result.as_ref().and_then(work::error_value),
         }
@@ -102,26 +102,10 @@ impl Draft {
         LimitTable { max: Some(integer(limit.max)), per }.into_value()
     }
 
-    fn invoke(&self, state: &DraftState) -> Option<Value> {
-        let Some(invoke) = &state.invoke else {
-            // Always an array, because a table with only a `task` is not a fan-out.
-            let fan_outs = state.fan_outs.iter().map(|it| self.fan_out(it).into());
-            return Value::Array(fan_outs.collect()).non_empty();
-        };
-        let table = InvokeTable {
-            task: Some(Value::string(&invoke.task.name)),
-            input: invoke.input.as_ref().map(input_value),
-            on_done: self.transitions(&invoke.on_done),
-            on_error: self.transitions(&invoke.on_error),
-            ..InvokeTable::default()
-        };
-        Some(table.into_value())
-    }
-
-    fn fan_out(&self, draft: &DraftFanOut) -> Value {
+    fn invocation(&self, draft: &DraftInvocation) -> Value {
         let on_done = self.transitions(&draft.on_done);
         let on_error = self.transitions(&draft.on_error);
-        work::fan_out_value(&draft.fan_out, on_done, on_error)
+        work::invocation_value(&draft.invocation, on_done, on_error)
     }
 
     /// Returns the entry of a timer under `after`.

@@ -1,46 +1,58 @@
-//! The canonical form of fan-outs, messages and the results of final states.
+//! The canonical form of invocations, messages and the results of final states.
 
 use std::sync::Arc;
 
-use crate::check::schema::keys::{ErrorTable, InvokeTable, MessageTable};
+use crate::check::schema::keys::{ErrorTable, InvokeTable, MessageTable, OutcomesTable};
 use crate::check::write::fields;
 use crate::expr::Expression;
-use crate::model::fan_out::{DEFAULT_CANCEL_EVENT, FanOut, FinalResult};
+use crate::model::invocation::{DEFAULT_CANCEL_EVENT, FinalResult, ForEach, Invocation};
 use crate::model::message::SendAction;
 use crate::model::task::Input;
 use crate::syntax::tree::{Value, member};
 
 /// Returns the canonical form of a table of expressions.
-pub(crate) fn input_value(input: &Input) -> Value {
+fn input_value(input: &Input) -> Value {
     Value::Object(input.iter().map(|(name, it)| member(name, Value::string(it.text()))).collect())
 }
 
-/// Returns the canonical form of a fan-out, given that of its transitions.
-pub(crate) fn fan_out_value(
-    fan_out: &FanOut,
+/// Returns the canonical form of an invocation, given that of its transitions.
+pub(crate) fn invocation_value(
+    invocation: &Invocation,
     on_done: Option<Value>,
     on_error: Option<Value>,
 ) -> Value {
     let text = |expression: &Arc<Expression>| Value::string(expression.text());
-    let child = fan_out.work.child();
+    let child = invocation.work.child();
     let cancel_event = child.and_then(|child| child.cancel_event.as_deref());
-    let output = child.map(|_| fan_out.output()).filter(|output| !output.is_empty());
+    let output = child.map(|_| invocation.output()).filter(|output| !output.is_empty());
     InvokeTable {
-        task: fan_out.work.task().map(|task| Value::string(&task.name)),
+        name: (*invocation.name != *invocation.work.name())
+            .then(|| Value::string(&invocation.name)),
+        task: invocation.work.task().map(|task| Value::string(&task.name)),
         machine: child.map(|child| Value::string(&child.machine)),
-        input: fan_out.input.as_ref().map(input_value),
+        input: invocation.input.as_ref().map(input_value),
         on_done,
         on_error,
-        for_each: fan_out.for_each.as_ref().map(text),
-        max_concurrency: fan_out.max_concurrency.map(|max| Value::Int(max.into())),
-        fail_fast: (!fan_out.fail_fast).then_some(Value::Bool(false)),
-        collect: (!fan_out.collect).then_some(Value::Bool(false)),
+        for_each: invocation.for_each.as_ref().map(for_each_value),
+        max_concurrency: invocation.max_concurrency.map(|max| Value::Int(max.into())),
+        fail_fast: (!invocation.fail_fast).then_some(Value::Bool(false)),
         id: child.and_then(|child| child.id.as_ref()).map(text),
         output: output.map(fields::to_value),
         cancel_event: cancel_event.filter(|it| *it != DEFAULT_CANCEL_EVENT).map(Value::string),
         abandon: (child.is_some() && cancel_event.is_none()).then_some(Value::Bool(true)),
     }
     .into_value()
+}
+
+fn for_each_value(for_each: &ForEach) -> Value {
+    match for_each {
+        ForEach::Expression(expression) => Value::string(expression.text()),
+        ForEach::Outcomes { invocation, outcomes } => OutcomesTable {
+            invocation: Some(Value::string(invocation)),
+            outcomes: Some(Value::strings(outcomes.iter().map(|kind| kind.as_str()))),
+        }
+        .into_value(),
+    }
 }
 
 /// Returns the canonical form of the `output` of a final state.

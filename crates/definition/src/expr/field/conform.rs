@@ -57,6 +57,8 @@ pub(super) type Conformed = Result<Option<Data>, Box<Violation>>;
 pub(super) struct Conformer {
     /// Whether to drop the undeclared members of objects, as a migration drops undeclared fields.
     pub(super) drops_unknown: bool,
+    /// Whether a missing member is an error even if it has a default.
+    pub(super) ignores_defaults: bool,
     work: usize,
     /// The size of the defaults and the JSON text made so far. A short value can ask for much.
     added_bytes: usize,
@@ -231,7 +233,7 @@ impl Conformer {
             let Err(at) = members.binary_search_by(|(key, _)| (**key).cmp(&member.name)) else {
                 continue;
             };
-            let Some(default) = &member.default else {
+            let Some(default) = member.default.as_ref().filter(|_| !self.ignores_defaults) else {
                 let missing = FieldErrorKind::Missing(member.kind.kind());
                 return Err(Box::<Violation>::from(missing).at_key(&member.name));
             };

@@ -51,6 +51,14 @@ impl Field {
         }
     }
 
+    /// Declares a field of the same type that holds the values of every field of that type.
+    pub(crate) fn without_constraints(&self) -> Field {
+        let mut field = Field::new(&self.name, self.kind.clone());
+        field.parts = self.parts.iter().map(Field::without_constraints).collect();
+        field.always_set = field.members().iter().filter(|member| !member.is_optional()).count();
+        if self.default.is_some() { field.into_optional() } else { field }
+    }
+
     pub(crate) fn into_optional(mut self) -> Field {
         self.default = Some(Data::Null);
         self.computed_default = None;

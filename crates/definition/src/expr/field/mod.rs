@@ -32,7 +32,7 @@ pub(crate) const MAX_CONTEXT_BYTES: usize = 256 * 1024;
 
 /// The declaration of a context field, a payload field, or a part of one.
 ///
-/// Clones share their parts, because each fan-out and each state can hold a clone.
+/// Clones share their parts, because each invocation and each state can hold a clone.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Field {
     /// The name by which expressions refer to the field. Empty for the items of a list or a map.
@@ -204,6 +204,15 @@ impl Field {
     pub fn inherit(&self, value: Data, meter: &Meter) -> Result<Data, FieldError> {
         let mut conformer = Conformer::default();
         conformer.drops_unknown = true;
+        self.conform(value, conformer, meter)
+    }
+
+    /// Like [`inherit`](Self::inherit), for the record of something that has happened. No default is
+    /// filled in, because that would make up a part of the record.
+    pub(crate) fn restore(&self, value: Data, meter: &Meter) -> Result<Data, FieldError> {
+        let mut conformer = Conformer::default();
+        conformer.drops_unknown = true;
+        conformer.ignores_defaults = true;
         self.conform(value, conformer, meter)
     }
 

@@ -9,7 +9,7 @@ use crate::foundation::meter::{FIELD_COST, JSON_BYTES_PER_UNIT};
 use crate::foundation::names::check_id;
 use crate::foundation::quote::quoted;
 use crate::model::definition::Definition;
-use crate::model::task::{Input, Invoke, Task};
+use crate::model::task::{Input, OutputError, Task};
 
 /// The maximum length of the key of a task, in bytes.
 pub const MAX_KEY_BYTES: usize = 256;
@@ -28,6 +28,9 @@ pub enum InputError {
     /// A value violates the declaration of the input, or the input is too large.
     #[error("input {0}")]
     Field(#[from] FieldError),
+    /// The stored value of `item` or `outcome` does not fit this version of the machine.
+    #[error("cannot read the item: {0}")]
+    Item(OutputError),
     /// The key has this many bytes, which is more than [`MAX_KEY_BYTES`].
     #[error("key is too long: {0} bytes (limit {MAX_KEY_BYTES})")]
     KeyTooLong(usize),
@@ -42,7 +45,7 @@ pub enum InputError {
     ItemCount {
         /// The number of items.
         count: i64,
-        /// The most that the fan-out may have.
+        /// The most that the invocation may have.
         max: u32,
     },
 }
@@ -75,24 +78,7 @@ impl Task {
             Some(_) | None => Ok(0),
         }
     }
-}
 
-impl Invoke {
-    /// Computes the input of a new task as the text of a JSON object, without the fields that are
-    /// not set. `definition` is the one that contains this invocation.
-    ///
-    /// # Errors
-    /// If an expression fails, a value violates the declared input, or the values exceed 256 KiB.
-    pub fn eval_input(
-        &self,
-        definition: &Definition,
-        scope: &Scope<'_>,
-    ) -> Result<String, InputError> {
-        self.task.eval_input(self.input.as_ref(), definition.context(), scope)
-    }
-}
-
-impl Task {
     /// Computes an input from the expressions of an invocation, or else from the context.
     pub(crate) fn eval_input(
         &self,
@@ -152,11 +138,10 @@ impl Definition {
         if let Some(declared) = &task.declared_input {
             return declared.clone();
         }
-        let single = self.states().filter_map(|state| self.invoke(state));
-        let fan_outs = self.fan_outs().iter().filter_map(|it| Some((it.work.task()?, &it.input)));
-        (single.map(|invoke| (&invoke.task, &invoke.input)).chain(fan_outs))
-            .filter(|(invoked, _)| invoked.name == task.name)
-            .map(|(_, input)| inferred_fields(input.as_ref(), self.context()))
+        self.invocations()
+            .iter()
+            .filter(|it| it.work.task().is_some_and(|invoked| invoked.name == task.name))
+            .map(|it| inferred_fields(it.input.as_ref(), self.context()))
             // Validation has made sure that all invocations pass the same names and types.
             .reduce(|all, next| all.iter().zip(&next).map(|(one, other)| one.or(other)).collect())
             .unwrap_or_default()

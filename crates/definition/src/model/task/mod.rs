@@ -1,8 +1,9 @@
 //! Tasks: work that a state asks a worker to do (`invoke`, section 6.4 of SCXML).
 //!
-//! A [`Task`] holds what `[tasks.NAME]` declares, and an [`Invoke`] ties it to a state. This module
-//! also converts what crosses the border between a chart and a worker: it computes the input of a
-//! new task, and turns an outcome into the [`TaskEvent`] that guards and assignments read.
+//! A [`Task`] holds what `[tasks.NAME]` declares, and an
+//! [`Invocation`](crate::invocation::Invocation) ties it to a state. This module also has what crosses
+//! the border between a chart and a worker: the input of a new task, and the [`TaskEvent`] that guards
+//! and assignments read.
 //!
 //! ```
 //! use quorate_definition::{Format, meter::Meter, parse};
@@ -20,8 +21,9 @@
 //! let charge = payment.task("charge").ok_or("no such task")?;
 //! assert_eq!(charge.retry.attempts, 5);
 //!
-//! let event = charge.done_event(Some(r#"{"id": "ch_1", "fee": 30}"#), &Meter::default())?;
-//! assert_eq!(event.to_json(), r#"{"output":{"id":"ch_1"}}"#);
+//! let reported = r#"{"id": "ch_1", "fee": 30}"#;
+//! let output = payment.invocations()[0].accept_output(reported, &Meter::default())?;
+//! assert_eq!(output, r#"{"id":"ch_1"}"#);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
@@ -31,12 +33,11 @@ pub(crate) mod input;
 use std::sync::Arc;
 
 pub use crate::foundation::names::STOPPED_EVENT;
-pub use event::{OutputError, StoppedOutcome, StoppedTask, TaskEvent};
+pub use event::{OutputError, TaskEvent};
 pub use input::{InputError, MAX_KEY_BYTES};
 
 use crate::expr::Expression;
 use crate::expr::field::Field;
-use crate::model::chart::Transition;
 
 /// The maximum number of different tasks in a definition.
 pub const MAX_TASKS: usize = 256;
@@ -78,26 +79,14 @@ pub struct Task {
     pub ordered: bool,
     /// The fields under `input`, or `None` if their types follow from the invocations.
     pub(crate) declared_input: Option<Vec<Field>>,
-    /// The only field of the done event: an object called `output`.
+    /// What a handler returns: an object called `output`.
     pub(crate) output: Field,
-    pub(crate) done_name: Arc<str>,
-    pub(crate) error_name: Arc<str>,
 }
 
 impl Task {
     /// Returns the declared fields of the output, sorted by name.
     pub fn output(&self) -> &[Field] {
         self.output.members()
-    }
-
-    /// Returns `(done NAME)`, the event under which the history records `onDone`.
-    pub fn done_name(&self) -> &str {
-        &self.done_name
-    }
-
-    /// Returns `(error NAME)`, the event under which the history records `onError`.
-    pub fn error_name(&self) -> &str {
-        &self.error_name
     }
 }
 
@@ -143,25 +132,3 @@ pub struct Rate {
 
 /// The `input` of an invocation: the name of each field with its expression, sorted by name.
 pub type Input = Vec<(String, Arc<Expression>)>;
-
-/// The `invoke` of a state with a single task. That state is the source of `on_done` and
-/// `on_error`.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct Invoke {
-    /// The task that is created when an instance comes to rest in the state.
-    pub task: Arc<Task>,
-    /// `None` if the task gets the context. See [`Invoke::eval_input`].
-    pub input: Option<Input>,
-    /// The transitions for [`Task::done_event`]. If there are none, a completed task just ends.
-    pub on_done: Vec<Transition>,
-    /// The transitions for [`Task::error_event`].
-    pub on_error: Vec<Transition>,
-}
-
-impl Invoke {
-    /// Returns the transitions of `onDone`, and then those of `onError`.
-    pub fn transitions(&self) -> impl Iterator<Item = &Transition> + Clone {
-        self.on_done.iter().chain(&self.on_error)
-    }
-}

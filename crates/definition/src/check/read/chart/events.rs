@@ -3,7 +3,6 @@
 //! Both can run for several events, so they see only the fields that these events have in common.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use crate::check::draft::{DraftState, DraftTransition};
 use crate::check::read::chart::outline::Source;
@@ -15,7 +14,6 @@ use crate::foundation::names::{SEND_REJECTED_EVENT, STOPPED_EVENT, is_wildcard, 
 use crate::foundation::quote::quoted;
 use crate::model::chart::{StateId, Tree, with_type};
 use crate::model::message::SEND_REJECTED_FIELDS;
-use crate::model::task::Task;
 use crate::model::task::event::ERROR_FIELDS;
 use crate::syntax::diagnostic::Span;
 use crate::syntax::members::find;
@@ -29,10 +27,8 @@ type Causes<'d> = Vec<BTreeSet<Option<&'d str>>>;
 /// The fields of every event that can lead into a state.
 struct EventFields<'a> {
     payloads: &'a BTreeMap<String, Vec<Field>>,
-    /// Sorted by name.
-    tasks: &'a [Arc<Task>],
-    /// The fields of `event` in the `onDone` of each fan-out, by the fan-out's `done_cause`.
-    fan_outs: BTreeMap<&'a str, &'a [Field]>,
+    /// The fields of `event` in the `onDone` of each invocation, by the invocation's `done_cause`.
+    invocations: BTreeMap<&'a str, &'a [Field]>,
     /// The fields of `invoke.stopped`.
     stopped: &'a [Field],
 }
@@ -40,14 +36,10 @@ struct EventFields<'a> {
 impl EventFields<'_> {
     /// Returns the fields of an event that a caller proposes or a task causes.
     fn get(&self, event: &str) -> &[Field] {
-        if let Some(fields) = self.fan_outs.get(event) {
+        if let Some(fields) = self.invocations.get(event) {
             fields
         } else if event == SEND_REJECTED_EVENT {
             &*SEND_REJECTED_FIELDS
-        } else if let Some(name) = event.strip_prefix("(done ").and_then(|it| it.strip_suffix(')'))
-        {
-            let index = self.tasks.binary_search_by(|task| (*task.name).cmp(name));
-            index.map_or(&[], |index| self.tasks[index].done_fields())
         } else if event.starts_with("(error ") {
             &*ERROR_FIELDS
         } else if event == STOPPED_EVENT {
@@ -82,7 +74,6 @@ impl Reader<'_, '_> {
         root: &DraftState,
         states: &mut [DraftState],
         sources: &[Source<'_>],
-        tasks: &[Arc<Task>],
         stopped_fields: &[Field],
     ) {
         let entry = |id: StateId| find(sources[usize::from(id.0)].members, "entry");
@@ -91,13 +82,14 @@ impl Reader<'_, '_> {
         let mut readable = BTreeMap::new();
         if !readers.is_empty() {
             let causes = causes(self.tree, root, states);
-            let fan_outs = states
+            let invocations = states
                 .iter()
-                .flat_map(|state| &state.fan_outs)
-                .map(|draft| (draft.done_cause.as_str(), draft.fan_out.done_fields.as_slice()))
+                .chain([root])
+                .flat_map(|state| &state.invocations)
+                .map(|draft| (draft.done_cause.as_str(), draft.invocation.done_fields.as_slice()))
                 .collect();
             let events =
-                EventFields { payloads: self.payloads, tasks, fan_outs, stopped: stopped_fields };
+                EventFields { payloads: self.payloads, invocations, stopped: stopped_fields };
             for (id, found) in readers.into_iter().filter_map(|id| Some((id, entry(id)?))) {
                 let fields = self.common_fields(&events, &causes[usize::from(id.0)], &found.item);
                 readable.insert(id, fields);
@@ -161,19 +153,13 @@ fn causes<'d>(tree: &Tree, root: &'d DraftState, states: &'d [DraftState]) -> Ca
             timer.transitions.iter().map(|it| (it, None, timer.always_reenters()))
         });
         let eventless = state.always.iter().chain(&state.on_done).map(|it| (it, None, false));
-        let outcomes = state.invoke.iter().flat_map(|invoke| {
-            let done = invoke.on_done.iter().map(|it| (it, Some(&*invoke.task.done_name), false));
-            done.chain(invoke.on_error.iter().map(|it| (it, Some(&*invoke.task.error_name), false)))
-        });
-        let fan_outs = state.fan_outs.iter().flat_map(|draft| {
+        let invocations = state.invocations.iter().flat_map(|draft| {
             let done = draft.on_done.iter().map(|it| (it, Some(&*draft.done_cause), false));
             done.chain(
-                draft.on_error.iter().map(|it| (it, Some(draft.fan_out.error_name()), false)),
+                draft.on_error.iter().map(|it| (it, Some(draft.invocation.error_name()), false)),
             )
         });
-        for (draft, cause, reenter) in
-            on.chain(outcomes).chain(fan_outs).chain(timers).chain(eventless)
-        {
+        for (draft, cause, reenter) in on.chain(invocations).chain(timers).chain(eventless) {
             let DraftTransition { transition, from, .. } = draft;
             let Some(target) = transition.target else { continue };
             let own = from.is_empty().then_some(transition.source);

@@ -1,111 +1,320 @@
-//! Reads the `invoke` of a state, and checks that each task gets the input that it expects.
+//! Reads `invoke`.
+//!
+//! That takes two passes, because an invocation over outcomes gets the types of its variables from
+//! other invocations. The first pass reads the settings, and the second the expressions.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::check::draft::{DraftInvoke, DraftState, DraftTransition};
+use crate::check::draft::{DraftInvocation, DraftTransition};
+use crate::check::read::chart::outline::Source;
 use crate::check::read::chart::transitions::Trigger;
 use crate::check::read::data::expressions::Environment;
-use crate::check::read::data::fields::check_field_name;
-use crate::check::read::invocation::fan_out::is_fan_out;
+use crate::check::read::invocation::tasks::declared_output;
 use crate::check::read::reader::Reader;
-use crate::check::schema::keys::unfinished;
-use crate::expr::field::{self, Field, MAX_FIELDS};
-use crate::expr::{Expression, Type};
-use crate::foundation::meter::Meter;
+use crate::check::schema::keys::{InvokeTable, check_keys};
+use crate::expr::field::Field;
+use crate::expr::reads::Reads;
 use crate::foundation::names::check_name;
-use crate::foundation::quote::quoted;
 use crate::model::chart::StateId;
+use crate::model::invocation::{
+    Child, DEFAULT_CANCEL_EVENT, Invocation, MAX_FAN_OUT_ITEMS, MAX_INVOCATIONS_PER_STATE, Work,
+};
 use crate::model::task::event::ERROR_FIELDS;
 use crate::model::task::{Input, Task};
 use crate::syntax::diagnostic::Span;
-use crate::syntax::members::{find, string};
-use crate::syntax::tree::{Member, Value};
+use crate::syntax::members::{boolean, find, named, string};
+use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::{assignment, join};
 
+/// The keys of `invoke` that only make sense together with another one.
+const DEPENDENT_KEYS: [(&str, &str); 6] = [
+    ("id", "machine"),
+    ("output", "machine"),
+    ("cancelEvent", "machine"),
+    ("abandon", "machine"),
+    ("maxConcurrency", "forEach"),
+    ("failFast", "forEach"),
+];
+
+/// One invocation as it was written.
+struct Entry<'a> {
+    item: &'a Item,
+    key_span: Span,
+    key_path: String,
+    state: Option<StateId>,
+}
+
 impl Reader<'_, '_> {
-    /// Reads the key `invoke` among the `members` of a state into its draft.
-    pub(crate) fn invoke(
+    /// Reads the invocations of the `top` level, and then those of the states in `sources`.
+    pub(crate) fn invocations(
         &mut self,
-        members: &[Member],
+        top: &[Member],
+        sources: &[Source<'_>],
         tasks: &[Arc<Task>],
-        state: &mut DraftState,
-    ) {
-        let Some(found) = find(members, "invoke") else { return };
-        let path = join(&state.key_path, "invoke");
-        if state.is_final {
+    ) -> Vec<DraftInvocation> {
+        let errors = self.report.error_count();
+        let mut entries = self.invoke_entries(top, "", None);
+        for (id, source) in self.tree.ids().zip(sources) {
+            entries.extend(self.invoke_entries(source.members, &source.key_path, Some(id)));
+        }
+        let mut drafts = Vec::new();
+        let mut tables = Vec::new();
+        for entry in entries {
+            let parts = entry.item.value.members().unwrap_or_default();
+            if let Some(draft) = self.start_invocation(entry, parts, tasks) {
+                drafts.push(draft);
+                tables.push(parts);
+            }
+        }
+        let variables = self.variables(&drafts, self.report.error_count() == errors);
+        self.check_unique_names(&drafts);
+        let all = drafts.into_iter().zip(tables).zip(variables);
+        all.filter_map(|((draft, parts), variables)| {
+            Some(self.finish_invocation(draft, parts, variables?))
+        })
+        .collect()
+    }
+
+    /// Splits the `invoke` among the `members` of a state, which is a table or a list of tables.
+    fn invoke_entries<'m>(
+        &mut self,
+        members: &'m [Member],
+        path: &str,
+        state: Option<StateId>,
+    ) -> Vec<Entry<'m>> {
+        let Some(found) = find(members, "invoke") else { return Vec::new() };
+        let path = join(path, "invoke");
+        if self.tree.node(state).is_final {
             let hint = "invoke it in a state before this one, whose `onDone` leads here".to_owned();
             let message = "a final state cannot invoke a task";
             self.report.error(found.key_span, &path, message, Some(hint));
         }
-        if is_fan_out(&found.item) {
-            state.fan_outs = self.fan_outs(found, tasks, state);
-        } else {
-            state.invoke = self.single_task(found, tasks, state);
+        let Value::Array(items) = &found.item.value else {
+            return vec![Entry {
+                item: &found.item,
+                key_span: found.key_span,
+                key_path: path,
+                state,
+            }];
+        };
+        if items.is_empty() || items.len() > MAX_INVOCATIONS_PER_STATE {
+            let message = format!(
+                "expected 1 to {MAX_INVOCATIONS_PER_STATE} invocations, found {}",
+                items.len()
+            );
+            let hint = "to run the same work many times, use `forEach`".to_owned();
+            self.report.error(found.key_span, &path, message, Some(hint));
+            return Vec::new();
+        }
+        let entry = |(index, item): (usize, &'m Item)| Entry {
+            item,
+            key_span: item.span,
+            key_path: format!("{path}[{index}]"),
+            state,
+        };
+        items.iter().enumerate().map(entry).collect()
+    }
+
+    fn check_unique_names(&mut self, all: &[DraftInvocation]) {
+        let mut seen = BTreeSet::new();
+        for DraftInvocation { invocation, key_span, key_path, .. } in all {
+            if !seen.insert((invocation.state, &invocation.name)) {
+                let message = format!("two invocations are called {:?}", invocation.name);
+                let hint = "give one of them another `name`".to_owned();
+                self.report.error(*key_span, key_path, message, Some(hint));
+            }
         }
     }
 
-    fn single_task(
+    /// Reports the keys of an `invoke` that have no effect without another key.
+    fn check_invoke_keys(&mut self, parts: &[Member], path: &str) {
+        check_keys(parts, path, &InvokeTable::KEYS, self.report);
+        for (key, needed) in DEPENDENT_KEYS {
+            if let Some(found) = find(parts, key).filter(|_| find(parts, needed).is_none()) {
+                let hint = match key {
+                    "output" => "this is a setting of the task; move it to `tasks.NAME`".to_owned(),
+                    _ => format!("remove `{key}`, or add `{needed}`"),
+                };
+                let message = format!("`{key}` requires `{needed}`");
+                self.report.error(found.key_span, &join(path, key), message, Some(hint));
+            }
+        }
+    }
+
+    /// Reads the keys that do not depend on the variables of `forEach`.
+    fn start_invocation(
         &mut self,
-        found: &Member,
+        entry: Entry<'_>,
+        parts: &[Member],
         tasks: &[Arc<Task>],
-        state: &DraftState,
-    ) -> Option<DraftInvoke> {
-        let path = join(&state.key_path, "invoke");
-        let parts = found.item.value.members().unwrap_or_default();
+    ) -> Option<DraftInvocation> {
+        let Entry { key_span, key_path: path, state, .. } = entry;
         self.check_invoke_keys(parts, &path);
-        let task = self.invoked_task(parts, tasks, found.key_span, &path)?;
-
-        let env = Environment::new(self.context);
-        let input = find(parts, "input").map(|input| self.input(input, &path, &task, env));
-        if input.is_none() {
-            self.check_context_as_input(&task, found.key_span, &path);
-        }
-        let hint =
-            "`onDone` reads `event.output.FIELD`; declare the field under the task's `output`";
-        let done_env =
-            Environment::new(self.context).with_event(task.done_fields()).with_event_hint(hint);
-        let on_done = self.outcome(find(parts, "onDone"), &path, state.id, done_env);
-        let on_error = self.on_error(parts, &path, state.id);
-        Some(DraftInvoke { key_span: found.key_span, task, input, on_done, on_error })
+        let for_each = match find(parts, "forEach") {
+            Some(found) => Some(self.for_each(found, &path)?),
+            None => None,
+        };
+        let work = self.work(parts, tasks, key_span, &path)?;
+        let name = self.invocation_name(parts, &path).unwrap_or(work.name());
+        let invocation = Invocation {
+            name: name.into(),
+            state,
+            for_each,
+            max_concurrency: self.max_concurrency(parts, &path),
+            fail_fast: find(parts, "failFast").is_none_or(|it| boolean(it, &path, self.report)),
+            input: None,
+            on_done: Vec::new(),
+            on_error: Vec::new(),
+            output: match &work {
+                Work::Task(task) => task.output.clone(),
+                Work::Machine(_) => declared_output(parts, &path, self.report),
+            },
+            done_fields: Vec::new(),
+            done_reads: Reads::default(),
+            variable_fields: Vec::new(),
+            variable_reads: Reads::default(),
+            done_name: format!("(done {name})").into(),
+            error_name: format!("(error {name})").into(),
+            work,
+        };
+        Some(DraftInvocation {
+            key_span,
+            done_cause: format!("({path})"),
+            key_path: path,
+            invocation,
+            on_done: Vec::new(),
+            on_error: Vec::new(),
+        })
     }
 
-    /// Checks that all invocations of a task without a declared input pass the same fields, because
-    /// one handler serves them all.
-    pub(crate) fn check_inferred_inputs(&mut self, states: &[DraftState]) {
-        // An invalid expression is missing from its input, which would look like a disagreement.
-        if self.report.has_faults() {
-            return;
+    /// Reads `input`, `id` and the transitions.
+    fn finish_invocation(
+        &mut self,
+        mut draft: DraftInvocation,
+        parts: &[Member],
+        variables: Vec<Field>,
+    ) -> DraftInvocation {
+        let path = &draft.key_path;
+        let invocation = &mut draft.invocation;
+        let env = Environment::new(self.context).with_variables(&variables);
+        let id = find(parts, "id").filter(|_| invocation.work.child().is_some());
+        let id = id.and_then(|id| self.instance_id(id, path, env));
+        invocation.input = self.item_input(parts, draft.key_span, path, &invocation.work, env);
+        let input = invocation.input.iter().flatten().map(|(_, value)| value);
+        invocation.variable_reads = Reads::of(input.chain(&id), &variables);
+        invocation.variable_fields = variables;
+        invocation.done_fields = invocation.declare_done_fields();
+        if let Work::Machine(child) = &mut invocation.work {
+            child.id = id;
         }
-        let mut agreed: BTreeMap<&str, InputTypes<'_>> = BTreeMap::new();
-        let invocations = states.iter().flat_map(|state| {
-            let single = state.invoke.iter().map(|it| (&it.task, &it.input, it.key_span));
-            let fan_outs = state
-                .fan_outs
-                .iter()
-                .filter_map(|it| Some((it.fan_out.work.task()?, &it.fan_out.input, it.key_span)));
-            single.chain(fan_outs).map(move |invocation| (state, invocation))
-        });
-        for (state, (task, input, key_span)) in invocations {
-            if task.declared_input.is_some() || self.report.meter.is_exhausted() {
-                continue;
+
+        let hint = if invocation.for_each.is_some() {
+            "`onDone` reads `event.completed`, `event.failed` and `event.outcomes`; it also gets \
+             `event.outputs` if an `output` is declared, unless `failFast` is false"
+        } else if invocation.work.task().is_some() {
+            "`onDone` reads `event.output.FIELD`; declare the field under the task's `output`"
+        } else {
+            "`onDone` reads `event.output.FIELD`; declare the field under `output`"
+        };
+        let env = Environment::new(self.context)
+            .with_event(&invocation.done_fields)
+            .with_event_hint(hint);
+        draft.on_done = self.outcome(find(parts, "onDone"), path, invocation.state, env);
+        draft.on_error = self.on_error(parts, path, invocation.state);
+        draft
+    }
+
+    fn invocation_name<'m>(&mut self, parts: &'m [Member], path: &str) -> Option<&'m str> {
+        let item = &find(parts, "name")?.item;
+        let path = join(path, "name");
+        let name = string(item, &path, self.report)?;
+        named(name, item.span, &path, self.report).then_some(name)
+    }
+
+    fn max_concurrency(&mut self, parts: &[Member], path: &str) -> Option<u32> {
+        let found = find(parts, "maxConcurrency")?;
+        if let Value::Int(number) = found.item.value
+            && let Ok(max @ 1..=MAX_FAN_OUT_ITEMS) = u32::try_from(number)
+        {
+            return Some(max);
+        }
+        let message =
+            format!("`maxConcurrency` must be an integer between 1 and {MAX_FAN_OUT_ITEMS}");
+        let hint = "omit it to start all items at once".to_owned();
+        self.report.error(found.key_span, &join(path, "maxConcurrency"), message, Some(hint));
+        None
+    }
+
+    fn work(
+        &mut self,
+        parts: &[Member],
+        tasks: &[Arc<Task>],
+        span: Span,
+        path: &str,
+    ) -> Option<Work> {
+        let Some(found) = find(parts, "machine") else {
+            return self.invoked_task(parts, tasks, span, path).map(Work::Task);
+        };
+        if let Some(task) = find(parts, "task") {
+            let hint = "to run both, make `invoke` a list of two tables".to_owned();
+            let message = "an invocation has either `task` or `machine`";
+            self.report.error(task.key_span, &join(path, "task"), message, Some(hint));
+        }
+        let cancel_event = self.cancel_event(parts, path);
+        Some(Work::Machine(Child {
+            machine: self.machine_name(found, path)?,
+            id: None,
+            cancel_event,
+        }))
+    }
+
+    fn cancel_event(&mut self, parts: &[Member], path: &str) -> Option<Arc<str>> {
+        let abandons = find(parts, "abandon").is_some_and(|it| boolean(it, path, self.report));
+        let Some(found) = find(parts, "cancelEvent") else {
+            return (!abandons).then(|| DEFAULT_CANCEL_EVENT.into());
+        };
+        let path = join(path, "cancelEvent");
+        if abandons {
+            let hint = "remove `cancelEvent` or `abandon`".to_owned();
+            self.report.error(
+                found.key_span,
+                &path,
+                "an abandoned child gets no event",
+                Some(hint),
+            );
+        }
+        self.sent_event(found, &path)
+    }
+
+    fn item_input(
+        &mut self,
+        parts: &[Member],
+        span: Span,
+        path: &str,
+        work: &Work,
+        env: Environment<'_>,
+    ) -> Option<Input> {
+        match (find(parts, "input"), work) {
+            (Some(input), Work::Task(task)) => Some(self.input(input, path, task, env)),
+            (Some(input), Work::Machine(_)) => {
+                Some(self.expressions(input, path, env)).filter(|input| !input.is_empty())
             }
-            let name = &*task.name;
-            let types = input_types(input.as_ref(), self.context);
-            let Some(others) = agreed.get_mut(name) else {
-                agreed.insert(name, types);
-                continue;
-            };
-            if let Err(problem) = merge(others, &types, &self.report.meter) {
-                let message = format!("the states that invoke {name:?} disagree: {problem}");
-                let hint = format!("pass the same fields, or declare `tasks.{name}.input`");
-                let path = join(&state.key_path, "invoke");
-                self.report.error(key_span, &path, message, Some(hint));
+            (None, Work::Task(_)) if find(parts, "forEach").is_some() => {
+                let example = assignment(self.report, "chunk", "\"item\"");
+                let hint = format!("tell each task its item, with a field such as {example}");
+                self.report.error(span, path, "tasks with `forEach` require `input`", Some(hint));
+                None
             }
+            (None, Work::Task(task)) => {
+                self.check_context_as_input(task, span, path);
+                None
+            }
+            (None, Work::Machine(_)) => None,
         }
     }
 
-    pub(crate) fn invoked_task(
+    fn invoked_task(
         &mut self,
         parts: &[Member],
         tasks: &[Arc<Task>],
@@ -129,7 +338,7 @@ impl Reader<'_, '_> {
     }
 
     /// Reads the `onError` among the `parts` of an invocation.
-    pub(crate) fn on_error(
+    fn on_error(
         &mut self,
         parts: &[Member],
         path: &str,
@@ -141,7 +350,7 @@ impl Reader<'_, '_> {
     }
 
     /// Reads the transitions of `onDone` or `onError`.
-    pub(crate) fn outcome(
+    fn outcome(
         &mut self,
         found: Option<&Member>,
         path: &str,
@@ -157,121 +366,4 @@ impl Reader<'_, '_> {
         }
         self.transitions(found, &path, source, env, Trigger::Internal)
     }
-
-    pub(crate) fn input(
-        &mut self,
-        found: &Member,
-        path: &str,
-        task: &Task,
-        env: Environment<'_>,
-    ) -> Input {
-        let path = join(path, "input");
-        let Some(members) = found.item.value.members().filter(|it| it.len() <= MAX_FIELDS) else {
-            let message = format!("`input` must be a table of at most {MAX_FIELDS} expressions");
-            let example = assignment(self.report, "card", "\"ctx.card\"");
-            let hint = format!("write each field as in {example}, or omit `input` to pass `ctx`");
-            self.report.error(found.key_span, &path, message, Some(hint));
-            return Vec::new();
-        };
-        let hint = "`input` reads only the context; `assign` the value to it first";
-        let env = env.with_event_hint(hint);
-        let mut input = Vec::new();
-        for member in members {
-            let expression = self.input_field(member, &join(&path, &member.key), task, env);
-            input.extend(expression.map(|expression| (member.key.clone(), expression)));
-        }
-        for field in task.declared_input.iter().flatten() {
-            if field.default.is_none() && find(members, &field.name).is_none() {
-                let message = format!("missing input field {:?}", field.name);
-                let hint = format!("pass it, or make it optional in `tasks.{}.input`", task.name);
-                self.report.error(found.key_span, &path, message, Some(hint));
-            }
-        }
-        input.sort_by(|a, b| a.0.cmp(&b.0));
-        input
-    }
-
-    fn input_field(
-        &mut self,
-        found: &Member,
-        path: &str,
-        task: &Task,
-        env: Environment<'_>,
-    ) -> Option<Arc<Expression>> {
-        if found.key == "TODO" {
-            unfinished(found.key_span, path, self.report);
-            return None;
-        }
-        let Some(declared) = &task.declared_input else {
-            check_field_name(found, path, self.report)?;
-            // A field of the type `json` accepts any expression.
-            return self.expression(&found.item, path, &[Type::Json], env);
-        };
-        let Some(index) = field::position(declared, &found.key) else {
-            let known = declared.iter().map(|field| field.name.as_str());
-            let hint = self.report.suggestion(&found.key, known);
-            let hint = hint.unwrap_or_else(|| format!("declare it in `tasks.{}.input`", task.name));
-            let message = format!("unknown input field {}", quoted(&found.key));
-            self.report.error(found.key_span, path, message, Some(hint));
-            return None;
-        };
-        let value = self.field_value(&found.item, path, &declared[index], env)?;
-        if value.kind == Type::Null && declared[index].default.is_none() {
-            let hint = format!("make it optional in `tasks.{}.input`", task.name);
-            self.report.error(found.item.span, path, "a required field cannot be null", Some(hint));
-        }
-        Some(value)
-    }
-
-    /// Without `input`, each declared field gets the context field of the same name.
-    pub(crate) fn check_context_as_input(&mut self, task: &Task, span: Span, path: &str) {
-        let Some(declared) = &task.declared_input else { return };
-        if !self.charge_types(declared) || !self.charge_types(self.context) {
-            return;
-        }
-        for Field { name, kind, default, .. } in declared {
-            let given = field::position(self.context, name).map(|index| &self.context[index].kind);
-            let message = match given {
-                None if default.is_none() => format!("the context lacks the input field {name:?}"),
-                Some(given) if !kind.accepts(given) => format!(
-                    "the input field {name:?} is {}, but the context has {}",
-                    kind.name(),
-                    given.name()
-                ),
-                Some(_) | None => continue,
-            };
-            let hint = "add `input`, with an expression for each field".to_owned();
-            self.report.error(span, path, message, Some(hint));
-        }
-    }
-}
-
-/// The type of each field that an invocation passes.
-type InputTypes<'a> = BTreeMap<&'a str, Type>;
-
-fn input_types<'a>(input: Option<&'a Input>, context: &'a [Field]) -> InputTypes<'a> {
-    match input {
-        Some(input) => input.iter().map(|(name, it)| (name.as_str(), it.kind.clone())).collect(),
-        None => context.iter().map(|field| (field.name.as_str(), field.kind.clone())).collect(),
-    }
-}
-
-/// Widens the types in `all` to cover `next`, or describes why they cannot.
-fn merge(all: &mut InputTypes<'_>, next: &InputTypes<'_>, meter: &Meter) -> Result<(), String> {
-    if let Some(name) = next.keys().find(|name| !all.contains_key(**name)) {
-        return Err(format!("another one does not pass {name:?}"));
-    }
-    for (name, kind) in all {
-        let here = next.get(*name).ok_or_else(|| format!("this one does not pass {name:?}"))?;
-        meter.charge(here.cost());
-        if here == kind {
-            continue;
-        }
-        // Objects with different members can be unified too, but then neither type is the result.
-        let wider = kind.unify(here, meter).filter(|wider| wider == kind || wider == here);
-        *kind = wider.ok_or_else(|| {
-            format!("{name:?} is {} here, and {} elsewhere", here.name(), kind.name())
-        })?;
-    }
-    Ok(())
 }

@@ -1,5 +1,7 @@
 //! Reads the work that states invoke: tasks and child machines.
 
-pub(crate) mod fan_out;
+mod final_result;
+mod for_each;
+mod input;
 mod invoke;
 mod tasks;

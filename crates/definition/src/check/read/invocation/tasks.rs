@@ -30,13 +30,12 @@ use crate::syntax::wording::{assignment, join};
 const SHORT_LEASE_MS: u64 = 1_000;
 
 impl Reader<'_, '_> {
-    /// Returns each task that one of the states in `sources` invokes, sorted by name. `top` is the
-    /// top level of the definition.
+    /// Returns each task that the `top` level or a state in `sources` invokes, sorted by name.
     pub(crate) fn read_tasks(&mut self, top: &[Member], sources: &[Source<'_>]) -> Vec<Arc<Task>> {
-        let mut invoked = BTreeSet::new();
+        let mut invoked: BTreeSet<_> = invoked_names(top).take(MAX_TASKS).collect();
         for source in sources {
             let was_within_limit = invoked.len() <= MAX_TASKS;
-            invoked.extend(invoked_names(source));
+            invoked.extend(invoked_names(source.members));
             if was_within_limit && invoked.len() > MAX_TASKS {
                 let message = format!("too many different tasks (limit {MAX_TASKS})");
                 let hint = "let several states invoke one task, with different `input`".to_owned();
@@ -85,8 +84,6 @@ impl Reader<'_, '_> {
             ordered: find(members, "ordered").is_some_and(|found| boolean(found, path, report)),
             declared_input: settings.fields("input", report),
             output: settings.output(report),
-            done_name: format!("(done {name})").into(),
-            error_name: format!("(error {name})").into(),
         };
         settings.check_lease(&task, report);
         settings.check_order(&task, report);
@@ -107,8 +104,8 @@ impl Reader<'_, '_> {
 }
 
 /// Returns the tasks that a state invokes, as far as their names are valid.
-fn invoked_names<'a>(source: &Source<'a>) -> impl Iterator<Item = &'a str> {
-    let invocations = find(source.members, "invoke").map_or(&[][..], |it| one_or_many(&it.item));
+fn invoked_names(members: &[Member]) -> impl Iterator<Item = &str> {
+    let invocations = find(members, "invoke").map_or(&[][..], |it| one_or_many(&it.item));
     invocations.iter().filter_map(|invoke| {
         let Value::String(name) = &find(invoke.value.members()?, "task")?.item.value else {
             return None;

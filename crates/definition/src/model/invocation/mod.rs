@@ -1,11 +1,11 @@
-//! Fan-outs: the invocations that run child instances, or several tasks at once.
+//! Invocations: the work that runs while a state is active (`invoke`, section 6.4 of SCXML).
 //!
-//! An `invoke` with `forEach` has one *item* for each element of a list. An `invoke` that names a
-//! `machine` without `forEach`, or that is part of a list, is a fan-out of one item. A single task
-//! needs none of this, and is an [`Invoke`](crate::task::Invoke).
+//! An invocation has a name and *items*, each of which is a task or a child instance. With `forEach`
+//! it has one item for each element of a list, or for some outcomes of an earlier invocation.
+//! Otherwise it has a single item.
 //!
 //! ```
-//! use quorate_definition::fan_out::Work;
+//! use quorate_definition::invocation::Work;
 //! use quorate_definition::{Format, parse};
 //!
 //! let source = r#"
@@ -22,26 +22,32 @@
 //!     onDone = "Done"
 //! "#;
 //! let order = parse(source, Format::Toml).definition.ok_or("invalid definition")?;
-//! let [shipping] = order.fan_outs() else { panic!("there is one") };
+//! let [shipping] = order.invocations() else { panic!("there is one") };
 //! assert!(matches!(&shipping.work, Work::Machine(child) if &*child.machine == "shipment"));
 //! # Ok::<(), &str>(())
 //! ```
+
+pub(crate) mod outcome;
+pub(crate) mod stopped;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::expr::field::{self, Field, RunningSize};
-use crate::expr::{Data, Expression, Scope, Type};
+pub use outcome::{ItemOutcome, OutcomeKind};
+
+use crate::expr::field::{self, Field};
+use crate::expr::reads::Reads;
+use crate::expr::{Data, Expression, Scope};
 use crate::foundation::meter::Meter;
 use crate::model::chart::{StateId, Transition};
-use crate::model::task::event::{ERROR_FIELDS, error_value, read_output};
+use crate::model::task::event::{ERROR_FIELDS, error_value, parse_output};
 use crate::model::task::input::{eval, eval_fields, eval_id};
 use crate::model::task::{Input, InputError, OutputError, Task, TaskEvent};
 
-/// The maximum number of items of a fan-out.
+/// The maximum number of items of an invocation.
 pub const MAX_FAN_OUT_ITEMS: u32 = 100_000;
-/// The maximum number of items whose outputs `onDone` can get. It is the limit for any list.
+/// The maximum number of items that a list in an event can have. It is the limit for any list.
 pub const MAX_COLLECTED_ITEMS: u32 = 4_096;
 /// The maximum number of invocations in one state.
 pub const MAX_INVOCATIONS_PER_STATE: usize = 16;
@@ -50,41 +56,62 @@ pub const MAX_DEPTH: u8 = 16;
 /// The event with which children are cancelled, unless `cancelEvent` names another.
 pub const DEFAULT_CANCEL_EVENT: &str = "cancel";
 
-/// The index of a fan-out in its definition.
+/// The index of an invocation in its definition.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub struct FanOutId(pub u16);
+pub struct InvocationId(pub u16);
 
-/// One invocation of children or of several tasks.
+/// One entry of `invoke`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
-pub struct FanOut {
-    /// The state that declares the fan-out, and is the source of `on_done` and `on_error`.
-    pub state: StateId,
+pub struct Invocation {
+    /// The `name`, or else that of the task or the machine. It is unique within the state.
+    pub name: Arc<str>,
+    /// The state that declares the invocation, and is the source of `on_done` and `on_error`.
+    /// `None` for the top level.
+    pub state: Option<StateId>,
     /// What runs for each item.
     pub work: Work,
-    /// A list or a count. `None` for a single item.
-    pub for_each: Option<Arc<Expression>>,
+    /// Where the items come from. `None` for a single item.
+    pub for_each: Option<ForEach>,
     /// How many items may run at once. `None` for no limit.
     pub max_concurrency: Option<u32>,
     /// Whether the first failure cancels the other items, and leads to `onError`.
     pub fail_fast: bool,
-    /// The `collect` key: whether `onDone` gets more than counts.
-    pub(crate) collect: bool,
-    /// The input of a task, or the context of a child. See [`FanOut::eval_input`].
+    /// The input of a task, or the context of a child. See [`Invocation::eval_input`].
     pub input: Option<Input>,
-    /// The transitions for [`FanOut::done_event`].
+    /// The transitions for [`Invocation::done_event`].
     pub on_done: Vec<Transition>,
-    /// The transitions for [`FanOut::error_event`].
+    /// The transitions for [`Invocation::error_event`].
     pub on_error: Vec<Transition>,
     /// What is expected of each item: an object called `output`.
     pub(crate) output: Field,
     /// The fields of `event` in `onDone`.
     pub(crate) done_fields: Vec<Field>,
+    /// What `on_done` and the `entry` of its targets read of `done_fields`.
+    pub(crate) done_reads: Reads,
+    /// The variables that `forEach` declares.
+    pub(crate) variable_fields: Vec<Field>,
+    /// What `input` and `id` read of `variable_fields`.
+    pub(crate) variable_reads: Reads,
     pub(crate) done_name: Arc<str>,
     pub(crate) error_name: Arc<str>,
 }
 
-/// What a fan-out runs for each item.
+/// Where the items of an invocation come from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ForEach {
+    /// A list or a count.
+    Expression(Arc<Expression>),
+    /// The items of the latest run of another invocation that have ended in certain ways.
+    Outcomes {
+        /// The name of that invocation.
+        invocation: Arc<str>,
+        /// Sorted, distinct and not empty.
+        outcomes: Vec<OutcomeKind>,
+    },
+}
+
+/// What an invocation runs for each item.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Work {
     /// A task, which a worker runs.
@@ -93,7 +120,7 @@ pub enum Work {
     Machine(Child),
 }
 
-/// How a fan-out creates and cancels its children.
+/// How an invocation creates and cancels its children.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Child {
@@ -119,7 +146,7 @@ pub enum FinalResult {
     },
 }
 
-/// The items of a fan-out that has started.
+/// The items of an invocation that has started.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Items {
     /// `None` if each item is its own index.
@@ -127,18 +154,11 @@ pub struct Items {
     len: u32,
 }
 
-/// How one item has ended, for [`FanOut::done_event`].
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum ItemResult<'a> {
-    /// With this output, as a JSON object.
-    Output(&'a str),
-    /// With an error.
-    Error {
-        /// The error code.
-        code: &'a str,
-        /// The error message.
-        message: &'a str,
-    },
+impl ForEach {
+    /// Returns the expression, unless the items are outcomes.
+    pub fn expression(&self) -> Option<&Arc<Expression>> {
+        if let ForEach::Expression(expression) = self { Some(expression) } else { None }
+    }
 }
 
 impl Work {
@@ -167,19 +187,16 @@ impl Items {
         self.len
     }
 
-    /// Returns the values of `index` and `item`. Pass them as [`Scope::event`] to evaluate the
-    /// `input` and the `id` of an item.
+    /// Returns the value of `item`: an element of the list, or else the index.
     ///
     /// # Panics
-    /// If there is no such item.
-    pub fn variables(&self, index: u32) -> [Data; 2] {
-        let number = Data::Int(index.into());
-        let item = self.list.as_ref().map_or(&number, |list| &list[index as usize]).clone();
-        [number, item]
+    /// If the list has no such element.
+    pub fn item(&self, index: u32) -> Data {
+        self.list.as_ref().map_or(Data::Int(index.into()), |list| list[index as usize].clone())
     }
 }
 
-impl FanOut {
+impl Invocation {
     /// Returns the transitions of `onDone`, and then those of `onError`.
     pub fn transitions(&self) -> impl Iterator<Item = &Transition> + Clone {
         self.on_done.iter().chain(&self.on_error)
@@ -200,28 +217,43 @@ impl FanOut {
         self.output.members()
     }
 
-    /// Whether [`done_event`](Self::done_event) needs the result of each item.
+    /// Returns the name of the invocation whose outcomes `forEach` reads, if it reads any.
+    pub fn source(&self) -> Option<&Arc<str>> {
+        let Some(ForEach::Outcomes { invocation, .. }) = &self.for_each else { return None };
+        Some(invocation)
+    }
+
+    /// Whether an expression reads `event.outputs` or `event.outcomes` when `onDone` is taken.
     pub fn collects_results(&self) -> bool {
-        self.collect && !(self.fail_fast && self.output().is_empty())
+        ["outcomes", "outputs"].iter().any(|list| self.done_reads.member(list).is_some())
     }
 
     /// Whether `other` runs the same work in the same way, so that it can take over a running
-    /// fan-out in a migration.
-    pub fn is_continued_by(&self, other: &FanOut) -> bool {
-        self.work.name() == other.work.name()
+    /// invocation in a migration.
+    pub fn is_continued_by(&self, other: &Invocation) -> bool {
+        let has_same_items = match (&self.for_each, &other.for_each) {
+            (Some(ForEach::Expression(_)), Some(ForEach::Expression(_))) => true,
+            (own, others) => own == others,
+        };
+        self.name == other.name
+            && self.work.name() == other.work.name()
             && self.work.task().is_some() == other.work.task().is_some()
-            && self.for_each.is_some() == other.for_each.is_some()
+            && has_same_items
             && self.fail_fast == other.fail_fast
     }
 
-    /// Evaluates `forEach`. An optional list that is not set has no items.
+    /// Evaluates `forEach`. An optional list that is not set has no items. Neither has a `forEach`
+    /// over outcomes, because only the caller knows them.
     ///
     /// # Errors
     /// If the expression fails, or yields a count that is negative or too large: above
     /// [`MAX_COLLECTED_ITEMS`] if the results are collected, and else above [`MAX_FAN_OUT_ITEMS`].
     pub fn eval_items(&self, scope: &Scope<'_>) -> Result<Items, InputError> {
-        let Some(for_each) = &self.for_each else { return Ok(Items { list: None, len: 1 }) };
-        let value = eval(for_each, scope)?;
+        let value = match &self.for_each {
+            None => Data::Int(1),
+            Some(ForEach::Expression(expression)) => eval(expression, scope)?,
+            Some(ForEach::Outcomes { .. }) => Data::Null,
+        };
         let (list, count) = if let Data::List(list) = value {
             let count = list.len() as i64;
             (Some(list), count)
@@ -248,47 +280,16 @@ impl FanOut {
     }
 
     /// Checks the output of an item against its declaration, and returns the declared fields as the
-    /// text of a JSON object. Others are ignored.
+    /// text of a JSON object, with their defaults. Others are ignored, at any depth. An output that
+    /// is not an object counts as `{}`.
     ///
     /// # Errors
     /// If a declared field is missing or invalid, or if they exceed 256 KiB together.
     pub fn accept_output(&self, output: &str, meter: &Meter) -> Result<String, OutputError> {
-        Ok(read_output(&self.output, Some(output), meter)?.to_string())
-    }
-
-    /// Returns the event for `onDone`. `results` has one entry for each item in order if the
-    /// fan-out [collects them](Self::collects_results).
-    ///
-    /// # Errors
-    /// If an output does not fit its declaration, or all of them exceed 256 KiB together.
-    pub fn done_event(
-        &self,
-        completed: u32,
-        failed: u32,
-        results: &[ItemResult<'_>],
-        meter: &Meter,
-    ) -> Result<TaskEvent<'_>, OutputError> {
-        let output = |result: Option<&ItemResult<'_>>| {
-            let text = if let Some(ItemResult::Output(text)) = result { Some(*text) } else { None };
-            read_output(&self.output, text, meter)
-        };
-        let outcome = |result: &ItemResult<'_>| {
-            let member = match *result {
-                ItemResult::Output(_) => ("output".into(), output(Some(result))?),
-                ItemResult::Error { code, message } => ("error".into(), error_value(code, message)),
-            };
-            Ok(Data::Map([member].into()))
-        };
-        let value = |field: &Field| match field.name.as_str() {
-            "completed" => Ok(Data::Int(completed.into())),
-            "failed" => Ok(Data::Int(failed.into())),
-            "outputs" => collect_list(field, results.iter().map(|it| output(Some(it)))),
-            "outcomes" => collect_list(field, results.iter().map(outcome)),
-            _ => output(results.first()),
-        };
-        let values = self.done_fields.iter().map(value).collect::<Result<Vec<_>, _>>()?;
-        field::check_size(&self.done_fields, &values)?;
-        Ok(TaskEvent { name: Arc::clone(&self.done_name), fields: &self.done_fields, values })
+        let value = self.output.inherit(parse_output(&self.output, Some(output), meter)?, meter)?;
+        meter.charge(value.size_cost());
+        field::check_size(std::slice::from_ref(&self.output), std::slice::from_ref(&value))?;
+        Ok(value.to_string())
     }
 
     /// Returns the event for `onError`.
@@ -296,36 +297,6 @@ impl FanOut {
         let values = vec![error_value(code, message)];
         TaskEvent { name: Arc::clone(&self.error_name), fields: &*ERROR_FIELDS, values }
     }
-
-    /// Declares the fields of `event` in `onDone`, sorted by name.
-    pub(crate) fn declare_done_fields(&self) -> Vec<Field> {
-        if self.for_each.is_none() {
-            return vec![self.output.clone()];
-        }
-        let mut fields = vec![Field::new("completed", Type::Int), Field::new("failed", Type::Int)];
-        if self.collects_results() && self.fail_fast {
-            let output = Field { name: String::new(), ..self.output.clone() };
-            fields.push(Field::container("outputs", Type::List, output));
-        } else if self.collects_results() {
-            let members = [ERROR_FIELDS[0].clone(), self.output.clone()].map(Field::into_optional);
-            fields.push(Field::container(
-                "outcomes",
-                Type::List,
-                Field::object("", members.into()),
-            ));
-        }
-        fields
-    }
-}
-
-/// Collects the items of `field` until they are too large. Defaults can make an output far larger
-/// than its text.
-fn collect_list(
-    field: &Field,
-    items: impl Iterator<Item = Result<Data, OutputError>>,
-) -> Result<Data, OutputError> {
-    let mut size = RunningSize::default();
-    items.map(|item| Ok(size.add(&field.name, item?)?)).collect::<Result<_, _>>().map(Data::List)
 }
 
 impl Child {

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::relations::BlockedFanOut;
+use crate::incident::WorkProblems;
 use crate::storage::{BackupStatus, NodeStorage, StorageUsage};
 use crate::task::TaskQueueProblems;
 use crate::time_zones::TimeZoneRules;
@@ -76,9 +76,9 @@ pub struct ClusterStatus {
     /// The task queues that need an operator, sorted by machine and task; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub task_problems: Vec<TaskQueueProblems>,
-    /// Some of the fan-outs that cannot go on, a few for each machine; absent if none.
+    /// The machines with incidents or with work that has waited long, sorted by name; absent if none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub blocked_fan_outs: Vec<BlockedFanOut>,
+    pub work_problems: Vec<WorkProblems>,
     /// The machines that are suspended after a panic, sorted by name; absent if none.
     /// `quorate.housekeeping` stands for the background work that belongs to no machine.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -41,7 +41,7 @@ pub struct HistoryPage<D = Map<String, Value>> {
     /// The instance id.
     pub id: String,
     /// The records of this page, sorted by revision. Within one revision, the transition comes
-    /// first, then the rejections.
+    /// first, then the rejections and incidents.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<HistoryRecord>))]
     pub records: Vec<HistoryRecord<D>>,
     /// The oldest revision that is still kept. A request with an older revision in `?from=` gets

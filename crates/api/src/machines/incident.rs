@@ -8,6 +8,10 @@ use crate::task::TaskError;
 
 /// The most `ids` in a [`RepairIncidents`].
 pub const MAX_REPAIR_IDS: usize = 1_000;
+/// The most `causes` in a [`MachineIncidents`].
+pub const MAX_SUMMARY_CAUSES: usize = 20;
+/// How long work must have waited before it is reported as a problem, in milliseconds.
+pub const MIN_LONG_WAIT_MS: u64 = 60_000;
 
 /// A kind of work that a write can cause.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -29,7 +33,35 @@ pub enum WorkKind {
     Transition,
 }
 
+impl WorkKind {
+    /// Every kind.
+    pub const ALL: [WorkKind; 6] = [
+        WorkKind::Task,
+        WorkKind::Child,
+        WorkKind::Timer,
+        WorkKind::Message,
+        WorkKind::DeferredEvent,
+        WorkKind::Transition,
+    ];
+
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            WorkKind::Task => "task",
+            WorkKind::Child => "child",
+            WorkKind::Timer => "timer",
+            WorkKind::Message => "message",
+            WorkKind::DeferredEvent => "deferred_event",
+            WorkKind::Transition => "transition",
+        }
+    }
+}
+
 /// Work that has failed in a way that its definition does not handle.
+///
+/// An instance also shows the incidents of its descendants. If the caller may not read the machine
+/// of one, `instance` and `name` are empty, `state` and `target` are absent, and the code of `error`
+/// is `redacted`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
@@ -130,6 +162,17 @@ pub enum RepairAction {
     Discard,
 }
 
+impl RepairAction {
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            RepairAction::Retry => "retry",
+            RepairAction::Resolve => "resolve",
+            RepairAction::Discard => "discard",
+        }
+    }
+}
+
 /// A request to repair incidents. It needs either `ids` or `filter`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -167,7 +210,7 @@ pub struct Repaired {
     pub repaired: u64,
     /// The selected incidents that could not be repaired.
     pub failed: Vec<FailedRepair>,
-    /// Repeat the request with this `cursor` for the next step; absent after the last step.
+    /// If present, send the request again with this `cursor` and a new idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -199,6 +242,18 @@ pub enum IncidentAction {
     Discarded,
 }
 
+impl IncidentAction {
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            IncidentAction::Raised => "raised",
+            IncidentAction::Retried => "retried",
+            IncidentAction::Resolved => "resolved",
+            IncidentAction::Discarded => "discarded",
+        }
+    }
+}
+
 /// A cause that passes by itself.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -217,6 +272,20 @@ pub enum WaitReason {
     Invocation,
     /// A child does not take its cancellation in its present state.
     CancelRejected,
+}
+
+impl WaitReason {
+    /// The name, as it appears in JSON.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            WaitReason::Quota => "quota",
+            WaitReason::Limit => "limit",
+            WaitReason::Suspended => "suspended",
+            WaitReason::Busy => "busy",
+            WaitReason::Invocation => "invocation",
+            WaitReason::CancelRejected => "cancel_rejected",
+        }
+    }
 }
 
 /// Work that goes on by itself once its cause has passed.
@@ -273,4 +342,90 @@ pub struct BlockedCounts {
     pub incidents: u64,
     /// The number of its pieces of waiting work.
     pub waiting: u64,
+}
+
+/// The response to `GET /v1/incidents`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct IncidentSummary {
+    /// The machines that have incidents or waiting work and that the caller may read, sorted by name.
+    pub machines: Vec<MachineIncidents>,
+}
+
+/// The incidents of one machine, grouped by cause.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct MachineIncidents {
+    /// The name of the machine. It may have been deleted while its messages still wait.
+    pub machine: String,
+    /// The number of its incidents.
+    pub incidents: u64,
+    /// The number of its pieces of waiting work.
+    pub waiting: u64,
+    /// The 20 most frequent causes of its incidents, the most frequent first.
+    pub causes: Vec<IncidentCause>,
+}
+
+/// A machine that has incidents, or work that has waited for a minute.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct WorkProblems {
+    /// The name of the machine.
+    pub machine: String,
+    /// The number of its incidents.
+    pub incidents: u64,
+    /// A few of their causes, the most frequent first.
+    pub causes: Vec<CauseExample>,
+    /// The number of its pieces of waiting work, however long they have waited.
+    pub waiting: u64,
+    /// The oldest of them; absent unless it has waited for a minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub long_wait: Option<LongWait>,
+}
+
+/// A cause of incidents, and an instance that has one of them.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct CauseExample {
+    /// The cause.
+    pub cause: IncidentCause,
+    /// The id of the instance; absent if a short search has found none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<String>,
+}
+
+/// Work that has waited for long.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct LongWait {
+    /// The id of the instance that has caused the work.
+    pub instance: String,
+    /// The kind of the work.
+    pub kind: WorkKind,
+    /// The name of the invocation, the timer or the event.
+    pub name: String,
+    /// What it waits for.
+    pub reason: WaitReason,
+    /// How long it has waited, in milliseconds.
+    pub waited_ms: u64,
+}
+
+impl WaitingWork {
+    /// Returns `None` unless the work has waited for [`MIN_LONG_WAIT_MS`] at the Unix time `now_ms`.
+    pub fn into_long_wait(self, now_ms: u64) -> Option<LongWait> {
+        let WaitingWork { instance, kind, name, reason, since_ms, .. } = self;
+        let waited_ms = now_ms.saturating_sub(since_ms);
+        (waited_ms >= MIN_LONG_WAIT_MS).then_some(LongWait {
+            instance,
+            kind,
+            name,
+            reason,
+            waited_ms,
+        })
+    }
 }

@@ -140,21 +140,6 @@ pub struct ChildList {
     pub cursor: Option<String>,
 }
 
-/// A invocation that cannot go on.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct BlockedFanOut {
-    /// The machine of the parent.
-    pub machine: String,
-    /// The id of the parent. It may have been deleted since.
-    pub id: String,
-    /// Why it cannot go on, in one sentence.
-    pub problem: String,
-    /// What to do about it.
-    pub action: String,
-}
-
 /// An event that an instance keeps until it comes to a state that handles it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

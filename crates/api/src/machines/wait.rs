@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::feed::Position;
+use crate::incident::Incident;
 use crate::status_codes::{Exit, StatusCodes, of};
 
 /// How the wait for an instance has ended.
@@ -25,6 +26,15 @@ pub enum WaitOutcome<S = String, A = Arrival> {
         /// Its last state.
         #[cfg_attr(feature = "openapi", schema(value_type = String))]
         state: S,
+    },
+    /// The instance or one of its descendants has an incident, so it may not go on without an
+    /// operator.
+    Incident {
+        /// The present state of the instance.
+        #[cfg_attr(feature = "openapi", schema(value_type = String))]
+        state: S,
+        /// The `incidents` of the instance. There is at least one.
+        incidents: Vec<Incident>,
     },
     /// The time was up first.
     TimedOut {
@@ -59,6 +69,7 @@ impl<S, A> WaitOutcome<S, A> {
             WaitOutcome::Reached(_) => of(200, Exit::Ok),
             WaitOutcome::Ended(_) => of(200, Exit::Conflict),
             WaitOutcome::Deleted { .. } => of(200, Exit::NotFound),
+            WaitOutcome::Incident { .. } => of(200, Exit::Incident),
             WaitOutcome::TimedOut { .. } => of(200, Exit::TimedOut),
         }
     }

@@ -36,6 +36,8 @@ pub enum Exit {
     Applied = 8,
     /// The instance did not reach the state within the time to wait.
     TimedOut = 10,
+    /// The wait has ended because the instance or one of its descendants has an incident.
+    Incident = 11,
 }
 
 impl Exit {

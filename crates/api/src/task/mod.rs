@@ -2,7 +2,7 @@
 //!
 //! A worker sends a [`Poll`] and gets [`LeasedTask`]s. It keeps their leases with [`Renew`], and
 //! ends each attempt with a [`Report`], usually as part of its next poll. Operators look at a
-//! [`Task`] or a whole [`TaskQueue`], and [`Resolve`] the tasks that have failed.
+//! [`Task`] or a whole [`TaskQueue`]. A task that has failed is an [incident](crate::incident).
 //!
 //! ```
 //! use quorate_api::task::{Poll, Report};
@@ -44,11 +44,13 @@ pub mod error_code {
     pub const OUTPUT_INVALID: &str = "output_invalid";
     /// The transition for the task's outcome could not be taken.
     pub const TRANSITION_FAILED: &str = "transition_failed";
+    /// Stands for the error of an incident whose machine the caller may not read.
+    pub const REDACTED: &str = "redacted";
     /// The handler failed without naming a code.
     pub const DEFAULT: &str = "error";
 }
 
-/// The response to a `POST` or `PATCH` request about tasks.
+/// The response to a `POST` or `PATCH` request about tasks or incidents.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(tag = "outcome", rename_all = "snake_case")]

@@ -62,16 +62,16 @@ pub struct TaskQueue {
 pub const MIN_UNPOLLED_MS: u64 = 10_000;
 
 impl TaskQueue {
-    /// What needs an operator at the Unix time `now_ms`, or `None` if all is well.
+    /// What needs an operator at the Unix time `now_ms`, or `None` if all is well. Failed tasks do
+    /// not count, because they are reported as incidents.
     pub fn problems(&self, now_ms: u64) -> Option<TaskQueueProblems> {
         let waited_ms = now_ms.saturating_sub(self.oldest_ready_ms.unwrap_or(now_ms));
         let has_worker = self.workers > 0 || self.counts.running > 0;
         let is_unpolled = self.paused.is_none() && !has_worker && waited_ms >= MIN_UNPOLLED_MS;
         let restored = self.paused == Some(PauseReason::Restore);
-        (self.counts.failed > 0 || is_unpolled || restored).then(|| TaskQueueProblems {
+        (is_unpolled || restored).then(|| TaskQueueProblems {
             machine: self.machine.clone(),
             task: self.task.clone(),
-            failed: self.counts.failed,
             unpolled: if is_unpolled { self.counts.ready } else { 0 },
             restored,
         })
@@ -87,8 +87,6 @@ pub struct TaskQueueProblems {
     pub machine: String,
     /// The name of the task.
     pub task: String,
-    /// The number of failed tasks.
-    pub failed: u64,
     /// The number of ready tasks, if there is no worker and one has waited for 10 seconds; else 0.
     pub unpolled: u64,
     /// Whether the queue is still paused because of a restore.

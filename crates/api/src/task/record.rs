@@ -1,12 +1,9 @@
-//! Single tasks, as instances, lists and histories show them, and what operators do with them.
+//! Single tasks, as instances, lists and histories show them.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::token::{Lease, TaskId};
-
-/// The most `ids` in a [`Resolve`].
-pub const MAX_RESOLVE_IDS: usize = 1_000;
 
 /// An open task. Its times are in milliseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -214,65 +211,4 @@ pub struct TaskList {
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-}
-
-/// The body of `POST /v1/machines/{machine}/tasks/resolve`: retries or completes failed tasks. It
-/// has either `ids` or `task`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(deny_unknown_fields)]
-pub struct Resolve {
-    /// What to do with each task.
-    pub action: ResolveAction,
-    /// For `complete`: the output. By default, the one that the worker reported.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub output: Option<Value>,
-    /// Selects these tasks, up to 1,000.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub ids: Vec<TaskId>,
-    /// Selects all failed tasks with this name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub task: Option<String>,
-    /// With `task`: selects only those whose error has this code.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub code: Option<String>,
-    /// The `cursor` of the previous response, to continue the same operation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<String>,
-}
-
-/// What an operator does with a failed task.
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum ResolveAction {
-    /// Gives it a fresh set of attempts.
-    Retry,
-    /// Takes `onDone`, without running the handler again.
-    Complete,
-}
-
-/// The response to `POST /v1/machines/{machine}/tasks/resolve`: one step of the operation.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct Resolved {
-    /// The number of tasks that this step has retried or completed.
-    pub resolved: u64,
-    /// The selected tasks that are unchanged.
-    pub skipped: Vec<SkippedTask>,
-    /// If present, send the request again with this `cursor` and a new idempotency key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cursor: Option<String>,
-}
-
-/// A task that could not be retried or completed.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct SkippedTask {
-    /// The task id.
-    pub id: TaskId,
-    /// The reason.
-    pub error: TaskError,
 }

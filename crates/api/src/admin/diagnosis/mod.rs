@@ -3,6 +3,7 @@
 //! module, so that they agree.
 
 mod storage;
+mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,6 @@ use serde::Serialize;
 use crate::cluster::{ClusterStatus, FailingWebhook, Member, MemberFailure, NodeId};
 use crate::definition::HOUSEKEEPING;
 use crate::monitoring::FindingSeverity;
-use crate::relations::BlockedFanOut;
 use crate::task::TaskQueueProblems;
 use crate::text::escape;
 use crate::webhooks::WebhookState;
@@ -78,12 +78,12 @@ pub enum FindingCode {
     WebhookFailing,
     /// A task queue has been paused since a restore.
     TasksPaused,
-    /// Tasks have failed, and wait for an operator.
-    TasksFailed,
+    /// Work has failed, and waits for an operator.
+    Incidents,
     /// Tasks are ready, but no worker polls for them.
     TasksUnpolled,
-    /// An instance waits for children or tasks, and cannot go on by itself.
-    FanOutBlocked,
+    /// Work has waited for a minute or more, for example for a place under a `limit`.
+    WorkWaiting,
     /// A node has newer rules of time zones than those that the cluster uses.
     TimeZonesOutdated,
     /// The cluster has two voters, so it survives the loss of neither.
@@ -129,9 +129,9 @@ impl FindingCode {
             | FindingCode::ClockSkew
             | FindingCode::WebhookFailing
             | FindingCode::TasksPaused
-            | FindingCode::TasksFailed
+            | FindingCode::Incidents
             | FindingCode::TasksUnpolled
-            | FindingCode::FanOutBlocked
+            | FindingCode::WorkWaiting
             | FindingCode::TimeZonesOutdated
             | FindingCode::TwoVoters
             | FindingCode::Removed => FindingSeverity::Warning,
@@ -184,7 +184,7 @@ pub fn findings(statuses: &[ClusterStatus]) -> Vec<Finding> {
     findings.extend(best.log_time_offset_ms.and_then(log_time));
     findings.extend(best.failing_webhooks.iter().map(failing_webhook));
     findings.extend(best.task_problems.iter().flat_map(task_problems));
-    findings.extend(best.blocked_fan_outs.iter().map(blocked_fan_out));
+    findings.extend(best.work_problems.iter().flat_map(work::of_machine));
     findings.extend(best.suspended_machines.iter().map(|machine| suspended(machine)));
     findings.extend(storage::of_cluster(best));
     findings.extend(outdated_time_zones(&views));
@@ -396,7 +396,7 @@ fn failing_webhook(webhook: &FailingWebhook) -> Finding {
 fn task_problems(problems: &TaskQueueProblems) -> Vec<Finding> {
     let queue = format!("{}/{}", problems.machine, problems.task);
     let tasks = |count: u64| if count == 1 { "task" } else { "tasks" };
-    let TaskQueueProblems { failed, unpolled, restored, .. } = *problems;
+    let TaskQueueProblems { unpolled, restored, .. } = *problems;
     let mut findings = Vec::new();
     if restored {
         findings.push(finding(
@@ -404,14 +404,6 @@ fn task_problems(problems: &TaskQueueProblems) -> Vec<Finding> {
             None,
             format!("{queue} has been paused since the cluster was restored"),
             &format!("its tasks may have run after the backup was taken. Once it is safe to repeat them, run `quorate task resume {queue}`"),
-        ));
-    }
-    if failed > 0 {
-        findings.push(finding(
-            FindingCode::TasksFailed,
-            None,
-            format!("{queue} has {failed} failed {}", tasks(failed)),
-            &format!("`quorate task list {queue} --status failed` shows the errors. Fix the cause, then run `quorate task retry {queue} --all`"),
         ));
     }
     if unpolled > 0 {
@@ -423,10 +415,6 @@ fn task_problems(problems: &TaskQueueProblems) -> Vec<Finding> {
         ));
     }
     findings
-}
-
-fn blocked_fan_out(BlockedFanOut { machine, id, problem, action }: &BlockedFanOut) -> Finding {
-    finding(FindingCode::FanOutBlocked, None, format!("{machine}/{id} waits: {problem}"), action)
 }
 
 /// One status speaks for all nodes, because those with and without TLS cannot connect to each other.

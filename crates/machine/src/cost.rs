@@ -3,6 +3,8 @@
 //! Costs decide which commands are rejected, so changing one changes what `apply` does
 //! (`docs/reference/compatibility.md`).
 
+use quorate_definition::meter::JSON_BYTES_PER_UNIT;
+
 /// The work after which one macrostep, the search for a transition, or a run of one instance's
 /// timers is given up.
 pub(crate) const MACROSTEP_BUDGET: usize = 100_000;

@@ -1,5 +1,21 @@
 //! Delivers messages, and returns those that are rejected (`docs/reference/messages.md`).
 
+use std::sync::Arc;
+
+use quorate_api::incident::WorkKind;
+use quorate_api::proposal::Expect;
+use quorate_definition::Handler;
+use quorate_definition::message::{RejectedMessage, SEND_REJECTED_EVENT};
+
+use crate::blocked::{Hold, Subject};
+use crate::catalog::Machine;
+use crate::chart::{Cause, Outgoing, Trigger};
+use crate::error::{Failure, Reason};
+use crate::instance::{Apply, Demand, ProposeCommand};
+use crate::invocation::is_unhandled;
+use crate::job::{Job, Message, Sender};
+use crate::transition::Source;
+
 impl Apply<'_> {
     /// Does [`Job::Deliver`]. `hold` is set if the job was blocked. Returns whether the message must
     /// wait.

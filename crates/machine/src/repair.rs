@@ -1,6 +1,18 @@
 //! What operators do with incidents: retry, resolve or discard them (`docs/reference/incidents.md`).
 
-use quorate_api::incident::{self as api, IncidentAction, IncidentFilter};
+use std::ops::Range;
+use std::sync::Arc;
+
+use quorate_api::incident::{self as api, IncidentAction, IncidentFilter, WorkKind};
+use serde::{Deserialize, Serialize};
+
+use crate::blocked::{Blocked, Status};
+use crate::cost::SEEK_COST;
+use crate::error::{Applied, CheckError, Failure, Reason, Rejected, check_machine, malformed};
+use crate::instance::Apply;
+use crate::invocation::Remedy;
+use crate::job::Job;
+use crate::task::TaskStep;
 
 /// A step ends after this many incidents that it could not repair, because its reply is cached and
 /// must stay small.

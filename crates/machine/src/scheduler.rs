@@ -4,6 +4,19 @@
 //! So a backlog in one machine delays the others by a few entries at most. Within a turn, each kind of
 //! due work gets an equal part again, and takes at least one step.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_definition::meter::Meter;
+use serde::{Deserialize, Serialize};
+
+use crate::blocked::{Blocked, Hold, Status};
+use crate::instance::{Apply, Database};
+use crate::invocation::Remedy;
+use crate::job::{Channel, Job};
+use crate::storage::broken_invariant;
+use crate::task::QueueId;
+
 /// The most machines that get a turn in one entry. Each has enough budget for a useful step.
 const MAX_TURNS: usize = 32;
 

@@ -14,6 +14,17 @@ mod query;
 mod record;
 mod retry;
 
+use std::sync::Arc;
+
+use quorate_api::incident::IncidentAction;
+use quorate_definition::meter::Meter;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::record::{Blocked, Hold, Status, Subject};
+use self::retry::Round;
+use crate::quota::Quota;
+use crate::storage::{SharedMap, Storage};
+
 /// The metadata of blocked work. It grows with the number of machines, not with the work. A clone is
 /// cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -1,6 +1,20 @@
 //! Finds blocked work, and describes it for clients.
 
+use std::cmp::Reverse;
+
 use quorate_api::incident::{self as api, IncidentFilter};
+use quorate_definition::meter::Meter;
+use quorate_definition::{MAX_ID_BYTES, is_within_path};
+
+use super::BlockedWork;
+use super::record::{
+    Blocked, CauseCount, Status, Subject, by_ancestor, by_instance, causes_of, records_of,
+};
+use crate::error::truncated;
+use crate::events::{Address, EventId};
+use crate::storage::key::{last_number, text_of};
+use crate::storage::record::decode;
+use crate::storage::{Storage, broken_invariant};
 
 /// The most causes that the list of one machine has. Handlers choose their codes freely.
 const MAX_CAUSES: usize = 1_000;

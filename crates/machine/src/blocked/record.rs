@@ -7,7 +7,23 @@
 //! | `BY_ANCESTOR` the event that created an ancestor, number | the machine of the incident |
 //! | `CAUSE` machine, kind, state, name, code | a [`CauseCount`] |
 
-use quorate_api::incident::WorkKind;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_api::incident::{IncidentAction, WorkKind};
+use quorate_definition::meter::Meter;
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::{Backlog, BlockedWork, BlockedWriter, Notice};
+use crate::cost::{WRITE_COST, record_cost};
+use crate::error::Failure;
+use crate::events::{Address, EventId};
+use crate::job::Job;
+use crate::storage::audit::Audit;
+use crate::storage::key::{Key, kind};
+use crate::storage::record::{decode, to_slice};
+use crate::storage::{Storage, broken_invariant};
 
 const RECORD: u8 = kind::BLOCKED;
 const BY_INSTANCE: u8 = kind::BLOCKED + 1;

@@ -5,6 +5,16 @@
 //! could go on, which bounds the cost of any backlog. It rests after a whole round during which
 //! nothing has changed in the cluster.
 
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::record::{Blocked, Status, records_of};
+use super::{Backlog, BlockedWork, BlockedWriter};
+use crate::cost::{SEEK_COST, record_cost};
+use crate::storage::key::last_number;
+use crate::storage::record::decode;
+
 /// How far a machine has got in trying its waiting work again.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Round {

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use quorate_definition::expr::Data;
-use quorate_definition::invocation::FanOutId;
+use quorate_definition::invocation::InvocationId;
 use quorate_definition::message::SEND_REJECTED_EVENT;
-use quorate_definition::task::{Invoke, STOPPED_EVENT};
+use quorate_definition::task::STOPPED_EVENT;
 use quorate_definition::{Definition, StateId, TimerId};
 use serde::{Deserialize, Serialize};
 

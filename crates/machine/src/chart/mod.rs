@@ -23,13 +23,13 @@ mod running;
 pub(crate) mod timers;
 
 pub use self::change::StateChange;
-pub(crate) use self::change::{Cause, Outgoing, invocation, invoking_states, is_above, started_by};
+pub(crate) use self::change::{Cause, Outgoing, is_above, started_by};
 pub(crate) use self::eval::scope;
 pub use self::eval::{EvalContext, Trigger};
 pub use self::fire::{Decision, fire};
 pub(crate) use self::fire::{check_capacity, permit};
 pub(crate) use self::limit::{Occupancy, limit_cost};
-pub(crate) use self::macrostep::{EventData, Macrostep, Mode, start_instance};
+pub(crate) use self::macrostep::{EventData, Macrostep, Mode, effective_source, start_instance};
 pub use self::payload::Payload;
 pub(crate) use self::running::{RunningTimer, Timers};
 pub(crate) use self::timers::Expiry;

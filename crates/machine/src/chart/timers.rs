@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::Data;
 use quorate_definition::{
     Definition, MAX_TIMEOUT_MS, Schedule, StateId, Timer, TimerId, TimerKind, Transition,

@@ -1,7 +1,7 @@
 //! Why a piece of work has failed. Histories and incidents keep these.
 
-use quorate_api::outcome::RejectionCode;
 use quorate_api::task::{self as api, error_code};
+use quorate_definition::invocation::MAX_DEPTH;
 use quorate_definition::task::InputError;
 use serde::{Deserialize, Serialize};
 
@@ -167,6 +167,7 @@ impl From<InputError> for Failure {
         let reason = match error {
             InputError::KeyTooLong(bytes) => return Failure::KeyTooLong(bytes),
             InputError::Eval { .. }
+            | InputError::Item(_)
             | InputError::InvalidId { .. }
             | InputError::ItemCount { .. } => error.into(),
             InputError::Field(error) => {

@@ -10,7 +10,6 @@ mod table_outcome;
 pub use self::check::{CheckError, MAX_DATA_BYTES};
 pub(crate) use self::check::{at_most, check_instance, check_json, check_machine, malformed};
 pub use self::failure::{Failure, HandlerError};
-pub(crate) use self::item::ItemError;
 pub use self::query::QueryError;
 pub(crate) use self::query::{MAX_SUGGESTION_CANDIDATES, PAGE_BYTES, reading};
 pub use self::reason::{FieldSource, MAX_MICROSTEPS, MAX_OUTPUT_BYTES, Reason, SignatureError};

@@ -4,6 +4,7 @@
 //! releases, so a node formats the message when it responds. Variants are stored by number, so add
 //! new ones at the end.
 
+use quorate_api::incident::WaitReason;
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::expr::{EvalError, EvalErrorKind, Expression};
 use quorate_definition::field::{FieldError, FieldErrorKind};
@@ -425,6 +426,7 @@ impl From<InputError> for Reason {
             InputError::Eval { expression, error } => {
                 Reason::Expression { text: expression, error }
             }
+            InputError::Item(error) => Reason::invalid_output("outcome", error),
             InputError::Field(error) => {
                 Reason::InvalidField { source: FieldSource::Message, error }
             }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use quorate_api::feed::{EventFilter, LogPosition};
 use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::incident::{IncidentAction, WorkKind};
 use quorate_api::outcome::RejectionCode;
 use quorate_api::signed::Proof;
 use quorate_definition::{Definition, is_within_path};

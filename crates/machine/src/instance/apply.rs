@@ -1,10 +1,15 @@
 //! The context in which a log entry changes the database.
 
+use std::sync::Arc;
+
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
 use super::Database;
-use crate::error::Applied;
+use crate::blocked::BlockedWriter;
+use crate::error::{Applied, Reason};
+use crate::events::{Address, COMPACTION_DELAY_MS};
+use crate::job::JobWriter;
 use crate::task::{TaskReader, TaskStep, TaskWriter};
 
 /// Applies one command, or the work of one timer entry.

@@ -9,7 +9,26 @@
 //! An instance is given by the event that created it. Each name has a queue of its own, so a change
 //! of state costs nothing for the events that stay deferred, however many there are.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use quorate_api::relations as api;
+use quorate_definition::Handler;
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use super::apply::Apply;
+use super::quota::Demand;
+use super::record::Instance;
+use crate::chart::Outgoing;
+use crate::cost::{LOOKUP_COST, SEEK_COST, record_cost};
+use crate::error::Reason;
+use crate::events::{Details, EventId, Origin};
+use crate::job::{Message, Sender};
+use crate::storage::audit::Audit;
+use crate::storage::key::{Key, kind, last_number};
+use crate::storage::record::{decode, to_slice};
+use crate::storage::{Storage, broken_invariant};
 
 /// The maximum size of the events that callers have deferred in one instance, in bytes.
 const MAX_CALLER_BYTES: usize = 256 << 10;

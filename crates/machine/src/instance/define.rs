@@ -7,6 +7,7 @@ use quorate_replica::state_machine::Context;
 
 use super::Database;
 use super::population::Population;
+use super::quota::Demand;
 use crate::catalog::{DefineOutcome, Machine};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::EventKind;

@@ -10,6 +10,7 @@
 //! the leader watches it, and sets a flag here through the log.
 
 use quorate_api::storage::StorageUsage;
+use quorate_definition::StateId;
 
 use super::Database;
 use super::record::Instance;

@@ -3,11 +3,13 @@
 //! A record is decoded on every access, whether it comes from memory or from disk. So what a node
 //! has cached cannot influence a result or a metered cost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::feed::LogPosition;
 use quorate_api::token::Etag;
-use quorate_definition::expr::Data;
+use quorate_definition::expr::{Data, Scope};
+use quorate_definition::invocation::InvocationId;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use quorate_definition::{Definition, MAX_ID_BYTES, StateId, field};
 use quorate_replica::state_machine::Context;
@@ -20,7 +22,7 @@ use crate::catalog::{Catalog, DefinitionId, Machine, MachineId, Version};
 use crate::chart::{EvalContext, Timers, limit_cost};
 use crate::cost::{DECODED_ITEMS_PER_UNIT, LOOKUP_COST};
 use crate::error::{InstanceState, Reason, Rejected};
-use crate::events::{Event, EventId, History};
+use crate::events::{Address, Event, EventId, History};
 use crate::storage::key::{Key, kind, text_of};
 use crate::storage::record::decode;
 use crate::storage::{Storage, broken_invariant};

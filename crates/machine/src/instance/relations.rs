@@ -1,18 +1,14 @@
 //! What an instance knows of its parent, and the roles with which its messages arrive.
 
-use std::sync::Arc;
-
 use quorate_api::relations::{self as api, EventCauseKind};
-use quorate_definition::invocation::FanOutId;
 use serde::{Deserialize, Serialize};
 
 use super::Database;
-use super::apply::Apply;
-use super::deferred::Deferred;
+use super::deferred::DeferredEvents;
 use super::record::{Instance, InstanceRecord};
-use crate::chart::Outgoing;
-use crate::events::{Address, Origin};
-use crate::outbox::{FanOutKey, ItemKey, Message};
+use super::stalled::Stalled;
+use crate::events::{Address, EventId, Origin};
+use crate::job::{ItemKey, Message, RunKey};
 
 /// The part of an instance's record that most instances do not have.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -1,5 +1,18 @@
 //! The steps that an instance should have taken by itself, and that are [blocked](crate::blocked).
 
+use std::sync::Arc;
+
+use quorate_api::incident::{IncidentAction, WorkKind};
+use serde::{Deserialize, Serialize};
+
+use super::apply::Apply;
+use super::record::Instance;
+use crate::blocked::{Hold, Notice, Subject};
+use crate::chart::RunningTimer;
+use crate::error::{Failure, Reason};
+use crate::events::{Details, Event, EventKind};
+use crate::job::{Job, Step};
+
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Stalled {
     pub(crate) step: Step,

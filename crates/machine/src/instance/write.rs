@@ -10,7 +10,7 @@ use quorate_definition::expr::Data;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 
 use super::apply::Apply;
-use super::record::{Instance, InstanceRecord, InstanceTasks, instance_key};
+use super::record::{Instance, InstanceRecord, Runs, instance_key};
 use super::relations::ParentLink;
 use crate::catalog::MachineId;
 use crate::chart::{Cause, Outgoing, StateChange, Timers, Trigger};

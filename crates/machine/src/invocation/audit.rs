@@ -1,5 +1,21 @@
 //! Recounts runs, and checks that something will move each open item and each open run.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_api::task::TaskStatus;
+use quorate_definition::meter::Meter;
+
+use super::capture::audit_captures;
+use super::record::{ItemStatus, Phase, Run, Source, Target, item_key};
+use crate::blocked::Hold;
+use crate::events::EventId;
+use crate::instance::{Instance, LinkStatus};
+use crate::job::{ItemKey, Job};
+use crate::storage::Storage;
+use crate::storage::audit::Audit;
+use crate::storage::key::{Key, kind};
+use crate::task::Task;
+
 /// `jobs` are all queued and waiting jobs. Returns the holds that runs and items have.
 pub(crate) fn audit_runs(
     storage: &Storage,

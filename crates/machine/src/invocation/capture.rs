@@ -7,6 +7,19 @@
 //! | `CAPTURE` number | a [`Capture`] |
 //! | `CAPTURE_USAGE` number | its [`Usage`] |
 
+use quorate_definition::expr::{Data, Scope};
+use quorate_definition::field;
+use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
+use serde::{Deserialize, Serialize};
+
+use super::record::Run;
+use crate::cost::{LOOKUP_COST, record_cost};
+use crate::instance::Apply;
+use crate::storage::audit::Audit;
+use crate::storage::key::{Key, kind};
+use crate::storage::record::{decode, to_slice};
+use crate::storage::{Storage, broken_invariant};
+
 /// What the expressions of a run read: the parent as it was when it entered the state. Items can start
 /// much later, and must not depend on what has happened to the parent since.
 #[derive(Debug, Serialize, Deserialize)]

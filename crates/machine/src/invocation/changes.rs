@@ -1,6 +1,15 @@
 //! Works out which runs a revision keeps, closes and opens. This changes nothing, so the dry run of a
 //! migration uses it too.
 
+use std::sync::Arc;
+
+use quorate_definition::invocation::{Invocation, InvocationId};
+use quorate_definition::{Definition, StateId};
+
+use super::RevisionKind;
+use crate::error::Reason;
+use crate::instance::{ActiveRun, Instance};
+
 /// What a revision does to the runs of an instance.
 #[derive(Debug, Default)]
 pub(crate) struct RunChanges {

@@ -3,7 +3,19 @@
 //! A transition of one instance never touches another. A child reports through a job, and another job
 //! cancels it.
 
-use quorate_definition::invocation::FinalResult;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_definition::invocation::{FinalResult, Invocation, OutcomeKind};
+use quorate_definition::meter::COPY_BYTES_PER_UNIT;
+
+use super::RevisionKind;
+use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target};
+use crate::error::{Failure, HandlerError, Reason, truncated};
+use crate::events::Origin;
+use crate::instance::{Apply, Instance, LinkStatus, Runs};
+use crate::job::{ChildReport, ItemKey, Job, Outcome};
+use crate::storage::broken_invariant;
 
 /// The most bytes of the `message` of a final state that its parent gets.
 const MAX_ERROR_MESSAGE_BYTES: usize = 2_048;

@@ -5,16 +5,15 @@
 
 use quorate_api::outcome::RejectionCode;
 use quorate_definition::Transition;
-use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
-use quorate_definition::task::{self as declared, TaskEvent};
+use quorate_definition::invocation::InvocationId;
+use quorate_definition::meter::JSON_BYTES_PER_UNIT;
+use quorate_definition::task::TaskEvent;
 
-use crate::chart::{
-    Cause, EventData, Macrostep, Mode, StateChange, check_capacity, invocation, permit, scope,
-};
+use crate::chart::{Cause, EventData, Macrostep, Mode, StateChange, check_capacity, permit, scope};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Failure, Reason};
+use crate::events::EndedTask;
 use crate::instance::{Apply, Instance};
-use crate::task::{Output, Task};
 
 /// A transition that can be taken.
 pub(crate) struct Decided {

@@ -1,6 +1,22 @@
 //! Advances a run, and decides the transition once all its items have ended.
 
-use quorate_definition::invocation::ItemOutcome;
+use quorate_api::outcome::RejectionCode;
+use quorate_api::task::AttemptOutcome;
+use quorate_definition::Transition;
+use quorate_definition::invocation::{ItemOutcome, OutcomeKind};
+use quorate_definition::task::OutputError;
+
+use super::decide::Decided;
+use super::record::{HandledError, Item, ItemStatus, Phase, Run, RunWork, Source};
+use super::start::CreateChild;
+use crate::blocked::Hold;
+use crate::chart::{Cause, Trigger, effective_source};
+use crate::cost::MACROSTEP_BUDGET;
+use crate::error::{Failure, Reason};
+use crate::events::{Address, Details};
+use crate::instance::{ActiveRun, Apply, Demand, Instance};
+use crate::job::Job;
+use crate::storage::broken_invariant;
 
 /// The work that may be spent on reading the items for one event.
 const OUTCOMES_BUDGET: usize = 3 * MACROSTEP_BUDGET;

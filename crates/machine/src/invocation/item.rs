@@ -1,5 +1,13 @@
 //! The one set of rules for an item that ends, whether it is a task or a child.
 
+use quorate_definition::invocation::OutcomeKind;
+
+use super::record::{HandledError, Item, ItemStatus, Phase, Run, RunWork, Target};
+use crate::error::{Failure, Reason};
+use crate::instance::Apply;
+use crate::job::{Job, Outcome};
+use crate::task::Output;
+
 impl Apply<'_> {
     /// Takes the outcome of an item. Returns the failure if the item becomes an incident instead of
     /// ending. The caller must then save the run.

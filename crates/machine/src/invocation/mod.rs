@@ -40,7 +40,17 @@ mod start;
 mod stopped;
 mod tasks;
 
+use quorate_definition::{Definition, StateId};
+use quorate_replica::state_machine::Context;
+
+pub(crate) use self::audit::audit_runs;
+pub(crate) use self::changes::RunChanges;
+pub(crate) use self::children::Cancellation;
+pub(crate) use self::decide::{Decided, is_unhandled};
+pub(crate) use self::query::{describe_runs, list_items};
+pub(crate) use self::record::Run;
 pub use self::remedy::Remedy;
+use crate::chart::{Cause, is_above};
 
 /// How an instance has come to its present states. `exited` is the outermost state that it has
 /// left, even if it has entered it again.

@@ -1,6 +1,19 @@
 //! Opens and closes runs as an instance moves.
 
-use quorate_definition::invocation::{ForEach, Work};
+use std::sync::Arc;
+
+use quorate_api::relations::EventCauseKind;
+use quorate_definition::Definition;
+use quorate_definition::invocation::{ForEach, Invocation, InvocationId, OutcomeKind, Work};
+
+use super::RevisionKind;
+use super::changes::{RunChanges, path_of};
+use super::record::{Declaration, Item, Phase, Run, RunWork, Source, Target};
+use crate::chart::Cause;
+use crate::cost::MACROSTEP_BUDGET;
+use crate::events::EndedTask;
+use crate::instance::{ActiveRun, Apply, Instance, Runs};
+use crate::job::Step;
 
 /// Whether an instance keeps the latest run of an invocation after it has left the state. The outcome
 /// of a single task is in the history, so its run is kept only for a `forEach` that reads it.

@@ -1,6 +1,12 @@
 //! Describes runs and their items for clients.
 
 use quorate_api::relations as api;
+use quorate_definition::invocation::OutcomeKind;
+use quorate_definition::meter::Meter;
+
+use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target, run_key};
+use crate::blocked::Hold;
+use crate::instance::{Database, Instance};
 
 /// The most stopping runs that the description of an instance has. The list of its items covers all runs.
 const MAX_DESCRIBED: usize = 512;

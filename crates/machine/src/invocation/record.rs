@@ -7,7 +7,27 @@
 //!
 //! A parent is given by the event that created it.
 
+use std::sync::Arc;
+
+use quorate_api::incident::WorkKind;
+use quorate_api::task::TaskId;
+use quorate_definition::Definition;
+use quorate_definition::expr::Data;
 use quorate_definition::invocation::{Invocation, InvocationId, OutcomeKind};
+use quorate_definition::meter::Meter;
+use quorate_store::Slice;
+use serde::{Deserialize, Serialize};
+
+use crate::blocked::{Hold, Subject};
+use crate::catalog::MachineId;
+use crate::cost::record_cost;
+use crate::error::Failure;
+use crate::events::{Address, EndedTask, EventId, Origin};
+use crate::instance::{Apply, Instance};
+use crate::job::{ItemKey, Job, Outcome, RunKey};
+use crate::storage::key::{Key, kind};
+use crate::storage::record::{decode, to_slice};
+use crate::storage::{Storage, broken_invariant};
 
 /// The logical size of the key of a run or an item.
 pub(super) const KEY_BYTES: u64 = 32;

@@ -1,5 +1,18 @@
 //! Applies an operator's remedy to an item or a run that is an incident.
 
+use std::sync::Arc;
+
+use quorate_definition::invocation::OutcomeKind;
+use serde::{Deserialize, Serialize};
+
+use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
+use super::start::{CreateChild, Template};
+use crate::error::{Failure, Reason};
+use crate::instance::{Apply, Instance, LinkStatus};
+use crate::job::Outcome;
+use crate::storage::broken_invariant;
+use crate::task::{Ending, Output};
+
 /// What an operator does with an incident.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Remedy {

@@ -1,6 +1,22 @@
 //! Counts the items of a run, and starts them.
 
-use quorate_definition::invocation::{Child, ForEach, Items, MAX_DEPTH, Work};
+use std::sync::Arc;
+
+use quorate_definition::expr::{Data, Scope};
+use quorate_definition::invocation::{
+    Child, ForEach, Invocation, Items, MAX_DEPTH, OutcomeKind, Work,
+};
+use quorate_definition::task::InputError;
+use quorate_definition::{Definition, MAX_ID_BYTES};
+
+use super::record::{Item, ItemStatus, Phase, Run, Source, Target};
+use crate::cost::WRITE_COST;
+use crate::error::{Failure, Reason, truncated};
+use crate::events::EventId;
+use crate::instance::{Apply, Demand, LinkStatus, NewInstance, ParentLink};
+use crate::job::{Outcome, RunKey};
+use crate::storage::broken_invariant;
+use crate::task::{Arguments, NewTask};
 
 /// Leaves room in a default id for the number of the run and the index.
 const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;

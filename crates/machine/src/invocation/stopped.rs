@@ -5,6 +5,15 @@
 //! survives any crash, precedes any later command, and a loop through it is slowed like one through
 //! timers. The entry that makes it due also delivers it, as far as its budget goes.
 
+use quorate_definition::task::{STOPPED_EVENT, TaskEvent};
+use quorate_definition::{Definition, StateId};
+
+use super::RevisionKind;
+use crate::cost::MACROSTEP_BUDGET;
+use crate::error::Reason;
+use crate::instance::{Apply, Instance};
+use crate::job::Step;
+
 impl RevisionKind<'_> {
     /// Whether the instance has come to a state that handles the event.
     pub(super) fn begins_to_await_stopped(self, definition: &Definition, leaf: StateId) -> bool {

@@ -1,5 +1,14 @@
 //! What is particular to the items that are tasks.
 
+use quorate_api::task::TaskOutcome;
+
+use super::record::{Item, Phase, Run};
+use crate::error::Failure;
+use crate::events::Attempt;
+use crate::instance::Apply;
+use crate::job::Outcome;
+use crate::task::{Ending, Task};
+
 impl Apply<'_> {
     /// Gives a run the last attempt of one of its tasks. If the item ends, the task is removed. If the
     /// item becomes an incident, the task stays in its queue as failed, and keeps its output. The caller

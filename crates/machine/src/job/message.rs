@@ -1,5 +1,12 @@
 //! An event that the cluster has accepted, and that its receiver has yet to take.
 
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+
+use crate::chart::Outgoing;
+use crate::events::{Address, Details, Origin, Signature};
+
 /// The event of a `send`, or a deferred event, with all that its transition and the history need.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Message {

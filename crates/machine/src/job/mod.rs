@@ -8,6 +8,17 @@
 mod message;
 mod queue;
 
+use std::sync::Arc;
+
+use quorate_definition::TimerId;
+use quorate_definition::invocation::OutcomeKind;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::message::{Message, Sender};
+pub(crate) use self::queue::{JobWriter, Jobs};
+use crate::error::{Failure, Reason};
+use crate::events::{Address, EventId};
+
 /// A piece of work. Variants are stored by number, so add new ones at the end.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Job {

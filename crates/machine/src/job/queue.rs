@@ -6,6 +6,20 @@
 //! | `CHANNEL` channel | the sequence numbers of its held jobs; exists while a job of it waits |
 //! | `HELD_JOB` channel, sequence number | a [`Job`] that must not overtake the waiting one |
 
+use std::ops::Range;
+use std::sync::Arc;
+
+use quorate_definition::meter::Meter;
+use serde::{Deserialize, Serialize};
+
+use super::{Channel, Job};
+use crate::cost::{LOOKUP_COST, record_cost};
+use crate::quota::Quota;
+use crate::storage::audit::Audit;
+use crate::storage::key::{Key, kind};
+use crate::storage::record::{decode, to_slice};
+use crate::storage::{SharedMap, Storage, broken_invariant};
+
 /// The metadata of the queues. A clone is cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Jobs {

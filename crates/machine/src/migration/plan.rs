@@ -7,7 +7,7 @@ use quorate_definition::meter::Meter;
 use super::chain::Chain;
 use crate::error::QueryError;
 use crate::instance::{Database, Leaf};
-use crate::invocation::TaskForecast;
+use crate::invocation::RunChanges;
 
 /// What a dry run has found out about the oldest instances with one version and state.
 #[derive(Default)]

@@ -16,6 +16,7 @@ pub use self::run::{SimulationError, simulate};
 pub use self::worker::{Failure, TaskAction, Worked, describe_tasks};
 use crate::chart::Trigger;
 use crate::instance::ProposeCommand;
+use crate::limits::Limits;
 use crate::state::{Command, Registry, Reply};
 use crate::time_zone::TimeZones;
 

@@ -14,6 +14,7 @@ use crate::bulk::BulkCommand;
 use crate::catalog::MAX_DEFINITION_BYTES;
 use crate::error::{CheckError, at_most, check_instance, check_json, check_machine};
 use crate::instance::{ImportCommand, NewInstance, ProposeCommand};
+use crate::repair::RepairCommand;
 use crate::task::{Operation, TaskCommand};
 use crate::time_zone::TimeZones;
 use crate::webhook::WebhookChange;

@@ -22,6 +22,7 @@ use crate::access::{Access, Principals};
 use crate::catalog::Machine;
 use crate::instance::{Apply, Database};
 use crate::limits::Limits;
+use crate::scheduler::Scheduler;
 use crate::storage::Storage;
 use crate::task::TaskStep;
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};

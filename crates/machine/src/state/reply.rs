@@ -8,6 +8,7 @@ use crate::catalog::Defined;
 use crate::error::{Applied, Failure, Rejected, TableOutcome};
 use crate::instance::{Accepted, Committed, Created, Deferred, Deleted, Ignored};
 use crate::migration::Migrated;
+use crate::repair::Repaired;
 use crate::task::TaskReply;
 use crate::worker::TaskApplied;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use quorate_api::task::{AttemptOutcome, LeaseStatus, ReportStatus, error_code};
+use quorate_definition::invocation::OutcomeKind;
 
 use super::command::{Output, Renewal};
 use super::keys::Part;
-use super::queue::Tasks;
-use super::record::{OutcomeKind, Phase, Task};
-use super::reply::{RenewalResult, ReportResult};
+use super::record::{Phase, Task};
+use super::reply::RenewalResult;
 use super::{Target, TaskWriter};
 use crate::error::Failure;
 use crate::events::Attempt;

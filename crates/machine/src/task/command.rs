@@ -4,9 +4,9 @@
 //! or a variant; add a variant, and use it from a new feature level on.
 
 use std::fmt;
-use std::str::FromStr;
 
-use quorate_api::task::{self as api, Lease, TaskId, error_code};
+use quorate_api::task as api;
+use quorate_api::task::{Lease, error_code};
 use quorate_definition::task::{MAX_COUNT, MAX_KEY_BYTES};
 use quorate_definition::{MAX_NAME_BYTES, check_name};
 use serde::{Deserialize, Serialize};

@@ -19,7 +19,6 @@ use std::cmp::Reverse;
 use quorate_api::task::TaskStatus;
 use serde::{Deserialize, Serialize};
 
-use crate::events::EventId;
 use crate::storage::key::{Key, kind, last_number, second_last_number};
 
 const TASK: u8 = kind::TASKS;

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use quorate_definition::expr::Scope;
+use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::task::InputError;
 
 use super::TaskWriter;
 use super::keys::Part;
-use super::record::{ItemLink, OutcomeKind, Phase, Task};
+use super::record::{Phase, Task};
 use crate::error::Failure;
 use crate::events::Address;
+use crate::job::ItemKey;
 use crate::storage::broken_invariant;
 
 /// A task that is to be created.

@@ -70,22 +70,20 @@ mod reply;
 mod rotation;
 mod write;
 
-use quorate_api::task::{Lease, TaskId};
+use quorate_api::task::Lease;
 use quorate_definition::meter::Meter;
 
-pub(crate) use self::attempt::{Ending, Next};
+pub(crate) use self::attempt::Ending;
 pub use self::command::{
     Action, FlowLimits, LeaseRequest, MAX_CODE_BYTES, MAX_DELAY_MS, MAX_MESSAGE_BYTES,
-    MAX_STACK_BYTES, Operation, Output, RateLimit, Renewal, Report, Resolution, ResolveCursor,
-    Selection, TaskCommand,
+    MAX_STACK_BYTES, Operation, Output, RateLimit, Renewal, Report, TaskCommand,
 };
 pub(crate) use self::keys::QueueId;
 pub(crate) use self::lifecycle::{Arguments, NewTask};
 pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
-pub(crate) use self::record::{ItemLink, OutcomeKind, TIMED_STATUSES, Task};
-pub use self::reply::{RenewalResult, ReportResult, Resolved, Skipped, TaskReply};
-pub(crate) use self::selection::Selected;
+pub(crate) use self::record::{TIMED_STATUSES, Task};
+pub use self::reply::{RenewalResult, ReportResult, TaskReply};
 pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
 use crate::quota::Quota;
 use crate::storage::Storage;

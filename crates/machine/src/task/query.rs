@@ -15,7 +15,7 @@ use super::record::{Phase, Task};
 use super::{Target, TaskReader, keys};
 use crate::catalog::Machine;
 use crate::error::{MAX_SUGGESTION_CANDIDATES, PAGE_BYTES, QueryError, reading};
-use crate::events::{Attempt, EventId};
+use crate::events::Attempt;
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, second_last_number};
 

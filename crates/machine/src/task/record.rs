@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_api::task::{Lease, TaskId, TaskOutcome, TaskStatus};
+use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
@@ -11,8 +12,8 @@ use super::keys::{Part, QueueId};
 use super::{Target, TaskReader, keys};
 use crate::cost::LOOKUP_COST;
 use crate::error::Failure;
-use crate::events::{Attempt, EndedTask, EventId};
-use crate::outbox::ItemKey;
+use crate::events::{Attempt, EndedTask};
+use crate::job::ItemKey;
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, text_of};
 use crate::storage::record::decode;

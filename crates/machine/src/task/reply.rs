@@ -1,10 +1,10 @@
 //! The replies to task commands. They are cached for retries and hashed to compare nodes, so they
 //! hold no inputs, and no messages whose wording a release could change.
 
-use quorate_api::task::{self as api, Lease, LeaseStatus, ReportStatus, TaskId};
+use quorate_api::task as api;
+use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use serde::{Deserialize, Serialize};
 
-use super::command::ResolveCursor;
 use crate::error::Failure;
 
 /// The reply to a [`TaskCommand`](super::TaskCommand) that was not rejected.

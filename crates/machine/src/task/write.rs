@@ -10,6 +10,7 @@ use super::rotation::{KeyState, KeyWriter};
 use super::{TaskWriter, keys};
 use crate::cost::INDEX_ENTRY_COST;
 use crate::error::Failure;
+use crate::storage::key::Key;
 use crate::storage::record::to_slice;
 
 impl Task {

@@ -3,6 +3,17 @@
 //! They are due like a timer of the instance, and are in the same index. So they are offered before any
 //! later command or message.
 
+use std::sync::Arc;
+
+use quorate_api::incident::WorkKind;
+use quorate_api::proposal::Expect;
+
+use crate::chart::{Cause, Decision, Outgoing, Payload, Trigger, fire};
+use crate::error::Reason;
+use crate::events::Address;
+use crate::instance::{Apply, Instance, Offer};
+use crate::job::{Job, Message, Step};
+
 impl Apply<'_> {
     /// Offers the next deferred event, and saves the instance. The others stay due until all have been
     /// offered.

@@ -6,6 +6,7 @@ use crate::cost::WRITE_COST;
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::Details;
 use crate::instance::{Apply, Deleted};
+use crate::job::Job;
 
 impl Apply<'_> {
     /// Deletes an instance in a final state, or with `force` in any state.

@@ -10,8 +10,9 @@ use crate::chart::{
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::{Details, Origin, Signature};
 use crate::instance::{
-    Accepted, Apply, Committed, Created, Ignored, Instance, NewInstance, ProposeCommand,
+    Accepted, Apply, Committed, Created, Demand, Ignored, Instance, NewInstance, ProposeCommand,
 };
+use crate::job::Step;
 
 /// The event name that is reported for a forced transition. No declared event can have this name.
 const FORCED: &str = "(force)";

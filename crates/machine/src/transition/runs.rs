@@ -1,6 +1,19 @@
 //! Does the jobs of runs. `invocation` decides, and this file writes the transitions of parents and
 //! children.
 
+use std::sync::Arc;
+
+use quorate_api::incident::WorkKind;
+use quorate_api::proposal::Expect;
+
+use super::propose::Source;
+use crate::blocked::{Hold, Subject};
+use crate::chart::Trigger;
+use crate::error::{Applied, Failure, Reason};
+use crate::instance::{Accepted, Apply, LinkStatus, NewInstance, ParentLink, ProposeCommand};
+use crate::invocation::{Cancellation, Remedy, Run};
+use crate::job::{ChildReport, ItemKey, Job, RunKey};
+
 fn create_child(apply: &mut Apply<'_>, new: NewInstance<'_>) -> Result<(), Reason> {
     apply.create(new).map(drop).map_err(|rejected| rejected.reason)
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_api::incident::WorkKind;
 use quorate_definition::meter::JSON_BYTES_PER_UNIT;
 use quorate_definition::task::STOPPED_EVENT;
 
@@ -9,6 +10,7 @@ use crate::chart::{Cause, Trigger};
 use crate::events::Details;
 use crate::instance::{Apply, Instance};
 use crate::invocation::is_unhandled;
+use crate::job::Step;
 use crate::task::TaskStep;
 
 impl Apply<'_> {

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use quorate_api::incident::WorkKind;
 use quorate_definition::TimerKind;
 
 use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
-use crate::cost::{MACROSTEP_BUDGET, SEEK_COST};
-use crate::error::Reason;
+use crate::cost::{MACROSTEP_BUDGET, SEEK_COST, WRITE_COST};
+use crate::error::{Failure, Reason};
 use crate::events::{Address, Details};
-use crate::instance::{Apply, Instance, LOOP_PAUSE_MS_OVER_QUOTA};
+use crate::instance::{Apply, Instance};
+use crate::job::Step;
 use crate::storage::key::text_of;
 
 /// A timer can start another one that is due at once, or by the next entry. After this many in a

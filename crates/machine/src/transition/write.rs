@@ -3,10 +3,14 @@
 
 use std::sync::Arc;
 
-use crate::chart::{Cause, StateChange};
-use crate::events::{Details, EndedTask, EventKind};
+use quorate_api::relations::EventCauseKind;
+
+use crate::chart::{Cause, Outgoing, StateChange};
+use crate::error::Failure;
+use crate::events::{Details, EventKind};
 use crate::instance::{Apply, Instance, MigratingInstance, NewInstance};
 use crate::invocation::{Decided, RevisionKind};
+use crate::job::{Job, Message, Sender, Step};
 
 impl Apply<'_> {
     /// Adds an instance of the newest version. The id must be unused, and `change` must have a

@@ -1,6 +1,6 @@
 //! Ends the leases and the delays of tasks when their time has come.
 
-use crate::instance::{Apply, Database};
+use crate::instance::Apply;
 use crate::task::{Ending, QueueId, TIMED_STATUSES, TaskStep};
 
 impl Apply<'_> {

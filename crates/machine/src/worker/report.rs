@@ -1,5 +1,11 @@
 //! Applies the outcome of an attempt to the task and to its run.
 
+use quorate_api::task::{Lease, ReportStatus};
+
+use crate::error::{Applied, Failure, Reason, Rejected};
+use crate::instance::{Apply, Committed};
+use crate::task::{Action, Ending, MAX_DELAY_MS, Output, Report, ReportResult, Target, Task};
+
 impl Apply<'_> {
     pub(super) fn report(&mut self, target: Target<'_>, report: Report) -> ReportResult {
         let held = self.tasks().held_task(target, report.lease);

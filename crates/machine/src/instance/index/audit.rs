@@ -4,6 +4,7 @@ use quorate_definition::meter::Meter;
 use quorate_store::{Slice, Table};
 
 use super::{DeadlineCache, Indexed, Reindexing, age, occupancy};
+use crate::instance::deferred::audit_deferred;
 use crate::instance::record::{id_of, instance_key};
 use crate::instance::{Database, Instance};
 use crate::storage::Storage;

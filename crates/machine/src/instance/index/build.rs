@@ -4,7 +4,7 @@
 //! states. Until it is complete, commands update both generations and queries use the old one,
 //! which is then removed in timer entries too.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_definition::meter::Meter;

@@ -1,8 +1,10 @@
 //! Checks of the whole state, for tests.
 
 use super::View;
-use crate::fan_out::audit_fan_outs;
-use crate::invocation::audit_owners;
+use crate::blocked::Blocked;
+use crate::instance::{Instance, audit_deferred};
+use crate::invocation::audit_runs;
+use crate::job::Job;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 

@@ -1,6 +1,13 @@
 //! Queries about incidents and waiting work.
 
 use quorate_api::incident::{BlockedCounts, Incident, IncidentFilter, IncidentList, WaitingList};
+use quorate_definition::meter::Meter;
+
+use super::View;
+use crate::blocked::{Blocked, BlockedWork, Status};
+use crate::error::{QueryError, reading};
+use crate::events::{Address, EventId};
+use crate::instance::{Database, Instance, LinkStatus};
 
 /// How many of each sort of blocked work the description of an instance has.
 const MAX_DESCRIBED: usize = 20;

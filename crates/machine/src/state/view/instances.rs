@@ -5,8 +5,8 @@ use quorate_api::instance::{Count, Instance, InstanceSummary};
 
 use super::View;
 use crate::error::{QueryError, reading};
-use crate::fan_out::describe_fan_outs;
-use crate::instance::{Filter, InstanceRecord, Tally};
+use crate::instance::{Filter, Tally};
+use crate::invocation::describe_runs;
 
 impl View {
     /// Returns the number of instances of all machines.

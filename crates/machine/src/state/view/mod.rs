@@ -21,6 +21,7 @@ use crate::access::{Access, Principals};
 use crate::error::{QueryError, Rejected, reading};
 use crate::instance::{Database, StateUsage};
 use crate::migration::plan_migration;
+use crate::scheduler::Scheduler;
 use crate::statistics::{Activity, Series};
 use crate::upgrade::Upgrade;
 use crate::webhook::{Parked, Webhook, Webhooks};

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use quorate_api::relations::{BlockedFanOut, ChildList};
+use quorate_api::relations::ChildList;
 use quorate_definition::Definition;
 
 use super::View;
 use crate::error::{QueryError, reading};
-use crate::fan_out::{blocked_fan_outs, list_items};
-use crate::outbox::holding_queue;
+use crate::invocation::list_items;
 
 impl View {
     /// Returns the latest versions of the other machines that invoke `machine` or send it messages.

@@ -149,7 +149,14 @@ impl Checked {
             let instances: Vec<_> =
                 addresses.iter().map(|(machine, id)| view.instance(machine, id).ok()).collect();
             let tasks = MACHINES.map(|machine| view.task_changes(machine));
-            (instances, tasks, view.outbox_lengths(), view.feed_end(), view.storage_usage())
+            (
+                instances,
+                tasks,
+                view.queued_jobs(),
+                view.blocked_counts(),
+                view.feed_end(),
+                view.storage_usage(),
+            )
         };
         let expected = observe(&before);
         let found = observe(&self.registry);
@@ -192,8 +199,7 @@ impl Checked {
             view.parked(webhook, webhook.parked.positions(None))?;
         }
         view.counters();
-        view.state_usage()?;
-        view.blocked_fan_outs().map(drop)
+        view.state_usage().map(drop)
     }
 
     pub(crate) fn checkpoint(&mut self) {
@@ -291,7 +297,7 @@ impl Checked {
             let Some(at_ms) = self.registry.wake_at_ms() else { return Ok(()) };
             self.wake(self.next_entry(at_ms.max(self.last.timestamp_ms)));
         }
-        let what = format!("messages in the outbox: {:?}", self.registry.outbox_lengths());
+        let what = format!("queued jobs: {:?}", self.registry.queued_jobs());
         Err(Violation::liveness("an empty cluster comes to rest", what))
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_api::incident::{WaitReason, WorkKind};
 use quorate_api::instance::Instance;
-use quorate_api::relations::FanOutStatus;
+use quorate_api::relations::InvocationStatus;
 use quorate_api::task::{Task, TaskStatus};
-use quorate_machine::task::TaskReply;
+
 use quorate_machine::{DefineOutcome, Reply, TableOutcome, View};
 use strum::VariantArray;
 
@@ -28,12 +29,20 @@ enum Situation {
     TaskCancelling,
     ItemLeased,
     ItemRetried,
-    FanOutHalfStarted,
-    FanOutStopping,
-    FanOutBlocked,
+    InvocationHalfStarted,
+    InvocationStopping,
+    ChildIncident,
+    TimerIncident,
+    MessageIncident,
+    DeferredEventIncident,
+    TransitionIncident,
+    WaitingForQuota,
+    WaitingForLimit,
+    WaitingForInvocation,
+    CancelRejected,
     ParentWaiting,
     ParentGone,
-    MessageUnderWay,
+    JobQueued,
     IndexBuilding,
     AboveQuota,
     AboveWatermark,
@@ -48,7 +57,9 @@ impl Situation {
             |test: &dyn Fn(&Instance) -> bool| subject.instance.as_ref().is_some_and(test);
         let has_task = |status| subject.tasks().any(|task| task.status == status);
         let is_retried = |task: &Task| task.lease.is_some() && task.attempt > 1;
-        let mut fan_outs = subject.instance.iter().flat_map(|instance| &instance.fan_outs);
+        let has_incident = |kind| instance(&|it| it.incidents.iter().any(|it| it.kind == kind));
+        let waits_for = |reason| instance(&|it| it.waiting.iter().any(|it| it.reason == reason));
+        let mut runs = subject.instance.iter().flat_map(|instance| &instance.invocations);
         let parent = subject.instance.as_ref().and_then(|instance| instance.parent.as_ref());
         match self {
             Situation::MachineMissing => view.definition(machine, None).is_err(),
@@ -69,17 +80,25 @@ impl Situation {
             Situation::TaskCancelling => has_task(TaskStatus::Cancelling),
             Situation::ItemLeased => subject.items.iter().any(|task| task.lease.is_some()),
             Situation::ItemRetried => subject.items.iter().any(is_retried),
-            Situation::FanOutHalfStarted => fan_outs.any(|it| {
-                let started = it.running + it.completed + it.failed;
-                it.status == FanOutStatus::Running && (1..it.total).contains(&started)
+            Situation::InvocationHalfStarted => runs.any(|it| {
+                let started = it.running + it.completed + it.failed + it.incidents;
+                it.status == InvocationStatus::Running && (1..it.total).contains(&started)
             }),
-            Situation::FanOutStopping => fan_outs.any(|it| it.status == FanOutStatus::Stopping),
-            Situation::FanOutBlocked => fan_outs.any(|it| it.problem.is_some()),
+            Situation::InvocationStopping => runs.any(|it| it.status == InvocationStatus::Stopping),
+            Situation::ChildIncident => has_incident(WorkKind::Child),
+            Situation::TimerIncident => has_incident(WorkKind::Timer),
+            Situation::MessageIncident => has_incident(WorkKind::Message),
+            Situation::DeferredEventIncident => has_incident(WorkKind::DeferredEvent),
+            Situation::TransitionIncident => has_incident(WorkKind::Transition),
+            Situation::WaitingForQuota => waits_for(WaitReason::Quota),
+            Situation::WaitingForLimit => waits_for(WaitReason::Limit),
+            Situation::WaitingForInvocation => waits_for(WaitReason::Invocation),
+            Situation::CancelRejected => waits_for(WaitReason::CancelRejected),
             Situation::ParentWaiting => parent.is_some_and(|it| it.waiting),
             Situation::ParentGone => {
                 parent.is_some_and(|it| it.waiting && view.instance(&it.machine, &it.id).is_err())
             }
-            Situation::MessageUnderWay => view.pending_messages(machine) > 0,
+            Situation::JobQueued => view.queued_jobs().iter().any(|(name, _)| name == machine),
             Situation::IndexBuilding => view.is_building_indexes(machine),
             Situation::AboveQuota => {
                 let usage = view.storage_usage();
@@ -158,7 +177,7 @@ fn is_accepted(reply: &Reply) -> bool {
         Reply::Transacted(transacted) => transacted.failed.is_none(),
         Reply::Migrated(migrated) => migrated.moved > 0,
         Reply::Bulk(bulk) => bulk.counts.committed > 0,
-        Reply::Task(TaskReply::Resolved(step)) => step.resolved > 0,
+        Reply::Repaired(step) => step.repaired > 0,
         _ => true,
     }
 }

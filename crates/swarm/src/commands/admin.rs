@@ -126,6 +126,7 @@ impl Draft<'_> {
                 machine: self.maybe(600, |it| it.subject.machine.to_owned()),
                 id: self.maybe(100, |it| it.subject.id.clone()),
                 state: self.maybe(100, Self::state),
+                incidents: self.rng.chance(100),
             },
             is_paused: self.rng.chance(100),
             max_attempts: self.one_of(&[0, 1, 1, 2]),

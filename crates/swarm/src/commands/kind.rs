@@ -1,7 +1,9 @@
 //! The kinds of commands.
 
-use quorate_machine::task::{Action, Operation, Resolution};
-use quorate_machine::{AccessChange, BulkAction, Command, ImportCommand, Trigger, WebhookChange};
+use quorate_machine::task::{Action, Operation};
+use quorate_machine::{
+    AccessChange, BulkAction, Command, ImportCommand, Remedy, Trigger, WebhookChange,
+};
 use strum::VariantArray;
 
 /// A variant of [`Command`], or of an enum inside it.
@@ -31,8 +33,10 @@ pub enum Kind {
     ReportRelease,
     Renew,
     Complete,
-    ResolveRetry,
-    ResolveComplete,
+    Retry,
+    Rerun,
+    Resolve,
+    Discard,
     UpdateQueue,
     Identify,
     AddPrincipal,
@@ -82,6 +86,12 @@ impl Kind {
                 BulkAction::Purge { .. } => Kind::BulkPurge,
             },
             Command::Task(task) => Kind::of_operation(&task.operation),
+            Command::Repair(repair) => match repair.remedy {
+                Remedy::Retry { rerun: false } => Kind::Retry,
+                Remedy::Retry { rerun: true } => Kind::Rerun,
+                Remedy::Resolve(_) => Kind::Resolve,
+                Remedy::Discard => Kind::Discard,
+            },
             Command::Access(AccessChange::Add { .. }) => Kind::AddPrincipal,
             Command::Access(AccessChange::Revoke { .. }) => Kind::RevokePrincipal,
             Command::Access(AccessChange::Key { .. }) => Kind::SetKey,
@@ -115,8 +125,6 @@ impl Kind {
             },
             Operation::Renew(_) => Kind::Renew,
             Operation::Complete { .. } => Kind::Complete,
-            Operation::Resolve { resolution: Resolution::Retry, .. } => Kind::ResolveRetry,
-            Operation::Resolve { resolution: Resolution::Complete(_), .. } => Kind::ResolveComplete,
             Operation::Update { .. } => Kind::UpdateQueue,
             Operation::Identify => Kind::Identify,
         }
@@ -124,8 +132,10 @@ impl Kind {
 
     /// Applications send more commands than operators do.
     pub(crate) fn weight(self) -> usize {
-        let is_common =
-            matches!(self, Kind::Transact | Kind::ReportComplete | Kind::ReportFail | Kind::Delete);
+        let is_common = matches!(
+            self,
+            Kind::Transact | Kind::ReportComplete | Kind::ReportFail | Kind::Delete | Kind::Retry
+        );
         if is_common { 6 } else { 1 }
     }
 
@@ -133,7 +143,7 @@ impl Kind {
     #[expect(clippy::wildcard_enum_match_arm, reason = "most commands stand alone")]
     pub(crate) fn usual_successors(self) -> &'static [Kind] {
         match self {
-            Kind::ReportFail | Kind::ReportRelease | Kind::ResolveRetry => &[Kind::Poll],
+            Kind::ReportFail | Kind::ReportRelease | Kind::Retry | Kind::Rerun => &[Kind::Poll],
             Kind::AddPrincipal | Kind::SetKey => &[Kind::Signed],
             Kind::WebhookSet => &[Kind::WebhookFailed],
             Kind::WebhookFailed => &[Kind::WebhookFailed, Kind::WebhookRedeliver],

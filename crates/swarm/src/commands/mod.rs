@@ -13,10 +13,10 @@ mod tasks;
 use std::collections::BTreeMap;
 
 use quorate_api::instance::Instance;
-use quorate_api::relations::FanOutStatus;
+use quorate_api::relations::InvocationStatus;
 use quorate_api::task::{Lease, Task};
-use quorate_machine::task::{Operation, Resolution, TaskCommand, TaskReply};
-use quorate_machine::{BulkAction, Command, Filter, Reply, Trigger, View, WebhookChange};
+use quorate_machine::task::{Operation, TaskReply};
+use quorate_machine::{BulkAction, Command, Filter, Remedy, Reply, Trigger, View, WebhookChange};
 use quorate_sim::rng::Rng;
 
 pub(crate) use self::admin::PRINCIPALS;
@@ -49,17 +49,17 @@ pub(crate) struct Subject {
     pub(crate) machine: &'static str,
     pub(crate) id: String,
     pub(crate) instance: Option<Instance>,
-    /// Some open tasks of its fan-outs.
+    /// Some open tasks of an invocation with several items.
     pub(crate) items: Vec<Task>,
 }
 
 impl Subject {
     pub(crate) fn read(view: &View, machine: &'static str, id: &str) -> Subject {
         let instance = view.instance(machine, id).ok();
-        let mut fan_outs = instance.iter().flat_map(|instance| &instance.fan_outs);
+        let mut runs = instance.iter().flat_map(|instance| &instance.invocations);
         let mut items = Vec::new();
-        if let Some(open) =
-            fan_outs.find(|it| it.task.is_some() && it.status != FanOutStatus::Ended)
+        if let Some(open) = runs
+            .find(|it| it.task.is_some() && it.total > 1 && it.status != InvocationStatus::Ended)
         {
             let page = view.children(machine, id, 4, Some(&format!("{}.0", open.number)));
             let ids = page.expect("the instance exists").items.into_iter().filter_map(|it| it.id);
@@ -76,7 +76,7 @@ impl Subject {
 /// What all clients of a run remember.
 #[derive(Default, Debug)]
 pub(crate) struct Clients {
-    /// The number of restores so far; see [`TaskCommand::cluster`].
+    /// The number of restores so far; see [`quorate_machine::task::TaskCommand::cluster`].
     pub(crate) cluster: u32,
     previous: Option<Intent>,
     /// How many more times `previous` is sent. Such bursts fill buffers and queues to their limits.
@@ -162,16 +162,9 @@ impl Clients {
                 *after = reply.next;
                 machine.clone()
             }
-            (
-                Command::Task(TaskCommand {
-                    machine,
-                    operation: Operation::Resolve { cursor, .. },
-                    ..
-                }),
-                Reply::Task(TaskReply::Resolved(reply)),
-            ) if reply.cursor.is_some() => {
-                *cursor = reply.cursor;
-                machine.clone()
+            (Command::Repair(repair), Reply::Repaired(reply)) if reply.cursor.is_some() => {
+                repair.cursor = reply.cursor;
+                repair.machine.clone()
             }
             _ => return,
         };
@@ -220,8 +213,10 @@ impl Draft<'_> {
             Kind::ReportRelease => self.report(Self::release),
             Kind::Renew => self.renew(),
             Kind::Complete => self.complete(),
-            Kind::ResolveRetry => self.resolve(|_| Resolution::Retry),
-            Kind::ResolveComplete => self.resolve(|it| Resolution::Complete(it.output())),
+            Kind::Retry => self.repair(|_| Remedy::Retry { rerun: false }),
+            Kind::Rerun => self.repair(|_| Remedy::Retry { rerun: true }),
+            Kind::Resolve => self.repair(|it| Remedy::Resolve(it.output())),
+            Kind::Discard => self.repair(|_| Remedy::Discard),
             Kind::UpdateQueue => self.update_queue(),
             Kind::Identify => self.task_command(Operation::Identify),
             Kind::AddPrincipal => Command::Access(self.add_principal()),

@@ -1,11 +1,12 @@
-//! Draws the commands of workers, and those of operators about tasks.
+//! Draws the commands of workers, and those of operators about tasks and incidents.
 
-use quorate_api::task::{Lease, TaskId};
-use quorate_machine::Command;
+use quorate_api::incident::IncidentFilter;
+use quorate_api::task::Lease;
 use quorate_machine::task::{
     Action, FlowLimits, HandlerError, LeaseRequest, Operation, Output, RateLimit, Renewal, Report,
-    Resolution, Selection, TaskCommand,
+    TaskCommand,
 };
+use quorate_machine::{Command, Remedy, RepairCommand};
 
 use super::Draft;
 use crate::definitions::TASKS;
@@ -91,18 +92,36 @@ impl Draft<'_> {
         self.task_command(operation)
     }
 
-    pub(super) fn resolve(&mut self, resolution: fn(&mut Self) -> Resolution) -> Command {
-        let ids: Vec<TaskId> = self.subject.tasks().map(|task| task.id).collect();
-        let selection = if self.rng.chance(500) || ids.is_empty() {
-            Selection::Queue {
-                task: self.one_of(&TASKS).to_owned(),
-                code: self.maybe(200, |_| "declined".to_owned()),
-            }
-        } else {
-            Selection::Ids(ids)
+    pub(super) fn repair(&mut self, remedy: fn(&mut Self) -> Remedy) -> Command {
+        let machine = self.subject.machine.to_owned();
+        let mut filter = IncidentFilter {
+            instance: self.maybe(400, |it| it.subject.id.clone()),
+            ..IncidentFilter::default()
         };
-        let resolution = resolution(self);
-        self.task_command(Operation::Resolve { resolution, selection, cursor: None })
+        let page = self.view.incidents(&machine, &filter, 8, None);
+        let incidents = page.map(|page| page.incidents).unwrap_or_default();
+        let mut ids = Vec::new();
+        if let Some(example) = self.rng.pick(&incidents) {
+            if self.rng.chance(500) {
+                ids.push(example.id);
+                ids.extend(
+                    self.maybe(300, |it| it.one_of(&[0, example.id, example.id + 1, u64::MAX])),
+                );
+            } else {
+                filter.kind = self.maybe(300, |_| example.kind);
+                filter.state = self.maybe(100, Self::state);
+                filter.name = self.maybe(300, |_| example.name.clone());
+                filter.code = self.maybe(300, |_| example.error.code.clone());
+            }
+        }
+        Command::Repair(Box::new(RepairCommand {
+            machine,
+            remedy: remedy(self),
+            ids,
+            filter,
+            dry_run: self.rng.chance(100),
+            cursor: None,
+        }))
     }
 
     pub(super) fn update_queue(&mut self) -> Command {

@@ -27,7 +27,13 @@ const VERSIONS: u64 = 3;
 
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
-const EXPECTED_ERRORS: [&str; 2] = ["never end", "cannot target a state with a `limit`"];
+const EXPECTED_ERRORS: [&str; 5] = [
+    "cannot have run",
+    "unknown invocation",
+    "disagree",
+    "never end",
+    "cannot target a state with a `limit`",
+];
 
 /// A valid version of a machine.
 #[derive(Clone, Debug)]
@@ -53,7 +59,8 @@ pub(crate) fn draw(
     scale: Scale,
     rng: &mut Rng,
 ) -> Vec<Version> {
-    let mut author = Author { machine, features, scale, rng, paths: Vec::new() };
+    let mut author =
+        Author { machine, features, scale, rng, paths: Vec::new(), invoked: Vec::new() };
     let mut versions: Vec<Version> = Vec::new();
     for number in 1..=VERSIONS {
         // A version that keeps some states has running work to carry through a migration.
@@ -85,11 +92,16 @@ struct Author<'a> {
     rng: &'a mut Rng,
     /// The paths of all states.
     paths: Vec<String>,
+    /// The names of some invocations that have been drawn for this version.
+    invoked: Vec<Value>,
 }
 
 impl Author<'_> {
     fn definition(&mut self, version: u64, previous: Option<&Version>) -> Value {
+        self.invoked.clear();
+        let invoke = self.maybe(150, |it| it.invoke(""));
         let mut root = self.active_state("");
+        root["invoke"] = invoke;
         if let Some(previous) = previous {
             for (name, state) in previous.source["states"].as_object().into_iter().flatten() {
                 if self.rng.chance(600) {
@@ -119,9 +131,8 @@ impl Author<'_> {
         });
         root["sendRoles"] = self.with(Feature::Roles, 500, |_| json!([ROLE]));
         // Only tasks that are invoked may be declared.
-        let states = root["states"].to_string();
-        for name in TASKS.into_iter().filter(|name| states.contains(&format!(r#""task":"{name}""#)))
-        {
+        let text = root.to_string();
+        for name in TASKS.into_iter().filter(|name| text.contains(&format!(r#""task":"{name}""#))) {
             root["tasks"][name] = self.task();
         }
         if version > 1 {

@@ -11,6 +11,11 @@ fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('.').unwrap_or(("", path))
 }
 
+/// The number of names in a path, which is 0 at the top level.
+pub(super) fn depth(path: &str) -> usize {
+    path.split_terminator('.').count()
+}
+
 fn is_final(path: &str) -> bool {
     matches!(split(path).1, "Done" | "Failed")
 }
@@ -41,9 +46,9 @@ impl Author<'_> {
             return self.final_state(path);
         }
         let mut state = self.active_state(path);
-        state["invoke"] = self.maybe(750, Self::invoke);
+        state["invoke"] = self.maybe(750, |it| it.invoke(path));
         let has_final_child = !state["states"]["Done"].is_null();
-        if has_final_child || (state["invoke"].is_array() && state["states"].is_null()) {
+        if has_final_child || (!state["invoke"].is_null() && state["states"].is_null()) {
             state["onDone"] = self.maybe(800, |it| it.transitions(None));
         }
         state["limit"] = self.with(Feature::StateLimits, 200, |it| {
@@ -74,7 +79,7 @@ impl Author<'_> {
             "entry": self.assignments(200),
             "exit": self.assignments(200),
             "on": self.handlers(path, per_mille),
-            "after": self.with(Feature::Timers, per_mille / 2, Self::timer),
+            "after": self.with(Feature::Timers, per_mille / 2, |it| it.timer(depth(path))),
             "always": self.with(Feature::EventlessTransitions, per_mille / 4, |it| {
                 json!({ "target": it.target(), "guard": it.guard(), "assign": it.assignments(700), "send": it.send() })
             }),
@@ -112,6 +117,9 @@ impl Author<'_> {
         on["send.rejected"] = self
             .with(Feature::Messages, per_mille / 3, |it| it.transitions(Some("size(event.id)")));
         if path.is_empty() {
+            if self.has(Feature::Messages) && self.rng.chance(100) {
+                on["send.rejected"] = json!("ignore");
+            }
             // A declared payload needs a handler.
             on["set"] = self.transition(Some("event.n"));
             on["set"]["from"] = self.maybe(500, |it| it.one_of(&[json!("B"), json!(["A", "B"])]));
@@ -172,9 +180,10 @@ impl Author<'_> {
         json!(format!("#{path}"))
     }
 
-    fn timer(&mut self) -> Value {
+    /// The feed gives only the name of a timer, so those of nested states have different names.
+    fn timer(&mut self, depth: usize) -> Value {
         if self.rng.chance(200) {
-            return json!({ "1500ms": self.transitions(None) });
+            return json!({ format!("{}ms", 1_500 + depth): self.transitions(None) });
         }
         let mut timer = if self.rng.chance(300) {
             json!({ "transitions": self.transitions(None) })
@@ -190,7 +199,7 @@ impl Author<'_> {
             }
             _ => timer["delay"] = self.delay(),
         }
-        json!({ "reminder": timer })
+        json!({ format!("reminder{depth}"): timer })
     }
 
     fn delay(&mut self) -> Value {

@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::data::shared_fields;
+use super::states::depth;
 use super::{Author, EVENTS, MACHINES, TASKS};
+use crate::pick;
 use crate::setup::{Feature, Scale};
 
 impl Author<'_> {
@@ -31,16 +33,28 @@ impl Author<'_> {
         task
     }
 
-    pub(super) fn invoke(&mut self) -> Value {
+    pub(super) fn invoke(&mut self, path: &str) -> Value {
         let machine = self.other_machine().filter(|_| self.has(Feature::Children));
         if machine.is_none() && !self.has(Feature::Tasks) {
             return Value::Null;
         }
         let per_mille = if self.scale == Scale::Large { 900 } else { 250 };
-        if self.has(Feature::FanOuts) && self.rng.chance(per_mille) {
-            return self.list(|it| it.invocation(machine));
-        }
-        self.invocation(machine)
+        let is_list = self.has(Feature::FanOuts) && self.rng.chance(per_mille);
+        let mut position = 0;
+        let mut draw = |author: &mut Self| {
+            let mut invoke = author.invocation(machine);
+            // The feed gives only the name of an invocation, so those that are active together differ.
+            if position > 0 || depth(path) != 1 {
+                invoke["name"] = json!(format!("job{}_{position}", depth(path)));
+            }
+            position += 1;
+            invoke
+        };
+        let invoke = if is_list { self.list(draw) } else { draw(self) };
+        let first = invoke.get(0).unwrap_or(&invoke);
+        self.invoked
+            .extend(["name", "task", "machine"].iter().find_map(|key| first.get(key)).cloned());
+        invoke
     }
 
     /// Draws an invocation of a task, or of `machine`.
@@ -58,8 +72,17 @@ impl Author<'_> {
             invoke["input"] = json!({ "n": self.one_of(&["item", "index"]), "text": "ctx.text" });
             invoke["maxConcurrency"] = self.maybe(400, |it| it.one_of(&[1, 2]));
             invoke["failFast"] = self.maybe(300, |_| json!(false));
-            invoke["collect"] = self.maybe(200, |_| json!(false));
-            result = "event.completed";
+            if !self.invoked.is_empty() && self.rng.chance(400) {
+                let outcomes = self.one_of(&[
+                    vec!["completed", "unknown"],
+                    vec!["failed", "not_started"],
+                    vec!["completed", "failed", "not_started", "unknown"],
+                ]);
+                invoke["forEach"] =
+                    json!({ "invocation": pick(self.rng, &self.invoked), "outcomes": outcomes });
+                invoke["input"]["n"] = self.one_of(&["item", "index", "outcome.output.n"]);
+            }
+            result = pick(self.rng, &["event.completed", "size(event.outcomes)"]);
         }
         // With a transition for each of many invocations, a definition would exceed its size limit.
         let per_mille = if self.scale == Scale::Large { 50 } else { 700 };

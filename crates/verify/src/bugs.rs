@@ -36,7 +36,7 @@ pub struct BugPatch {
     pub check: String,
     /// Seeds that caught the bug when they were recorded.
     pub seeds: Vec<u64>,
-    /// Further options of `sweep`, such as `--relations`.
+    /// Further options of `sweep`, such as `--swarm`.
     pub options: String,
     /// Options of `explore`, and part of the message with which it must fail.
     pub explorer: Option<(String, String)>,

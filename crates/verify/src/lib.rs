@@ -3,7 +3,6 @@
 //! - [`run_config`], [`knobs`], [`shrink`] and [`corpus`] reproduce, minimize and keep failing
 //!   simulator runs.
 //! - [`declared`] adds declared machines to the workload of those runs.
-//! - [`relations`] is another workload, of parents, children and messages.
 //! - [`explore`] is a model checker for small clusters.
 //! - [`golden`] runs protocol scenarios written as text.
 //! - [`damage`], [`partitions`] and [`failover`] measure recovery from specific faults.
@@ -26,7 +25,6 @@ pub mod failover;
 pub mod golden;
 pub mod knobs;
 pub mod partitions;
-pub mod relations;
 pub mod run_config;
 pub mod shrink;
 

@@ -28,11 +28,8 @@ pub struct RunConfig {
     /// Keep the state on disk, which half of the seeds do anyway
     #[arg(long)]
     pub on_disk: bool,
-    /// Use the workload of parents, children and messages instead of the modelled machines
-    #[arg(long)]
-    pub relations: bool,
     /// Use the generator of all commands and all keys instead of the modelled machines
-    #[arg(long, conflicts_with = "relations")]
+    #[arg(long)]
     pub swarm: bool,
     /// Number of initial nodes
     #[arg(long, value_parser = value_parser!(u64).range(1..=5))]
@@ -90,8 +87,6 @@ impl RunConfig {
     pub fn world(&self, trace: TraceMode) -> World {
         let build = if self.swarm {
             quorate_swarm::cluster::world
-        } else if self.relations {
-            crate::relations::world
         } else {
             crate::declared::world
         };
@@ -124,9 +119,6 @@ impl fmt::Display for RunConfig {
         }
         if self.on_disk {
             f.write_str(" --on-disk")?;
-        }
-        if self.relations {
-            f.write_str(" --relations")?;
         }
         if self.swarm {
             f.write_str(" --swarm")?;

@@ -5,15 +5,13 @@ use std::collections::BTreeMap;
 
 use quorate_sim::runner::coverage;
 use quorate_sim::world::Report;
+use quorate_verify::declared;
 use quorate_verify::run_config::RunConfig;
-use quorate_verify::{declared, relations};
 
 /// The counters that must be hit at least once over many runs like `config`.
 pub(super) fn expected(config: &RunConfig) -> Vec<&'static str> {
-    if config.relations {
+    if config.swarm {
         // The runs of the other workload show that the faults are covered.
-        relations::COUNTERS.to_vec()
-    } else if config.swarm {
         quorate_swarm::cluster::COUNTERS.to_vec()
     } else {
         coverage::expected().into_iter().chain(declared::COUNTERS).collect()

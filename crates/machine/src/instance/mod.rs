@@ -97,6 +97,7 @@ struct Instances {
     machines: SharedMap<MachineId, Counts>,
     index_work: Arc<IndexWork>,
     last_run_number: u64,
+    last_capture_number: u64,
     #[serde(skip)]
     deadlines: DeadlineCache,
 }
@@ -236,6 +237,12 @@ impl Database {
     pub(crate) fn next_run_number(&mut self) -> u64 {
         self.instances.last_run_number += 1;
         self.instances.last_run_number
+    }
+
+    /// Captures are numbered apart, because the numbers of runs show in the ids of children.
+    pub(crate) fn next_capture_number(&mut self) -> u64 {
+        self.instances.last_capture_number += 1;
+        self.instances.last_capture_number
     }
 
     pub(crate) fn instance_count(&self) -> u64 {

@@ -83,7 +83,7 @@ impl Apply<'_> {
     }
 
     fn insert_capture(&mut self, scope: &Scope<'_>) -> u64 {
-        let number = self.db.next_run_number();
+        let number = self.db.next_capture_number();
         let record = to_slice(&Capture {
             state: scope.state.to_owned(),
             id: scope.id.to_owned(),

@@ -82,13 +82,13 @@ impl Simulation {
         Ok(Worked { input: input.unwrap_or_default(), report: result })
     }
 
-    /// Returns the open tasks of an instance, including those of its fan-outs. One that does not
+    /// Returns the open tasks of an instance, including those of a `forEach`. One that does not
     /// exist has none.
     pub fn open_tasks(&self, id: &str) -> Vec<Task> {
         self.instance(id).map(|it| self.with_all_tasks(it).tasks).unwrap_or_default()
     }
 
-    /// Adds the open tasks of an instance's fan-outs to its own.
+    /// Adds the open tasks of each `forEach` to the description of an instance.
     pub(super) fn with_all_tasks(&self, mut instance: Instance) -> Instance {
         let Instance { machine, id, tasks, invocations, .. } = &mut instance;
         let mut cursor = None;

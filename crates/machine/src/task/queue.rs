@@ -212,7 +212,7 @@ impl Queue {
         self.due_ms.is_some()
     }
 
-    /// Whether the queue of a deleted machine can go. Tasks of fan-outs can outlive their machine,
+    /// Whether the queue of a deleted machine can go. Tasks can outlive their machine,
     /// because later entries cancel them.
     pub(super) fn is_obsolete(&self) -> bool {
         self.is_dropped && self.counts == TaskCounts::default() && self.is_at_rest()

@@ -7,6 +7,7 @@
 //! | [`schema`] | the keys that each part of a definition accepts |
 //! | [`draft`] | a validated definition, as it was written |
 //! | [`read`], [`write`](mod@write) | from a syntax tree to a draft; from a draft to its canonical tree |
+//! | [`reads`] | the parts of built-in events that the expressions of a draft read |
 //! | [`build`], [`lint`] | from a draft to a definition; likely mistakes in that definition |
 //! | [`parse`] | the entry points, which run these steps |
 //!

@@ -6,9 +6,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use crate::expr::Expression;
 use crate::expr::field::Field;
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
+use crate::expr::{Data, Expression};
 use crate::foundation::meter::{FIELD_COST, Meter};
 
 /// The name of the part that stands for every item of a list.
@@ -152,6 +152,14 @@ impl Analysis<'_> {
                 self.visit(list, needed.within(ITEMS));
                 self.visit(index, WHOLE.clone());
             }
+            // `has(a.b)` compiles to `'b' in a`. That can also search a list, but only one of
+            // strings, of which nothing is ever left out.
+            Operation::BinaryOp(BinaryOp::In, operands) => match &operands[0].what {
+                Operation::Value(Data::String(name)) => {
+                    self.visit(&operands[1], Reads::default().within(name))
+                }
+                _ => operands.iter().for_each(|operand| self.visit(operand, WHOLE.clone())),
+            },
             Operation::Macro(kind, parts) => {
                 // Only `filter` passes the items on to its result.
                 let passed_on = (*kind == Macro::Filter).then(|| needed.items().clone());

@@ -1,5 +1,6 @@
 //! The outcomes of items, and the values that expressions read from them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -116,6 +117,15 @@ pub(super) fn outcome_field(name: &str, others: impl IntoIterator<Item = Field>)
     members.extend(others);
     members.sort_by(|a, b| a.name.cmp(&b.name));
     Field::object(name, members)
+}
+
+/// Returns the `output` of each invocation, but only once for each task. Thousands of invocations can
+/// share one large declaration.
+pub(crate) fn distinct_outputs<'a>(all: &[&'a Invocation]) -> impl Iterator<Item = &'a Field> {
+    let mut tasks = BTreeSet::new();
+    let distinct =
+        all.iter().filter(move |it| it.work.task().is_none_or(|task| tasks.insert(&task.name)));
+    distinct.map(|it| &it.output)
 }
 
 fn result_members(output: &Field) -> [Field; 2] {

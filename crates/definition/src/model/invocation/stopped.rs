@@ -11,7 +11,9 @@ use crate::foundation::meter::{ITEMS_PER_UNIT, Meter};
 use crate::foundation::names::STOPPED_EVENT;
 use crate::model::chart::StateId;
 use crate::model::definition::Definition;
-use crate::model::invocation::outcome::{Collector, outcome_field, stored_output};
+use crate::model::invocation::outcome::{
+    Collector, distinct_outputs, outcome_field, stored_output,
+};
 use crate::model::invocation::{Invocation, ItemOutcome};
 use crate::model::task::{OutputError, TaskEvent};
 
@@ -125,15 +127,12 @@ fn list_field(name: &str, work_key: &str, invocations: &[&Invocation]) -> Field 
         let distinct: BTreeSet<&str> = invocations.iter().map(|it| name(it)).collect();
         distinct.into_iter().map(str::to_owned).collect()
     };
-    // All invocations of a task have the same output.
-    let mut tasks = BTreeSet::new();
-    let distinct =
-        invocations.iter().filter(|it| it.work.task().is_none_or(|task| tasks.insert(&task.name)));
+    let outputs = merge(distinct_outputs(invocations).flat_map(Field::members));
     let item = merge(invocations.iter().filter_map(|it| it.item_field())).pop();
     let members = [
         Field::enumeration("invocation", names(|it| &it.name)),
         Field::enumeration(work_key, names(|it| it.work.name())),
-        Field::object("output", merge(distinct.flat_map(|it| it.output()))).into_optional(),
+        Field::object("output", outputs).into_optional(),
         item.unwrap_or_else(|| Field::new("item", Type::Json).into_optional()),
     ];
     Field::container(name, Type::List, outcome_field("", members))

@@ -298,7 +298,8 @@ impl Reader<'_, '_> {
             self.report.error(found.key_span, path, message, Some(hint.to_owned()));
             return Vec::new();
         }
-        let hint = "this event has `event.tasks`, a list of `{invocation, task, id, index, item, outcome, output}`";
+        let hint = "this event has `event.tasks`, a list of \
+                    `{invocation, task, id, index, item, outcome, output}`";
         let env = Environment::new(self.context).with_event(fields).with_event_hint(hint);
         self.transitions(found, path, source, env, Trigger::BuiltIn)
     }

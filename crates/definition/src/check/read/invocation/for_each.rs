@@ -10,7 +10,7 @@ use crate::check::schema::keys::{OutcomesTable, check_keys};
 use crate::expr::Type;
 use crate::expr::field::Field;
 use crate::foundation::quote::quoted;
-use crate::model::invocation::outcome::variable_fields;
+use crate::model::invocation::outcome::{distinct_outputs, variable_fields};
 use crate::model::invocation::{ForEach, Invocation, OutcomeKind};
 use crate::syntax::members::{find, one_or_many, string};
 use crate::syntax::tree::{Member, Value};
@@ -149,7 +149,7 @@ impl Reader<'_, '_> {
             // Invocations with one name have the same types, but not necessarily the same bounds.
             let namesakes = &namesakes[name];
             let item = if namesakes.len() == 1 { item } else { item.without_constraints() };
-            let is_shared = namesakes.iter().all(|it| it.output == *output);
+            let is_shared = distinct_outputs(namesakes).all(|other| other == output);
             let output = if is_shared { output.clone() } else { output.without_constraints() };
             types.insert(name, OutcomeTypes { item, output });
             pending.extend(next);

@@ -1,11 +1,14 @@
-//! Finds mistakes in a definition that a node could run: warnings, and errors for unknown time zones
-//! and for transitions that certainly never end.
+//! Finds mistakes in a definition that a node could run: warnings, and errors for unknown time zones,
+//! for transitions that certainly never end, and for outcomes that never exist.
+
+mod deferrals;
+mod outcomes;
 
 use std::collections::BTreeSet;
 
-use crate::check::draft::{Draft, DraftHandler, DraftState};
+use crate::check::draft::{Draft, DraftState};
 use crate::expr::Data;
-use crate::foundation::names::{STOPPED_EVENT, is_built_in_event, is_wildcard};
+use crate::foundation::names::{STOPPED_EVENT, is_built_in_event};
 use crate::foundation::quote::quoted;
 use crate::model::chart::{Handler, Repeat, Schedule, Setting, StateId, TimerKind, Transition};
 use crate::model::definition::Definition;
@@ -64,8 +67,10 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
         starved_timers(state, report);
         missing_reentries(definition, state, report);
         unknown_task_events(definition, state, report);
-        unhandled_deferrals(definition, state, report);
+        deferrals::unhandled_deferrals(definition, state, report);
     }
+    deferrals::rejected_deferrals(definition, draft, &exits, report);
+    outcomes::impossible_sources(definition, draft, report);
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
     stranding_timeouts(definition, draft, report);
@@ -184,14 +189,8 @@ fn dead_transitions(
 /// Warns of each task whose state is always left before a worker can run it.
 fn skipped_tasks(definition: &Definition, draft: &Draft, report: &mut Report) {
     for (id, state) in definition.states().zip(&draft.states) {
-        let Some(invoke) = state
-            .invocations
-            .iter()
-            .find(|it| it.invocation.work.task().is_some())
-            .filter(|_| definition.is_leaf(id))
-        else {
-            continue;
-        };
+        let task = state.invocations.iter().find(|it| it.invocation.work.task().is_some());
+        let Some(invoke) = task.filter(|_| definition.is_leaf(id)) else { continue };
         let leaves = |it: &Transition| it.guard.is_none() && it.target.is_some_and(|to| to != id);
         let hint = if definition.active(id).find_map(|it| it.always.first()).is_some_and(leaves) {
             "`always` does not wait for the task; use `onDone` in `invoke`"
@@ -253,21 +252,6 @@ fn unknown_task_events(definition: &Definition, state: &DraftState, report: &mut
             let hint = "use `invoke.stopped`, or the `onDone` or `onError` of `invoke`";
             let path = join(&join(&state.key_path, "on"), event);
             report.warning(state.key_span, &path, message, Some(hint.to_owned()));
-        }
-    }
-}
-
-/// Warns of a deferred event for which no state has a transition.
-fn unhandled_deferrals(definition: &Definition, state: &DraftState, report: &mut Report) {
-    for (event, handler) in &state.on {
-        if matches!(handler, DraftHandler::Defer)
-            && !is_wildcard(event)
-            && definition.transitions_anywhere(event).next().is_none()
-        {
-            let message = format!("{event:?} is deferred, but no state has a transition for it");
-            let hint = "handle it in a later state, or use \"ignore\"".to_owned();
-            let path = join(&join(&state.key_path, "on"), event);
-            report.warning(state.key_span, &path, message, Some(hint));
         }
     }
 }
@@ -354,6 +338,16 @@ fn certain_next(definition: &Definition, leaf: StateId) -> Option<StateId> {
     (always.guard.is_none() && goes_on).then_some(next)
 }
 
+/// Returns the `always` and `onDone` transitions that are tried when `leaf` has been entered.
+fn eventless_transitions(
+    definition: &Definition,
+    leaf: StateId,
+) -> impl Iterator<Item = &Transition> {
+    let node = definition.node(leaf);
+    let done = node.parent.filter(|_| node.is_final).map(|it| &definition.node(it).on_done);
+    definition.active(leaf).map(|state| &state.always).chain(done).flatten()
+}
+
 /// Warns of timeouts whose last transition is followed by `always` or `onDone` transitions that a
 /// `limit` can refuse. The timeout skips a refused transition, and nothing retries that transition
 /// later.
@@ -363,9 +357,7 @@ fn stranding_timeouts(definition: &Definition, draft: &Draft, report: &mut Repor
     for leaf in
         definition.states().filter(|it| definition.is_leaf(*it) && !definition.is_final(*it))
     {
-        let node = definition.node(leaf);
-        let done = node.parent.filter(|_| node.is_final).map(|it| &definition.node(it).on_done);
-        let eventless = definition.active(leaf).map(|state| &state.always).chain(done).flatten();
+        let eventless = eventless_transitions(definition, leaf);
         for next in eventless.filter_map(|it| Some(definition.initial_leaf(it.target?))) {
             sources[usize::from(next.0)].insert(leaf);
             let mut entered =

@@ -135,6 +135,7 @@ impl<'a> Exporter<'a, '_> {
             }
             None => {}
         }
+        tree.check_on_done(index, self.report);
         let on = self.handlers(index, &mut saved);
         out.nest("on", on);
         let after = self.timers(index, &mut saved);

@@ -3,7 +3,7 @@
 //! Every error here goes with a mark in the output that the checker refuses: a key `TODO`, or a
 //! string that starts with `TODO:` where an expression or a target belongs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::parse::MAX_SOURCE_BYTES;
 use crate::check::schema::keys::SCHEDULE_KEYS;
@@ -15,7 +15,7 @@ use crate::syntax::diagnostic::{Report, Span};
 use crate::syntax::members::{find, object};
 use crate::syntax::tree::{Item, Member, Value};
 use crate::syntax::wording::join;
-use crate::xstate::invoke::{actor_name, constant_input};
+use crate::xstate::invoke::{actor_name, constant_input, unique_name};
 use crate::xstate::table::{
     FUNCTION_MARKER, Table, as_list, as_object, as_str, get, get_bool, get_object, get_str,
     is_blank, text,
@@ -436,26 +436,28 @@ impl Importer<'_, '_> {
         let Some(found) = find(node.members, "invoke") else { return };
         let mut converted = Vec::new();
         let mut rest = Vec::new();
+        let mut names = BTreeSet::new();
         for (item, place) in alternatives(found, &node.place) {
-            let (message, hint) = if index == ROOT {
-                (
-                    "the machine itself cannot invoke a task",
-                    "put the states into a parent that does",
-                )
-            } else if as_object(item).is_none() {
-                ("cannot convert \"invoke\"", "it is kept under `TODO`")
+            if as_object(item).is_some() {
+                converted.push(self.invocation(index, item, &place, &mut names).item());
             } else {
-                converted.push(self.invocation(index, item, &place).item());
-                continue;
-            };
-            self.report.todo(item.span, &place, message, Some(hint.to_owned()));
-            rest.push(item.clone());
+                let hint = "it is kept under `TODO`".to_owned();
+                self.report.todo(item.span, &place, "cannot convert \"invoke\"", Some(hint));
+                rest.push(item.clone());
+            }
         }
+        self.tree.check_on_done(index, self.report);
         out.list("invoke", converted);
         todo.list("invoke", rest);
     }
 
-    fn invocation(&mut self, index: usize, item: &Item, place: &str) -> Table {
+    fn invocation(
+        &mut self,
+        index: usize,
+        item: &Item,
+        place: &str,
+        names: &mut BTreeSet<String>,
+    ) -> Table {
         let members = as_object(item).unwrap_or_default();
         let mut out = Table::new(item.span);
         let mut todo = Table::new(item.span);
@@ -466,6 +468,12 @@ impl Importer<'_, '_> {
         let machines = get(saved(self.tree.nodes[ROOT].members), "machines").map(as_list);
         let is_machine = machines.unwrap_or_default().iter().any(|it| as_str(it) == Some(name));
         out.put(if is_machine { "machine" } else { "task" }, text(&task, item.span));
+        // The ids that XState and its editor generate are not valid names, and mean nothing.
+        let id = get_str(members, "id").filter(|id| check_name(id).is_ok());
+        let name = unique_name(id.unwrap_or(&task), names);
+        if name != task {
+            out.put("name", text(&name, item.span));
+        }
         if actor.is_none() {
             let hint =
                 format!("move its code to a handler of the task {task:?}, and remove `TODO`");
@@ -474,7 +482,7 @@ impl Importer<'_, '_> {
         }
         for member in members {
             match member.key.as_str() {
-                // Only actions use these ids, and actions are reported separately.
+                // Only actions use `systemId`, and actions are reported separately.
                 "src" | "id" | "systemId" => {}
                 "input" => out.put("input", self.input(&member.item, &join(place, "input"))),
                 key @ ("onDone" | "onError") => {
@@ -668,10 +676,11 @@ impl Importer<'_, '_> {
         if source == ROOT
             && target.is_some()
             && asked == Some(true)
-            && self.tree.declares(ROOT, &["entry", "exit", "after"])
+            && self.tree.declares(ROOT, &["entry", "exit", "after", "invoke"])
         {
             let message = "the machine itself cannot be entered again";
-            let hint = Some("move its actions and timers to a parent state".to_owned());
+            let hint =
+                Some("move its actions, timers and invocations to a parent state".to_owned());
             self.report.error(item.span, place, message, hint);
             todo.set("reenter", Value::Bool(true));
         }

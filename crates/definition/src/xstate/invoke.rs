@@ -1,5 +1,8 @@
-//! The parts of `invoke` that need no knowledge of the chart: the name of the task, and its input.
+//! The parts of `invoke` that need no knowledge of the chart: its names and its input.
 
+use std::collections::BTreeSet;
+
+use crate::foundation::names::MAX_NAME_BYTES;
 use crate::syntax::canonical::canonical;
 use crate::syntax::tree::{Item, Member, Value};
 use crate::xstate::table::{Table, as_object, get, get_object, get_str, has_function, text};
@@ -10,6 +13,19 @@ pub(super) fn actor_name(invoke: &[Member]) -> Option<&str> {
     let long = Some(get_object(invoke, "src")).filter(|members| members.len() == 1);
     let name = long.map_or(get_str(invoke, "src"), |members| get_str(members, "type"));
     name.filter(|_| !get(invoke, "src").is_some_and(has_function))
+}
+
+/// Returns `wanted`, with a number if that is among the names `taken` in the state, and takes the
+/// result. `wanted` must be a valid name.
+pub(super) fn unique_name(wanted: &str, taken: &mut BTreeSet<String>) -> String {
+    let mut name = wanted.to_owned();
+    let mut number = taken.len();
+    while !taken.insert(name.clone()) {
+        number += 1;
+        let suffix = format!("_{number}");
+        name = format!("{}{suffix}", &wanted[..wanted.len().min(MAX_NAME_BYTES - suffix.len())]);
+    }
+    name
 }
 
 /// Converts an `input` of constants to expressions. `None` if it is not a plain object.

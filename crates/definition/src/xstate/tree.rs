@@ -6,6 +6,7 @@ use crate::foundation::limits::MAX_STATES;
 use crate::foundation::names::{MAX_NAME_BYTES, check_state_name};
 use crate::foundation::quote::quoted;
 use crate::syntax::diagnostic::{Report, Span};
+use crate::syntax::members::find;
 use crate::syntax::tree::{Item, Member};
 use crate::syntax::wording::join;
 use crate::xstate::table::{as_object, get, get_object, get_str, is_blank};
@@ -203,6 +204,16 @@ impl<'a> Tree<'a> {
             }
             _ if self.scope(source, top) == Some(ROOT) => path.clone(),
             _ => format!("#{path}"),
+        }
+    }
+
+    /// Warns of an `onDone` that waits for the invocations of a leaf, which only Quorate does.
+    pub(super) fn check_on_done(&self, index: usize, report: &mut Report) {
+        let node = &self.nodes[index];
+        if let Some(found) = find(node.members, "onDone").filter(|_| node.children.is_empty()) {
+            let message = "Quorate takes this when all invocations are done, but XState never does";
+            let hint = "move it into `invoke`, which means the same in both".to_owned();
+            report.warning(found.key_span, &join(&node.place, "onDone"), message, Some(hint));
         }
     }
 

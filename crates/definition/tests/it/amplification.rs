@@ -1,11 +1,11 @@
 //! A short definition or value cannot ask for much more memory or work than its size suggests.
 
 use quorate_definition::expr::{Data, Expression};
-use quorate_definition::fan_out::ItemResult;
 use quorate_definition::meter::Meter;
-use quorate_definition::task::{StoppedOutcome, StoppedTask};
 use quorate_definition::{Checked, Definition, Format, parse};
 use serde_json::{Value, json};
+
+use crate::invocations::completed;
 
 /// A table with the keys `{prefix}0`, `{prefix}1` and so on.
 fn table(prefix: &str, len: usize, value: impl Fn(usize) -> Value) -> Value {
@@ -31,10 +31,10 @@ fn assert_takes_under(max_mib: u64, run: impl FnOnce()) {
 }
 
 #[test]
-fn fan_outs_and_states_share_the_declarations_that_they_read() {
+fn invocations_and_states_share_the_declarations_that_they_read() {
     let values: Vec<_> = (0..256).map(|n| format!("v{n}")).collect();
     let fields = json!({ "p": object("f", 64, &json!({ "type": "enum", "values": values })) });
-    let invoke = json!([{ "task": "w" }, { "task": "w", "forEach": 2, "input": { "n": "1" } }]);
+    let invoke = json!([{ "task": "w", "name": "one" }, { "task": "w", "forEach": 2, "input": { "n": "1" } }]);
     let mut states = table("s", 100, |n| {
         let next = format!("s{}", n % 99 + 1);
         json!({ "invoke": invoke, "entry": { "b": "has(event.p)" }, "on": { "e": next } })
@@ -84,7 +84,8 @@ fn the_expressions_of_a_definition_share_a_budget_for_their_types() {
 #[test]
 fn invocations_and_entries_pay_for_the_types_that_they_compare() {
     let fields = table("f", 16, |_| wide("a"));
-    let invoke = vec![json!({ "task": "w", "onDone": "End" }); 16];
+    let invocation = |n: u8| json!({ "task": "w", "name": n.to_string(), "onDone": "End" });
+    let invoke: Vec<_> = (0..16).map(invocation).collect();
     let mut states = table("s", 40, |_| json!({ "invoke": invoke }));
     states["End"] = json!({});
     assert_too_much_work(&check(json!({ "context": fields, "states": states })));
@@ -107,21 +108,21 @@ fn the_json_text_in_one_field_has_a_limited_size() {
 }
 
 #[test]
-fn the_defaults_of_many_outputs_are_not_filled_in_beyond_the_size_limit() {
-    let item = object("a", 64, &json!({ "type": "int", "default": 0 }));
-    let invoke = [true, false].map(|fail_fast| json!({ "task": "w", "forEach": 64, "failFast": fail_fast, "input": { "n": "1" } }));
+fn outputs_are_not_collected_beyond_the_size_limit() {
+    let keep = |list| json!({ "assign": { "all": list } });
+    let on_done = keep("event.outputs");
+    let invoke = json!({ "task": "w", "forEach": 64, "input": { "n": "1" }, "onDone": on_done });
     let checked = check(json!({
-        "tasks": { "w": { "output": { "l": { "type": "list", "items": item } } } },
-        "states": { "s0": { "invoke": invoke, "on": { "invoke.stopped": "s1" } }, "s1": {} },
+        "context": { "all": { "type": "json" } },
+        "tasks": { "w": { "output": { "text": { "type": "string" } } } },
+        "states": { "s0": { "invoke": invoke, "on": { "invoke.stopped": keep("event.tasks") } } },
     }));
     let definition = checked.definition.unwrap();
     let meter = Meter::default();
-    let output = json!({ "l": vec![json!({}); 200] }).to_string();
-    for fan_out in definition.fan_outs() {
-        let results = [ItemResult::Output(&output); 64];
-        assert_takes_under(4, || assert!(fan_out.done_event(64, 0, &results, &meter).is_err()));
-    }
-    let outcome = StoppedOutcome::Completed;
-    let tasks = [StoppedTask { id: "1", task: "w", outcome, output: Some(&output) }; 64];
-    assert_takes_under(16, || assert!(definition.stopped_event(&tasks, &[], &meter).is_some()));
+    let output = json!({ "text": "x".repeat(200_000) }).to_string();
+    let mut items = std::iter::repeat_n(completed("w", &output), 64);
+    assert_takes_under(4, || {
+        assert!(definition.invocations()[0].done_event(64, 0, &mut items, &meter).is_err());
+        assert!(definition.stopped_event(definition.initial(), &mut items, &meter).is_err());
+    });
 }

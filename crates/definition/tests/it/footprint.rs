@@ -17,6 +17,20 @@ fn the_footprint_covers_what_a_definition_allocates() {
         ("expressions", repeat(20, |n| format!("states.B.on.e{n}.guard = '{negations}'"))),
         ("timers", repeat(500, |n| format!("states.s{n}.after.1s = 'A'"))),
         ("tasks", repeat(200, |n| format!("states.s{n}.invoke.task = 't{n}'"))),
+        (
+            "items",
+            repeat(200, |n| {
+                format!(
+                    "[states.s{n}.invoke]\nmachine = 'c'\nforEach = 2\nid = 'item'\n\
+                     onDone.guard = 'event.outcomes[0].error.code == id'"
+                )
+            }),
+        ),
+        (
+            "what each leaf reads",
+            repeat(500, |n| format!("states.s{n} = {{}}"))
+                + "on.'invoke.stopped'.guard = 'event.tasks[0].index > 0'",
+        ),
         ("tags", repeat(200, |n| format!("states.s{n}.tags = ['a', 'b', 'c', 'd', 'e']"))),
         (
             "payloads that are copied to states",

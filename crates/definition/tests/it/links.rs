@@ -86,8 +86,8 @@ fn the_canonical_form_keeps_every_key() {
         states.A.on.early = "defer"
         states.A.onDone = "B"
         states.A.invoke = [
-          { machine = "c", forEach = "[1, 2]", id = "item", input.n = "index", maxConcurrency = 1, failFast = false, collect = false, cancelEvent = "stop", output.n.type = "int" },
-          { machine = "d", abandon = true, onError = "C" },
+          { machine = "c", forEach = "[1, 2]", id = "item", input.n = "index", maxConcurrency = 1, failFast = false, name = "first", cancelEvent = "stop", output.n.type = "int" },
+          { machine = "d", abandon = true, onError = "C", forEach = { invocation = "first", outcomes = ["unknown"] } },
         ]
         states.B.on.early = { target = "D", send = { machine = "c", id = "id", event = "x", data.n = "1", create.n = "2" } }
         states.C = { type = "final", error = { code = "no", message = "id" } }
@@ -99,4 +99,32 @@ fn the_canonical_form_keeps_every_key() {
         assert!(text.contains(key), "{key} in {text}");
     }
     assert_eq!(parse(text, Format::Json).definition.unwrap().hash(), first.hash());
+}
+
+#[test]
+fn a_path_on_which_a_deferred_event_is_rejected_gets_a_warning() {
+    let warnings = |deferred: &str, between: &str| {
+        let source = format!(
+            "format = 1\nmachine = 'm'\nversion = 1\ninitial = 'A'\n\
+             on.'send.rejected' = 'ignore'\n\
+             states.A.on = {{ '{deferred}' = 'defer', next = 'B', quit = 'End' }}\n\
+             states.B = {{ on.next = 'C', {between} }}\n\
+             states.C.on.resume = 'A'\n\
+             states.End.type = 'final'"
+        );
+        let checked = parse(&source, Format::Toml);
+        assert_eq!(checked.errors, []);
+        checked.warnings.into_iter().map(|it| it.message).collect::<Vec<_>>()
+    };
+    for deferred in ["resume", "*"] {
+        for between in ["on.quit = 'End'", "always = { guard = 'now > 0', target = 'C' }"] {
+            let expected = r#""resume" is deferred in "A", and then rejected in "B""#;
+            assert_eq!(warnings(deferred, between), [expected]);
+        }
+        for between in
+            ["on.resume = 'defer'", "on.'*' = 'ignore'", "on.resume = 'A'", "always = 'C'"]
+        {
+            assert!(warnings(deferred, between).is_empty(), "{between}");
+        }
+    }
 }

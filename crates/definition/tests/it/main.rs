@@ -15,6 +15,7 @@ mod expr;
 mod fields;
 mod footprint;
 mod indexes;
+mod invocations;
 mod links;
 mod object;
 mod parse;

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use quorate_definition::expr::{Data, Scope, Type};
 use quorate_definition::field::{Field, read_values};
+use quorate_definition::invocation::{ItemOutcome, OutcomeKind};
 use quorate_definition::meter::Meter;
 use quorate_definition::object::parse_object;
-use quorate_definition::task::{
-    InputError, MAX_TASKS, Rate, STOPPED_EVENT, StoppedOutcome, StoppedTask,
-};
+use quorate_definition::task::{InputError, MAX_TASKS, Rate, STOPPED_EVENT};
 use quorate_definition::{Checked, Definition, Diagnostic, Format, diagram, parse};
 use serde_json::{Value, json};
+
+use crate::invocations::completed;
 
 const REST: &str = r#"
 format = 1
@@ -52,8 +53,9 @@ fn with_context<T>(definition: &Definition, context: &Value, run: impl Fn(&Scope
 /// The input of the task of `A`, or the error.
 fn input(lines: &str, context: &Value) -> String {
     let definition = valid(lines);
-    let invoke = definition.invoke(definition.initial()).unwrap();
-    let input = with_context(&definition, context, |scope| invoke.eval_input(&definition, scope));
+    let invoke = &definition.invocations()[0];
+    let input =
+        with_context(&definition, context, |scope| invoke.eval_input(definition.context(), scope));
     input.unwrap_or_else(|error| error.to_string())
 }
 
@@ -162,13 +164,12 @@ fn each_mistake_has_one_error_with_a_position_and_a_hint() {
         states.A.invoke.onError = ['B', 'End']
         states.A.invoke.onError = 'ignore'
         states.A.invoke.onError = 'B'; states.B.entry.note = 'event.error.code'
-        states.A.onDone = 'B'
+        states.B.onDone = 'A'
         states.A.onError = 'B'
         states.B.invoke = 't'
         states.B.invoke.task = 'send mail'
         states.B.invoke = []
         states.End.invoke.task = 't'
-        invoke.task = 't'
         events.'invoke.stopped'.payload = {}
         states.B.on.'invoke.stopped' = { target = 'End', roles = ['boss'] }
         states.B.on.'invoke.stopped'.guard = "event.tasks[0].outcome == 'done'"
@@ -290,17 +291,14 @@ fn undeclared_output_is_ignored_at_any_depth() {
         "tasks.t.output.user = { type = 'object', fields.id.type = 'int' }; \
          tasks.t.output.paid = { type = 'bool', default = true }",
     );
-    let done = |output| match definition.tasks()[0].done_event(output, &Meter::default()) {
-        Ok(event) => event.to_json(),
+    let done = |output| match definition.invocations()[0].accept_output(output, &Meter::default()) {
+        Ok(accepted) => accepted,
         Err(error) => error.to_string(),
     };
-    let output = done(Some(r#"{"user": {"id": 1, "name": "ann"}, "extra": [1, "a"]}"#));
-    assert_eq!(output, r#"{"output":{"paid":true,"user":{"id":1}}}"#);
-    assert_eq!(
-        done(Some(r#"{"user": {"id": "1"}}"#)),
-        r#"field "output.user.id" must be an integer"#
-    );
-    for empty in [None, Some("{}"), Some("null"), Some("[1]")] {
+    let output = done(r#"{"user": {"id": 1, "name": "ann"}, "extra": [1, "a"]}"#);
+    assert_eq!(output, r#"{"paid":true,"user":{"id":1}}"#);
+    assert_eq!(done(r#"{"user": {"id": "1"}}"#), r#"field "output.user.id" must be an integer"#);
+    for empty in ["", "{}", "null", "[1]"] {
         assert_eq!(done(empty), r#"field "output.user" is required and must be an object"#);
     }
 }
@@ -310,7 +308,7 @@ fn a_string_can_fill_the_context_and_a_refusal_advises_a_reference() {
     let definition = valid("tasks.t.output.answer.type = 'string'");
     let done = |bytes| {
         let output = json!({ "answer": "x".repeat(bytes) }).to_string();
-        definition.tasks()[0].done_event(Some(&output), &Meter::default()).map(drop)
+        definition.invocations()[0].accept_output(&output, &Meter::default()).map(drop)
     };
     assert_eq!(done(260_000), Ok(()));
     assert!(done(263_000).unwrap_err().to_string().ends_with("pass a reference"));
@@ -344,22 +342,23 @@ fn stopped_tasks_carry_their_typed_output() {
     let definition = valid(
         "tasks.t.output = { id.type = 'string', size.type = 'int' }; \
          tasks.u.output.size.type = 'string'; states.B.invoke.task = 'u'; \
-         states.B.on.'invoke.stopped'.guard = \"event.tasks.exists(it, it.output.id == 'ch')\"",
+         states.B.on.'invoke.stopped'.guard = \"event.tasks.exists(it, it.output.id == 'ch')\"; \
+         states.B.on.'invoke.stopped'.assign.n = 'size([event.tasks])'",
     );
-    let stopped = |task, outcome, output| StoppedTask { id: "1", task, outcome, output };
     let tasks = [
-        stopped("u", StoppedOutcome::NotStarted, None),
-        stopped("t", StoppedOutcome::Completed, Some(r#"{"id": "ch", "size": 1, "more": 2}"#)),
-        stopped("t", StoppedOutcome::Completed, Some(r#"{"id": 7}"#)),
-        stopped("gone", StoppedOutcome::Completed, Some("{}")),
+        ItemOutcome { outcome: OutcomeKind::NotStarted, output: None, ..completed("u", "") },
+        completed("t", r#"{"id": "ch", "size": 1, "more": 2}"#),
+        completed("gone", "{}"),
     ];
     let meter = Meter::default();
-    let event = definition.stopped_event(&tasks, &[], &meter).unwrap();
+    let leaf = definition.state("B").unwrap();
+    let event = definition.stopped_event(leaf, &mut tasks.into_iter(), &meter).unwrap();
     let expected = json!({ "tasks": [
-        { "id": "1", "task": "u", "outcome": "not_started" },
-        { "id": "1", "task": "t", "outcome": "completed", "output": { "id": "ch", "size": 1 } },
-        { "id": "1", "task": "t", "outcome": "completed" },
-        { "id": "1", "task": "gone", "outcome": "completed" },
+        { "id": "1", "index": 0, "invocation": "u", "task": "u", "outcome": "not_started" },
+        { "id": "1", "index": 0, "invocation": "t", "task": "t", "outcome": "completed",
+          "output": { "id": "ch", "size": 1 } },
+        { "id": "1", "index": 0, "invocation": "gone", "task": "gone", "outcome": "completed",
+          "output": {} },
     ] });
     assert_eq!(serde_json::from_str::<Value>(&event.to_json()).unwrap(), expected);
 

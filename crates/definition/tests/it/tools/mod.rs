@@ -102,11 +102,8 @@ fn transitions<'a>(
 ) -> Vec<(String, &'a quorate_definition::Transition)> {
     let mut all = vec![("always", &state.always), ("onDone", &state.on_done)];
     all.extend(state.timers.iter().map(|timer| ("", &definition.timer(*timer).transitions)));
-    if let Some(invoke) = &state.invoke {
-        all.extend([("done", &invoke.on_done), ("error", &invoke.on_error)]);
-    }
-    for fan_out in state.fan_outs.iter().map(|id| definition.fan_out(*id)) {
-        all.extend([("done", &fan_out.on_done), ("error", &fan_out.on_error)]);
+    for invocation in state.invocations.iter().map(|id| definition.invocation(*id)) {
+        all.extend([("done", &invocation.on_done), ("error", &invocation.on_error)]);
     }
     for (event, handler) in &state.handlers {
         if let Handler::Transitions(transitions) = handler {

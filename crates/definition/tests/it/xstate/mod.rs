@@ -299,11 +299,34 @@ fn an_invoked_actor_becomes_a_task() {
     }]);
     let (definition, converted) = imported(&machine(&json!({ "invoke": invoke })));
     let expected = json!({
-        "task": "load_user", "input": { "page": "1", "sort": "'name'" },
+        "task": "load_user", "name": "one", "input": { "page": "1", "sort": "'name'" },
         "onDone": "b", "onError": { "assign": { "n": "size(event.error.code)" } },
     });
     assert_eq!(definition["states"]["a"]["invoke"], expected);
     assert_eq!(converted.errors, []);
+}
+
+#[test]
+fn the_machine_itself_can_invoke_actors_and_each_gets_its_own_name() {
+    let mut config = machine(&json!({}));
+    config["invoke"] =
+        json!([{ "src": "f", "id": "m:invocation[0]" }, { "src": "f", "onDone": ".b" }]);
+    let definition = imported(&config).1.definition.unwrap();
+    let names = definition.invocations().iter().map(|it| (&*it.name, it.state));
+    assert!(names.eq([("f", None), ("f_2", None)]));
+
+    let (config, _) =
+        exported("invoke = [{ task = 'f' }, { task = 'f', name = 'g' }]\nstates.A = {}");
+    assert_eq!(config["invoke"], json!([{ "src": "f" }, { "src": "f", "id": "g" }]));
+}
+
+#[test]
+fn an_on_done_that_waits_for_invocations_gets_a_warning_in_both_directions() {
+    let (config, warnings) =
+        exported("states = { A = { invoke.task = 'f', onDone = 'B' }, B = {} }");
+    for warnings in [warnings, messages(&imported(&config).1.warnings)] {
+        assert!(warnings.iter().any(|it| it.ends_with("XState never does")), "{warnings:?}");
+    }
 }
 
 #[test]

@@ -156,8 +156,9 @@ fn cleaning_keeps_pace_with_callers() {
 }
 
 #[test]
-fn the_fan_outs_of_one_transition_share_one_copy_of_the_context() {
-    let invocations = ["{ task = 'work', input.n = '1' }"; 16].join(", ");
+fn the_invocations_of_one_transition_share_one_copy_of_the_context() {
+    let invocation = |n| format!("{{ name = 'w{n}', task = 'work', forEach = 2, input.n = '1' }}");
+    let invocations = (0..16).map(invocation).collect::<Vec<_>>().join(", ");
     let body = format!(
         "context.text.type = 'string'\nstates.A.on.go = 'B'\nstates.B.invoke = [{invocations}]"
     );

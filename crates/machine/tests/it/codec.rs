@@ -3,17 +3,18 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_api::bulk::BulkCounts;
+use quorate_api::incident::{IncidentFilter, WorkKind};
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::proposal::Expect;
-use quorate_api::task::{Lease, LeaseStatus, ReportStatus, TaskId, TaskStatus};
+use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::{
     AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, Committed, Created,
     DefineOutcome, Defined, Definition, Deleted, DeliveryFailure, Etag, EvalError, EvalErrorKind,
     EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource, Hash, Ignored,
     InstanceState, Kind, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS,
-    Migrated, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Reply, Requester,
-    SignatureError, SignedProposal, TableChanged, TableOutcome, TimeZones, Transacted, Trigger,
-    WebhookChange, WebhookSettings, task,
+    Migrated, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Remedy,
+    RepairCommand, Repaired, Reply, Requester, SignatureError, SignedProposal, TableChanged,
+    TableOutcome, TimeZones, Transacted, Trigger, WebhookChange, WebhookSettings, task,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -64,6 +65,7 @@ fn commands() -> Vec<Command> {
         machine: Some("job".into()),
         id: Some("1".into()),
         state: Some("Done".into()),
+        incidents: true,
     };
     let redelivered = |kind| {
         let failure = Some(DeliveryFailure { kind, error: "no".into() });
@@ -172,18 +174,18 @@ fn commands() -> Vec<Command> {
     ]
     .into_iter()
     .chain(task_commands())
+    .chain(repair_commands())
     .collect()
 }
 
 const LEASE: Lease = Lease { number: 815, serial: 2, epoch: 7 };
-const TASK_ID: TaskId = TaskId { number: 815, epoch: 7 };
 
 fn handler_error() -> task::HandlerError {
     task::HandlerError { code: "declined".into(), message: "no".into(), stack: Some("at".into()) }
 }
 
 fn task_commands() -> impl Iterator<Item = Command> {
-    use task::{Action, Operation, Output, Resolution, Selection};
+    use task::{Action, Operation, Output};
     let actions = [
         Action::Complete(Output::Json("{}".into())),
         Action::Fail { error: handler_error(), permanent: true, delay_ms: Some(9) },
@@ -201,16 +203,6 @@ fn task_commands() -> impl Iterator<Item = Command> {
         },
         Operation::Renew(vec![task::Renewal { lease: LEASE, progress: Some("3".into()) }]),
         Operation::Complete { lease: LEASE, output: Output::TooLarge(1 << 20) },
-        Operation::Resolve {
-            resolution: Resolution::Retry,
-            selection: Selection::Ids(vec![TASK_ID]),
-            cursor: None,
-        },
-        Operation::Resolve {
-            resolution: Resolution::Complete(Output::None),
-            selection: Selection::Queue { task: "send".into(), code: Some("timeout".into()) },
-            cursor: "3-9".parse().ok(),
-        },
         Operation::Update {
             task: "send".into(),
             paused: Some(true),
@@ -226,8 +218,57 @@ fn task_commands() -> impl Iterator<Item = Command> {
     operations.into_iter().map(command).map(Command::Task)
 }
 
+fn repair_commands() -> impl Iterator<Item = Command> {
+    use WorkKind::*;
+    let remedies =
+        [Remedy::Retry { rerun: true }, Remedy::Resolve(task::Output::None), Remedy::Discard];
+    let kinds = [Task, Child, Timer, Message, DeferredEvent, Transition];
+    kinds.into_iter().zip(remedies.into_iter().cycle()).map(|(kind, remedy)| {
+        let filter = IncidentFilter {
+            instance: Some("7".into()),
+            kind: Some(kind),
+            state: Some("Init".into()),
+            name: Some("send".into()),
+            code: Some("timeout".into()),
+        };
+        Command::Repair(Box::new(RepairCommand {
+            machine: "job".into(),
+            remedy,
+            ids: vec![815],
+            filter,
+            dry_run: true,
+            cursor: Some(3..9),
+        }))
+    })
+}
+
+fn repair_reply() -> Reply {
+    use task::Failure;
+    let failures = [
+        Failure::TooDeep,
+        Failure::Deleted,
+        Failure::Abandoned,
+        Failure::Cancelled,
+        Reason::AwaitsInvocation { invocation: "send".into() }.into(),
+        Reason::CancelRejected(3).into(),
+        Reason::CancelledInVain.into(),
+        Reason::OutcomesLost { invocation: "send".into() }.into(),
+        Reason::TooManyOutcomes.into(),
+        Reason::IncidentNotFound.into(),
+        Reason::NeedsNoOutput.into(),
+        Reason::NeedsRerun.into(),
+        Reason::CannotRetry.into(),
+        Reason::CannotDiscard.into(),
+    ];
+    Reply::Repaired(Repaired {
+        repaired: 2,
+        failed: (1..).zip(failures).collect(),
+        cursor: Some(3..9),
+    })
+}
+
 /// The enums of the API are stored by the numbers of their variants, so all of those are pinned.
-fn task_replies() -> [Reply; 4] {
+fn task_replies() -> [Reply; 3] {
     use ReportStatus::*;
     use task::{Failure, TaskReply};
     let results =
@@ -240,11 +281,10 @@ fn task_replies() -> [Reply; 4] {
         Failure::KeyTooLong(300),
         Failure::Output(Reason::OutputTooLarge { bytes: 9 }.into()),
         Failure::Transition(Reason::TaskNotFound { task: "send".into() }.into()),
-        Failure::NotFound,
+        Failure::Rejected(Reason::LeaseLost.into()),
     ];
     let results = results.into_iter().zip(failures.map(Some));
     let renewal = |status| task::RenewalResult { status, expires_in_ms: 5 };
-    let skipped = |status| task::Skipped { id: TASK_ID, error: Failure::NotFailed(status) };
     let replies = [
         TaskReply::Polled {
             results: results.map(|(result, error)| task::ReportResult { result, error }).collect(),
@@ -254,11 +294,6 @@ fn task_replies() -> [Reply; 4] {
         TaskReply::Renewed(
             [LeaseStatus::Held, LeaseStatus::Cancelled, LeaseStatus::Lost].map(renewal).into(),
         ),
-        TaskReply::Resolved(task::Resolved {
-            resolved: 2,
-            skipped: TaskStatus::ALL.map(skipped).into(),
-            cursor: "3-9".parse().ok(),
-        }),
         TaskReply::Done,
     ];
     replies.map(Reply::Task)
@@ -510,6 +545,7 @@ fn replies() -> Vec<Reply> {
         term,
     }));
     replies.extend(task_replies());
+    replies.push(repair_reply());
     let invalid = Reason::InvalidSchedule { expression: text("ctx.cron"), schedule: text("* *") };
     replies.push(rejected(invalid, None));
     let unknown = Reason::UnknownTimeZone { expression: text("ctx.zone"), zone: text("Mars") };

@@ -16,7 +16,14 @@ fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
 
 #[test]
 fn documented_definitions_have_no_errors_or_warnings() {
-    for name in ["machines.md", "statecharts.md", "tasks.md", "children.md", "messages.md"] {
+    for name in [
+        "machines.md",
+        "statecharts.md",
+        "invocations.md",
+        "tasks.md",
+        "children.md",
+        "messages.md",
+    ] {
         let mut definitions = 0;
         for (language, text) in blocks(&reference_page(name)) {
             let checked = match language {

@@ -4,10 +4,11 @@
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_api::incident::Repaired;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
     Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry,
-    Rejected, Reply, StorageChange, Transacted, Trigger, parse,
+    Rejected, RepairCommand, Reply, StorageChange, Transacted, Trigger, parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
@@ -59,6 +60,7 @@ impl Driver {
         // `now_ms() + tick_ms` is the timestamp of the next log entry.
         while self.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= self.now_ms() + self.tick_ms)
         {
+            assert!(self.index - begin < 20_000, "the background work does not come to rest");
             self.wake();
         }
         self.index - begin
@@ -73,6 +75,15 @@ impl Driver {
     pub(crate) fn set_quota(&mut self, bytes: u64) {
         let change = StorageChange { quota_bytes: Some(bytes), ..StorageChange::default() };
         assert_eq!(summary(&self.apply(&Command::Configure(change))), "Done");
+    }
+
+    /// Applies one step of a repair. `request` is the JSON of the HTTP API.
+    pub(crate) fn repair(&mut self, machine: &str, request: serde_json::Value) -> Repaired {
+        let command = RepairCommand::new(machine.into(), serde_json::from_value(request).unwrap());
+        match self.apply(&Command::Repair(command.unwrap().into())) {
+            Reply::Repaired(step) => step.into(),
+            other => panic!("{}", summary(&other)),
+        }
     }
 
     /// The time of the last entry.
@@ -218,6 +229,7 @@ pub(crate) fn summary(reply: &Reply) -> String {
             format!("{} defers {} r{}", deferred.state, deferred.event, deferred.revision)
         }
         Reply::Abandoned => "abandoned".to_owned(),
+        Reply::Repaired(step) => format!("{step:?}"),
         Reply::Table(changed) => format!("{:?}", changed.outcome),
         Reply::Task(reply) => format!("{reply:?}"),
         Reply::Bulk(bulk) => format!("{:?}", bulk.counts),

@@ -224,6 +224,7 @@ fn history(registry: &Registry, from: Option<u64>, limit: usize) -> String {
         | HistoryKind::Migrated { .. }
         | HistoryKind::Deleted { .. }
         | HistoryKind::Defined
+        | HistoryKind::Incident { .. }
         | HistoryKind::Other => {
             panic!("only events move this instance")
         }

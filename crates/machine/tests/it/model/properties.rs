@@ -84,6 +84,7 @@ fn check(registry: &Registry) {
                     | HistoryKind::Migrated { .. }
                     | HistoryKind::Deleted { .. }
                     | HistoryKind::Defined
+                    | HistoryKind::Incident { .. }
                     | HistoryKind::Other => {
                         panic!("only events move these instances")
                     }

@@ -1,4 +1,4 @@
-use quorate_api::relations::{EventCauseKind, FanOutItemStatus, FanOutStatus};
+use quorate_api::relations::{EventCauseKind, InvocationStatus, ItemStatus};
 use quorate_machine::Limits;
 use serde_json::json;
 
@@ -72,30 +72,10 @@ fn the_first_failure_cancels_the_others_and_is_reported_once_they_have_ended() {
     machines.create("parent/p", json!({ "n": 5 }));
     machines.propose("child/p.1.0 fail");
     assert_eq!([machines.state("parent/p"), machines.state("child/p.1.1")], ["A", "Undoing"]);
-    assert_eq!(machines.get("parent/p").fan_outs[0].status, FanOutStatus::Stopping);
+    assert_eq!(machines.get("parent/p").invocations[0].status, InvocationStatus::Stopping);
     machines.propose("child/p.1.1 undone");
     assert_eq!(machines.field("parent/p", "code"), "broken");
     assert_eq!(machines.count("child"), 2);
-}
-
-#[test]
-fn without_fail_fast_each_outcome_is_reported() {
-    let chart = r#"
-        context.codes = { type = "list", items = "string", optional = true }
-        states.Done.type = "final"
-        [states.A.invoke]
-        machine = "child"
-        forEach = 2
-        failFast = false
-        onDone.target = "Done"
-        onDone.guard = "event.completed == 1 && event.failed == 1"
-        onDone.assign.codes = "event.outcomes.map(it, has(it.error) ? it.error.code : 'ok')"
-    "#;
-    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
-    machines.create("parent/p", json!({}));
-    machines.propose("child/p.1.0 fail");
-    machines.propose("child/p.1.1 finish");
-    assert_eq!(machines.field("parent/p", "codes"), json!(["broken", "ok"]));
 }
 
 #[test]
@@ -127,22 +107,23 @@ fn ids_do_not_repeat_after_a_reentry_or_a_deletion() {
 }
 
 #[test]
-fn a_child_that_rejects_its_cancellation_is_a_finding_until_it_is_abandoned() {
+fn a_child_that_rejects_its_cancellation_is_waited_for_until_it_is_abandoned() {
     let mut machines = Machines::family("");
     machines.propose("child/p.1.0 finish");
     machines.propose("child/p.1.1 stick");
     machines.propose("parent/p stop");
     machines.wait(600_000);
-    assert!(machines.findings().starts_with("parent/p: its child child/p.1.1 rejects"));
-    assert_eq!(machines.children("parent/p")[1].status, FanOutItemStatus::CancelRejected);
+    assert_eq!(machines.waiting("parent"), "p child child: cancel_rejected");
+    assert_eq!(machines.get("parent/p").waiting[0].target.as_deref(), Some("child/p.1.1"));
+    assert_eq!(machines.children("parent/p")[1].status, ItemStatus::CancelRejected);
 
     assert_eq!(machines.abandon("child/p.1.1"), "abandoned");
     assert_eq!([machines.state("parent/p"), machines.state("child/p.1.1")], ["Stopped", "Stuck"]);
-    assert_eq!(machines.findings(), "");
+    assert_eq!(machines.waiting("parent"), "");
     assert!(machines.abandon("parent/p").contains("not a child"));
 }
 
-/// Regression test: the cancellation counted as taken, and the parent waited without a finding.
+/// Regression test: the cancellation counted as taken, and the parent waited unseen.
 #[test]
 fn a_cancellation_that_is_ignored_or_deferred_is_repeated() {
     for handler in ["ignore", "defer"] {
@@ -152,42 +133,21 @@ fn a_cancellation_that_is_ignored_or_deferred_is_repeated() {
         machines.create("parent/p", json!({ "n": 1 }));
         machines.propose("child/p.1.0 stick");
         machines.propose("parent/p stop");
-        assert!(machines.findings().contains("ignores or defers"), "{}", machines.findings());
+        assert_eq!(machines.waiting("parent"), "p child child: cancel_rejected");
         machines.propose("child/p.1.0 free");
         machines.wait(60_000);
         assert_eq!(
-            (machines.state("child/p.1.0"), machines.findings()),
+            (machines.state("child/p.1.0"), machines.waiting("parent")),
             ("Undoing".into(), "".into())
         );
     }
 }
 
 #[test]
-fn a_failure_without_on_error_is_a_finding() {
-    let chart = "states.A.invoke = { machine = 'child', onDone = 'B' }\nstates.A.on.skip = 'B'\nstates.B.type = 'final'";
-    let mut machines = Machines::new(&[("child", CHILD), ("parent", chart)]);
+fn a_child_that_cannot_be_created_has_failed() {
+    let mut machines = Machines::new(&[("parent", &parent(""))]);
     machines.create("parent/p", json!({}));
-    machines.propose("child/p.1 fail");
-    assert!(
-        machines.findings().contains("no `onError` applies (broken"),
-        "{}",
-        machines.findings()
-    );
-    machines.propose("parent/p skip");
-    assert_eq!(machines.findings(), "");
-}
-
-#[test]
-fn what_only_fails_at_run_time_fails_the_invocation() {
-    let mut machines = Machines::new(&[("parent", &parent("output.square.type = 'string'"))]);
-    machines.create("parent/missing", json!({}));
-    machines.define("child", 1, CHILD);
-    machines.create("parent/negative", json!({ "n": -1 }));
-    machines.create("parent/mistyped", json!({ "n": 1 }));
-    machines.propose("child/mistyped.3.0 finish");
-    let codes = ["missing", "negative", "mistyped"]
-        .map(|id| machines.field(&format!("parent/{id}"), "code"));
-    assert_eq!(codes, ["machine_not_found", "input_invalid", "output_invalid"]);
+    assert_eq!(machines.field("parent/p", "code"), "machine_not_found");
 }
 
 #[test]
@@ -200,31 +160,7 @@ fn nesting_is_bounded() {
 }
 
 #[test]
-fn cancelled_tasks_of_a_fan_out_are_waited_for() {
-    let chart = r#"
-        context.completed = { type = "int", default = -1 }
-        states.A.invoke = { task = "work", forEach = "5", maxConcurrency = 2, input.n = "item" }
-        states.A.on.stop = "Stopping"
-        states.Stopped.type = "final"
-        [states.Stopping.on."invoke.stopped"]
-        target = "Stopped"
-        assign.completed = "size(event.tasks.filter(it, it.outcome == 'completed'))"
-    "#;
-    let mut machines = Machines::new(&[("m", chart)]);
-    machines.create("m/p", json!({}));
-    let tasks = machines.poll("m/work");
-    assert_eq!(json!([tasks[0].input, tasks[1].input]), json!([{ "n": 0 }, { "n": 1 }]));
-    machines.propose("m/p stop");
-    for task in &tasks {
-        assert_eq!(machines.state("m/p"), "Stopping");
-        machines.report("m", task, json!({ "action": "complete" }));
-    }
-    assert_eq!(machines.field("m/p", "completed"), 2);
-    assert!(machines.poll("m/work").is_empty());
-}
-
-#[test]
-fn a_large_fan_out_takes_many_bounded_entries() {
+fn a_large_invocation_takes_many_bounded_entries() {
     let child = "states.A.always = 'B'\nstates.B.type = 'final'";
     let chart = parent("abandon = true").replace("input.n = \"item\"", "");
     let limits = Limits { max_items_per_step: 100, ..Limits::default() };

@@ -80,7 +80,7 @@ fn a_full_buffer_rejects() {
 }
 
 #[test]
-fn the_sender_of_a_deferred_message_hears_that_its_receiver_was_deleted() {
+fn a_deferred_message_is_an_incident_if_its_receiver_is_deleted() {
     let mut machines = order(Limits::default());
     let bank =
         "states.A.on.go.send = { machine = 'order', id = 'id', event = 'pay', data.n = '1' }";
@@ -88,7 +88,7 @@ fn the_sender_of_a_deferred_message_hears_that_its_receiver_was_deleted() {
     machines.create("bank/o", json!({}));
     machines.propose("bank/o go");
     machines.delete("order/o");
-    assert_eq!(machines.events("bank/o"), "go send.rejected:instance_not_found");
+    assert_eq!(machines.incidents("bank"), "o message pay: instance_not_found");
 }
 
 /// Regression test: the message kept the roles with which it had arrived.
@@ -102,7 +102,7 @@ fn a_role_is_revoked_for_deferred_messages_too() {
     machines.propose("bank/o go");
     machines.define("bank", 2, bank);
     machines.propose("order/o confirm");
-    assert_eq!(machines.events("bank/o"), "go send.rejected:forbidden");
+    assert_eq!(machines.incidents("bank"), "o message pay: forbidden");
 }
 
 #[test]
@@ -144,6 +144,71 @@ fn nothing_overtakes_deferred_events_that_need_several_entries() {
     machines.driver.apply(&propose("bank/o go create={}"));
     assert!(machines.poll("order/work").is_empty());
 
+    machines.retry_waiting();
     assert_eq!(machines.field("order/o", "paid"), json!(Vec::from_iter(1..=31)));
     assert_eq!(machines.poll("order/work").len(), 1);
+}
+
+/// Regression test: the old `resume` undid a pause that came a whole period later.
+#[test]
+fn an_event_stays_deferred_only_while_the_state_defers_it() {
+    for (handler, incidents) in
+        [("", "s deferred_event resume: no_transition"), ("resume = 'ignore'", "")]
+    {
+        let chart = format!(
+            r#"
+            states.Billing.on = {{ paid = "A", resume = "defer" }}
+            states.Paused.on.resume = "A"
+            [states.A.on]
+            bill = "Billing"
+            pause = "Paused"
+            {handler}
+            "#
+        );
+        let mut machines = Machines::new(&[("m", &chart)]);
+        machines.create("m/s", json!({}));
+        for event in ["bill", "resume", "paid", "pause"] {
+            machines.propose(&format!("m/s {event}"));
+        }
+        assert_eq!(machines.state("m/s"), "Paused");
+        assert_eq!(machines.incidents("m"), incidents);
+    }
+}
+
+#[test]
+fn any_number_of_messages_is_deferred_and_then_delivered_in_order() {
+    let receiver = r#"
+        context.n = { type = "int", default = 0 }
+        events.odd.payload.n.type = "int"
+        events.even.payload.n.type = "int"
+        states.A.on = { odd = "defer", even = "defer", note = "defer", open = "Open" }
+        states.Open.on.odd = { guard = "event.n == ctx.n + 1", assign.n = "event.n" }
+        states.Open.on.even = { guard = "event.n == ctx.n + 1", assign.n = "event.n" }
+        states.Open.on.note = {}
+    "#;
+    let sender = r#"
+        context.n = { type = "int", default = 0 }
+        states.A.on.open.send = { machine = "receiver", id = "id", event = "open" }
+        states.A.on.tell.assign.n = "ctx.n + 2"
+        states.A.on.tell.send = [
+            { machine = "receiver", id = "id", event = "odd", data.n = "ctx.n - 1" },
+            { machine = "receiver", id = "id", event = "even", data.n = "ctx.n" },
+        ]
+    "#;
+    let limits = Limits { catch_up_budget: 10_000, ..Limits::default() };
+    let mut machines = Machines::with_limits(&[("receiver", receiver), ("sender", sender)], limits);
+    machines.create("receiver/1", json!({}));
+    for _ in 0..1_000 {
+        machines.driver.apply(&propose("sender/1 tell create={}"));
+    }
+    machines.wait(0);
+    assert_eq!(machines.get("receiver/1").deferred_count, Some(2_000));
+    assert_eq!(machines.propose("receiver/1 note"), "A defers note r1");
+
+    machines.driver.apply(&propose("sender/1 open"));
+    machines.driver.apply(&propose("sender/1 tell"));
+    assert!(machines.wait(0) > 5);
+    machines.retry_waiting();
+    assert_eq!(machines.field("receiver/1", "n"), 2_002);
+    assert_eq!(machines.driver.registry.blocked_counts(), []);
 }

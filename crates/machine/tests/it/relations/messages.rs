@@ -32,7 +32,7 @@ pub(super) fn pair(limits: Limits) -> Machines {
 
 #[test]
 fn messages_arrive_once_and_in_order_in_later_entries() {
-    let mut machines = pair(Limits { message_budget: 1, ..Limits::default() });
+    let mut machines = pair(Limits { background_budget: 1, ..Limits::default() });
     machines.create("receiver/r", json!({}));
     for _ in 0..3 {
         machines.driver.apply(&propose("sender/s tell"));
@@ -67,12 +67,13 @@ fn the_sender_hears_of_a_rejection() {
 }
 
 #[test]
-fn a_rejection_that_the_sender_does_not_handle_is_in_its_history() {
+fn a_rejection_that_the_sender_does_not_handle_is_an_incident() {
     let chart = "states.A.on.go = { target = 'B', send = { machine = 'none', id = 'id', event = 'x' } }\nstates.B.type = 'final'";
     let mut machines = Machines::new(&[("sender", chart)]);
     machines.create("sender/s", json!({}));
     machines.propose("sender/s go");
-    assert_eq!(machines.events("sender/s"), "go send.rejected:machine_not_found");
+    assert_eq!(machines.incidents("sender"), "s message x: machine_not_found");
+    assert_eq!(machines.get("sender/s").incidents[0].target.as_deref(), Some("none/s"));
 }
 
 #[test]
@@ -98,23 +99,19 @@ fn a_version_that_sends_nothing_grants_no_role_to_older_ones() {
 
 /// Regression test: the receiver was taken for a loop, and all but one of the messages were rejected.
 #[test]
-fn beyond_the_quota_messages_still_arrive_but_loops_end() {
+fn beyond_the_quota_messages_still_arrive() {
     let mut machines = pair(Limits::default());
-    machines.define(
-        "echo",
-        1,
-        "states.A.on.go.send = { machine = 'echo', id = 'id', event = 'go' }",
-    );
-    for target in ["receiver/r", "sender/t", "sender/u", "echo/e"] {
+    for target in ["receiver/r", "sender/t", "sender/u"] {
         machines.create(target, json!({}));
     }
     machines.driver.set_quota(1);
     for id in ["s", "t", "u"] {
         machines.propose(&format!("sender/{id} tell"));
     }
+    // The receiver keeps returning to its state, so it takes one step a minute.
+    assert_eq!(machines.waiting("sender"), "u message hear: quota");
+    machines.wait(60_000);
     assert_eq!(machines.field("receiver/r", "heard"), json!([1, 1, 1]));
-    machines.propose("echo/e go");
-    assert_eq!(machines.events("echo/e"), "go send.rejected:quota_exceeded");
 }
 
 #[test]
@@ -128,7 +125,7 @@ fn a_rejected_transaction_sends_nothing() {
 #[test]
 fn a_loop_of_messages_delays_no_other_machine() {
     let twice = "{ machine = 'echo', id = 'id', event = 'go' }";
-    let mut machines = pair(Limits { message_budget: 5_000, ..Limits::default() });
+    let mut machines = pair(Limits { background_budget: 5_000, ..Limits::default() });
     machines.define("echo", 1, &format!("states.A.on.go.send = [{twice}, {twice}]"));
     machines.create("echo/e", json!({}));
     machines.driver.apply(&propose("echo/e go"));
@@ -137,7 +134,7 @@ fn a_loop_of_messages_delays_no_other_machine() {
         machines.driver.wake();
         assert!(machines.get("echo/e").revision - before < 200);
     }
-    assert!(machines.driver.registry.pending_messages("echo") > 1_000);
+    assert!(machines.driver.registry.queued_jobs()[0].1 > 1_000);
     machines.driver.apply(&propose("sender/s open"));
     machines.driver.wake();
     assert_eq!(machines.field("receiver/r", "heard"), json!([0]));

@@ -1,18 +1,26 @@
-//! The rules of `docs/reference/children.md` and `docs/reference/messages.md`.
+//! The work that a write causes: invocations, messages and deferred events, and what happens when
+//! it must wait or fails.
 
 mod children;
 mod deferred;
+mod incidents;
+mod invocations;
 mod messages;
 mod operations;
+mod outcomes;
 mod peers;
+mod shapes;
 mod suspensions;
+mod waiting;
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::incident::IncidentFilter;
 use quorate_api::instance::Instance;
-use quorate_api::relations::FanOutItem;
+use quorate_api::relations::InvocationItem;
 use quorate_api::task::{self as api, LeasedTask};
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
 use quorate_machine::{Command, Limits, Reply};
+use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
 use crate::support::{Driver, summary};
@@ -52,7 +60,7 @@ fn parent(keys: &str) -> String {
 }
 
 /// A registry whose machines start in `A`. Instances are written `MACHINE/ID`. Each command is
-/// followed by the timer entries that are due, as in a cluster.
+/// followed by the timer entries that are due, as in a cluster, and by an audit.
 struct Machines {
     driver: Driver,
 }
@@ -60,6 +68,16 @@ struct Machines {
 fn split(target: &str) -> (String, String) {
     let (machine, id) = target.split_once('/').unwrap();
     (machine.to_owned(), id.to_owned())
+}
+
+fn creation(target: &str) -> Command {
+    let (machine, id) = split(target);
+    Command::Create { machine, id, context: None }
+}
+
+/// The name that a variant has in JSON.
+fn name_of(variant: impl serde::Serialize) -> String {
+    json!(variant).as_str().unwrap().to_owned()
 }
 
 impl Machines {
@@ -121,7 +139,51 @@ impl Machines {
 
     fn wait(&mut self, delay_ms: u64) -> u64 {
         self.driver.clock_offset_ms += delay_ms;
-        self.driver.fire_timeouts()
+        let entries = self.driver.fire_timeouts();
+        assert_eq!(self.driver.registry.audit(), Vec::<String>::new());
+        entries
+    }
+
+    /// Lets enough time pass for a little waiting work to be tried again.
+    fn retry_waiting(&mut self) {
+        for _ in 0..6 {
+            self.wait(Limits::default().retry_pause_ms);
+        }
+    }
+
+    /// Defines the next version of a machine, and migrates its instance `p` with all others.
+    fn upgrade(&mut self, machine: &str, chart: &str) {
+        self.define(machine, self.get(&format!("{machine}/p")).version + 1, chart);
+        let reply = self.migrate(machine);
+        assert!(reply.ends_with(", 0 not"), "{reply}");
+    }
+
+    /// Replaces the state by its snapshot, which loses whatever is only in memory.
+    fn restart(&mut self) {
+        let mut snapshot = Vec::new();
+        self.driver.registry.snapshot(1)(&mut snapshot).unwrap();
+        self.driver.registry.restore(&mut &snapshot[..]).unwrap();
+    }
+
+    /// Returns how many incidents were repaired, followed by the code of each failure.
+    fn repair(&mut self, machine: &str, request: Value) -> String {
+        let step = self.driver.repair(machine, request);
+        self.wait(0);
+        let mut parts = vec![format!("{} repaired", step.repaired)];
+        parts.extend(step.failed.into_iter().map(|failed| failed.error.code));
+        parts.join(", ")
+    }
+
+    fn retry(&mut self, machine: &str) -> String {
+        self.repair(machine, json!({ "action": "retry", "filter": {} }))
+    }
+
+    fn resolve(&mut self, machine: &str, output: &Value) -> String {
+        self.repair(machine, json!({ "action": "resolve", "filter": {}, "output": output }))
+    }
+
+    fn discard(&mut self, machine: &str) -> String {
+        self.repair(machine, json!({ "action": "discard", "filter": {} }))
     }
 
     fn send_task_command(&mut self, machine: &str, operation: Operation) -> TaskReply {
@@ -152,6 +214,17 @@ impl Machines {
         api::ReportResult::from(results.remove(0)).result.as_str()
     }
 
+    /// Fails a task for good.
+    fn fail(&mut self, machine: &str, task: &LeasedTask, code: &str) {
+        let error = json!({ "code": code, "message": "no" });
+        let report = json!({ "action": "fail", "permanent": true, "error": error });
+        assert_ne!(self.report(machine, task, report), "lease_lost");
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.driver.registry.storage_usage().used_bytes
+    }
+
     fn find(&self, target: &str) -> Option<Instance> {
         let (machine, id) = split(target);
         self.driver.registry.instance(&machine, &id).ok()
@@ -173,7 +246,7 @@ impl Machines {
         self.driver.registry.count(machine).unwrap().total
     }
 
-    fn children(&self, target: &str) -> Vec<FanOutItem> {
+    fn children(&self, target: &str) -> Vec<InvocationItem> {
         let (machine, id) = split(target);
         self.driver.registry.children(&machine, &id, 1_000, None).unwrap().items
     }
@@ -195,9 +268,21 @@ impl Machines {
         events.collect::<Vec<_>>().join(" ")
     }
 
-    /// What `quorate doctor` would report about fan-outs.
-    fn findings(&self) -> String {
-        let blocked = self.driver.registry.blocked_fan_outs().unwrap();
-        blocked.iter().map(|it| format!("{}/{}: {}", it.machine, it.id, it.problem)).collect()
+    /// The incidents of a machine, each as `INSTANCE KIND NAME: CODE`.
+    fn incidents(&self, machine: &str) -> String {
+        let list = self.driver.registry.incidents(machine, &IncidentFilter::default(), 100, None);
+        let lines = list.unwrap().incidents.into_iter().map(|it| {
+            format!("{} {} {}: {}", it.instance, name_of(it.kind), it.name, it.error.code)
+        });
+        lines.collect::<Vec<_>>().join("; ")
+    }
+
+    /// The waiting work of a machine, each as `INSTANCE KIND NAME: REASON`.
+    fn waiting(&self, machine: &str) -> String {
+        let list = self.driver.registry.waiting_work(machine, 100, None);
+        let lines = list.unwrap().waiting.into_iter().map(|it| {
+            format!("{} {} {}: {}", it.instance, name_of(it.kind), it.name, name_of(it.reason))
+        });
+        lines.collect::<Vec<_>>().join("; ")
     }
 }

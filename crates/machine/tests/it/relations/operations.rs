@@ -28,22 +28,24 @@ fn a_migration_to_another_invocation_cancels_the_children() {
     machines.define("other", 1, CHILD);
     machines.define("parent", 2, &parent("").replace(r#""child""#, r#""other""#));
     machines.migrate("parent");
-    assert_eq!([machines.state("child/p.1.0"), machines.state("other/p.2.0")], ["Undoing", "A"]);
+    assert_eq!([machines.state("child/p.1.0"), machines.state("other/p.3.0")], ["Undoing", "A"]);
 }
 
 /// Regression test: the new field got its default, although every child had a value for it.
 #[test]
-fn a_migration_that_needs_more_output_waits_for_the_running_fan_out() {
+fn a_migration_that_needs_more_output_waits_for_the_running_invocation() {
     let mut machines = Machines::family("");
-    machines.define("parent", 2, &parent("output.square = { type = 'int', default = -1 }"));
-    assert!(machines.migrate("parent").contains("1 not; p: the running fan-out of \"child\""));
+    let on_done = "onDone = { target = 'Done', assign.n = 'event.outputs[0].square' }";
+    let chart = parent("output.square = { type = 'int', default = -1 }");
+    machines.define("parent", 2, &chart.replace(r#"onDone = "Done""#, on_done));
+    assert!(machines.migrate("parent").contains("1 not; p: the running invocation \"child\""));
     machines.propose("child/p.1.0 finish");
     machines.propose("child/p.1.1 finish");
     assert_eq!(machines.migrate("parent"), "1 in version 2, 0 not");
 }
 
 #[test]
-fn a_migration_unblocks_a_failure_that_had_no_on_error() {
+fn a_retry_takes_the_on_error_of_a_new_version() {
     let chart = |keys| {
         format!("states.A.invoke = {{ machine = 'child', {keys} = 'B' }}\nstates.B.type = 'final'")
     };
@@ -52,7 +54,7 @@ fn a_migration_unblocks_a_failure_that_had_no_on_error() {
     machines.propose("child/p.1 fail");
     machines.define("parent", 2, &chart("onError"));
     machines.migrate("parent");
-    machines.wait(60_000);
+    assert_eq!(machines.retry("parent"), "1 repaired");
     assert_eq!(machines.state("parent/p"), "B");
 }
 
@@ -62,29 +64,28 @@ fn forcing_cancels_starts_and_ends_children_like_a_transition() {
     machines.propose("parent/p !Done");
     assert_eq!(machines.state("child/p.1.0"), "Undoing");
     machines.propose("parent/p !A");
-    machines.propose("child/p.2.0 !Done");
-    machines.propose("child/p.2.1 !Done");
+    machines.propose("child/p.3.0 !Done");
+    machines.propose("child/p.3.1 !Done");
     assert_eq!(machines.state("parent/p"), "Done");
 }
 
 #[test]
 fn deleting_everything_cancels_the_children_and_frees_all_space() {
     let mut machines = Machines::new(&[("child", CHILD), ("parent", &parent(""))]);
-    let used = |machines: &Machines| machines.driver.registry.storage_usage().used_bytes;
     machines.create("parent/warm-up", json!({ "n": 0 }));
     machines.delete("parent/warm-up");
-    let before = used(&machines);
+    let before = machines.used_bytes();
 
     machines.create("parent/p", json!({}));
     machines.delete("parent/p");
     // The children must still be able to end when even the parent's machine is gone.
     assert_eq!(machines.apply(&Command::Drop { machine: "parent".into() }), "dropped");
-    for child in ["child/p.2.0", "child/p.2.1"] {
+    for child in ["child/p.3.0", "child/p.3.1"] {
         assert_eq!(machines.propose(&format!("{child} undone")), "Undoing -undone-> Cancelled r3");
         machines.delete(child);
     }
     machines.define("parent", 1, &parent(""));
-    assert_eq!(used(&machines), before);
+    assert_eq!(machines.used_bytes(), before);
     assert_eq!(machines.driver.registry.wake_at_ms(), None);
 }
 
@@ -141,19 +142,6 @@ fn a_restored_snapshot_goes_on_with_what_was_on_its_way() {
     assert_eq!(restored.events("parent/p"), "(done child)");
 }
 
-#[test]
-fn beyond_the_quota_new_children_wait_and_are_a_finding() {
-    let mut machines = Machines::family("maxConcurrency = 1");
-    machines.driver.set_quota(1);
-    machines.propose("child/p.1.0 finish");
-    machines.wait(600_000);
-    assert!(machines.findings().contains("the storage quota"), "{}", machines.findings());
-    machines.driver.set_quota(1 << 30);
-    machines.wait(60_000);
-    machines.propose("child/p.1.1 finish");
-    assert_eq!(machines.state("parent/p"), "Done");
-}
-
 const MAILING: &str = r#"
 states.A.invoke = { task = "send", forEach = 3, input.n = "item", onDone = "Sent" }
 states.Sent.type = "final"
@@ -180,8 +168,8 @@ fn a_transaction_completes_the_second_attempt_of_an_item() {
 /// With a small budget, the queue used to go before its tasks. With a large one, it never went.
 #[test]
 fn the_queue_of_a_deleted_machine_goes_with_its_last_item() {
-    for message_budget in [1, 100_000] {
-        let limits = Limits { message_budget, ..Limits::default() };
+    for background_budget in [1, 100_000] {
+        let limits = Limits { background_budget, ..Limits::default() };
         let mut machines = Machines::with_limits(&[("mailing", MAILING)], limits);
         machines.create("mailing/m", json!({}));
         let machine = "mailing".to_owned();
@@ -210,6 +198,7 @@ fn a_message_finds_the_child_that_a_suspension_has_put_off() {
         machines.driver.registry.suspend(suspended);
         machines.wait(1_000);
         machines.apply(&Command::Resume { machine: suspended.into() });
+        machines.retry_waiting();
         assert_eq!(machines.state("child/p"), "Stuck");
     }
 }
@@ -218,11 +207,10 @@ fn a_message_finds_the_child_that_a_suspension_has_put_off() {
 fn a_deleted_parent_does_not_wait_for_a_suspended_machine_in_which_it_has_no_child() {
     let mut machines = Machines::new(&[("child", CHILD), ("parent", TALKING_PARENT)]);
     machines.driver.registry.suspend("child");
-    let before = machines.driver.registry.storage_usage().used_bytes;
+    let before = machines.used_bytes();
     machines.create("parent/p", json!({}));
     machines.delete("parent/p");
-    // Only the message that would have continued the fan-out is left.
-    assert!(machines.driver.registry.storage_usage().used_bytes < before + 16);
+    assert_eq!(machines.used_bytes(), before);
 }
 
 #[test]

@@ -22,7 +22,9 @@ impl Machines {
     }
 
     fn resume(&mut self, machine: &str) -> String {
-        self.apply(&Command::Resume { machine: machine.into() })
+        let reply = self.apply(&Command::Resume { machine: machine.into() });
+        self.retry_waiting();
+        reply
     }
 }
 
@@ -64,13 +66,14 @@ fn a_snapshot_keeps_suspensions() {
 
 #[test]
 fn held_messages_leave_the_queue_of_their_sender_and_keep_their_order() {
-    let mut machines = pair(Limits { message_budget: 1, ..Limits::default() });
+    let mut machines = pair(Limits { background_budget: 1, ..Limits::default() });
     machines.create("receiver/r", json!({}));
     machines.suspend("receiver");
     for _ in 0..3 {
         machines.propose("sender/s tell");
     }
-    assert_eq!(machines.driver.registry.outbox_lengths(), [("receiver".to_owned(), 3)]);
+    assert_eq!(machines.driver.registry.queued_jobs(), []);
+    assert_eq!(machines.waiting("sender"), "s message hear: suspended");
     assert_eq!(machines.field("receiver/r", "heard"), json!([]));
 
     machines.driver.apply(&propose("sender/s tell"));

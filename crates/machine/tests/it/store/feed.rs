@@ -22,6 +22,7 @@ fn text(event: &FeedEvent) -> String {
         HistoryKind::Migrated { to } => format!("migrated {to}"),
         HistoryKind::Deleted { from, .. } => format!("deleted {from}"),
         HistoryKind::Defined => "defined".to_owned(),
+        HistoryKind::Incident { code, .. } => format!("incident {code}"),
         HistoryKind::Other => unreachable!("only clients see unknown kinds"),
         HistoryKind::Rejected { .. } => panic!("the feed has no rejections"),
     };

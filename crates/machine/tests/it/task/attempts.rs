@@ -241,7 +241,7 @@ fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
         (id(300_000), "failed output_invalid", "pass a reference"),
         (id(MAX_OUTPUT_BYTES), "failed output_invalid", "pass a reference"),
         (failure("output_invalid"), "failed", ""),
-        (id(2), "failed transition_failed", "ctx.n != 2"),
+        (id(2), "completed", ""),
         (id(200_000), "completed", ""),
     ] {
         let lease = jobs.start();
@@ -250,18 +250,19 @@ fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
     }
     jobs.wait(86_400_000);
     assert_eq!(jobs.poll(10), []);
-    assert_eq!(jobs.queue().counts.failed, 6);
+    assert_eq!(jobs.queue().counts.failed, 5);
+    assert!(jobs.get("f++").incidents[0].error.message.contains("ctx.n != 2"));
     assert_eq!(jobs.get("a").tasks[0].output, Some(json!({ "id": 7 })));
 
     jobs.propose("f++ bump");
-    let step = jobs.resolve(json!({ "action": "complete", "task": "work" }));
-    assert_eq!(step.skipped.len(), 5);
+    let step = jobs.repair(json!({ "action": "retry", "filter": {} }));
+    assert_eq!(step.failed.len(), 5);
     assert_eq!(jobs.get("f++").context["note"], "xx");
-    let given = json!({ "action": "complete", "task": "work", "output": { "id": "manual" } });
-    assert_eq!(jobs.resolve(given).resolved, 5);
+    let given = json!({ "action": "resolve", "filter": {}, "output": { "id": "manual" } });
+    assert_eq!(jobs.repair(given).repaired, 5);
     assert_eq!(jobs.get("a").context["note"], "manual");
     // The history must not pass the operator's output off as that of the worker.
-    let ended = json!(jobs.history("a").pop().unwrap().tasks[0]);
+    let ended = json!(jobs.history("a").into_iter().flat_map(|it| it.tasks).next());
     assert_eq!(ended["outcome"], "resolved");
     assert_eq!(ended["attempts"][0]["error"]["code"], "output_invalid");
     assert_eq!(jobs.stored_keys(), 0);
@@ -274,13 +275,16 @@ fn a_task_that_cannot_be_created_is_failed_and_holds_up_only_its_key() {
     jobs.add("a- a2 b");
     assert_eq!(jobs.status("a-"), "A failed input_invalid");
     assert_eq!(instances(&jobs.poll(9)), "b");
-    let retry = json!({ "action": "retry", "ids": [jobs.get("a-").tasks[0].id] });
-    let message = jobs.resolve(retry.clone()).skipped.remove(0).error.message;
+    let retry = json!({ "action": "retry", "ids": [jobs.get("a-").incidents[0].id] });
+    let message = jobs.repair(retry.clone()).failed.remove(0).error.message;
     assert!(message.contains("100 / (ctx.n + 1)"), "{message}");
     jobs.propose("a- bump");
-    assert_eq!(jobs.resolve(retry.clone()).resolved, 1);
+    assert_eq!(jobs.repair(retry.clone()).repaired, 1);
     assert_eq!(instances(&jobs.poll(9)), "a-");
-    assert_eq!(jobs.resolve(retry).skipped[0].error.message, "the task is running, not failed");
+    assert_eq!(
+        jobs.repair(retry).failed[0].error.message,
+        "the incident does not exist, or is over"
+    );
 }
 
 #[test]

@@ -6,12 +6,13 @@ use serde_json::{Value, json};
 use super::{Jobs, failure, instances, permanent, queue, success};
 use crate::support::summary;
 
+/// The event has only what an expression reads, so the guard reads all of it.
 const SAGA: &str = r#"
     tasks.work.output.id = { type = "string", optional = true }
     states.A.invoke = { task = "work", onDone = "Done" }
     states.A.on = { cancel = "Cancelling", hold = "Held", again = { target = "A", reenter = true } }
     states.Held.on = { cancel = "Cancelling", "*" = "Done" }
-    states.Cancelling.on."invoke.stopped" = { target = "Refunding", guard = "ctx.n == 0" }
+    states.Cancelling.on."invoke.stopped" = { target = "Refunding", guard = "ctx.n == 0 && event.tasks == event.tasks" }
     states.Refunding = { limit = { max = 1 }, invoke = { task = "refund", onDone = "Done" } }
 "#;
 
@@ -42,8 +43,7 @@ fn the_refund_waits_for_the_charge_that_is_in_flight() {
 
     assert_eq!(jobs.report(task.lease, success(json!({ "id": "ch" }))), "cancelled");
     assert_eq!(jobs.status("a"), "Refunding ready");
-    let expected =
-        json!({ "id": task.id, "task": "work", "outcome": "completed", "output": { "id": "ch" } });
+    let expected = json!({ "id": task.id, "invocation": "work", "index": 0, "task": "work", "outcome": "completed", "output": { "id": "ch" } });
     assert_eq!(stopped(&jobs, "a"), [expected]);
     let late = json!(jobs.history("a").iter().rev().nth(1));
     assert_eq!(late["event"], "(done work)");
@@ -114,17 +114,17 @@ fn an_overdue_timer_comes_before_an_outcome_and_before_a_start() {
 }
 
 #[test]
-fn an_event_that_cannot_be_taken_is_recorded_and_tried_again() {
+fn the_event_waits_for_a_place_but_not_for_a_guard() {
     let mut jobs = Jobs::new(SAGA);
     jobs.add("a b c+");
     for id in ["a", "b", "c+"] {
         jobs.propose(&format!("{id} cancel"));
     }
-    assert_eq!(json!(jobs.history("b").pop())["code"], "limit_reached");
+    assert_eq!(json!(jobs.get("b").waiting[0].reason), "limit");
     assert_eq!(json!(jobs.history("c+").pop())["code"], "guard_failed");
-    assert_eq!((0..100).map(|_| jobs.wait(1_000)).sum::<u64>(), 7);
+    assert_eq!((0..100).map(|_| jobs.wait(1_000)).sum::<u64>(), 1);
     jobs.delete("a");
-    jobs.wait(28_000);
+    jobs.wait(100);
     assert_eq!(jobs.status("b"), "Refunding ready");
     assert_eq!(stopped(&jobs, "b").len(), 1);
     // A false guard is an answer, so that event is not repeated.
@@ -147,8 +147,8 @@ fn a_loop_through_the_event_is_slowed_down() {
 }
 
 #[test]
-fn of_too_many_outcomes_those_that_may_need_a_compensation_are_kept() {
-    let mut jobs = Jobs::with_limits(SAGA, Limits { max_stopped_tasks: 2, ..Limits::default() });
+fn the_event_has_the_outcomes_of_all_runs_since_the_last_one() {
+    let mut jobs = Jobs::new(SAGA);
     jobs.add("a");
     let first = jobs.start();
     jobs.propose("a again");
@@ -159,7 +159,7 @@ fn of_too_many_outcomes_those_that_may_need_a_compensation_are_kept() {
     }
     jobs.report(second, permanent("no"));
     let outcomes: Vec<Value> = stopped(&jobs, "a").iter().map(|it| it["outcome"].clone()).collect();
-    assert_eq!(outcomes, ["completed", "failed"]);
+    assert_eq!(outcomes, ["completed", "failed", "not_started", "not_started", "not_started"]);
 }
 
 #[test]

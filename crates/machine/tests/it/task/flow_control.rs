@@ -138,7 +138,7 @@ fn order_holds_across_priorities_retries_and_failures() {
     let lease = jobs.start();
     jobs.report(lease, permanent("broken"));
     assert_eq!(jobs.drain(9), "");
-    jobs.resolve(json!({ "action": "retry", "task": "work" }));
+    jobs.repair(json!({ "action": "retry", "filter": {} }));
     assert_eq!(jobs.drain(9), "a1 a+ a3");
 }
 

@@ -190,10 +190,8 @@ impl Jobs {
         format!("{} {}", results[0].status.as_str(), results[0].expires_in_ms)
     }
 
-    fn resolve(&mut self, body: Value) -> api::Resolved {
-        let operation = Operation::try_from(read::<api::Resolve>(body)).unwrap();
-        let TaskReply::Resolved(step) = self.send(operation) else { panic!() };
-        step.into()
+    fn repair(&mut self, body: Value) -> quorate_api::incident::Repaired {
+        self.driver.repair("m", body)
     }
 
     fn update(&mut self, body: Value) {

@@ -48,10 +48,9 @@ fn a_bulk_retry_ends_although_the_tasks_keep_failing() {
             assert_eq!(task.attempt, 1);
             jobs.report(task.lease, permanent("down"));
         }
-        let step = jobs.resolve(
-            json!({ "action": "retry", "task": "work", "code": "down", "cursor": cursor }),
-        );
-        assert_eq!(step.resolved, expected);
+        let step = jobs
+            .repair(json!({ "action": "retry", "filter": { "code": "down" }, "cursor": cursor }));
+        assert_eq!(step.repaired, expected);
         cursor = step.cursor;
     }
     assert_eq!(cursor, None);

@@ -78,12 +78,7 @@ fn act_as_worker(jobs: &mut Jobs, lease: Lease, rng: &mut fastrand::Rng) {
 /// Returns the state after the random commands, and then checks that all of it can be freed.
 fn run(seed: u64, restores: bool) -> Vec<u8> {
     let rng = &mut fastrand::Rng::with_seed(seed);
-    let limits = Limits {
-        max_tasks_per_step: 2,
-        max_tasks_in_key_record: 2,
-        max_stopped_tasks: 2,
-        ..Limits::default()
-    };
+    let limits = Limits { max_tasks_per_step: 2, max_tasks_in_key_record: 2, ..Limits::default() };
     let mut jobs = Jobs::with_limits(&chart(rng), limits);
     let mut leases = Vec::new();
     for step in 0..500 {
@@ -102,9 +97,7 @@ fn run(seed: u64, restores: bool) -> Vec<u8> {
             15 => jobs.define(&chart(rng)),
             16 => jobs.migrate(),
             17 | 18 => {
-                jobs.resolve(
-                    json!({ "action": rng.choice(["retry", "complete"]), "task": "work" }),
-                );
+                jobs.repair(json!({ "action": rng.choice(["retry", "resolve"]), "filter": {} }));
             }
             19 => {
                 let steps =

@@ -1,0 +1,505 @@
+//! The rules that all invocations share. Each test runs for every shape that its rule applies to.
+
+use quorate_api::task::CompleteTask;
+use quorate_machine::Command;
+use quorate_machine::task::TaskCommand;
+use serde_json::json;
+
+use super::shapes::{Form, Invoker, Shape, WORKER};
+use super::{Machines, creation};
+use crate::support::{propose, summary};
+
+const ON_DECLINED: &str = r#"onError = { guard = "event.error.code == 'declined' && ctx.flag == 0", target = "Undoing" }"#;
+const UNDOING: &str = "states.Undoing.invoke = { task = 'undo', onDone = 'Done' }";
+
+fn shapes_with_children() -> impl Iterator<Item = Shape> {
+    Shape::all().filter(|shape| shape.has_children)
+}
+
+#[test]
+fn no_item_starts_after_the_state_is_exited() {
+    for shape in Shape::all() {
+        for entries in 0..4 {
+            let mut invoker =
+                Invoker::define(shape, &shape.chart("'Done'", &[], &shape.stoppable()));
+            invoker.machines.driver.apply(&creation("m/p"));
+            (0..entries).for_each(|_| invoker.machines.driver.wake());
+            let children = invoker.machines.count("work") as usize;
+            // No timer entry comes between the exit and the poll.
+            invoker.machines.driver.apply(&propose("m/p stop"));
+            let begun = invoker.begin();
+            invoker.machines.wait(0);
+            assert_eq!(begun.len(), children);
+            assert!(invoker.begin().is_empty());
+
+            invoker.complete(&begun);
+            let mut expected = vec!["completed"; children];
+            expected.resize(shape.items().len(), "not_started");
+            assert_eq!(invoker.seen(), json!(expected));
+        }
+    }
+}
+
+#[test]
+fn no_report_takes_a_transition_or_commits_a_transaction_after_the_state_is_exited() {
+    for shape in Shape::all() {
+        let rest = format!("{UNDOING}\nstates.A.on.leave = 'Left'\nstates.Left = {{}}");
+        let mut invoker = Invoker::start(shape, &shape.chart("'Done'", &[ON_DECLINED], &rest));
+        invoker.machines.driver.apply(&propose("m/p leave"));
+        for task in invoker.tasks.values() {
+            let output = Some(json!({ "result": 1 }));
+            let operation = CompleteTask { lease: task.lease, output }.into();
+            let complete =
+                Command::Task(TaskCommand { machine: "m".into(), cluster: 0, operation });
+            let steps = vec![propose("m/p flag"), complete];
+            let reply = summary(&invoker.machines.driver.apply(&Command::Transact(steps)));
+            assert!(reply.starts_with("step 1: lease_lost"), "{reply}");
+        }
+        invoker.complete(&shape.items()[1..]);
+        invoker.fail(0, "declined");
+        assert_eq!(invoker.state(), "Left");
+        assert_eq!(invoker.machines.get("m/p").revision, 2);
+        assert_eq!(invoker.machines.incidents("m"), "");
+    }
+}
+
+#[test]
+fn abandoned_children_are_all_created_although_the_state_is_exited() {
+    for shape in shapes_with_children() {
+        let chart = shape.chart("'Done'", &["abandon = true"], "states.A.on.leave = 'Done'");
+        let mut invoker = Invoker::define(shape, &chart);
+        invoker.machines.propose("m/p leave create={}");
+        assert_eq!(invoker.begin(), shape.items());
+        assert!(invoker.cancelling().is_empty());
+    }
+}
+
+#[test]
+fn without_fail_fast_a_failure_is_an_outcome() {
+    let on_done = r#"{ target = "Done", guard = "event.completed == 2 && event.failed == 1", assign.seen = "event.outcomes.map(it, has(it.error) ? it.error.code : 'ok')" }"#;
+    for shape in Shape::of(&[Form::ForEach]) {
+        let chart = shape.chart(on_done, &["failFast = false", ON_DECLINED], UNDOING);
+        let mut invoker = Invoker::start(shape, &chart);
+        invoker.fail(1, "declined");
+        assert!(invoker.cancelling().is_empty());
+        assert_eq!(invoker.machines.incidents("m"), "");
+        invoker.complete(&[2, 0]);
+        assert_eq!(invoker.seen(), json!(["ok", "declined", "ok"]));
+    }
+}
+
+#[test]
+fn a_matching_on_error_is_chosen_at_once_and_taken_when_all_items_have_ended() {
+    for shape in Shape::all() {
+        let mut invoker = Invoker::start(shape, &shape.chart("'Done'", &[ON_DECLINED], UNDOING));
+        invoker.fail(0, "declined");
+        assert_eq!(invoker.cancelling(), shape.items()[1..]);
+        if shape.form != Form::Single {
+            // Neither a guard that has become false nor a second failure changes the choice.
+            invoker.machines.propose("m/p flag");
+            invoker.fail(1, "offline");
+            invoker.machines.retry_waiting();
+            assert_eq!(invoker.state(), "A");
+            assert_eq!(invoker.machines.poll("m/undo"), []);
+            invoker.complete(&[2]);
+            invoker.machines.retry_waiting();
+        }
+        assert_eq!(invoker.machines.poll("m/undo").len(), 1);
+        assert_eq!(invoker.machines.driver.registry.blocked_counts(), []);
+    }
+}
+
+#[test]
+fn an_on_error_that_stays_in_the_state_cancels_no_other_invocation() {
+    for shape in Shape::of(&[Form::List]) {
+        let chart = shape.chart("'Done'", &["onError.assign.seen = '[event.error.code]'"], "");
+        let mut invoker = Invoker::start(shape, &chart);
+        invoker.fail(0, "declined");
+        assert_eq!(invoker.seen(), json!(["declined"]));
+        assert!(invoker.cancelling().is_empty());
+        invoker.complete(&[1, 2]);
+        assert_eq!(invoker.state(), "Done");
+    }
+}
+
+#[test]
+fn a_failure_that_no_on_error_matches_is_an_incident_of_its_item() {
+    for shape in Shape::all() {
+        for resolves in [false, true] {
+            let mut invoker =
+                Invoker::start(shape, &shape.chart("'Done'", &[ON_DECLINED], UNDOING));
+            invoker.fail(0, "offline");
+            assert!(invoker.cancelling().is_empty());
+            invoker.complete(&shape.items()[1..]);
+            invoker.machines.wait(86_400_000);
+            assert_eq!(invoker.machines.discard("m"), "0 repaired, conflict");
+            assert_eq!(
+                invoker.machines.incidents("m"),
+                format!("p {} work: offline", shape.kind())
+            );
+            assert_eq!(invoker.state(), "A");
+
+            if resolves {
+                let wrong = json!({ "result": "seven" });
+                assert_eq!(invoker.machines.resolve("m", &wrong), "0 repaired, output_invalid");
+                assert_eq!(invoker.machines.resolve("m", &json!({ "result": 7 })), "1 repaired");
+            } else if shape.has_children {
+                assert_eq!(invoker.machines.retry("m"), "0 repaired, offline");
+                invoker.machines.propose(&format!("{} !A", invoker.children[&0]));
+                invoker.complete(&[0]);
+            } else {
+                assert_eq!(invoker.machines.retry("m"), "1 repaired");
+                assert_eq!(invoker.begin(), [0]);
+                invoker.complete(&[0]);
+            }
+            assert_eq!(invoker.state(), "Done");
+            assert_eq!(invoker.machines.incidents("m"), "");
+            assert!(invoker.begin().is_empty());
+        }
+    }
+}
+
+#[test]
+fn an_incident_takes_no_place_under_max_concurrency() {
+    for shape in Shape::of(&[Form::ForEach]) {
+        let mut invoker =
+            Invoker::start(shape, &shape.chart("'Done'", &["maxConcurrency = 1"], ""));
+        invoker.fail(0, "offline");
+        assert_eq!(invoker.begin(), [1]);
+    }
+}
+
+#[test]
+fn an_output_that_does_not_fit_is_an_incident_that_keeps_the_output() {
+    for shape in Shape::all() {
+        for is_exited in [false, true] {
+            let chart = shape.chart("'Done'", &["onError = 'Stopped'"], &shape.stoppable());
+            let mut invoker = Invoker::start(shape, &chart);
+            invoker.complete(&shape.items()[1..]);
+            invoker.complete_with(0, &json!("seven"));
+            invoker.machines.wait(86_400_000);
+            assert_eq!(invoker.machines.retry("m"), "0 repaired, output_invalid");
+            let expected = format!("p {} work: output_invalid", shape.kind());
+            assert_eq!(invoker.machines.incidents("m"), expected);
+            assert!(invoker.begin().is_empty());
+
+            if is_exited {
+                invoker.machines.propose("m/p stop");
+                assert_eq!(invoker.seen(), json!(vec!["completed"; shape.items().len()]));
+            } else {
+                invoker.children.values().for_each(|child| _ = invoker.machines.delete(child));
+                invoker
+                    .machines
+                    .upgrade("m", &chart.replace("result.type = 'int'", "result.type = 'json'"));
+                assert_eq!(invoker.machines.retry("m"), "1 repaired");
+                assert_eq!(invoker.state(), "Done");
+            }
+            assert_eq!(invoker.machines.incidents("m"), "");
+        }
+    }
+}
+
+#[test]
+fn only_a_rerun_repeats_work_that_may_have_been_done() {
+    for shape in Shape::all() {
+        let mut invoker = Invoker::start(shape, &shape.chart("'Done'", &[], ""));
+        if let Some(child) = invoker.children.remove(&0) {
+            invoker.machines.delete(&child);
+        } else {
+            invoker.complete_with(0, &json!("seven"));
+        }
+        assert!(invoker.machines.retry("m").starts_with("0 repaired"));
+        assert!(invoker.begin().is_empty());
+        let rerun = json!({ "action": "retry", "rerun": true, "filter": {} });
+        assert_eq!(invoker.machines.repair("m", rerun), "1 repaired");
+        assert_eq!(invoker.begin(), [0]);
+        invoker.complete(&shape.items());
+        assert_eq!(invoker.state(), "Done");
+    }
+}
+
+#[test]
+fn a_bad_input_is_an_incident_and_a_retry_reads_the_corrected_context() {
+    for shape in Shape::all() {
+        let chart = shape
+            .chart("'Done'", &["onError = 'Undoing'"], UNDOING)
+            .replace("input.n = '0'", "input.n = '0 / ctx.flag'")
+            .replace("input.n = 'index'", "input.n = 'index > 0 ? index : 0 / ctx.flag'");
+        let mut invoker = Invoker::start(shape, &chart);
+        assert_eq!(
+            invoker.machines.incidents("m"),
+            format!("p {} work: input_invalid", shape.kind())
+        );
+        assert_eq!(invoker.machines.retry("m"), "0 repaired, input_invalid");
+        invoker.machines.propose("m/p flag");
+        assert_eq!(invoker.machines.retry("m"), "1 repaired");
+        assert_eq!(invoker.begin(), [0]);
+        invoker.complete(&shape.items());
+        assert_eq!(invoker.state(), "Done");
+    }
+}
+
+#[test]
+fn a_for_each_that_cannot_be_evaluated_is_an_incident() {
+    for shape in Shape::of(&[Form::ForEach]) {
+        let chart = shape.chart("'Done'", &[], "").replace("'ctx.items'", "'3 / ctx.flag'");
+        let mut invoker = Invoker::start(shape, &chart);
+        assert_eq!(
+            invoker.machines.incidents("m"),
+            format!("p {} work: input_invalid", shape.kind())
+        );
+        assert_eq!(invoker.machines.discard("m"), "0 repaired, conflict");
+        invoker.machines.propose("m/p flag");
+        assert_eq!(invoker.machines.retry("m"), "1 repaired");
+        assert_eq!(invoker.begin(), shape.items());
+    }
+}
+
+#[test]
+fn an_on_done_that_fails_is_an_incident_and_its_retry_repeats_no_item() {
+    for shape in Shape::all() {
+        let chart = shape.chart("{ target = 'Done', assign.flag = '7 / ctx.flag' }", &[], "");
+        let mut invoker = Invoker::start(shape, &chart);
+        invoker.complete(&shape.items()[1..]);
+        invoker.complete(&[0]);
+        assert_eq!(invoker.machines.incidents("m"), "p transition work: transition_failed");
+        assert_eq!(invoker.machines.retry("m"), "0 repaired, transition_failed");
+        assert_eq!(invoker.machines.discard("m"), "0 repaired, conflict");
+        invoker.machines.propose("m/p flag");
+        assert_eq!(invoker.machines.retry("m"), "1 repaired");
+        assert_eq!(invoker.machines.field("m/p", "flag"), 7);
+        assert!(invoker.begin().is_empty());
+    }
+}
+
+/// Completes all items while `m/other` has the only place in the state `Narrow`.
+fn completed_before_a_full_state(shape: Shape, on_done: &str) -> Invoker {
+    let narrow =
+        "states.A.on.skip = 'Narrow'\nstates.Narrow = { limit.max = 1, on.leave = 'Done' }";
+    let mut invoker = Invoker::start(shape, &shape.chart(on_done, &[], narrow));
+    invoker.machines.propose("m/other skip create={}");
+    invoker.complete(&shape.items()[1..]);
+    invoker.complete(&[0]);
+    invoker
+}
+
+#[test]
+fn on_done_waits_for_a_place_under_a_limit() {
+    for shape in Shape::all() {
+        let mut invoker = completed_before_a_full_state(shape, "'Narrow'");
+        invoker.machines.retry_waiting();
+        assert_eq!(invoker.machines.waiting("m"), "p transition work: limit");
+        assert_eq!(invoker.machines.incidents("m"), "");
+        invoker.machines.propose("m/other leave");
+        invoker.machines.retry_waiting();
+        assert_eq!(invoker.state(), "Narrow");
+        assert_eq!(invoker.machines.waiting("m"), "");
+    }
+}
+
+#[test]
+fn on_done_tries_its_next_transition_at_a_limit() {
+    for shape in Shape::all() {
+        assert_eq!(completed_before_a_full_state(shape, "['Narrow', 'Done']").state(), "Done");
+    }
+}
+
+#[test]
+fn a_child_waits_for_a_place_in_its_first_state() {
+    for shape in shapes_with_children() {
+        let mut invoker =
+            Invoker::define(shape, &shape.chart("'Done'", &["onError = 'Undoing'"], UNDOING));
+        invoker.machines.define("work", 2, &format!("{WORKER}states.A.limit.max = 1"));
+        invoker.machines.create("work/other", json!({ "n": 9 }));
+        invoker.machines.create("m/p", json!({}));
+        assert!(invoker.machines.waiting("m").starts_with("p child work: limit"));
+        invoker.machines.delete("work/other");
+        for _ in shape.items() {
+            invoker.machines.retry_waiting();
+            let begun = invoker.begin();
+            assert_eq!(begun.len(), 1);
+            invoker.complete(&begun);
+        }
+        assert_eq!(invoker.state(), "Done");
+    }
+}
+
+#[test]
+fn a_list_of_outcomes_has_the_index_and_the_item_of_each_in_order() {
+    let on_done = "{ target = 'Done', assign.seen = 'event.outcomes.map(it, string(it.index) + it.item + string(it.output.result))' }";
+    for shape in Shape::of(&[Form::ForEach]) {
+        let mut invoker = Invoker::start(shape, &shape.chart(on_done, &[], ""));
+        invoker.complete(&[2, 0, 1]);
+        assert_eq!(invoker.seen(), json!(["0a10", "1b11", "2c12"]));
+    }
+}
+
+#[test]
+fn a_list_of_outcomes_is_complete_or_an_incident_and_has_only_what_is_read() {
+    for shape in Shape::of(&[Form::ForEach]) {
+        for (event, list) in [("work", "event.outcomes"), ("invoke.stopped", shape.stopped_list())]
+        {
+            let chart = |member: &str| {
+                let transition = format!(
+                    "{{ target = 'Done', assign.flag = 'size({list}.filter(it, size(it.{member}) > 0))' }}"
+                );
+                let chart = if event == "work" {
+                    shape.chart(&transition, &[], "")
+                } else {
+                    shape.chart("'B'", &[], &format!("states.B.on.'invoke.stopped' = {transition}"))
+                };
+                chart
+                    .replace("'ctx.items'", "6")
+                    .replace("result.type = 'int'", "result.type = 'string'")
+            };
+            let mut invoker = Invoker::start(shape, &chart("output.result"));
+            (0..6).for_each(|n| invoker.complete_with(n, &json!("x".repeat(60_000))));
+            assert_eq!(
+                invoker.machines.incidents("m"),
+                format!("p transition {event}: transition_failed")
+            );
+
+            invoker.machines.upgrade("m", &chart("id"));
+            invoker.machines.retry("m");
+            assert_eq!(invoker.machines.field("m/p", "flag"), 6);
+        }
+    }
+}
+
+#[test]
+fn no_output_is_made_up_from_defaults() {
+    for shape in Shape::all() {
+        let chart = shape
+            .chart("'Done'", &[], &shape.stoppable())
+            .replace("result.type = 'int'", "result = { type = 'int', default = 0 }")
+            .replace("it.outcome", "has(it.output) ? string(it.output.result) : 'none'");
+        let mut invoker = Invoker::start(shape, &chart);
+        invoker.machines.propose("m/p stop");
+        invoker.complete_with(0, &json!("seven"));
+        invoker.complete(&shape.items()[1..]);
+        assert_eq!(invoker.seen(), json!(["none", "11", "12"][..shape.items().len()]));
+    }
+}
+
+#[test]
+fn long_error_messages_do_not_block_an_invocation_that_only_counts_them() {
+    let chart = r#"
+        context.failed = { type = "int", default = 0 }
+        states.A.invoke = { task = "send", forEach = 200, input.n = "item", failFast = false, onDone = { target = "Done", assign.failed = "event.failed" } }
+        states.Done.type = "final"
+    "#;
+    let mut machines = Machines::new(&[("m", chart)]);
+    machines.create("m/p", json!({}));
+    let error = json!({ "code": "refused", "message": "x".repeat(2_000) });
+    for task in machines.poll("m/send") {
+        machines.report("m", &task, json!({ "action": "fail", "permanent": true, "error": error }));
+    }
+    assert_eq!(machines.field("m/p", "failed"), 200);
+}
+
+#[test]
+fn invoke_stopped_covers_the_items_that_had_finished() {
+    for shape in Shape::all() {
+        let chart = shape.chart("{ assign.flag = '1' }", &[], &shape.stoppable());
+        let mut invoker = Invoker::start(shape, &chart);
+        invoker.complete(&[0]);
+        invoker.machines.propose("m/p stop");
+        if shape.form != Form::Single {
+            invoker.fail(1, "declined");
+            assert_eq!(invoker.state(), "Stopping");
+            invoker.complete(&[2]);
+        }
+        assert_eq!(
+            invoker.seen(),
+            json!(["completed", "failed", "completed"][..shape.items().len()])
+        );
+    }
+}
+
+/// Regression test: the event had only the first 64 items.
+#[test]
+fn invoke_stopped_lists_every_item_of_a_large_run() {
+    for shape in Shape::of(&[Form::ForEach]) {
+        let chart = shape.chart("'Done'", &[], &shape.stoppable()).replace("'ctx.items'", "80");
+        let mut invoker = Invoker::start(shape, &chart);
+        invoker.complete(&Vec::from_iter(1..80));
+        invoker.machines.propose("m/p stop");
+        invoker.complete(&[0]);
+        assert_eq!(invoker.seen(), json!(vec!["completed"; 80]));
+    }
+}
+
+#[test]
+fn a_child_is_created_before_the_messages_of_its_parent_arrive() {
+    for shape in shapes_with_children() {
+        let last = shape.items().pop().unwrap();
+        let send = |event| format!("{{ machine = 'work', id = '{last}', event = '{event}' }}");
+        let rest = format!(
+            "states.A.on.tell.send = {}\n\
+             states.A.on.restart = {{ target = 'A', reenter = true, send = {} }}",
+            send("declined"),
+            send("cancel")
+        );
+        let mut chart = shape.chart("'Done'", &[], &rest);
+        for n in ["'0'", "'1'", "'2'", "'index'"] {
+            chart = chart.replace(&format!("input.n = {n}"), &format!("input.n = {n}, id = {n}"));
+        }
+        let mut invoker = Invoker::define(shape, &chart);
+        // The first message comes from the transition that invokes the children.
+        invoker.machines.driver.apply(&propose("m/p restart create={}"));
+        invoker.machines.propose("m/p tell");
+        invoker.machines.retry_waiting();
+        assert_eq!(invoker.machines.events(&format!("work/{last}")), "cancel declined");
+    }
+}
+
+#[test]
+fn above_the_quota_an_invocation_runs_one_item_at_a_time() {
+    for shape in Shape::of(&[Form::Single, Form::ForEach]) {
+        let mut invoker = Invoker::define(shape, &shape.chart("'Done'", &[], ""));
+        invoker.machines.driver.apply(&creation("m/p"));
+        invoker.machines.driver.set_quota(1);
+        invoker.machines.wait(0);
+        if shape.form == Form::ForEach {
+            assert_eq!(invoker.machines.waiting("m"), format!("p {} work: quota", shape.kind()));
+        }
+        for n in shape.items() {
+            assert_eq!(invoker.begin(), [n]);
+            invoker.complete(&[n]);
+        }
+        assert_eq!(invoker.state(), "Done");
+    }
+}
+
+/// Moves the invocations of `A` to the top level.
+fn top_level_chart(shape: Shape) -> String {
+    let rest = "states.A.on.go = 'B'\nstates.B.on = { back = 'A', end = 'Done' }";
+    let chart = shape.chart("'Done'", &[], rest);
+    chart.replace("states.A.invoke", "invoke").replace("states.A.onDone = 'Done'", "")
+}
+
+#[test]
+fn a_top_level_invocation_runs_once_whatever_the_state() {
+    for shape in Shape::all() {
+        let mut invoker = Invoker::start(shape, &top_level_chart(shape));
+        for event in ["go", "back", "go"] {
+            invoker.machines.propose(&format!("m/p {event}"));
+        }
+        invoker.machines.upgrade("m", &top_level_chart(shape));
+        assert!(invoker.begin().is_empty());
+        assert!(invoker.cancelling().is_empty());
+        invoker.complete(&shape.items());
+        assert_eq!(invoker.state(), if shape.form == Form::List { "B" } else { "Done" });
+        assert!(invoker.begin().is_empty());
+    }
+}
+
+#[test]
+fn a_final_state_cancels_a_top_level_invocation() {
+    for shape in Shape::all() {
+        let mut invoker = Invoker::start(shape, &top_level_chart(shape));
+        invoker.machines.propose("m/p go");
+        invoker.machines.propose("m/p end");
+        assert_eq!(invoker.cancelling(), shape.items());
+    }
+}

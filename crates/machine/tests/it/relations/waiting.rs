@@ -1,0 +1,234 @@
+//! Work that waits for a cause to pass, and the turns that machines get (ADR 99).
+
+use quorate_machine::{Command, Limits};
+use quorate_replica::state_machine::StateMachine;
+use serde_json::json;
+
+use super::{Machines, creation};
+use crate::support::propose;
+
+const ROOM: &str = r#"
+    on.note = {}
+    on.ask.send = { machine = "none", id = "id", event = "x" }
+    states.A.on = { enter = "Narrow", sleep = "Sleeping", close = "Closed", "send.rejected" = "Narrow" }
+    states.Sleeping = { after.1s = "Narrow", on.wake = "A" }
+    states.Closed.on = { enter = "defer", open = "A" }
+    states.Narrow = { limit.max = 1, on.leave = "A" }
+"#;
+
+const GUEST: &str = r#"
+    [states.A.on]
+    enter.send = { machine = "room", id = "'r'", event = "enter" }
+    leave.send = { machine = "room", id = "'r'", event = "leave" }
+    note.send = { machine = "room", id = "'r'", event = "note" }
+    evict.send = { machine = "room", id = "'other'", event = "leave" }
+"#;
+
+/// Has `guest/g` and `room/r`, while `room/other` takes the only place in `Narrow`.
+fn full_room(limits: Limits) -> Machines {
+    let mut machines = Machines::with_limits(&[("room", ROOM), ("guest", GUEST)], limits);
+    machines.propose("room/other enter create={}");
+    machines.create("room/r", json!({}));
+    machines.create("guest/g", json!({}));
+    machines
+}
+
+#[test]
+fn work_waits_for_a_place_and_takes_no_entries_while_nothing_changes() {
+    for (target, events, expected) in [
+        ("guest/g", "enter", "g message enter: limit"),
+        ("room/r", "sleep", "r timer 1s: limit"),
+        ("room/r", "close enter open", "r deferred_event enter: limit"),
+        ("room/r", "ask", "r message x: limit"),
+    ] {
+        let mut machines = full_room(Limits::default());
+        events.split(' ').for_each(|event| _ = machines.propose(&format!("{target} {event}")));
+        machines.wait(1_000);
+        let history = machines.history("room/r");
+        machines.retry_waiting();
+        assert_eq!(machines.waiting("guest") + &machines.waiting("room"), expected);
+        assert_eq!(machines.get(target).waiting.len(), 1, "{events}");
+        assert_eq!(machines.history("room/r"), history);
+        assert_eq!(machines.driver.registry.wake_at_ms(), None, "{events}");
+
+        machines.restart();
+        machines.delete("room/other");
+        machines.retry_waiting();
+        assert_eq!(machines.state("room/r"), "Narrow", "{events}");
+        assert_eq!(machines.driver.registry.blocked_counts(), [], "{events}");
+    }
+}
+
+#[test]
+fn a_waiting_timer_is_cancelled_with_its_state() {
+    let mut machines = full_room(Limits::default());
+    machines.propose("room/r sleep");
+    machines.wait(1_000);
+    machines.propose("room/r wake");
+    assert_eq!(machines.waiting("room"), "");
+    machines.delete("room/other");
+    machines.retry_waiting();
+    assert_eq!(machines.state("room/r"), "A");
+}
+
+#[test]
+fn a_waiting_message_holds_up_only_later_ones_between_the_same_instances() {
+    for background_budget in [1, 200_000] {
+        let mut machines = full_room(Limits { background_budget, ..Limits::default() });
+        for event in ["enter", "note", "leave", "enter"] {
+            machines.propose(&format!("guest/g {event}"));
+        }
+        assert_eq!(machines.get("guest/g").waiting[0].held, 3);
+        machines.propose("guest/h note create={}");
+        assert_eq!(machines.events("room/r"), "note");
+
+        // The last message is sent once the place is free, and before the first is tried again.
+        machines.driver.apply(&propose("guest/g evict"));
+        machines.propose("guest/g leave");
+        machines.retry_waiting();
+        assert_eq!(machines.events("room/r"), "note enter note leave enter leave");
+    }
+}
+
+#[test]
+fn a_message_that_becomes_an_incident_holds_up_nothing() {
+    let mut machines = full_room(Limits::default());
+    machines.propose("guest/g enter");
+    machines.propose("guest/g note");
+    machines.propose("room/r sleep");
+    machines.retry_waiting();
+    assert_eq!(machines.incidents("guest"), "g message enter: no_transition");
+    assert_eq!(machines.events("room/r"), "sleep enter:no_transition note");
+
+    // A retry that meets a passing cause needs no further one.
+    machines.propose("room/r wake");
+    assert_eq!(machines.retry("guest"), "1 repaired");
+    assert_eq!(machines.waiting("guest"), "g message enter: limit");
+}
+
+#[test]
+fn a_released_message_that_waits_for_a_place_is_not_overtaken_by_its_sender() {
+    let mut machines = full_room(Limits::default());
+    for line in ["room/r close", "guest/g enter", "room/r open", "guest/g leave", "guest/g evict"] {
+        machines.propose(line);
+    }
+    machines.retry_waiting();
+    assert_eq!(machines.events("room/r"), "close open enter leave");
+}
+
+/// Regression test: the orders were paid, and their shipments never existed.
+#[test]
+fn a_message_waits_for_room_to_create_its_receiver_even_if_its_sender_is_gone() {
+    let order = r#"
+        states.A.invoke.task = "charge"
+        states.A.invoke.onDone = { target = "Paid", send = { machine = "room", id = "id", event = "note", create = true } }
+        states.Paid = { type = "final", retain = "1h" }
+    "#;
+    for is_watermark in [false, true] {
+        let set_full = |machines: &mut Machines, is_reached| {
+            if is_watermark {
+                machines.apply(&Command::Watermark { is_reached });
+            } else {
+                machines.driver.set_quota(if is_reached { 1 } else { u64::MAX });
+            }
+        };
+        let mut machines = Machines::new(&[("room", ROOM), ("order", order)]);
+        (0..20).for_each(|id| _ = machines.apply(&creation(&format!("order/{id}"))));
+        set_full(&mut machines, true);
+        for task in machines.poll("order/charge") {
+            machines.report("order", &task, json!({ "action": "complete" }));
+        }
+        machines.wait(3_600_000);
+        assert_eq!(machines.apply(&Command::Drop { machine: "order".into() }), "dropped");
+        assert_eq!(machines.waiting("order").matches("message note: quota").count(), 20);
+        assert_eq!(machines.count("room"), 0);
+
+        set_full(&mut machines, false);
+        machines.retry_waiting();
+        assert_eq!(machines.count("room"), 20);
+    }
+}
+
+#[test]
+fn above_the_quota_a_loop_takes_one_step_a_minute_whatever_drives_it() {
+    let send = "send = { machine = 'm', id = 'id', event = 'go' }";
+    let again = "{ target = 'B', reenter = true }";
+    for (first, rest) in [
+        (format!("{{ {send} }}"), String::new()),
+        ("'B'".to_owned(), format!("states.B.after.20ms = {{ target = 'A', {send} }}")),
+        ("'B'".to_owned(), format!("states.B.invoke = {{ machine = 'brief', onDone = {again} }}")),
+        ("'B'".to_owned(), format!("states.B.invoke = {{ machine = 'none', onError = {again} }}")),
+        (
+            "'B'".to_owned(),
+            format!("states.B.invoke = {{ machine = 'brief', forEach = 0, onDone = {again} }}"),
+        ),
+        (format!("{{ target = 'B', {send} }}"), format!("states.B.on.'send.rejected'.{send}")),
+    ] {
+        let chart = format!("states.A.on.go = {first}\n{rest}");
+        let brief = "states.A.always = 'B'\nstates.B.type = 'final'";
+        let mut machines = Machines::new(&[("brief", brief), ("m", &chart)]);
+        machines.create("m/p", json!({}));
+        machines.driver.set_quota(1);
+        machines.propose("m/p go");
+        (0..600).for_each(|_| _ = machines.wait(1_000));
+        let revision = machines.get("m/p").revision;
+        assert!((8..=25).contains(&revision), "{revision} revisions in ten minutes of {chart}");
+        assert_eq!(machines.incidents("m"), "");
+    }
+}
+
+#[test]
+fn a_backlog_of_blocked_work_neither_hides_nor_delays_that_of_another_machine() {
+    let mut machines = full_room(Limits { max_retries_per_step: 10, ..Limits::default() });
+    machines.define("crowd", 1, &GUEST.replace(r#""room""#, r#""hall""#));
+    machines.define("hall", 1, ROOM);
+    machines.propose("hall/other enter create={}");
+    machines.create("hall/r", json!({}));
+    for id in 0..1_000 {
+        machines.driver.apply(&propose(&format!("crowd/{id} leave create={{}}")));
+        machines.driver.apply(&propose(&format!("crowd/{id} enter")));
+    }
+    machines.propose("guest/g leave");
+    machines.propose("guest/g enter");
+    let expected = json!([
+        { "machine": "crowd", "incidents": 1_000, "waiting": 1_000 },
+        { "machine": "guest", "incidents": 1, "waiting": 1 },
+    ]);
+    assert_eq!(json!(machines.driver.registry.blocked_counts()), expected);
+    assert_eq!(machines.incidents("guest"), "g message leave: no_transition");
+
+    machines.delete("room/other");
+    let entries = machines.wait(Limits::default().retry_pause_ms);
+    assert!(entries <= 3, "{entries}");
+    assert_eq!(machines.state("room/r"), "Narrow");
+}
+
+#[test]
+fn every_machine_gets_its_turn_however_small_the_budget() {
+    let wide = "states.A.invoke = { task = 'work', forEach = 50000, input.n = 'item' }";
+    let mut machines = full_room(Limits { background_budget: 1, ..Limits::default() });
+    for name in ["a", "m", "z"] {
+        machines.define(name, 1, wide);
+        machines.driver.apply(&creation(&format!("{name}/p")));
+    }
+    machines.driver.apply(&propose("guest/g note"));
+    (0..4).for_each(|_| machines.driver.wake());
+    assert_eq!(machines.events("room/r"), "note");
+    for name in ["a", "m", "z"] {
+        assert_eq!(machines.get(&format!("{name}/p")).invocations[0].running, 2);
+    }
+}
+
+#[test]
+fn a_large_invocation_does_not_delay_the_timers_and_messages_of_its_own_machine() {
+    let chart = r#"
+        states.A.invoke = { task = "work", forEach = 50000, input.n = "item" }
+        states.A.after.1s.send = { machine = "room", id = "'r'", event = "note" }
+    "#;
+    let mut machines = full_room(Limits { background_budget: 1, ..Limits::default() });
+    machines.define("m", 1, chart);
+    machines.driver.apply(&creation("m/p"));
+    machines.driver.clock_offset_ms += 1_000;
+    (0..3).for_each(|_| machines.driver.wake());
+    assert_eq!(machines.events("room/r"), "note");
+}

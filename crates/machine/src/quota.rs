@@ -12,6 +12,8 @@ pub(crate) struct Quota {
     settings: StorageSettings,
     /// The logical size of everything but definitions.
     data_bytes: u64,
+    /// The part of `data_bytes` that is jobs, whether they are queued or blocked.
+    job_bytes: u64,
     pub(crate) is_watermark_reached: bool,
 }
 
@@ -29,6 +31,16 @@ impl Quota {
         settings.quota_bytes = change.quota_bytes.unwrap_or(settings.quota_bytes);
         settings.feed_max_age_ms = change.feed_max_age_ms.unwrap_or(settings.feed_max_age_ms);
         settings.feed_max_bytes = change.feed_max_bytes.unwrap_or(settings.feed_max_bytes);
+    }
+
+    pub(crate) fn job_bytes(&self) -> u64 {
+        self.job_bytes
+    }
+
+    /// Like [`resize`](Self::resize), for a job.
+    pub(crate) fn resize_job(&mut self, old_bytes: u64, new_bytes: u64) {
+        self.job_bytes = self.job_bytes - old_bytes + new_bytes;
+        self.resize(old_bytes, new_bytes);
     }
 
     /// Accounts for something whose logical size has changed. What does not exist has size 0.

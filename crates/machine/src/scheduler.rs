@@ -11,6 +11,7 @@ use quorate_definition::meter::Meter;
 use serde::{Deserialize, Serialize};
 
 use crate::blocked::{Blocked, Hold, Status};
+use crate::choice::{Choice, RunChoice};
 use crate::instance::{Apply, Database};
 use crate::invocation::Remedy;
 use crate::job::{Channel, Job};
@@ -64,6 +65,7 @@ impl Scheduler {
                 return;
             }
             let budget = (apply.meter.budget() - apply.meter.spent()) / turns_left / all_due.len();
+            (apply.on_step)(Choice::Turn(&machine));
             let outer = apply.db.suspensions.begin_work(&machine);
             for due in all_due {
                 let meter = Meter::new(budget.max(1));
@@ -172,10 +174,13 @@ impl Apply<'_> {
         match job {
             Job::Deliver(message) => return self.deliver(message, hold),
             Job::ReportChild(report) => return self.report_child(report, hold),
-            Job::Return(message, reason) => self.return_message(message, reason, hold),
+            Job::Return(message, reason) => {
+                (self.on_step)(Choice::Return(message.name(hold.is_some())));
+                self.return_message(message, reason, hold);
+            }
             Job::AdvanceRun(key) => self.advance_run(key, hold),
             Job::CancelChild(key) => self.cancel_child(key),
-            Job::RepairItem(_) => broken_invariant("the repair of an item was scheduled"),
+            Job::RepairItem(key) => self.continue_retry(key),
             Job::RetryStep(address, step) => self.retry_step(&address, step),
             Job::DropDeferred(address) => self.drop_deferred(&address),
             Job::Drain(channel) => self.drain(machine, channel),
@@ -201,8 +206,10 @@ impl Apply<'_> {
                 continue;
             };
             if let Some(Job::RepairItem(key)) = job {
+                (self.on_step)(Choice::Run(key.run.number, RunChoice::Erase(Some(key.index))));
                 self.repair_item(key, &Remedy::Discard).expect("the run is closed");
             } else if let Some(Job::AdvanceRun(key)) = job {
+                (self.on_step)(Choice::Run(key.number, RunChoice::Erase(None)));
                 self.repair_run(key, &Remedy::Discard).expect("the run is closed");
             } else {
                 self.blocked_mut().lift(machine, Some(hold));

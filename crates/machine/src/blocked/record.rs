@@ -179,7 +179,7 @@ impl BlockedWriter<'_> {
 
         let record = to_slice(&blocked);
         self.meter.charge(WRITE_COST + record_cost(record.len()));
-        self.quota.resize(0, KEY_BYTES + record.len() as u64);
+        self.quota.resize_job(0, KEY_BYTES + record.len() as u64);
         self.storage.insert(records_of(&machine, status).number(hold.number), record);
         for key in blocked.index_keys() {
             self.storage.insert(key, (*machine).into());
@@ -204,7 +204,7 @@ impl BlockedWriter<'_> {
         let key = records_of(machine, hold.status).number(hold.number);
         let Some(record) = self.storage.get(&key) else { return false };
         self.meter.charge(record_cost(record.len()));
-        self.quota.resize(KEY_BYTES + record.len() as u64, 0);
+        self.quota.resize_job(KEY_BYTES + record.len() as u64, 0);
         self.storage.delete(key);
         let blocked: Blocked = decode(&record);
         blocked.index_keys().for_each(|key| self.storage.delete(key));

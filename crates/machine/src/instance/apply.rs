@@ -7,10 +7,11 @@ use quorate_replica::state_machine::Context;
 
 use super::Database;
 use crate::blocked::BlockedWriter;
+use crate::choice::Choice;
 use crate::error::{Applied, Reason};
 use crate::events::{Address, COMPACTION_DELAY_MS};
 use crate::job::JobWriter;
-use crate::task::{TaskReader, TaskStep, TaskWriter};
+use crate::task::{TaskReader, TaskWriter};
 
 /// Applies one command, or the work of one timer entry.
 ///
@@ -23,7 +24,7 @@ pub(crate) struct Apply<'a> {
     /// Counts the work that is done.
     pub(crate) meter: &'a Meter,
     /// Is told of each step that the entry takes by its own choice.
-    pub(crate) on_step: &'a dyn Fn(TaskStep<'_>),
+    pub(crate) on_step: &'a dyn Fn(Choice<'_>),
 }
 
 impl Apply<'_> {

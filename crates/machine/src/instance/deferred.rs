@@ -4,7 +4,7 @@
 //! | key | value |
 //! |---|---|
 //! | `DEFERRED` instance, name of the event, sequence number | a [`Message`] |
-//! | `DEFERRED_BY` instance, sender | how many of them this sender has sent |
+//! | `DEFERRED_BY` instance, sender, name of the event | how many of them this sender has sent |
 //!
 //! An instance is given by the event that created it. Each name has a queue of its own, so a change
 //! of state costs nothing for the events that stay deferred, however many there are.
@@ -82,8 +82,8 @@ fn events_of(instance: EventId) -> Key {
     Key::new(kind::DEFERRED).number(instance.0)
 }
 
-fn sender_key(instance: EventId, sender: &Origin) -> Key {
-    Key::new(kind::DEFERRED_BY).number(instance.0).number(sender.instance.created.0)
+fn sender_key(instance: EventId, sender: &Origin, event: &str) -> Key {
+    Key::new(kind::DEFERRED_BY).number(instance.0).number(sender.instance.created.0).text(event)
 }
 
 impl Instance<'_> {
@@ -121,9 +121,18 @@ impl Instance<'_> {
         events_of(self.record.history.created()).text(event)
     }
 
-    /// Whether some deferred events are messages of `sender`.
-    pub(crate) fn has_deferred_from(&self, storage: &Storage, sender: &Origin) -> bool {
-        storage.get(&sender_key(self.record.history.created(), sender)).is_some()
+    /// Whether `sender` has sent some of the events that the current state has yet to be offered.
+    pub(crate) fn has_released_from(&self, storage: &Storage, sender: &Origin) -> bool {
+        let mut released = self
+            .record
+            .relations()
+            .deferred
+            .queues
+            .iter()
+            .filter(|queue| queue.unoffered.is_some());
+        released.any(|queue| {
+            storage.get(&sender_key(self.record.history.created(), sender, &queue.event)).is_some()
+        })
     }
 
     /// Describes the oldest deferred events.
@@ -181,7 +190,7 @@ impl Apply<'_> {
         let record = to_slice(&message);
         let prefix = instance.queue_key(event);
         if let Some(origin) = message.origin() {
-            self.count_sender(instance.record.history.created(), origin, 1);
+            self.count_sender(instance.record.history.created(), origin, event, 1);
         } else {
             self.db.admit(Demand::NewData)?;
             let DeferredEvents { from_callers, caller_bytes, .. } =
@@ -279,13 +288,13 @@ impl Apply<'_> {
         self.db.quota.resize(bytes as u64, 0);
         self.db.storage.delete(key);
         if let Some(origin) = message.origin() {
-            self.count_sender(instance, origin, -1);
+            self.count_sender(instance, origin, &message.event.event, -1);
         }
     }
 
-    fn count_sender(&mut self, instance: EventId, sender: &Origin, change: i64) {
+    fn count_sender(&mut self, instance: EventId, sender: &Origin, event: &str, change: i64) {
         self.meter.charge(LOOKUP_COST);
-        let key = sender_key(instance, sender);
+        let key = sender_key(instance, sender, event);
         match self.db.storage.get(&key).map_or(0, |record| decode::<i64>(&record)) + change {
             0 => self.db.storage.delete(key),
             count => self.db.storage.put(key, to_slice(&count)),
@@ -298,8 +307,9 @@ pub(crate) fn audit_deferred(storage: &Storage, instance: EventId, audit: &mut A
     let records = audit.records(storage, &events_of(instance));
     for (_, record) in &records {
         audit.quota_bytes += record.len() as u64;
-        if let Some(origin) = decode::<Message>(record).origin() {
-            audit.expect_key(sender_key(instance, origin));
+        let message: Message = decode(record);
+        if let Some(origin) = message.origin() {
+            audit.expect_key(sender_key(instance, origin, &message.event.event));
         }
     }
     records.len() as u64

@@ -25,6 +25,8 @@ const LOOP_PAUSE_MS_OVER_QUOTA: u64 = 60_000;
 pub(crate) enum Demand<'a> {
     /// An instance that no parent waits for, a definition, or an event that a caller defers.
     NewData,
+    /// The instance that a message creates.
+    Receiver,
     /// The next item of a run that has `running` items. `slowed_ms` is when a loop has opened the run.
     Item { running: u32, slowed_ms: Option<u64> },
     /// A transition of an instance into this state.
@@ -65,10 +67,16 @@ impl Database {
             |since_ms: u64| self.now_ms().abs_diff(since_ms) >= LOOP_PAUSE_MS_OVER_QUOTA;
         let is_allowed = match demand {
             Demand::NewData => false,
+            // Otherwise a backlog of messages could wait for the room that only its delivery frees.
+            Demand::Receiver => {
+                !self.quota.is_watermark_reached
+                    && self.used_bytes() - self.quota.job_bytes()
+                        < self.quota.settings().quota_bytes
+            }
             Demand::Item { running, slowed_ms } => running == 0 && slowed_ms.is_none_or(has_paused),
             Demand::Step(instance, to) => {
                 self.pause_after_step_ms(instance, to).is_none()
-                    || has_paused(instance.record.changed_ms)
+                    || instance.record.paced_ms.is_none_or(has_paused)
             }
         };
         if is_allowed { Ok(()) } else { Err(reason) }

@@ -66,6 +66,9 @@ pub(crate) struct InstanceRecord {
     pub(super) bytes: u64,
     /// How many revisions in a row it has got while the quota was exceeded.
     pub(super) revisions_over_quota: usize,
+    /// When the last of them was made by a caller or a message. Timers and tasks are slowed separately, or
+    /// they would use up every minute of a loop, and nobody could stop it.
+    pub(super) paced_ms: Option<u64>,
     pub(crate) timers: Timers,
     pub(crate) runs: Runs,
     /// The values of the fields that the definition declares.
@@ -147,7 +150,9 @@ impl InstanceRecord {
         // An `at` in the past must not count as overdue at times before it has started.
         let timer_ms =
             self.timers.scheduled().next().map(|timer| timer.at_ms.max(timer.started_ms));
-        let due_ms = [timer_ms, self.runs.stopped_due_ms, self.relations().deferred.due_ms];
+        // Released events are due at once, even after a restore has set the time back.
+        let due_ms =
+            [timer_ms, self.runs.stopped_due_ms, self.relations().deferred.due_ms.and(Some(0))];
         let due_ms = due_ms.into_iter().flatten().min();
         IndexPosition { definition_id, state: self.state, entered: self.entered, due_ms }
     }

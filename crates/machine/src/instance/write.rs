@@ -78,6 +78,7 @@ impl Apply<'_> {
             bulk_operation: None,
             bytes: 0,
             revisions_over_quota: 0,
+            paced_ms: None,
             timers: change.started,
             runs: Runs::default(),
             context: change.context.unwrap_or_default().into(),
@@ -142,6 +143,9 @@ impl Apply<'_> {
         };
         self.count_traversal(instance.machine_id, &traversal);
 
+        if matches!(cause, Cause::Event(_) | Cause::Force | Cause::SendRejected) {
+            record.paced_ms = (!self.db.has_room()).then_some(now_ms);
+        }
         record.state = change.to;
         record.traversed_ms = original_time_ms;
         if let Cause::Timer(id) = cause {

@@ -70,7 +70,7 @@ pub(crate) fn audit_runs(
             }
             let is_incident = matches!(item.status, ItemStatus::Incident(_));
             incidents += u32::from(is_incident);
-            holds.extend(item.hold.filter(|hold| is_incident || hold.is_waiting()));
+            holds.extend(item.hold);
             if let Target::Task { number, .. } = item.target {
                 open_tasks.insert((key, number, is_incident));
             } else {

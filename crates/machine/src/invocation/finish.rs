@@ -11,6 +11,7 @@ use super::record::{HandledError, Item, ItemStatus, Phase, Run, RunWork, Source}
 use super::start::CreateChild;
 use crate::blocked::Hold;
 use crate::chart::{Cause, Trigger, effective_source};
+use crate::choice::{Choice, RunChoice};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Failure, Reason};
 use crate::events::{Address, Details};
@@ -46,6 +47,7 @@ impl Apply<'_> {
             self.remove_items(run);
         }
         while run.can_cancel() {
+            (self.on_step)(Choice::Run(run.key.number, RunChoice::CancelItem(run.cancelled)));
             self.cancel_next_item(run);
             if self.meter.is_exhausted() {
                 return Ok(());
@@ -112,7 +114,7 @@ impl Apply<'_> {
         self.blocked_mut().lift(&run.parent().machine, hold);
         self.release_capture(run);
         if let Source::Run { number, .. } = std::mem::replace(&mut run.source, Source::None) {
-            self.release_run(run.sibling(number));
+            self.release_run_later(run.sibling(number));
         }
     }
 

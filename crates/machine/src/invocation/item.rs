@@ -83,19 +83,21 @@ impl Apply<'_> {
         failure: Failure,
     ) {
         let job = Job::RepairItem(run.item_key(item.index));
+        self.blocked_mut().lift(&run.parent().machine, item.hold.take_if(|hold| hold.is_waiting()));
         item.hold = Some(self.blocked_mut().set_aside(
             run.subject(Some(&item)),
             Some(job),
             failure.clone(),
-            item.hold,
+            item.hold.or(item.retried),
         ));
         run.incidents += 1;
         self.set_status(run, item, ItemStatus::Incident(Outcome::without_output(kind, failure)));
     }
 
     /// Notes that an item is running, which ends its incident if it has one.
-    pub(super) fn resume_item(&mut self, run: &mut Run, item: Item) {
-        self.blocked_mut().lift(&run.parent().machine, item.hold);
+    pub(super) fn resume_item(&mut self, run: &mut Run, mut item: Item) {
+        item.retried = item.hold.filter(|hold| hold.is_incident()).or(item.retried);
+        self.blocked_mut().lift(&run.parent().machine, item.hold.take());
         self.set_status(run, item, ItemStatus::Running);
     }
 

@@ -10,6 +10,7 @@ use super::RevisionKind;
 use super::changes::{RunChanges, path_of};
 use super::record::{Declaration, Item, Phase, Run, RunWork, Source, Target};
 use crate::chart::Cause;
+use crate::choice::{Choice, RunChoice};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::events::EndedTask;
 use crate::instance::{ActiveRun, Apply, Instance, Runs};
@@ -69,6 +70,7 @@ impl Apply<'_> {
         let mut capture = None;
         for id in changes.opened {
             let mut run = self.open_run(instance, id);
+            (self.on_step)(Choice::Run(run.key.number, RunChoice::Open));
             let scope =
                 instance.scope(revision.actor(self.entry), self.entry.timestamp_ms, self.meter);
             if self.meter.spent() < max_spent {

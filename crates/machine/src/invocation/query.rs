@@ -50,6 +50,9 @@ impl Run {
                 (api::ItemStatus::CancelRejected, None)
             }
             ItemStatus::Running => (api::ItemStatus::Cancelling, None),
+            ItemStatus::Incident(_) if item.hold.is_some_and(Hold::is_waiting) => {
+                (api::ItemStatus::Running, None)
+            }
             ItemStatus::Incident(outcome) => (api::ItemStatus::Incident, Some(outcome)),
             ItemStatus::Ended(outcome) => {
                 let status = match outcome.kind {

@@ -65,7 +65,7 @@ pub(crate) struct Run {
     pub(super) total: Option<u32>,
     /// Items start in order, so this is also the index of the next one.
     pub(super) started: u32,
-    /// How many items are incidents.
+    /// How many items are incidents, or have been retried and wait for a place.
     pub(super) incidents: u32,
     /// How many items have ended, by their [`OutcomeKind`].
     pub(super) ended: [u32; 4],
@@ -153,8 +153,9 @@ pub(super) struct Item {
     pub(super) status: ItemStatus,
     /// While a child is an incident, the output that it has reported. The child may be deleted meanwhile.
     pub(super) reported: Option<String>,
-    /// Its incident, or the wait for a child to take its cancellation. It stays after a retry, so that
-    /// another failure continues the same incident.
+    /// The incident that an operator has retried. Another failure continues it.
+    pub(super) retried: Option<Hold>,
+    /// Its incident, or its wait: for a place after a retry, or for a child to take its cancellation.
     pub(super) hold: Option<Hold>,
     /// The logical size with which the item was read, or 0 if it has no record.
     #[serde(skip)]
@@ -360,9 +361,7 @@ impl Apply<'_> {
         self.compact_if_purged(run.parent());
         // The list can be long, so a job removes each further run.
         if let Some(number) = run.previous_stopped {
-            let mut previous = self.known_run(run.sibling(number));
-            previous.references -= 1;
-            self.write_run(previous);
+            self.release_run_later(run.sibling(number));
         }
     }
 
@@ -388,6 +387,14 @@ impl Apply<'_> {
         let mut run = self.known_run(key);
         run.references -= 1;
         self.save_run(run);
+    }
+
+    /// Like [`release_run`](Self::release_run), but leaves the removal to a job. A removal changes another
+    /// run, which the caller may be holding.
+    pub(super) fn release_run_later(&mut self, key: RunKey) {
+        let mut run = self.known_run(key);
+        run.references -= 1;
+        self.write_run(run);
     }
 
     /// Removes the last items of an obsolete run, as far as the budget goes.

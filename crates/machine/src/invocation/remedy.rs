@@ -9,9 +9,9 @@ use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
 use super::start::{CreateChild, Template};
 use crate::error::{Failure, Reason};
 use crate::instance::{Apply, Instance, LinkStatus};
-use crate::job::Outcome;
+use crate::job::{ItemKey, Job, Outcome};
 use crate::storage::broken_invariant;
-use crate::task::{Ending, Output};
+use crate::task::{Arguments, Ending, Output};
 
 /// What an operator does with an incident.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -29,9 +29,50 @@ pub enum Remedy {
     Discard,
 }
 
+impl Run {
+    fn check_free_place(&self) -> Result<(), Reason> {
+        if self.phase == Phase::Running && self.running() >= self.max_running {
+            return Err(self.awaited());
+        }
+        Ok(())
+    }
+}
+
 impl Apply<'_> {
-    /// If this succeeds, the caller must save the run. If it fails, nothing has changed.
+    /// A retry that needs a place waits for it. If this succeeds, the caller must save the run. If it fails,
+    /// nothing has changed.
     pub(crate) fn remedy_item(
+        &mut self,
+        run: &mut Run,
+        index: u32,
+        remedy: &Remedy,
+        create: CreateChild,
+    ) -> Result<(), Failure> {
+        let Err(failure) = self.try_remedy(run, index, remedy, create) else { return Ok(()) };
+        let mut item = self.item_of(run, index);
+        let incident = item.hold.filter(|hold| hold.is_incident());
+        if failure.passes() {
+            let job = Job::RepairItem(run.item_key(index));
+            item.retried = incident.or(item.retried);
+            item.hold = Some(self.blocked_mut().set_aside(
+                run.subject(Some(&item)),
+                Some(job),
+                failure,
+                item.hold,
+            ));
+            self.save_item(run, item);
+        } else if let ItemStatus::Incident(Outcome { kind, .. }) = item.status
+            && incident.is_none()
+        {
+            // The retry has waited, so its operator has gone.
+            self.raise_on_item(run, item, kind, failure);
+        } else {
+            return Err(failure);
+        }
+        Ok(())
+    }
+
+    fn try_remedy(
         &mut self,
         run: &mut Run,
         index: u32,
@@ -57,6 +98,10 @@ impl Apply<'_> {
             (Remedy::Retry { .. }, Target::None) => self.recreate_child(run, item, create)?,
         }
         Ok(())
+    }
+
+    pub(crate) fn is_retry_waiting(&self, key: ItemKey) -> bool {
+        self.open_item(key).is_some_and(|(_, item)| matches!(item.status, ItemStatus::Incident(_)))
     }
 
     fn resolve_item(&mut self, run: &mut Run, item: Item, output: &Output) -> Result<(), Failure> {
@@ -87,6 +132,8 @@ impl Apply<'_> {
                 apply.task_arguments(run, &item, template)
             })
         });
+        arguments.iter().try_for_each(Arguments::check)?;
+        run.check_free_place()?;
         self.tasks_mut().retry(&task, arguments)?;
         self.resume_item(run, item);
         Ok(())
@@ -137,6 +184,7 @@ impl Apply<'_> {
         item: Item,
         create: CreateChild,
     ) -> Result<(), Failure> {
+        run.check_free_place()?;
         self.admit_item(run)?;
         self.with_template(run, |apply, run, template| {
             let child = template.declared.work.child().expect("the items are children");

@@ -10,6 +10,7 @@ use quorate_definition::task::InputError;
 use quorate_definition::{Definition, MAX_ID_BYTES};
 
 use super::record::{Item, ItemStatus, Phase, Run, Source, Target};
+use crate::choice::{Choice, RunChoice};
 use crate::cost::WRITE_COST;
 use crate::error::{Failure, Reason, truncated};
 use crate::events::EventId;
@@ -85,6 +86,7 @@ impl Apply<'_> {
         let Some(definition) =
             self.definition_of(run, declaration.version).filter(|_| is_needed).cloned()
         else {
+            (self.on_step)(Choice::Run(run.key.number, RunChoice::SkipItems));
             run.total = Some(run.started);
             return Ok(());
         };
@@ -95,6 +97,7 @@ impl Apply<'_> {
             scope: &capture.scope(self.meter),
         };
         let is_cancelled = run.phase == Phase::Stopping && !run.is_abandoning();
+        (self.on_step)(Choice::Run(run.key.number, RunChoice::CountItems));
         let supply = match self.count_items(run, template) {
             Err(failure) if is_cancelled && !failure.passes() => {
                 run.total = Some(0);
@@ -111,7 +114,11 @@ impl Apply<'_> {
                 self.admit_item(run)?;
             }
             let before = (run.started, run.source);
-            match (self.next_item(run, &supply), &template.declared.work) {
+            let item = self.next_item(run, &supply);
+            if item.is_some() {
+                (self.on_step)(Choice::Run(run.key.number, RunChoice::StartItem));
+            }
+            match (item, &template.declared.work) {
                 (None, _) => {}
                 (Some(item), _) if is_cancelled => self.end_item(
                     run,
@@ -166,6 +173,15 @@ impl Apply<'_> {
             }
             Source::Run { number, .. } => {
                 let source = self.known_run(run.sibling(number));
+                // A cancelled run must not wait for a source that only its own end would let stop.
+                if run.phase == Phase::Stopping
+                    && !run.is_abandoning()
+                    && source.phase == Phase::Running
+                    && !source.have_all_items_ended()
+                {
+                    run.total = Some(0);
+                    return Ok(Supply::Nothing);
+                }
                 if !source.have_all_items_ended() {
                     return Err(source.awaited().into());
                 }
@@ -200,6 +216,7 @@ impl Apply<'_> {
             target: Target::None,
             status: ItemStatus::Running,
             reported: None,
+            retried: None,
             hold: None,
             bytes: 0,
         })

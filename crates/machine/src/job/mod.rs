@@ -32,7 +32,7 @@ pub(crate) enum Job {
     ReportChild(Box<ChildReport>),
     /// Asks a child to stop.
     CancelChild(ItemKey),
-    /// Repairs an item that has failed. Only an operator starts this job.
+    /// Repairs an item that has failed. An operator starts this job, which may then wait for a place.
     RepairItem(ItemKey),
     /// Tries a step of an instance again.
     RetryStep(Address, Step),

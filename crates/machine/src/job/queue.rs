@@ -164,14 +164,14 @@ impl JobWriter<'_> {
     fn insert(&mut self, key: Key, job: &Job) {
         let record = to_slice(job);
         self.meter.charge(record_cost(record.len()));
-        self.quota.resize(0, record.len() as u64);
+        self.quota.resize_job(0, record.len() as u64);
         self.storage.insert(key, record);
     }
 
     fn take(&mut self, key: Key) -> Job {
         let record = self.storage.get(&key).unwrap_or_else(|| broken_invariant("a job is missing"));
         self.meter.charge(record_cost(record.len()));
-        self.quota.resize(record.len() as u64, 0);
+        self.quota.resize_job(record.len() as u64, 0);
         self.storage.delete(key);
         decode(&record)
     }

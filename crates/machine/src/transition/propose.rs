@@ -99,7 +99,7 @@ impl Apply<'_> {
         let state = new.state.map(find).transpose()?;
         // The run of a child has admitted it already.
         if new.parent.is_none() {
-            self.db.admit(Demand::NewData)?;
+            self.db.admit(if new.origin.is_some() { Demand::Receiver } else { Demand::NewData })?;
         }
         self.meter.start_instance();
         let mut eval = EvalContext {
@@ -194,7 +194,7 @@ impl Apply<'_> {
         // A message must not overtake the deferred ones of its sender that wait for a place.
         if let Some(sender) = source.origin().filter(|_| !source.is_parent())
             && instance.stalled(Step::Deferred).is_some()
-            && instance.has_deferred_from(&self.db.storage, sender)
+            && instance.has_released_from(&self.db.storage, sender)
         {
             return Err(instance.reject(entry, Reason::CatchingUp));
         }

@@ -9,6 +9,7 @@ use quorate_api::proposal::Expect;
 use super::propose::Source;
 use crate::blocked::{Hold, Subject};
 use crate::chart::Trigger;
+use crate::choice::{Choice, InstanceChoice, RunChoice};
 use crate::error::{Applied, Failure, Reason};
 use crate::instance::{Accepted, Apply, LinkStatus, NewInstance, ParentLink, ProposeCommand};
 use crate::invocation::{Cancellation, Remedy, Run};
@@ -34,9 +35,11 @@ impl Apply<'_> {
     /// Does [`Job::AdvanceRun`].
     pub(crate) fn advance_run(&mut self, key: RunKey, hold: Option<Hold>) {
         let Some(run) = Run::read(&self.db.storage, key, self.meter) else { return };
+        (self.on_step)(Choice::Instance(run.parent().name(), InstanceChoice::CatchUp));
         let is_caught_up = self.catch_up(&run.parent().machine, &run.parent().id).is_ok();
         // A timer may just have closed the run.
         let Some(mut run) = Run::read(&self.db.storage, key, self.meter) else { return };
+        (self.on_step)(Choice::Run(key.number, RunChoice::Advance));
         if run.begin_job(hold) && is_caught_up {
             self.work_on_run(run);
         } else {
@@ -54,6 +57,7 @@ impl Apply<'_> {
     /// Does [`Job::ReportChild`], and returns whether the report must wait.
     pub(crate) fn report_child(&mut self, report: Box<ChildReport>, hold: Option<Hold>) -> bool {
         let ChildReport { child, parent, item, outcome } = &*report;
+        (self.on_step)(Choice::Run(item.run.number, RunChoice::TakeReport(item.index)));
         let result = self.in_machine(&parent.machine, |apply| {
             apply.catch_up(&parent.machine, &parent.id)?;
             if let Some(run) = apply.settle_child(*item, outcome.clone()) {
@@ -80,6 +84,7 @@ impl Apply<'_> {
     /// Does [`Job::CancelChild`].
     pub(crate) fn cancel_child(&mut self, key: ItemKey) {
         let Some(cancellation) = self.cancellation(key) else { return };
+        (self.on_step)(Choice::Run(key.run.number, RunChoice::CancelChild(key.index)));
         let entry = self.anonymous_entry().with_actor(Some(cancellation.parent.actor()));
         let result = self
             .with_entry(&entry)
@@ -134,6 +139,16 @@ impl Apply<'_> {
         self.detach_child(&mut child, Failure::Abandoned);
         self.save_without_revision(&mut child);
         Ok(())
+    }
+
+    /// Does [`Job::RepairItem`] for a retry that has had to wait.
+    pub(crate) fn continue_retry(&mut self, key: ItemKey) {
+        let parent = self.known_run(key.run).parent().clone();
+        if self.catch_up(&parent.machine, &parent.id).is_ok() && self.is_retry_waiting(key) {
+            // Only a retry that runs the work again needs a place.
+            self.repair_item(key, &Remedy::Retry { rerun: true })
+                .expect("a failure becomes an incident");
+        }
     }
 
     /// The parent must have caught up.

@@ -7,11 +7,11 @@ use quorate_definition::meter::JSON_BYTES_PER_UNIT;
 use quorate_definition::task::STOPPED_EVENT;
 
 use crate::chart::{Cause, Trigger};
+use crate::choice::{Choice, InstanceChoice, InstanceName};
 use crate::events::Details;
 use crate::instance::{Apply, Instance};
 use crate::invocation::is_unhandled;
 use crate::job::Step;
-use crate::task::TaskStep;
 
 impl Apply<'_> {
     /// Delivers the events that the current command has made due. Timer entries deliver those for
@@ -21,7 +21,10 @@ impl Apply<'_> {
             if self.meter.is_exhausted() {
                 break;
             }
-            (self.on_step)(TaskStep::FireTimers { machine: &machine, id: &id });
+            (self.on_step)(Choice::Instance(
+                InstanceName { machine: &machine, id: &id },
+                InstanceChoice::CatchUp,
+            ));
             self.load_current(&machine, &id);
         }
         // Whatever these deliveries have made due in turn, `load_current` has dealt with, or has

@@ -6,6 +6,7 @@ use quorate_api::incident::WorkKind;
 use quorate_definition::TimerKind;
 
 use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
+use crate::choice::{Choice, InstanceChoice, InstanceName};
 use crate::cost::{MACROSTEP_BUDGET, SEEK_COST, WRITE_COST};
 use crate::error::{Failure, Reason};
 use crate::events::{Address, Details};
@@ -21,6 +22,18 @@ const LOOP_PAUSE_MS: u64 = 1_000;
 const RETAIN_PAUSE_MS: u64 = 60_000;
 
 impl Instance<'_> {
+    fn retry_of(&self, step: Step) -> InstanceChoice<'_> {
+        match step {
+            Step::Timer(id) => {
+                let timer = self.definition.timer(id);
+                let state = timer.state.map_or("", |state| self.definition.state_name(state));
+                InstanceChoice::RetryTimer { state, name: &timer.name }
+            }
+            Step::Stopped => InstanceChoice::RetryStopped,
+            Step::Deferred => InstanceChoice::RetryDeferred,
+        }
+    }
+
     /// Fails if [`Apply::load_current`] has left overdue timers or deferred events to a later entry.
     /// They come first, so no other event may move the instance yet.
     pub(crate) fn check_caught_up(&self, now_ms: u64) -> Result<(), Reason> {
@@ -207,7 +220,9 @@ impl Apply<'_> {
             .max_instances_per_timer_step
             .min(self.meter.budget().div_ceil(WRITE_COST));
         for id in self.db.instances_due(machine, self.entry.timestamp_ms, max) {
-            self.load_current(machine, text_of(&id));
+            let id = text_of(&id);
+            (self.on_step)(Choice::Instance(InstanceName { machine, id }, InstanceChoice::Wake));
+            self.load_current(machine, id);
             if self.meter.is_exhausted() {
                 return;
             }
@@ -216,6 +231,7 @@ impl Apply<'_> {
 
     /// Does [`Job::RetryStep`].
     pub(crate) fn retry_step(&mut self, address: &Address, step: Step) {
+        (self.on_step)(Choice::Instance(address.name(), InstanceChoice::CatchUp));
         let now_ms = self.entry.timestamp_ms;
         let Some(instance) =
             &mut self.load_at(address).filter(|it| it.check_caught_up(now_ms).is_ok())
@@ -224,6 +240,7 @@ impl Apply<'_> {
         };
         // An overdue timer may just have left the state.
         let Some(stalled) = instance.stalled(step) else { return };
+        (self.on_step)(Choice::Instance(address.name(), instance.retry_of(step)));
         match step {
             Step::Timer(_) => {
                 self.fire_timer(instance, stalled.timer.expect("the step is a timer"), false)

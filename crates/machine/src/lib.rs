@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `limits`, `cost` | what bounds the state, and the work of one log entry |
 //! | `storage` | the table, and the encoding of keys and records |
+//! | `choice` | the steps that the rules leave open, for observers |
 //! | `error` | why commands and queries fail |
 //! | `time_zone` | the replicated rules of time zones, for cron timers |
 //! | `chart` | the pure interpreter; [`fire`] decides a single proposal |
@@ -43,6 +44,7 @@ mod blocked;
 mod bulk;
 mod catalog;
 mod chart;
+mod choice;
 mod cost;
 mod error;
 mod events;
@@ -74,6 +76,7 @@ pub use access::{
 pub use bulk::{BulkAction, BulkCommand, BulkReply};
 pub use catalog::{DefineOutcome, Defined, MAX_DEFINITION_BYTES};
 pub use chart::{Decision, EvalContext, Payload, StateChange, Trigger, fire};
+pub use choice::{Choice, InstanceChoice, InstanceName, MessageName, RunChoice};
 pub use error::{
     CheckError, FieldSource, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, QueryError, Reason,
     Rejected, SignatureError, TableOutcome,

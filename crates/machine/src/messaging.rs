@@ -10,6 +10,7 @@ use quorate_definition::message::{RejectedMessage, SEND_REJECTED_EVENT};
 use crate::blocked::{Hold, Subject};
 use crate::catalog::Machine;
 use crate::chart::{Cause, Outgoing, Trigger};
+use crate::choice::Choice;
 use crate::error::{Failure, Reason};
 use crate::instance::{Apply, Demand, ProposeCommand};
 use crate::invocation::is_unhandled;
@@ -20,6 +21,7 @@ impl Apply<'_> {
     /// Does [`Job::Deliver`]. `hold` is set if the job was blocked. Returns whether the message must
     /// wait.
     pub(crate) fn deliver(&mut self, message: Box<Message>, hold: Option<Hold>) -> bool {
+        (self.on_step)(Choice::Deliver(message.name(hold.is_some())));
         let entry = self.anonymous_entry().with_actor(message.actor());
         let result = self
             .with_entry(&entry)

@@ -7,12 +7,12 @@ use quorate_api::incident::{self as api, IncidentAction, IncidentFilter, WorkKin
 use serde::{Deserialize, Serialize};
 
 use crate::blocked::{Blocked, Status};
+use crate::choice::Choice;
 use crate::cost::SEEK_COST;
 use crate::error::{Applied, CheckError, Failure, Reason, Rejected, check_machine, malformed};
 use crate::instance::Apply;
 use crate::invocation::Remedy;
 use crate::job::Job;
-use crate::task::TaskStep;
 
 /// A step ends after this many incidents that it could not repair, because its reply is cached and
 /// must stay small.
@@ -187,7 +187,7 @@ impl Apply<'_> {
     fn repair_incident(&mut self, selected: &Blocked, remedy: &Remedy) -> Result<(), Failure> {
         let owner = &selected.subject.instance;
         let number = selected.hold.number;
-        (self.on_step)(TaskStep::Repair(number));
+        (self.on_step)(Choice::Repair(number));
         // An overdue timer may cancel the work.
         self.catch_up(&owner.machine, &owner.id)?;
         let Blocked { job, hold, .. } =

@@ -6,6 +6,7 @@ use quorate_api::relations::{EventCause, EventCauseKind};
 use serde::{Deserialize, Serialize};
 
 use super::blocks::EventId;
+use crate::choice::InstanceName;
 
 /// Identifies an instance, even after it was deleted and its id was used again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -22,6 +23,12 @@ pub(crate) struct Origin {
     pub(crate) kind: EventCauseKind,
     pub(crate) instance: Address,
     pub(crate) revision: u64,
+}
+
+impl Address {
+    pub(crate) fn name(&self) -> InstanceName<'_> {
+        InstanceName { machine: &self.machine, id: &self.id }
+    }
 }
 
 impl Origin {

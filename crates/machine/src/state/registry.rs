@@ -20,11 +20,11 @@ use super::reply::Reply;
 use super::view::View;
 use crate::access::{Access, Principals};
 use crate::catalog::Machine;
+use crate::choice::Choice;
 use crate::instance::{Apply, Database};
 use crate::limits::Limits;
 use crate::scheduler::Scheduler;
 use crate::storage::Storage;
-use crate::task::TaskStep;
 use crate::upgrade::{MIGRATIONS, StoreMigration, Upgrade};
 use crate::webhook::Webhooks;
 
@@ -87,8 +87,8 @@ pub trait StateObserver: Send + Sync {
     fn applied(&self, view: &View, entry: &Context, reply: &Reply);
     /// Called after timers have fired, and after the state was replaced.
     fn changed(&self);
-    /// Called for each step that an entry takes on tasks of its own choice.
-    fn task_step(&self, _step: TaskStep<'_>) {}
+    /// Called for each step that an entry takes by its own choice.
+    fn chosen(&self, _step: Choice<'_>) {}
 }
 
 /// Observers belong to one node and are not replicated, so a clone does not inherit them.
@@ -206,7 +206,7 @@ impl Registry {
         work: impl FnOnce(&mut Apply<'_>) -> T,
     ) -> T {
         let observers = &self.observers.state;
-        let on_step = &|step: TaskStep<'_>| observers.iter().for_each(|it| it.task_step(step));
+        let on_step = &|step: Choice<'_>| observers.iter().for_each(|it| it.chosen(step));
         work(&mut Apply { db: &mut self.view.db, entry, meter, on_step })
     }
 

@@ -70,7 +70,6 @@ mod reply;
 mod rotation;
 mod write;
 
-use quorate_api::task::Lease;
 use quorate_definition::meter::Meter;
 
 pub(crate) use self::attempt::Ending;
@@ -87,28 +86,6 @@ pub use self::reply::{RenewalResult, ReportResult, TaskReply};
 pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
 use crate::quota::Quota;
 use crate::storage::Storage;
-
-/// A piece of work that the registry picks by itself, for a
-/// [`StateObserver`](crate::StateObserver).
-///
-/// The rules of tasks leave open how many of these an entry does, and partly in which order. The
-/// simulator's model follows the steps, and checks that each is allowed and that none is starved.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
-pub enum TaskStep<'a> {
-    /// Fires the overdue timers of an instance, including `invoke.stopped`.
-    FireTimers {
-        /// The machine's name.
-        machine: &'a str,
-        /// The id of the instance.
-        id: &'a str,
-    },
-    /// Ends the lease or the delay of the task with this number.
-    Expire(u64),
-    /// Starts an attempt.
-    Start(Lease),
-    /// Looks at the incident with this id, which an operator has selected.
-    Repair(u64),
-}
 
 /// The machine and the cluster that a command or a query is about. A lease is valid only for those
 /// in which it was granted, which also keeps a worker within the machine of its role.

@@ -1,7 +1,8 @@
 //! Ends the leases and the delays of tasks when their time has come.
 
+use crate::choice::Choice;
 use crate::instance::Apply;
-use crate::task::{Ending, QueueId, TIMED_STATUSES, TaskStep};
+use crate::task::{Ending, QueueId, TIMED_STATUSES};
 
 impl Apply<'_> {
     /// Does one step for each of these queues that is due, until the budget is spent.
@@ -28,7 +29,7 @@ impl Apply<'_> {
     }
 
     fn expire_task(&mut self, number: u64) {
-        (self.on_step)(TaskStep::Expire(number));
+        (self.on_step)(Choice::Expire(number));
         // The expiry of another task of the instance may have cancelled this one.
         let Some(task) = self.tasks().read_task(number) else { return };
         // If its instance must catch up first, the task stays due.

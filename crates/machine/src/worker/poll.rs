@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::task::{Lease, ReportStatus};
 
+use crate::choice::Choice;
 use crate::error::Reason;
 use crate::instance::Apply;
-use crate::task::{LeaseRequest, QueueId, Report, Target, TaskReply, TaskStep};
+use crate::task::{LeaseRequest, QueueId, Report, Target, TaskReply};
 
 impl Apply<'_> {
     pub(super) fn poll(
@@ -57,14 +58,11 @@ impl Apply<'_> {
     ) -> Vec<Lease> {
         let mut poll = self.tasks().begin_poll(request, allowances, self.entry.epoch, cluster);
         while let Some((task, place)) = self.tasks_mut().next_task(&mut poll) {
-            (self.on_step)(TaskStep::FireTimers {
-                machine: self.db.tasks.machine_of(&task),
-                id: &task.instance,
-            });
+            (self.on_step)(Choice::Consider(task.number));
             match self.current_task(task) {
                 Ok(Some(task)) => {
                     if let Some(lease) = self.tasks_mut().start(&mut poll, &task, place) {
-                        (self.on_step)(TaskStep::Start(lease));
+                        (self.on_step)(Choice::Start(lease));
                     }
                 }
                 Ok(None) => {}

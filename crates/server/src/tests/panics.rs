@@ -10,7 +10,7 @@ use quorate::{CommandError, Context, GroupCommand, Proposal, ProposeError, Reque
 use quorate_api::diagnosis::{FindingCode, findings};
 use quorate_api::task::{LeasedTask, ReportStatus};
 use quorate_client::{Client, ClientConfig, Endpoint};
-use quorate_machine::task::TaskStep;
+use quorate_machine::Choice;
 use quorate_machine::{Command, Limits, Registry, Reply, StateObserver, View};
 use quorate_store::LsmStore;
 use serde_json::json;
@@ -28,8 +28,8 @@ impl StateObserver for Bug {
 
     fn changed(&self) {}
 
-    fn task_step(&self, step: TaskStep<'_>) {
-        assert!(!matches!(step, TaskStep::Expire(_)), "planted in background work");
+    fn chosen(&self, step: Choice<'_>) {
+        assert!(!matches!(step, Choice::Expire(_)), "planted in background work");
     }
 }
 

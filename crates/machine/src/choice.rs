@@ -66,6 +66,8 @@ pub enum RunChoice {
     SkipItems,
     /// Asks a child to stop.
     CancelChild(u32),
+    /// Goes on with the retry of an item that has waited for a place.
+    RetryItem(u32),
     /// Takes the oldest report of a child.
     TakeReport(u32),
     /// Erases the incident of an item, or that of the run itself.

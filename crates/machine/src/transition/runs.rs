@@ -144,7 +144,9 @@ impl Apply<'_> {
     /// Does [`Job::RepairItem`] for a retry that has had to wait.
     pub(crate) fn continue_retry(&mut self, key: ItemKey) {
         let parent = self.known_run(key.run).parent().clone();
+        (self.on_step)(Choice::Instance(parent.name(), InstanceChoice::CatchUp));
         if self.catch_up(&parent.machine, &parent.id).is_ok() && self.is_retry_waiting(key) {
+            (self.on_step)(Choice::Run(key.run.number, RunChoice::RetryItem(key.index)));
             // Only a retry that runs the work again needs a place.
             self.repair_item(key, &Remedy::Retry { rerun: true })
                 .expect("a failure becomes an incident");

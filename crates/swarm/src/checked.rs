@@ -15,6 +15,9 @@ use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
 
 use crate::definitions::MACHINES;
+use crate::ledger::Ledger;
+use crate::setup::Setup;
+use crate::twin::{Twin, check_as_transaction};
 
 const ATOMIC: &str = "a transaction is applied wholly or not at all";
 const RECOUNT: &str = "counters and indexes equal a recount";
@@ -26,6 +29,12 @@ const MAX_ENTRIES_UNTIL_REST: usize = 200_000;
 /// Far more than it takes to delete the instances of a machine one at a time.
 const MAX_BULK_DELETIONS: usize = 5_000;
 
+/// Machines that are still busy after this many timer entries are taken to be in a loop.
+const MAX_ENTRIES_TO_SETTLE: usize = 60;
+
+/// Longer than any pause that slows a loop down.
+const LONG_PAUSE_MS: u64 = 70_000;
+
 const YEAR_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
 
 #[derive(Debug)]
@@ -33,6 +42,8 @@ pub(crate) struct Checked {
     pub(crate) registry: Registry,
     /// The entry that was applied last.
     pub(crate) last: Context,
+    pub(crate) ledger: Option<Ledger>,
+    twin: Option<Box<Twin>>,
     store: MemoryStore,
     limits: Limits,
 }
@@ -72,7 +83,23 @@ impl Checked {
     pub(crate) fn new(limits: &Limits) -> Checked {
         let store = MemoryStore::new();
         let last = Context::new(EntryId::new(1, 1), 0);
-        Checked { registry: open(&store, limits), last, store, limits: limits.clone() }
+        Checked {
+            registry: open(&store, limits),
+            last,
+            ledger: None,
+            twin: None,
+            store,
+            limits: limits.clone(),
+        }
+    }
+
+    /// Creates a registry with the ledger and the twin that `setup` asks for.
+    pub(crate) fn for_setup(setup: &Setup) -> Checked {
+        Checked {
+            ledger: setup.has_ledger.then(Ledger::default),
+            twin: setup.twin.map(|variant| Twin::new(variant, setup).into()),
+            ..Checked::new(&setup.limits)
+        }
     }
 
     pub(crate) fn next_entry(&self, timestamp_ms: u64) -> Context {
@@ -81,17 +108,40 @@ impl Checked {
     }
 
     pub(crate) fn apply(&mut self, entry: Context, command: &Command) -> Result<Reply, Violation> {
-        let before = matches!(command, Command::Transact(_)).then(|| self.registry.clone());
+        // A clone makes the next write slow, so only some proposals are repeated as transactions.
+        let is_repeated =
+            matches!(command, Command::Propose(_)) && entry.timestamp_ms.is_multiple_of(8);
+        let before =
+            (is_repeated || matches!(command, Command::Transact(_))).then(|| self.registry.clone());
+        if let Some(ledger) = &mut self.ledger {
+            ledger.before_command(&self.registry, command);
+        }
         let reply = apply(&mut self.registry, &entry, decode(&encode(command)));
         assert_eq!(decode::<Reply>(&encode(&reply)), reply, "a reply survives its encoding");
         self.last = entry;
-        if let (Command::Transact(steps), Reply::Transacted(outcome), Some(before)) =
-            (command, &reply, before)
-        {
-            match outcome.failed {
-                Some(_) => self.check_rolled_back(steps, before)?,
-                None => self.check_committed(steps, outcome)?,
+        match (command, &reply, before) {
+            (Command::Transact(steps), Reply::Transacted(outcome), Some(before)) => {
+                match outcome.failed {
+                    Some(_) => self.check_rolled_back(steps, before)?,
+                    None => self.check_committed(steps, outcome)?,
+                }
             }
+            (_, _, Some(before)) => {
+                check_as_transaction(before, &self.registry, &self.last, command, &reply)?
+            }
+            (_, _, None) => {}
+        }
+        if has_created(&reply) && self.registry.storage_usage().watermark_reached {
+            return Err(Violation::safety(
+                "nothing is created above the watermark",
+                format!("{reply:?}"),
+            ));
+        }
+        if let Some(ledger) = &mut self.ledger {
+            ledger.after_command(&self.registry, &self.last, command, &reply)?;
+        }
+        if let Some(twin) = &mut self.twin {
+            twin.apply(self.last.clone(), command, &reply)?;
         }
         if matches!(reply, Reply::Deferred(_)) && needs_answer_now(command) {
             return Err(Violation::safety("deferring is not success", format!("{reply:?}")));
@@ -99,10 +149,63 @@ impl Checked {
         Ok(reply)
     }
 
-    pub(crate) fn wake(&mut self, entry: Context) {
+    pub(crate) fn wake(&mut self, entry: Context) -> Result<(), Violation> {
         self.registry.wake(&entry);
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;
+        if let Some(ledger) = &mut self.ledger {
+            ledger.after_wake(&self.registry, &self.last)?;
+        }
+        self.twin.as_mut().map_or(Ok(()), |twin| twin.checked.wake(self.last.clone()))
+    }
+
+    pub(crate) fn suspend(&mut self, work: &str) {
+        self.registry.suspend(work);
+        if let Some(twin) = &mut self.twin {
+            twin.checked.suspend(work);
+        }
+    }
+
+    /// Applies timer entries until no work can go on, and checks the reasons for that.
+    pub(crate) fn settle(&mut self, mut now_ms: u64) -> Result<(), Violation> {
+        for _ in 0..MAX_ENTRIES_TO_SETTLE {
+            let horizon_ms = now_ms + self.limits.retry_pause_ms;
+            let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= horizon_ms)
+            else {
+                if let Some(ledger) = &mut self.ledger {
+                    ledger.check_at_rest(&self.registry, &self.last)?;
+                }
+                break;
+            };
+            now_ms = at_ms.max(now_ms + 1);
+            self.wake(self.next_entry(now_ms))?;
+            if self.has_run_away() {
+                break;
+            }
+        }
+        self.twin.as_mut().map_or(Ok(()), |twin| twin.disturb(&self.registry))
+    }
+
+    /// Machines can breed or loop without end. More of the same would only take time.
+    pub(crate) fn has_run_away(&self) -> bool {
+        self.registry.instances() > 200 || self.registry.activity().transitions > 10_000
+    }
+
+    /// Removes the causes of waiting that an operator can remove, and settles.
+    pub(crate) fn recover(&mut self) -> Result<(), Violation> {
+        for machine in self.registry.suspended_machines() {
+            self.send(&Command::Resume { machine })?;
+        }
+        self.send(&Command::Configure(StorageChange {
+            quota_bytes: Some(u64::MAX),
+            ..StorageChange::default()
+        }))?;
+        for _ in 0..2 {
+            self.last.timestamp_ms += LONG_PAUSE_MS;
+            self.send(&Command::Watermark { is_reached: false })?;
+            self.settle(self.last.timestamp_ms)?;
+        }
+        Ok(())
     }
 
     /// Each step must have had its effect by the end of the entry.
@@ -170,9 +273,12 @@ impl Checked {
     }
 
     /// Recounts the state, and reads it as clients would.
-    pub(crate) fn audit(&self) -> Result<(), Violation> {
+    pub(crate) fn audit(&mut self) -> Result<(), Violation> {
         if let Some(problem) = self.registry.audit().into_iter().next() {
             return Err(Violation::safety(RECOUNT, problem));
+        }
+        if let Some(ledger) = &mut self.ledger {
+            ledger.check_all(&self.registry)?;
         }
         self.query().map_err(|error| Violation::safety("valid queries succeed", error.to_string()))
     }
@@ -229,10 +335,16 @@ impl Checked {
         self.registry.restore(&mut &bytes[..]).expect("a registry restores its own snapshot");
         assert!(snapshot(&self.registry) == bytes, "a restore changes nothing");
         self.last.epoch += 1;
+        if let Some(twin) = &mut self.twin {
+            twin.checked.restore();
+        }
     }
 
     /// Deletes everything, lets the background work end, and checks that nothing has stayed behind.
     pub(crate) fn delete_everything(&mut self) -> Result<(), Violation> {
+        // The feed is deleted too.
+        self.ledger = None;
+        self.twin = None;
         for machine in self.registry.suspended_machines() {
             self.send(&Command::Resume { machine })?;
         }
@@ -295,7 +407,7 @@ impl Checked {
     fn come_to_rest(&mut self) -> Result<(), Violation> {
         for _ in 0..MAX_ENTRIES_UNTIL_REST {
             let Some(at_ms) = self.registry.wake_at_ms() else { return Ok(()) };
-            self.wake(self.next_entry(at_ms.max(self.last.timestamp_ms)));
+            self.wake(self.next_entry(at_ms.max(self.last.timestamp_ms)))?;
         }
         let what = format!("queued jobs: {:?}", self.registry.queued_jobs());
         Err(Violation::liveness("an empty cluster comes to rest", what))
@@ -304,7 +416,7 @@ impl Checked {
 
 /// The machine and the id that a step of a transaction names.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other step names an instance")]
-fn address(step: &Command) -> Option<(&str, &str)> {
+pub(crate) fn address(step: &Command) -> Option<(&str, &str)> {
     match step {
         Command::Create { machine, id, .. }
         | Command::Import(ImportCommand::Instance { machine, id, .. }) => Some((machine, id)),
@@ -313,6 +425,12 @@ fn address(step: &Command) -> Option<(&str, &str)> {
         }
         _ => None,
     }
+}
+
+fn has_created(reply: &Reply) -> bool {
+    matches!(reply, Reply::Created(_))
+        || matches!(reply, Reply::Committed(it) if it.created)
+        || matches!(reply, Reply::Ignored(it) if it.created)
 }
 
 /// Whether a command is only meant for the state that the instance is in now.

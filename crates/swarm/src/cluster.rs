@@ -48,9 +48,10 @@ const ENTRIES_PER_AUDIT: usize = 100;
 
 /// Builds a simulation whose clients send the commands of the generator.
 pub fn world(seed: u64, profile: Profile, trace: TraceMode) -> World {
-    let setup = Setup::draw(seed, Scale::Small);
+    // The nodes are the twins here.
+    let setup = Setup { twin: None, ..Setup::draw(seed, Scale::Small) };
     let swarm = Swarm {
-        reference: Checked::new(&setup.limits),
+        reference: Checked::for_setup(&setup),
         setup,
         clients: Clients::default(),
         results: BTreeMap::new(),
@@ -107,7 +108,7 @@ impl Swarm {
         let mut reply = None;
         match &applied.command {
             Some(command) => reply = Some(self.reference.apply(entry, command)?),
-            None => self.reference.wake(entry),
+            None => self.reference.wake(entry)?,
         }
         self.results.insert(applied.position, Outcome::of(&self.reference.registry, reply));
         if self.results.len().is_multiple_of(ENTRIES_PER_AUDIT) {
@@ -122,6 +123,9 @@ impl Swarm {
         let snapshot = checked::snapshot(&node.registry);
         copy.registry.restore(&mut &snapshot[..]).expect("it was just written");
         copy.last = self.reference.last.clone();
+        copy.ledger.clone_from(&self.reference.ledger);
+        copy.settle(copy.last.timestamp_ms)?;
+        copy.recover()?;
         copy.audit()?;
         copy.delete_everything()
     }

@@ -12,6 +12,8 @@
 //! | [`commands`] | draws commands that suit the present state |
 //! | [`coverage`] | counts each kind of command against each situation of its instance |
 //! | `checked` | a registry that checks the invariants as it applies entries |
+//! | `ledger` | accounts for each piece of accepted work, from the outside |
+//! | `twin` | a second registry, which differs in a way that must not change any result |
 //! | [`run`] | runs a seed on one registry, without Raft |
 //! | [`shrink`] | makes a failing run small enough to read |
 //! | [`cluster`] | runs the same generator and checks in the simulator |
@@ -23,9 +25,11 @@ pub mod cluster;
 pub mod commands;
 pub mod coverage;
 pub mod definitions;
+mod ledger;
 pub mod run;
 pub mod setup;
 pub mod shrink;
+mod twin;
 
 use quorate_sim::rng::Rng;
 

@@ -49,6 +49,10 @@ pub(crate) enum Action {
     /// What a node does when an operator names an entry whose background work panics.
     Suspend(&'static str),
     Audit,
+    /// Timer entries until the registry is at rest.
+    Settle,
+    /// Lifts the quota and all suspensions, and settles.
+    Recover,
     DeleteEverything,
 }
 
@@ -109,19 +113,16 @@ impl Run<'_> {
     fn new(setup: &Setup) -> Run<'_> {
         Run {
             setup,
-            checked: Checked::new(&setup.limits),
+            checked: Checked::for_setup(setup),
             clients: Clients::default(),
             is_entry_open: false,
         }
     }
 
-    /// Machines can breed or loop without end. More of the same would only take time.
     fn has_run_away(&self) -> bool {
         let registry = &self.checked.registry;
         let max_bytes = if self.setup.scale == Scale::Small { 1 << 20 } else { 200 << 20 };
-        registry.instances() > 200
-            || registry.activity().transitions > 10_000
-            || registry.storage_usage().used_bytes > max_bytes
+        self.checked.has_run_away() || registry.storage_usage().used_bytes > max_bytes
     }
 }
 
@@ -169,9 +170,13 @@ impl Runner {
                     time_ms -= pick(rng, &[0, 1_000, 3_600_000]);
                 }
                 take(&mut run, Step { time_ms, action })?;
+                time_ms = time_ms.max(run.checked.last.timestamp_ms);
                 if run.has_run_away() {
                     break;
                 }
+            }
+            if !run.has_run_away() && scale == Scale::Small {
+                take(&mut run, Step { time_ms, action: Action::Recover })?;
             }
             take(&mut run, Step { time_ms, action: Action::Audit })?;
             take(&mut run, Step { time_ms, action: Action::DeleteEverything })
@@ -210,7 +215,7 @@ impl Runner {
             }
             Action::Wake => {
                 if checked.registry.wake_at_ms().is_some_and(|at_ms| at_ms <= time_ms) {
-                    self.bounded(|| checked.wake(checked.next_entry(time_ms)))?;
+                    self.bounded(|| checked.wake(checked.next_entry(time_ms)))??;
                 }
             }
             Action::Checkpoint => checked.checkpoint(),
@@ -220,8 +225,10 @@ impl Runner {
                 checked.last.timestamp_ms = step.time_ms;
                 run.clients.cluster += 1;
             }
-            Action::Suspend(work) => checked.registry.suspend(work),
+            Action::Suspend(work) => checked.suspend(work),
             Action::Audit => checked.audit()?,
+            Action::Settle => checked.settle(time_ms)?,
+            Action::Recover => checked.recover()?,
             Action::DeleteEverything => checked.delete_everything()?,
         }
         Ok(())
@@ -280,6 +287,7 @@ fn draw_action(run: &mut Run<'_>, rng: &mut Rng) -> Action {
         20..60 => Action::Checkpoint,
         60..70 => Action::Suspend(pick(rng, &MACHINES)),
         70..72 => Action::Suspend(HOUSEKEEPING),
+        72..112 if run.setup.scale == Scale::Small => Action::Settle,
         _ => {
             let intent = run.clients.next_intent(run.setup, &run.checked.registry, rng);
             if rng.chance(200) { Action::GroupedCommand(intent) } else { Action::Command(intent) }

@@ -9,6 +9,7 @@ use strum::VariantArray;
 use crate::commands::Kind;
 use crate::definitions::{self, MACHINES, Version};
 use crate::pick;
+use crate::twin::Variant;
 
 /// A part of the definition language that a seed switches on or off.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
@@ -55,6 +56,10 @@ pub struct Setup {
     pub(crate) limits: Limits,
     /// Each kind of command, repeated according to its weight.
     pub(crate) mix: Vec<Kind>,
+    /// Whether the run accounts for all work. It then needs a journal and the whole feed.
+    pub(crate) has_ledger: bool,
+    /// How a second registry differs that must have the same results.
+    pub(crate) twin: Option<Variant>,
 }
 
 impl Setup {
@@ -65,9 +70,23 @@ impl Setup {
         let per_mille = if scale == Scale::Large { 850 } else { pick(rng, &[400, 600, 850]) };
         let features: BTreeSet<Feature> =
             Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
-        let machines = MACHINES.map(|name| (name, definitions::draw(name, &features, scale, rng)));
+        let has_ledger = scale == Scale::Small && rng.chance(800);
+        let twin = (scale == Scale::Small && rng.chance(250)).then(|| pick(rng, Variant::VARIANTS));
+        let machines =
+            MACHINES.map(|name| (name, definitions::draw(name, &features, scale, has_ledger, rng)));
         let limits = if scale == Scale::Small { draw_limits(rng) } else { Limits::default() };
-        Setup { machines: machines.into(), scale, limits, mix: draw_mix(rng) }
+        let mut setup = Setup {
+            machines: machines.into(),
+            scale,
+            limits,
+            mix: draw_mix(rng),
+            has_ledger,
+            twin,
+        };
+        if let Some(variant) = twin {
+            variant.restrict(&mut setup);
+        }
+        setup
     }
 }
 

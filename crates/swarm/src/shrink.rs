@@ -89,6 +89,10 @@ impl Shrinker {
         };
         // Backwards, so that removing an item does not move those that are yet to be tried.
         for (index, key) in keys.iter().enumerate().rev() {
+            // The ledger tells invocations apart by their names.
+            if key == "name" {
+                continue;
+            }
             let mut versions = self.failure.setup.machines[machine].clone();
             let mut source = versions[version].source.take();
             match source.pointer_mut(pointer) {
@@ -96,10 +100,11 @@ impl Shrinker {
                 Some(Value::Array(items)) => drop(items.remove(index)),
                 _ => unreachable!("only its members have changed"),
             }
-            let is_removed = Version::compile(source).is_ok_and(|simpler| {
-                versions[version] = simpler;
-                self.try_versions(machine, versions)
-            });
+            let is_removed =
+                Version::compile(source, self.failure.setup.has_ledger).is_ok_and(|simpler| {
+                    versions[version] = simpler;
+                    self.try_versions(machine, versions)
+                });
             if !is_removed {
                 self.remove_keys(machine, version, &format!("{pointer}/{key}"));
             }
@@ -116,6 +121,7 @@ impl Shrinker {
     fn describe(mut self) -> String {
         let Failure { violation, setup, steps } = self.failure.clone();
         let mut lines = Vec::new();
+        lines.extend(setup.twin.map(|variant| format!("twin: {variant:?}")));
         if setup.limits != Limits::default() {
             lines.push(format!("{:?}", setup.limits));
         }

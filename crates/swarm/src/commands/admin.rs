@@ -184,12 +184,13 @@ impl Draft<'_> {
 /// # Storage and time zones
 impl Draft<'_> {
     pub(super) fn configure(&mut self) -> Command {
+        let per_mille = if self.setup.has_ledger { 0 } else { 300 };
         let nearly_full = self.view.storage_usage().used_bytes + 1_000;
         Command::Configure(StorageChange {
             quota_bytes: self
                 .maybe(800, |it| it.one_of(&[0, nearly_full, 1 << 30, 1 << 30, u64::MAX])),
-            feed_max_age_ms: self.maybe(300, Self::milliseconds),
-            feed_max_bytes: self.maybe(300, |it| it.one_of(&[0, 2_000, 20_000, u64::MAX])),
+            feed_max_age_ms: self.maybe(per_mille, Self::milliseconds),
+            feed_max_bytes: self.maybe(per_mille, |it| it.one_of(&[0, 2_000, 20_000, u64::MAX])),
         })
     }
 

@@ -68,8 +68,14 @@ impl Draft<'_> {
         self.one_of(&[None, Some(vec![ROLE.to_owned()]), Some(Vec::new())])
     }
 
+    /// The chance of a precondition on the revision or the etag. A twin may have other ones.
+    fn precondition_per_mille(&self) -> u64 {
+        if self.setup.twin.is_some() { 0 } else { 50 }
+    }
+
     pub(super) fn etag(&mut self) -> Option<Etag> {
-        self.maybe(50, |it| Some(it.subject.instance.as_ref()?.etag)).flatten()
+        self.maybe(self.precondition_per_mille(), |it| Some(it.subject.instance.as_ref()?.etag))
+            .flatten()
     }
 
     pub(super) fn proposal(
@@ -83,7 +89,7 @@ impl Draft<'_> {
             trigger: trigger(self),
             data: self.maybe(300, Self::data),
             expect: Expect {
-                revision: self.maybe(50, |_| revision),
+                revision: self.maybe(self.precondition_per_mille(), |_| revision),
                 state: self.maybe(50, Self::state),
                 etag: self.etag(),
             },

@@ -1,6 +1,6 @@
 //! Draws fields and expressions.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::Author;
 use crate::pick;
@@ -16,6 +16,24 @@ pub(super) fn shared_fields() -> Value {
 
 /// The `json` fields of a large context.
 const JSON_FIELDS: [&str; 4] = ["j0", "j1", "j2", "j3"];
+
+/// Evaluates a generated `forEach` to its items. Returns `None` if it fails in this context.
+pub(crate) fn items_of(expression: &str, context: &Map<String, Value>) -> Option<Vec<i64>> {
+    let n = || context.get("n")?.as_i64();
+    let list =
+        || context.get("list")?.as_array()?.iter().map(Value::as_i64).collect::<Option<Vec<_>>>();
+    let count = match expression {
+        "ctx.list" => return list(),
+        "ctx.n" => n()?,
+        "(ctx.n + 1) % 5" => (n()? + 1) % 5,
+        "size(ctx.list)" => list()?.len().try_into().ok()?,
+        "4 / ctx.n" => 4_i64.checked_div(n()?)?,
+        "(ctx.n - 2)" => n()? - 2,
+        "ctx.list[ctx.n]" => *list()?.get(usize::try_from(n()?).ok()?)?,
+        constant => constant.parse().expect("all results of `Author::number` are listed here"),
+    };
+    (count >= 0).then(|| (0..count).collect())
+}
 
 impl Author<'_> {
     pub(super) fn context(&mut self) -> Value {

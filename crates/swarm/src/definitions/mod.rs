@@ -6,6 +6,7 @@
 //! The test `every_key_of_the_schema_is_generated` fails until a new key is drawn here.
 
 mod data;
+pub(crate) mod journal;
 mod states;
 mod work;
 
@@ -15,6 +16,7 @@ use quorate_machine::{Command, Diagnostic, Format, parse};
 use quorate_sim::rng::Rng;
 use serde_json::{Value, json};
 
+pub(crate) use self::data::items_of;
 use crate::pick;
 use crate::setup::{Feature, Scale};
 
@@ -44,8 +46,13 @@ pub struct Version {
 }
 
 impl Version {
-    pub(crate) fn compile(source: Value) -> Result<Version, Vec<Diagnostic>> {
-        let checked = parse(&source.to_string(), Format::Json);
+    /// The journal is not part of the source, so shrinking cannot remove it.
+    pub(crate) fn compile(source: Value, has_journal: bool) -> Result<Version, Vec<Diagnostic>> {
+        let mut complete = source.clone();
+        if has_journal {
+            journal::add_to(&mut complete);
+        }
+        let checked = parse(&complete.to_string(), Format::Json);
         let definition = checked.definition.ok_or(checked.errors)?;
         let canonical_json = definition.canonical_json().to_owned();
         Ok(Version { source, define: Command::Define { canonical_json, hash: definition.hash() } })
@@ -57,10 +64,18 @@ pub(crate) fn draw(
     machine: &'static str,
     features: &BTreeSet<Feature>,
     scale: Scale,
+    has_journal: bool,
     rng: &mut Rng,
 ) -> Vec<Version> {
-    let mut author =
-        Author { machine, features, scale, rng, paths: Vec::new(), invoked: Vec::new() };
+    let mut author = Author {
+        machine,
+        features,
+        scale,
+        has_journal,
+        rng,
+        paths: Vec::new(),
+        invoked: Vec::new(),
+    };
     let mut versions: Vec<Version> = Vec::new();
     for number in 1..=VERSIONS {
         // A version that keeps some states has running work to carry through a migration.
@@ -70,7 +85,7 @@ pub(crate) fn draw(
         }
         let version = loop {
             let source = author.definition(number, previous);
-            let errors = match Version::compile(source.clone()) {
+            let errors = match Version::compile(source.clone(), has_journal) {
                 Ok(version) => break version,
                 Err(errors) => errors,
             };
@@ -89,6 +104,7 @@ struct Author<'a> {
     machine: &'static str,
     features: &'a BTreeSet<Feature>,
     scale: Scale,
+    has_journal: bool,
     rng: &'a mut Rng,
     /// The paths of all states.
     paths: Vec<String>,

@@ -55,9 +55,16 @@ impl Author<'_> {
             let per = it.maybe(500, |it| it.one_of(&["ctx.n", "ctx.text"]));
             json!({ "max": it.rng.between(1, 3), "per": per })
         });
-        if self.has(Feature::Timers) && self.rng.chance(200) {
+        // The feed does not say which of two nested timeouts has fired.
+        let may_time_out = !self.has_journal || depth(path) == 1;
+        if self.has(Feature::Timers) && may_time_out && self.rng.chance(200) {
             state["timeout"] = self.delay();
-            state["onTimeout"] = json!({ "target": self.target(), "assign": self.assignments(300), "send": self.send() });
+            state["onTimeout"] =
+                json!({ "target": self.target(), "assign": self.assignments(300) });
+            // A timeout whose assignments fail still sends its messages, which no journal then has.
+            if !self.has_journal {
+                state["onTimeout"]["send"] = self.send();
+            }
         }
         state
     }

@@ -48,11 +48,14 @@ fn a_failure_shrinks_to_what_it_needs() {
     }
     let failure = Runner::new(exaggerate).run(1, Scale::Small).unwrap_err();
     let text = shrink::explain(*failure, exaggerate);
-    let [definition, step, violation] = text.lines().collect::<Vec<_>>()[..] else {
+    let [.., definition, step, violation] = text.lines().collect::<Vec<_>>()[..] else {
         panic!("{text}")
     };
     assert!(
-        definition.len() < 500 && step.contains("Define") && violation.contains("bounded"),
+        text.lines().count() <= 4
+            && definition.len() < 500
+            && step.contains("Define")
+            && violation.contains("bounded"),
         "{text}"
     );
 }

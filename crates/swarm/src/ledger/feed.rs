@@ -1,0 +1,313 @@
+//! Follows instances through their revisions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::incident::{IncidentAction, WorkKind};
+use quorate_api::relations::EventCauseKind;
+use quorate_definition::TimerKind;
+use quorate_definition::invocation::FinalResult;
+use quorate_definition::message::SEND_REJECTED_EVENT;
+use quorate_machine::{
+    BulkAction, BulkCommand, Command, Definition, EventFilter, ImportCommand, LogPosition,
+    STOPPED_EVENT, StateId, Trigger, View,
+};
+
+use super::{Account, Address, Check, Ledger, address};
+use crate::checked;
+
+pub(super) type Record = HistoryRecord<String>;
+
+/// How a revision has changed the active states.
+pub(super) struct Change<'a> {
+    pub(super) record: &'a Record,
+    pub(super) old_definition: Arc<Definition>,
+    pub(super) old_leaf: StateId,
+    /// The active states that it has entered. `None` stands for the top level.
+    pub(super) entered: Vec<Option<StateId>>,
+}
+
+impl Change<'_> {
+    pub(super) fn is_migration(&self) -> bool {
+        matches!(self.record.kind, HistoryKind::Migrated { .. })
+    }
+}
+
+/// The steps of a transaction, or else the command itself.
+pub(super) fn steps_of(command: &Command) -> &[Command] {
+    if let Command::Transact(steps) = command { steps } else { std::slice::from_ref(command) }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "no other command can force a state")]
+fn forced_state(step: &Command) -> Option<&str> {
+    let trigger = match step {
+        Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
+            &proposal.trigger
+        }
+        Command::Bulk(BulkCommand { action: BulkAction::Propose { trigger, .. }, .. }) => trigger,
+        _ => return None,
+    };
+    if let Trigger::Force(state) = trigger { Some(state) } else { None }
+}
+
+impl Ledger {
+    /// Reads the events of a command, or of a timer entry.
+    pub(super) fn follow_feed(&mut self, view: &View, command: Option<&Command>) -> Check {
+        let all = &EventFilter::default();
+        let Some(end) = view.feed_end() else { return Ok(()) };
+        let mut position =
+            self.position.or_else(|| Some(view.feed_start(all)?.log)).unwrap_or_default();
+        let steps = command.map_or(&[][..], steps_of);
+        // A bulk command forces all its instances into the same state.
+        let mut forced = steps.iter().filter_map(forced_state).cycle();
+        while position < end.log {
+            let page =
+                view.feed_after(position, all, 1_000).expect("the feed keeps its newest events");
+            position = page.through.log;
+            for event in page.events {
+                let record = &event.record();
+                let address = &address(&event.machine, &event.id);
+                if command.is_none() {
+                    self.turns.note_event(address, record);
+                }
+                match &record.kind {
+                    HistoryKind::Created { to } => {
+                        self.follow_creation(view, address, record, to, event.position.log)?
+                    }
+                    HistoryKind::Committed { event, .. } => {
+                        self.follow_event(view, address, record, event, command)?
+                    }
+                    HistoryKind::TimedOut { timer, .. } => {
+                        self.account(address).fire_timer(timer, record)?
+                    }
+                    HistoryKind::Deleted { purged, .. } => {
+                        self.follow_deletion(address, record, *purged)
+                    }
+                    HistoryKind::Incident { action, incident, work, name, .. } => {
+                        self.follow_incident(address, *action, *incident, *work, name)
+                    }
+                    HistoryKind::Forced { .. }
+                    | HistoryKind::Migrated { .. }
+                    | HistoryKind::Defined
+                    | HistoryKind::Rejected { .. }
+                    | HistoryKind::Other => {}
+                }
+                let target = if matches!(record.kind, HistoryKind::Forced { .. }) {
+                    forced.next()
+                } else {
+                    None
+                };
+                let is_imported = steps.iter().any(|step| {
+                    matches!(step, Command::Import(_))
+                        && checked::address(step) == Some((address.0, &address.1))
+                });
+                self.follow_revision(view, address, record, target, is_imported)?;
+            }
+        }
+        self.position = Some(position);
+        Ok(())
+    }
+
+    pub(super) fn account(&mut self, address: &Address) -> &mut Account {
+        self.instances.get_mut(address).expect("the feed has the creation of the instance")
+    }
+
+    fn follow_creation(
+        &mut self,
+        view: &View,
+        address: &Address,
+        record: &Record,
+        state: &str,
+        created: LogPosition,
+    ) -> Check {
+        let definition = view.definition(address.0, Some(record.version)).expect("it is in use");
+        let is_child = record.cause.as_ref().is_some_and(|it| it.kind == EventCauseKind::Parent);
+        let account = Account {
+            created,
+            leaf: definition.state(state).expect("the state exists"),
+            definition,
+            revision: 0,
+            journal: Default::default(),
+            is_imported: false,
+            parent: if is_child { self.check_new_child(view, address)? } else { None },
+            active: Vec::new(),
+            closed: Vec::new(),
+            latest: BTreeMap::new(),
+            steps: Default::default(),
+        };
+        self.instances.insert(address.clone(), account);
+        Ok(())
+    }
+
+    /// Finds the work that an event has done. The account still has the state before it.
+    fn follow_event(
+        &mut self,
+        view: &View,
+        address: &Address,
+        record: &Record,
+        event: &str,
+        command: Option<&Command>,
+    ) -> Check {
+        match &record.cause {
+            Some(cause) if cause.kind == EventCauseKind::Parent => self.check_cancellation(address),
+            Some(cause) => {
+                self.messages.deliver(cause, address, &self.instances[address], event, record)
+            }
+            None if event == SEND_REJECTED_EVENT => self.messages.note_return(address, record),
+            None if event == STOPPED_EVENT => self.check_stopped(view, address, record),
+            None if event.starts_with('(') => self.check_outcome(view, address, event, record),
+            // Without a caller, it can only be a deferred event that an operator has retried.
+            None if record.deferred_ms.is_some()
+                || matches!(command, None | Some(Command::Repair(_))) =>
+            {
+                self.deferred.release(address, event, record)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Notes the work that a revision causes and cancels. `forced` is the target of an operator.
+    fn follow_revision(
+        &mut self,
+        view: &View,
+        address: &Address,
+        record: &Record,
+        forced: Option<&str>,
+        is_imported: bool,
+    ) -> Check {
+        let (HistoryKind::Created { to }
+        | HistoryKind::Committed { to, .. }
+        | HistoryKind::TimedOut { to, .. }
+        | HistoryKind::Forced { to, .. }
+        | HistoryKind::Migrated { to }) = &record.kind
+        else {
+            return Ok(());
+        };
+        let account = self.account(address);
+        account.revision += 1;
+        ensure!(
+            account.revision == record.revision,
+            "the feed has each revision once",
+            "another was due: {address:?} has {record:?}"
+        );
+        let definition = view.definition(address.0, Some(record.version)).expect("it is in use");
+        let leaf = definition.state(to).expect("the state exists");
+        let notes = account.journal.read(record.context.as_ref().expect("it has the journal"));
+        let domain = account.forced_domain(record, forced);
+        let is_new = record.revision == 1 || account.definition.is_final(account.leaf);
+        let is_entered = |state: &StateId| {
+            let is_below = |domain: Option<StateId>| {
+                domain.is_none_or(|it| it != *state && definition.is_within(*state, it))
+            };
+            is_new
+                || notes.entered.contains(&definition.state_name(*state))
+                || domain.is_some_and(is_below)
+        };
+        let entered = definition
+            .ancestors(leaf)
+            .filter(is_entered)
+            .map(Some)
+            .chain(is_new.then_some(None))
+            .collect();
+        let is_final = definition.is_final(leaf);
+        let has_failed = matches!(definition.node(leaf).result, Some(FinalResult::Error { .. }));
+        let change = Change {
+            record,
+            old_definition: std::mem::replace(&mut account.definition, definition),
+            old_leaf: std::mem::replace(&mut account.leaf, leaf),
+            entered,
+        };
+        let continues_import = change.is_migration()
+            || matches!(&record.kind, HistoryKind::Committed { event, .. } if event == STOPPED_EVENT);
+        account.is_imported = is_imported || (account.is_imported && continues_import);
+        account.update_timers(&change);
+        self.update_runs(address, &change);
+        if is_final {
+            self.note_child(address, |child| {
+                child.has_failed |= has_failed;
+                child.has_completed |= !has_failed;
+            });
+        }
+        for sent in notes.sent {
+            self.messages.send(&self.instances, address, sent);
+        }
+        self.messages.note_state(address, &self.instances[address]);
+        self.deferred.note_state(address, &self.instances[address]);
+        self.touched.insert(address.clone());
+        Ok(())
+    }
+
+    fn follow_deletion(&mut self, address: &Address, record: &Record, is_purged: bool) {
+        self.note_child(address, |child| child.is_detached = true);
+        self.deferred.note_deletion(address);
+        // A purge hides even the revisions that its own entry has found overdue.
+        if is_purged && self.instances.get(address).is_some_and(|it| it.revision != record.revision)
+        {
+            self.messages.note_hidden_revisions(address);
+            self.note_child(address, |child| {
+                child.has_failed = true;
+                child.has_completed = true;
+            });
+        }
+        for id in self.instances.remove(address).into_iter().flat_map(|it| it.active) {
+            self.runs[id].closed_at = Some(self.step);
+        }
+        if is_purged || address.1.is_empty() {
+            let is_erased = |owner: &Address| {
+                owner.0 == address.0 && (address.1.is_empty() || owner.1 == address.1)
+            };
+            self.messages.excuse(|(sender, _, _)| is_erased(sender));
+            self.runs
+                .iter_mut()
+                .filter(|run| is_erased(&run.parent))
+                .for_each(|run| run.may_lack_items = true);
+        }
+    }
+
+    fn follow_incident(
+        &mut self,
+        address: &Address,
+        action: IncidentAction,
+        id: u64,
+        kind: WorkKind,
+        name: &str,
+    ) {
+        self.touched.insert(address.clone());
+        if action != IncidentAction::Discarded {
+            return;
+        }
+        match kind {
+            WorkKind::Message => self.messages.discard(
+                self.repairable
+                    .iter()
+                    .find(|it| it.id == id)
+                    .expect("only selected incidents are discarded"),
+            ),
+            WorkKind::DeferredEvent => self.deferred.discard(address, name),
+            WorkKind::Timer | WorkKind::Transition => {
+                if let Some(account) = self.instances.get_mut(address) {
+                    account.steps.discard(name);
+                }
+            }
+            WorkKind::Task | WorkKind::Child => {}
+        }
+    }
+}
+
+impl Account {
+    /// If a transition can enter states without their assignments, returns the state that it stays in.
+    fn forced_domain(&self, record: &Record, forced: Option<&str>) -> Option<Option<StateId>> {
+        let definition = &self.definition;
+        if let Some(target) = forced {
+            return Some(definition.domain(Some(self.leaf), definition.state(target)?, true));
+        }
+        let HistoryKind::TimedOut { timer: name, .. } = &record.kind else { return None };
+        let mut timers = definition.timers(self.leaf).map(|id| definition.timer(id));
+        let transition = timers
+            .find(|it| it.kind == TimerKind::Timeout && *it.name == **name)?
+            .transitions
+            .last()?;
+        Some(definition.domain(transition.source, transition.target?, transition.reenter))
+    }
+}

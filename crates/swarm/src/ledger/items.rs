@@ -1,0 +1,403 @@
+//! Accounts for tasks and children, by comparing their outcomes with what the workers and the children
+//! themselves have done.
+
+use quorate_api::instance::Instance;
+use quorate_api::relations::{InvocationItem, ItemStatus};
+use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
+use quorate_definition::invocation::OutcomeKind;
+use quorate_machine::task::{Action, Operation, TaskCommand, TaskReply};
+use quorate_machine::{Command, Reply, View};
+use quorate_sim::check::Violation;
+
+use super::feed::steps_of;
+use super::runs::{Run, TOLD_ONCE};
+use super::{
+    Address, Backlog, Check, Described, Ledger, RunId, address, all_pages, describe, parse_address,
+};
+use crate::definitions::MACHINES;
+
+const ONCE: &str = "each item runs once";
+const TRUE_OUTCOME: &str = "the outcome of an item is what has happened to it";
+const NO_ORPHAN: &str = "no child is an orphan";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Item {
+    /// As it was last listed.
+    pub(super) status: Option<ItemStatus>,
+    pub(super) incident: Option<u64>,
+    /// Whether an operator has allowed its work to be repeated.
+    pub(super) may_rerun: bool,
+    task: Option<TaskId>,
+    pub(super) child: Option<Child>,
+}
+
+/// An operator can revive a child, so it can end in several ways.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Child {
+    address: Address,
+    pub(super) has_completed: bool,
+    pub(super) has_failed: bool,
+    /// Whether an operator has deleted or abandoned it.
+    pub(super) is_detached: bool,
+    is_cancelled: bool,
+}
+
+/// What the workers know about a task.
+#[derive(Clone, Debug)]
+pub(super) struct Task {
+    run: RunId,
+    index: u32,
+    /// The latest lease, until its worker has reported.
+    lease: Option<Lease>,
+    /// The greatest effect of the other attempts.
+    effect: OutcomeKind,
+    /// Whether the latest attempt has done the work.
+    is_done: bool,
+}
+
+impl Task {
+    fn outcome(&self) -> OutcomeKind {
+        if self.lease.is_some() { self.effect.max(OutcomeKind::Unknown) } else { self.effect }
+    }
+}
+
+impl Child {
+    fn has_ended(&self) -> bool {
+        self.has_completed || self.has_failed || self.is_detached
+    }
+}
+
+/// Returns `None` if the item has not ended.
+pub(super) fn outcome_of(status: ItemStatus) -> Option<OutcomeKind> {
+    match status {
+        ItemStatus::Completed => Some(OutcomeKind::Completed),
+        ItemStatus::Failed => Some(OutcomeKind::Failed),
+        ItemStatus::NotStarted => Some(OutcomeKind::NotStarted),
+        ItemStatus::Unknown => Some(OutcomeKind::Unknown),
+        ItemStatus::Running
+        | ItemStatus::Cancelling
+        | ItemStatus::CancelRejected
+        | ItemStatus::Incident => None,
+    }
+}
+
+impl Ledger {
+    pub(super) fn has_succeeded(&self, item: &Item) -> bool {
+        item.task.is_some_and(|id| self.tasks[&id.number].effect == OutcomeKind::Completed)
+            || item.child.as_ref().is_some_and(|it| it.has_completed)
+    }
+
+    pub(super) fn check_items_ended(&self, view: &View, id: RunId) -> Check {
+        let run = &self.runs[id];
+        for item in run.items.values().filter(|_| !run.abandons()) {
+            let is_open = item.task.is_some_and(|id| view.task(run.parent.0, id).is_ok())
+                || item.child.as_ref().is_some_and(|it| !it.has_ended());
+            ensure!(!is_open, TOLD_ONCE, "an item is still at work: {run:?}");
+        }
+        Ok(())
+    }
+
+    /// Checks an item as its parent lists it.
+    pub(super) fn check_item(&mut self, view: &View, id: RunId, listed: &InvocationItem) -> Check {
+        let task: Option<TaskId> =
+            listed.task.as_ref().and_then(|_| listed.id.as_ref()?.parse().ok());
+        let item = self.runs[id].items.entry(listed.index).or_default();
+        item.incident = listed.incident;
+        let before = item.status.replace(listed.status);
+        let known_task = std::mem::replace(&mut item.task, task);
+        let run = &self.runs[id];
+        ensure!(
+            before.is_none() || known_task == task,
+            ONCE,
+            "an item has another task: {listed:?} in {run:?}"
+        );
+        if before == Some(listed.status) {
+            return Ok(());
+        }
+        ensure!(
+            before.and_then(outcome_of).is_none(),
+            TRUE_OUTCOME,
+            "an outcome has changed: {before:?} to {listed:?}"
+        );
+        if let Some(task) = task {
+            self.tasks.entry(task.number).or_insert(Task {
+                run: id,
+                index: listed.index,
+                lease: None,
+                effect: OutcomeKind::NotStarted,
+                is_done: false,
+            });
+            check_queued_task(view, run, listed, task)?;
+        }
+        let Some(outcome) = outcome_of(listed.status) else { return Ok(()) };
+        let is_true = match (task, &run.items[&listed.index].child, outcome) {
+            (_, _, OutcomeKind::Completed) if run.may_be_resolved => true,
+            (Some(task), _, _) => self.tasks[&task.number].outcome() == outcome,
+            (None, None, _) => outcome == OutcomeKind::NotStarted,
+            (None, Some(child), OutcomeKind::Completed) => child.has_completed,
+            (None, Some(child), OutcomeKind::Failed) => child.has_failed,
+            (None, Some(child), OutcomeKind::Unknown) => child.is_detached || run.abandons(),
+            (None, Some(_), OutcomeKind::NotStarted) => false,
+        };
+        ensure!(is_true, TRUE_OUTCOME, "an outcome is false: {listed:?} in {run:?}");
+        Ok(())
+    }
+}
+
+/// Checks that a task is in its queue until its item ends, and has that item as its input.
+fn check_queued_task(view: &View, run: &Run, listed: &InvocationItem, id: TaskId) -> Check {
+    let task = view.task(run.parent.0, id).ok();
+    ensure!(
+        task.is_none() == outcome_of(listed.status).is_some(),
+        TRUE_OUTCOME,
+        "the queue disagrees: {listed:?} has {task:?}"
+    );
+    let mut input = run.declared().input.iter().flatten();
+    if input.any(|(_, expression)| expression.text() == "item")
+        && !run.is_migrated
+        && let (Some(input), Some(values)) = (task.and_then(|it| it.input), &run.values)
+        && let Some(found) = input.get("n")
+    {
+        ensure!(
+            values.get(listed.index as usize).copied() == found.as_i64(),
+            ONCE,
+            "a task has the wrong item: {found} for {listed:?} in {run:?}"
+        );
+    }
+    Ok(())
+}
+
+/// # Tasks
+impl Ledger {
+    pub(super) fn note_reports(&mut self, command: &Command, reply: &Reply) -> Check {
+        let is_committed = matches!(reply, Reply::Committed(_))
+            || matches!(reply, Reply::Transacted(it) if it.failed.is_none());
+        for step in steps_of(command) {
+            let Command::Task(TaskCommand { operation, .. }) = step else { continue };
+            match (operation, reply) {
+                (Operation::Complete { lease, .. }, _) if is_committed => {
+                    self.note_report(*lease, OutcomeKind::Completed, ReportStatus::Completed)?
+                }
+                (
+                    Operation::Poll { reports, .. },
+                    Reply::Task(TaskReply::Polled { results, .. }),
+                ) => {
+                    for (report, result) in reports.iter().zip(results) {
+                        let effect = match &report.action {
+                            Action::Complete(_) => OutcomeKind::Completed,
+                            Action::Fail { error, .. } if error.code == "output_invalid" => {
+                                OutcomeKind::Completed
+                            }
+                            Action::Fail { .. } => OutcomeKind::Failed,
+                            Action::Release { .. } => OutcomeKind::NotStarted,
+                        };
+                        self.note_report(report.lease, effect, result.result)?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn note_report(&mut self, lease: Lease, effect: OutcomeKind, status: ReportStatus) -> Check {
+        if matches!(status, ReportStatus::LeaseLost | ReportStatus::Unprocessed) {
+            return Ok(());
+        }
+        let Some(task) = self.tasks.get_mut(&lease.number).filter(|it| it.lease == Some(lease))
+        else {
+            return Err(Violation::safety(
+                ONCE,
+                format!("a report has no lease: {lease} is {status:?}"),
+            ));
+        };
+        task.lease = None;
+        task.effect = task.effect.max(effect);
+        task.is_done = effect == OutcomeKind::Completed;
+        let run = &self.runs[task.run];
+        ensure!(
+            (run.is_open() && !run.is_stopping) || status == ReportStatus::Cancelled,
+            ONCE,
+            "a cancelled task has gone on: {lease} is {status:?} in {run:?}"
+        );
+        self.touched.insert(run.parent.clone());
+        Ok(())
+    }
+
+    /// Checks the attempts that a poll has started.
+    pub(super) fn check_leases(&mut self, view: &View, command: &Command, reply: &Reply) -> Check {
+        let (Command::Task(poll), Reply::Task(TaskReply::Polled { leases, .. })) = (command, reply)
+        else {
+            return Ok(());
+        };
+        for lease in leases {
+            if !self.tasks.contains_key(&lease.number) {
+                for leased in view
+                    .leased_tasks(&poll.machine, &[*lease], poll.cluster, self.now_ms)
+                    .expect("the store is intact")
+                {
+                    self.touched.insert(address(&poll.machine, &leased.instance));
+                }
+                self.check_touched(view)?;
+            }
+            let Some(task) = self.tasks.get_mut(&lease.number) else {
+                return Err(Violation::safety(ONCE, format!("a task belongs to no run: {lease}")));
+            };
+            let run = &mut self.runs[task.run];
+            ensure!(
+                (run.is_open() && !run.is_stopping) || run.closed_at == Some(self.step),
+                ONCE,
+                "a cancelled task has started: {lease} in {run:?}"
+            );
+            let may_rerun = std::mem::take(&mut run.items.entry(task.index).or_default().may_rerun);
+            ensure!(!task.is_done || may_rerun, ONCE, "a task is repeated: {lease} in {run:?}");
+            task.effect = task.outcome();
+            task.lease = Some(*lease);
+            task.is_done = false;
+        }
+        Ok(())
+    }
+
+    /// No job may be queued.
+    pub(super) fn check_tasks_are_wanted(&self, view: &View) -> Check {
+        for machine in MACHINES {
+            for task in all_pages(|cursor| {
+                view.list_tasks(machine, None, None, 1_000, cursor)
+                    .ok()
+                    .map(|it| (it.tasks, it.cursor))
+            }) {
+                let run = self.tasks.get(&task.id.number).map(|it| &self.runs[it.run]);
+                let is_wanted = run.is_some_and(|run| run.is_open() && !run.is_stopping);
+                ensure!(
+                    is_wanted != (task.status == TaskStatus::Cancelling),
+                    "cancelled work ends",
+                    "a task disagrees with its run: {task:?} in {run:?}"
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// # Children
+impl Ledger {
+    /// Changes what is known about an instance, if it is a child.
+    pub(super) fn note_child(&mut self, address: &Address, change: impl FnOnce(&mut Child)) {
+        if let Some((id, index)) = self.instances.get(address).and_then(|it| it.parent)
+            && let Some(child) = &mut self.runs[id].items.entry(index).or_default().child
+        {
+            change(child);
+        }
+    }
+
+    /// Returns the run and the index of a child that has just been created.
+    pub(super) fn check_new_child(
+        &mut self,
+        view: &View,
+        address: &Address,
+    ) -> Result<Option<(RunId, u32)>, Violation> {
+        let link = describe(view, address).parent.expect("a child names its parent");
+        let Some(&id) = self.runs_by_number.get(&link.invocation) else {
+            ensure!(!link.waiting, ONCE, "a child belongs to no run: {address:?} of {link:?}");
+            return Ok(None);
+        };
+        let run = &mut self.runs[id];
+        ensure!(
+            run.declared().work.name() == address.0
+                && run.values.as_ref().is_none_or(|it| (link.index as usize) < it.len()),
+            ONCE,
+            "a child was not invoked: {address:?} in {run:?}"
+        );
+        ensure!(
+            (run.is_open() && !run.is_stopping) || (run.abandons() && !run.is_told),
+            ONCE,
+            "a cancelled child has started: {address:?} in {run:?}"
+        );
+        let running =
+            run.items.values().flat_map(|it| &it.child).filter(|it| !it.has_ended()).count();
+        let has_room = run.declared().max_concurrency.is_none_or(|max| running < max as usize);
+        ensure!(
+            has_room || run.is_repaired || (run.abandons() && !link.waiting),
+            ONCE,
+            "more than `maxConcurrency` children run: {run:?}"
+        );
+        let item = run.items.entry(link.index).or_default();
+        let earlier = item.child.replace(Child { address: address.clone(), ..Child::default() });
+        ensure!(
+            earlier.is_none_or(|it| it.is_detached && std::mem::take(&mut item.may_rerun)),
+            ONCE,
+            "a child is repeated: {address:?} in {run:?}"
+        );
+        Ok(Some((id, link.index)))
+    }
+
+    /// Checks the event with which a parent cancels its child.
+    pub(super) fn check_cancellation(&mut self, address: &Address) -> Check {
+        let mut is_first = false;
+        self.note_child(address, |child| {
+            is_first = !std::mem::replace(&mut child.is_cancelled, true)
+        });
+        ensure!(is_first, ONCE, "a child is cancelled twice: {address:?}");
+        Ok(())
+    }
+
+    /// Checks that a parent waits only for a child that is at work. No job may be queued.
+    pub(super) fn check_child_will_report(
+        &self,
+        run: &Run,
+        item: &Item,
+        described: &Described,
+        backlog: &Backlog,
+    ) -> Check {
+        if item.task.is_some()
+            || item.status.is_none_or(|it| it == ItemStatus::Incident || outcome_of(it).is_some())
+        {
+            return Ok(());
+        }
+        let will_report = item.child.as_ref().is_some_and(|child| {
+            let is_at_work = described.get(&child.address).is_some_and(|it| {
+                !it.is_final && it.parent.as_ref().is_some_and(|link| link.waiting)
+            });
+            is_at_work || waits_to_reach(backlog, &child.address, &run.parent)
+        });
+        ensure!(will_report, TOLD_ONCE, "the outcome of a child has vanished: {item:?} in {run:?}");
+        Ok(())
+    }
+
+    /// Checks that a child is wanted, or has been asked to stop. No job may be queued.
+    pub(super) fn check_is_no_orphan(
+        &self,
+        address: &Address,
+        instance: &Instance,
+        backlog: &Backlog,
+    ) -> Check {
+        let Some((id, index)) = self.instances[address].parent else { return Ok(()) };
+        let run = &self.runs[id];
+        let Some(child) = run.items[&index].child.as_ref().filter(|it| !it.has_ended()) else {
+            return Ok(());
+        };
+        let is_abandoned = run.abandons() && instance.parent.as_ref().is_some_and(|it| !it.waiting);
+        if run.is_open() && !run.is_stopping {
+            ensure!(
+                !child.is_cancelled && !is_abandoned,
+                NO_ORPHAN,
+                "a wanted child was cancelled: {address:?} in {run:?}"
+            );
+        } else {
+            ensure!(
+                child.is_cancelled || is_abandoned || waits_to_reach(backlog, &run.parent, address),
+                NO_ORPHAN,
+                "a child was not cancelled: {address:?} in {run:?}"
+            );
+        }
+        Ok(())
+    }
+}
+
+fn waits_to_reach(backlog: &Backlog, from: &Address, to: &Address) -> bool {
+    backlog.waiting.iter().any(|it| {
+        it.machine == from.0
+            && it.instance == from.1
+            && parse_address(it.target.as_deref()).as_ref() == Some(to)
+    })
+}

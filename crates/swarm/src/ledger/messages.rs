@@ -1,0 +1,249 @@
+//! Accounts for messages.
+//!
+//! A delivery shows the tag of its message. An incident, a wait or a rejection shows only the two
+//! instances and the event, so these are counted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_api::incident::{Incident, WorkKind};
+use quorate_api::relations::EventCause;
+use quorate_definition::Handler;
+use quorate_definition::message::SEND_REJECTED_EVENT;
+use quorate_machine::LogPosition;
+use serde_json::Value;
+
+use super::feed::Record;
+use super::{Account, Address, Backlog, Check, Described, address, parse_address};
+use crate::definitions::journal::Sent;
+
+const ONCE: &str = "each message is delivered once and in order";
+
+/// The sender, the receiver and the event.
+type Route = (Address, Address, String);
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Messages {
+    routes: BTreeMap<Route, Undelivered>,
+    sent: u64,
+    /// The senders whose last revisions a purge has hidden.
+    hidden: BTreeSet<Address>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Undelivered {
+    messages: Vec<Message>,
+    /// How many of them their sender has handled as rejected, or an operator has discarded.
+    ended: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Message {
+    sequence: u64,
+    /// See [`Account::created`].
+    sender: LogPosition,
+    revision: u64,
+    tag: String,
+    is_excused: bool,
+    /// Whether it may be an incident that an operator has retried, which has no place in the order.
+    is_retried: bool,
+    overtaken: Overtaken,
+}
+
+/// Whether a later message between the same two instances has been delivered.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Overtaken {
+    No,
+    /// Yes, in a state that may have deferred this one.
+    WhileDeferred,
+    /// Yes, so this one must have been rejected or ignored.
+    Yes,
+}
+
+pub(super) fn data_of(record: &Record) -> Value {
+    record.data.as_ref().and_then(|data| data.parse().ok()).unwrap_or_default()
+}
+
+fn route_of(incident: &Incident) -> Route {
+    let receiver = parse_address(incident.target.as_deref()).expect("a message has a receiver");
+    (address(&incident.machine, &incident.instance), receiver, incident.name.clone())
+}
+
+impl Messages {
+    pub(super) fn send(
+        &mut self,
+        accounts: &BTreeMap<Address, Account>,
+        from: &Address,
+        sent: Sent<'_>,
+    ) {
+        let sender = &accounts[from];
+        let to = address(sent.machine, sent.id);
+        self.sent += 1;
+        let message = Message {
+            sequence: self.sent,
+            sender: sender.created,
+            revision: sender.revision,
+            tag: sent.tag,
+            is_excused: sender.is_imported
+                || accounts.get(&to).is_some_and(|it| it.may(&Handler::Ignore, sent.event)),
+            is_retried: false,
+            overtaken: Overtaken::No,
+        };
+        self.routes
+            .entry((from.clone(), to, sent.event.to_owned()))
+            .or_default()
+            .messages
+            .push(message);
+    }
+
+    pub(super) fn deliver(
+        &mut self,
+        cause: &EventCause,
+        to: &Address,
+        receiver: &Account,
+        event: &str,
+        record: &Record,
+    ) -> Check {
+        let route = (address(&cause.machine, &cause.id), to.clone(), event.to_owned());
+        let data = data_of(record);
+        let open = &mut self.routes.entry(route.clone()).or_default().messages;
+        let Some(index) =
+            open.iter().position(|it| it.revision == cause.revision && data["text"] == it.tag)
+        else {
+            ensure!(
+                self.hidden.contains(&route.0),
+                ONCE,
+                "no such message is under way: {route:?} in {record:?}"
+            );
+            return Ok(());
+        };
+        let message = open.remove(index);
+        if message.is_retried {
+            return Ok(());
+        }
+        let was_deferred = record.deferred_ms.is_some();
+        let allowed = if was_deferred { Overtaken::WhileDeferred } else { Overtaken::No };
+        ensure!(
+            message.overtaken <= allowed,
+            ONCE,
+            "a message was overtaken: {route:?} {message:?} in {record:?}"
+        );
+        let channel = self.routes.iter_mut().filter(|(it, _)| it.0 == route.0 && it.1 == route.1);
+        for ((_, _, other), open) in channel {
+            let may_stay =
+                receiver.may(&Handler::Defer, other) && !(was_deferred && other == event);
+            let overtaken = if may_stay { Overtaken::WhileDeferred } else { Overtaken::Yes };
+            for earlier in open
+                .messages
+                .iter_mut()
+                .filter(|it| it.sender == message.sender && it.sequence < message.sequence)
+            {
+                earlier.overtaken = earlier.overtaken.max(overtaken);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes that a sender has handled `send.rejected`.
+    pub(super) fn note_return(&mut self, sender: &Address, record: &Record) -> Check {
+        let data = data_of(record);
+        let field = |name: &str| data[name].as_str().expect("the event names its message");
+        let route =
+            (sender.clone(), address(field("machine"), field("id")), field("event").to_owned());
+        let open = self.routes.entry(route).or_default();
+        open.ended += 1;
+        ensure!(
+            open.ended <= open.messages.len() || self.hidden.contains(sender),
+            ONCE,
+            "too many rejections: {sender:?} has {record:?}"
+        );
+        Ok(())
+    }
+
+    pub(super) fn note_retry(&mut self, incident: &Incident) {
+        let open = self.routes.entry(route_of(incident)).or_default();
+        open.messages.iter_mut().for_each(|it| it.is_retried = true);
+    }
+
+    pub(super) fn discard(&mut self, incident: &Incident) {
+        self.routes.entry(route_of(incident)).or_default().ended += 1;
+    }
+
+    /// Excuses the messages, and the rejections, that an instance ignores in its new state.
+    pub(super) fn note_state(&mut self, address: &Address, account: &Account) {
+        let definition = &account.definition;
+        let handler =
+            definition.event(SEND_REJECTED_EVENT).and_then(|it| definition.root().handler(it));
+        self.excuse(|(from, to, event)| {
+            (handler == Some(&Handler::Ignore) && from == address)
+                || (to == address && account.may(&Handler::Ignore, event))
+        });
+    }
+
+    pub(super) fn note_hidden_revisions(&mut self, address: &Address) {
+        self.hidden.insert(address.clone());
+        self.excuse(|(_, to, _)| to == address);
+    }
+
+    pub(super) fn excuse(&mut self, selects: impl Fn(&Route) -> bool) {
+        for (_, open) in self.routes.iter_mut().filter(|(route, _)| selects(route)) {
+            open.messages.iter_mut().for_each(|it| it.is_excused = true);
+        }
+    }
+
+    /// Checks that each undelivered message is deferred, waiting or an incident, and is so only once.
+    pub(super) fn balance(&mut self, described: &Described, backlog: &Backlog) -> Check {
+        let mut listed: BTreeMap<Route, usize> = BTreeMap::new();
+        let mut held: BTreeMap<(Address, Address), u64> = BTreeMap::new();
+        for incident in backlog.incidents.iter().filter(|it| it.kind == WorkKind::Message) {
+            *listed.entry(route_of(incident)).or_default() += 1;
+        }
+        for work in backlog.waiting.iter().filter(|it| it.kind == WorkKind::Message) {
+            let from = address(&work.machine, &work.instance);
+            let to = parse_address(work.target.as_deref()).expect("a message has a receiver");
+            *held.entry((from.clone(), to.clone())).or_default() += work.held;
+            // The outcome of a child waits in the same way, but belongs to its run.
+            *listed.entry((from, to, work.name.clone())).or_default() +=
+                usize::from(work.name != "(outcome)");
+        }
+        for (to, instance) in described {
+            for deferred in &instance.deferred {
+                if let Some(from) = parse_address(deferred.actor.as_deref()) {
+                    *listed.entry((from, to.clone(), deferred.event.clone())).or_default() += 1;
+                }
+            }
+        }
+        for route in listed.keys() {
+            self.routes.entry(route.clone()).or_default();
+        }
+        for (route, open) in &mut self.routes {
+            let (from, to, _) = route;
+            let listed = listed.get(route).copied().unwrap_or(0);
+            ensure!(
+                listed + open.ended <= open.messages.len() || self.hidden.contains(from),
+                ONCE,
+                "a message is listed too often: {listed} of {route:?} {open:?}"
+            );
+            if backlog.is_busy(from.0)
+                || backlog.is_busy(to.0)
+                || described.get(to).is_some_and(super::deferred::has_unlisted)
+            {
+                continue;
+            }
+            let expected = open.messages.iter().filter(|it| !it.is_excused).count();
+            let missing = expected.saturating_sub(listed + open.ended) as u64;
+            let held = held.get_mut(&(from.clone(), to.clone()));
+            ensure!(
+                missing <= held.as_deref().copied().unwrap_or(0),
+                ONCE,
+                "a message has vanished: {listed} of {route:?} {open:?}"
+            );
+            match held {
+                Some(held) => *held -= missing,
+                None if listed == 0 => *open = Undelivered::default(),
+                None => {}
+            }
+        }
+        self.routes.retain(|_, open| !open.messages.is_empty());
+        Ok(())
+    }
+}

@@ -1,0 +1,279 @@
+//! Accounts for each piece of accepted work: it is done once, cancelled or handled, waiting for a true
+//! reason, or an incident (ADR 99).
+//!
+//! The ledger sees what a client sees: commands, replies, the feed and queries. It works out from the
+//! definitions what each revision has caused, and then looks for that work.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `feed` | follows instances through their revisions |
+//! | `runs`, `items` | invocations, and their tasks and children |
+//! | `steps` | timers and `invoke.stopped` |
+//! | `messages`, `deferred` | messages, and the deferred events of callers |
+//! | `rest` | the reasons for waiting, and the turns of machines |
+//!
+//! Some endings leave no trace, such as that of an ignored message. Work that may have ended in such a
+//! way is *excused*: it need not be found, but must still not be done twice.
+
+/// Fails with a rule and its evidence, unless the condition holds. The evidence must name the fault
+/// before its first colon, because that part identifies a failure while it shrinks.
+macro_rules! ensure {
+    ($condition:expr, $rule:expr, $($evidence:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(quorate_sim::check::Violation::safety($rule, format!($($evidence)+)));
+        }
+    };
+}
+
+mod deferred;
+mod feed;
+mod items;
+mod messages;
+mod rest;
+mod runs;
+mod steps;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_api::incident::{Incident, IncidentFilter, WaitingWork, WorkKind};
+use quorate_api::instance::Instance;
+use quorate_definition::Handler;
+use quorate_machine::{Command, Definition, LogPosition, Remedy, Reply, StateId, View};
+use quorate_replica::state_machine::Context;
+use quorate_sim::check::Violation;
+
+use crate::definitions::{MACHINES, journal};
+
+type Check = Result<(), Violation>;
+
+/// The machine and the id of an instance.
+type Address = (&'static str, String);
+
+/// An index into [`Ledger::runs`].
+type RunId = usize;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ledger {
+    /// How far the feed has been read.
+    position: Option<LogPosition>,
+    now_ms: u64,
+    /// The number of commands and timer entries so far.
+    step: u64,
+    instances: BTreeMap<Address, Account>,
+    /// The instances that the current step has changed.
+    touched: BTreeSet<Address>,
+    /// The incidents that the current command could repair.
+    repairable: Vec<Incident>,
+    runs: Vec<runs::Run>,
+    runs_by_number: BTreeMap<u64, RunId>,
+    tasks: BTreeMap<u64, items::Task>,
+    messages: messages::Messages,
+    deferred: deferred::DeferredEvents,
+    turns: rest::Turns,
+}
+
+/// What the ledger knows about an instance that exists.
+#[derive(Clone, Debug)]
+struct Account {
+    /// Tells it from earlier instances with the same id.
+    created: LogPosition,
+    definition: Arc<Definition>,
+    leaf: StateId,
+    revision: u64,
+    journal: journal::Cursor,
+    /// Whether its last transition may have been imported, and has then sent nothing.
+    is_imported: bool,
+    /// The run that has created it, and its index there.
+    parent: Option<(RunId, u32)>,
+    /// The runs of its active states.
+    active: Vec<RunId>,
+    /// The runs that it has closed since the last `invoke.stopped`.
+    closed: Vec<RunId>,
+    /// The latest run of each name.
+    latest: BTreeMap<Arc<str>, RunId>,
+    steps: steps::Steps,
+}
+
+impl Account {
+    /// Whether the event can get to `handler`, which is `ignore` or `defer`, in the present state.
+    fn may(&self, handler: &Handler, event: &str) -> bool {
+        for (_, found) in self.definition.matching(self.leaf, event) {
+            let Handler::Transitions(transitions) = found else { return found == handler };
+            if transitions.iter().any(|it| it.guard.is_none()) {
+                break;
+            }
+        }
+        false
+    }
+}
+
+/// The work that a registry lists as not done.
+struct Backlog {
+    incidents: Vec<Incident>,
+    waiting: Vec<WaitingWork>,
+    /// The machines with queued jobs. No query says what those are.
+    busy: Vec<String>,
+}
+
+impl Backlog {
+    fn read(view: &View) -> Backlog {
+        let waiting = |machine| {
+            all_pages(|cursor| {
+                view.waiting_work(machine, 1_000, cursor).ok().map(|it| (it.waiting, it.cursor))
+            })
+        };
+        Backlog {
+            incidents: MACHINES
+                .into_iter()
+                .flat_map(|it| incidents(view, it, &IncidentFilter::default()))
+                .collect(),
+            waiting: MACHINES.into_iter().flat_map(waiting).collect(),
+            busy: view.queued_jobs().into_iter().map(|(machine, _)| machine).collect(),
+        }
+    }
+
+    fn is_busy(&self, machine: &str) -> bool {
+        self.busy.iter().any(|it| it == machine)
+    }
+
+    /// Whether the invocation, the timer or the event `name` of an instance waits or is an incident.
+    fn has(&self, (machine, id): &Address, name: &str) -> bool {
+        self.incidents
+            .iter()
+            .any(|it| it.name == name && it.instance == *id && it.machine == *machine)
+            || self
+                .waiting
+                .iter()
+                .any(|it| it.name == name && it.instance == *id && it.machine == *machine)
+    }
+}
+
+/// `read` returns a page and the next cursor, or `None` if its machine does not exist.
+fn all_pages<T>(read: impl Fn(Option<&str>) -> Option<(Vec<T>, Option<String>)>) -> Vec<T> {
+    let mut all = Vec::new();
+    let mut cursor = None;
+    while let Some((page, next)) = read(cursor.as_deref()) {
+        all.extend(page);
+        if next.is_none() {
+            break;
+        }
+        cursor = next;
+    }
+    all
+}
+
+fn incidents(view: &View, machine: &str, filter: &IncidentFilter) -> Vec<Incident> {
+    all_pages(|cursor| {
+        view.incidents(machine, filter, 1_000, cursor).ok().map(|it| (it.incidents, it.cursor))
+    })
+}
+
+fn machine_named(name: &str) -> &'static str {
+    MACHINES.into_iter().find(|it| *it == name).expect("there are no other machines")
+}
+
+fn address(machine: &str, id: &str) -> Address {
+    (machine_named(machine), id.to_owned())
+}
+
+/// Parses `MACHINE/ID`.
+fn parse_address(text: Option<&str>) -> Option<Address> {
+    text?.split_once('/').map(|(machine, id)| address(machine, id))
+}
+
+impl Ledger {
+    pub(crate) fn before_command(&mut self, view: &View, command: &Command) {
+        let Command::Repair(repair) = command else { return };
+        self.repairable = incidents(view, &repair.machine, &repair.filter);
+        self.repairable
+            .retain(|it| !repair.dry_run && (repair.ids.is_empty() || repair.ids.contains(&it.id)));
+        for incident in self.repairable.clone() {
+            match incident.kind {
+                WorkKind::Message if matches!(repair.remedy, Remedy::Retry { .. }) => {
+                    self.messages.note_retry(&incident)
+                }
+                WorkKind::Task | WorkKind::Child => self.note_repair(&incident, &repair.remedy),
+                WorkKind::Message
+                | WorkKind::Timer
+                | WorkKind::DeferredEvent
+                | WorkKind::Transition => {}
+            }
+        }
+    }
+
+    pub(crate) fn after_command(
+        &mut self,
+        view: &View,
+        entry: &Context,
+        command: &Command,
+        reply: &Reply,
+    ) -> Check {
+        self.begin(entry);
+        self.note_reports(command, reply)?;
+        self.deferred.note_reply(command, reply);
+        if let (Command::Abandon { machine, id }, Reply::Abandoned) = (command, reply) {
+            self.note_child(&address(machine, id), |child| child.is_detached = true);
+        }
+        self.follow_feed(view, Some(command))?;
+        self.check_leases(view, command, reply)?;
+        self.check_touched(view)
+    }
+
+    pub(crate) fn after_wake(&mut self, view: &View, entry: &Context) -> Check {
+        self.begin(entry);
+        self.follow_feed(view, None)?;
+        self.turns.check(view)?;
+        self.check_touched(view)
+    }
+
+    fn begin(&mut self, entry: &Context) {
+        if entry.timestamp_ms < self.now_ms {
+            self.deferred.has_time_gone_back = true;
+            self.instances.values_mut().for_each(|it| it.steps.excuse_stopped());
+        }
+        self.now_ms = entry.timestamp_ms;
+        self.step += 1;
+    }
+
+    fn check_touched(&mut self, view: &View) -> Check {
+        for address in std::mem::take(&mut self.touched) {
+            if self
+                .instances
+                .get(&address)
+                .is_some_and(|it| !it.definition.invocations().is_empty())
+            {
+                self.check_runs(view, &address, &describe(view, &address))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks for all work that has not ended. This can be called between any two commands.
+    pub(crate) fn check_all(&mut self, view: &View) -> Check {
+        self.balance(view, &Backlog::read(view)).map(drop)
+    }
+
+    fn balance(&mut self, view: &View, backlog: &Backlog) -> Result<Described, Violation> {
+        let described: Described =
+            self.instances.keys().map(|it| (it.clone(), describe(view, it))).collect();
+        for (address, instance) in &described {
+            self.check_runs(view, address, instance)?;
+            self.instances[address].check_timers(address, instance, backlog)?;
+        }
+        self.messages.balance(&described, backlog)?;
+        self.deferred.balance(&self.instances, &described, backlog)?;
+        if backlog.busy.is_empty() {
+            self.check_progress(view, &described, backlog)?;
+        }
+        Ok(described)
+    }
+}
+
+/// All instances, as a client reads them.
+type Described = BTreeMap<Address, Instance>;
+
+fn describe(view: &View, (machine, id): &Address) -> Instance {
+    view.instance(machine, id).expect("the feed has no deletion of the instance")
+}

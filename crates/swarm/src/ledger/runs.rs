@@ -1,0 +1,369 @@
+//! Accounts for the runs of invocations: one for each stay in the state, with one outcome.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use quorate_api::history::HistoryKind;
+use quorate_api::incident::{Incident, WorkKind};
+use quorate_api::instance::Instance;
+use quorate_api::relations::{InvocationStatus, ItemStatus};
+use quorate_definition::invocation::{ForEach, Invocation, InvocationId};
+use quorate_machine::{Definition, Remedy, View};
+use quorate_sim::check::Violation;
+
+use super::feed::{Change, Record};
+use super::items::{Item, outcome_of};
+use super::messages::data_of;
+use super::{Address, Backlog, Check, Described, Ledger, RunId, address, all_pages};
+use crate::definitions::items_of;
+
+pub(super) const TOLD_ONCE: &str = "each parent is told once, after its items have ended";
+const ONE_RUN: &str = "each stay in a state runs its invocations once";
+const NO_WAIT: &str = "no parent waits without a reason";
+
+#[derive(Clone)]
+pub(super) struct Run {
+    pub(super) parent: Address,
+    /// The declaration with which it was opened.
+    definition: Arc<Definition>,
+    id: InvocationId,
+    /// The path of its state, or empty at the top level.
+    state: String,
+    /// The registry's number. It stays unknown if one step opens and closes the run.
+    number: Option<u64>,
+    /// The value of each item, unless that is not known.
+    pub(super) values: Option<Vec<i64>>,
+    /// The run whose outcomes it reads.
+    source: Option<RunId>,
+    pub(super) items: BTreeMap<u32, Item>,
+    /// Whether the parent has taken `onDone` or `onError`.
+    pub(super) is_told: bool,
+    /// The step in which the parent has left the state.
+    pub(super) closed_at: Option<u64>,
+    /// Whether it has been seen to stop.
+    pub(super) is_stopping: bool,
+    pub(super) is_migrated: bool,
+    pub(super) is_repaired: bool,
+    pub(super) may_be_resolved: bool,
+    /// Whether an operator may have ended items that were never created.
+    pub(super) may_lack_items: bool,
+}
+
+impl fmt::Debug for Run {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Run { parent, number, values, items, .. } = self;
+        write!(
+            f,
+            "run {number:?} of {} in {parent:?} over {values:?} with {items:?}",
+            self.declared().name
+        )
+    }
+}
+
+impl Run {
+    pub(super) fn declared(&self) -> &Invocation {
+        self.definition.invocation(self.id)
+    }
+
+    pub(super) fn abandons(&self) -> bool {
+        self.declared().work.child().is_some_and(|it| it.cancel_event.is_none())
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.closed_at.is_none() && !self.is_told
+    }
+
+    /// Whether the failure of an item can only become an incident.
+    pub(super) fn cannot_fail(&self) -> bool {
+        self.declared().fail_fast && self.declared().on_error.is_empty() && !self.is_migrated
+    }
+}
+
+impl Ledger {
+    /// Closes and opens the runs of an instance that has moved.
+    pub(super) fn update_runs(&mut self, address: &Address, change: &Change<'_>) {
+        let account = self.instances.get_mut(address).expect("it has just moved");
+        let definition = Arc::clone(&account.definition);
+        let mut closed = std::mem::take(&mut account.active);
+        if change.is_migration() {
+            // Whether the new version can read earlier outcomes depends on what the old one has kept.
+            account.latest.clear();
+        }
+        for id in definition.active_invocations(account.leaf) {
+            let declared = definition.invocation(id);
+            let state = declared.state.map_or("", |it| definition.state_name(it)).to_owned();
+            let kept =
+                closed.iter().position(|it| self.runs[*it].declared().is_continued_by(declared));
+            if let Some(index) = kept.filter(|_| !change.entered.contains(&declared.state)) {
+                let run = &mut self.runs[closed[index]];
+                run.state = state;
+                run.is_migrated |= change.is_migration();
+                account.active.push(closed.remove(index));
+                continue;
+            }
+            let values = match &declared.for_each {
+                None => Some(vec![0]),
+                Some(ForEach::Expression(it)) => {
+                    change.record.context.as_ref().and_then(|context| items_of(it.text(), context))
+                }
+                Some(ForEach::Outcomes { .. }) => None,
+            };
+            let source = declared.source().and_then(|name| account.latest.get(name)).copied();
+            account.active.push(self.runs.len());
+            account.latest.insert(declared.name.clone(), self.runs.len());
+            self.runs.push(Run {
+                parent: address.clone(),
+                definition: Arc::clone(&definition),
+                id,
+                state,
+                number: None,
+                values,
+                source,
+                items: BTreeMap::new(),
+                is_told: false,
+                closed_at: None,
+                is_stopping: false,
+                is_migrated: false,
+                is_repaired: false,
+                may_be_resolved: false,
+                may_lack_items: false,
+            });
+        }
+        closed.iter().for_each(|id| self.runs[*id].closed_at = Some(self.step));
+        let runs = || closed.iter().map(|id| &self.runs[*id]);
+        let tasks = runs()
+            .filter(|run| run.declared().work.task().is_some())
+            .flat_map(|run| &run.values)
+            .map(Vec::len)
+            .sum();
+        account.update_stopped(change, runs().any(|run| !run.is_told), tasks);
+        account.closed.append(&mut closed);
+    }
+
+    /// Checks the `onDone` or `onError` that an instance takes.
+    pub(super) fn check_outcome(
+        &mut self,
+        view: &View,
+        address: &Address,
+        event: &str,
+        record: &Record,
+    ) -> Check {
+        let account = &self.instances[address];
+        let is_awaited = |run: &Run| {
+            !run.is_told
+                && [run.declared().done_name(), run.declared().error_name()].contains(&event)
+        };
+        let Some(id) = account.active.iter().copied().find(|id| is_awaited(&self.runs[*id])) else {
+            return Err(Violation::safety(
+                TOLD_ONCE,
+                format!("no such run is open: {address:?} has {record:?}"),
+            ));
+        };
+        self.check_items_ended(view, id)?;
+        self.runs[id].is_told = true;
+        let run = &self.runs[id];
+        if event == run.declared().error_name() {
+            let has_left = matches!(&record.kind, HistoryKind::Committed { from, to, .. } if *from == run.state && from != to);
+            if has_left && !account.definition.may_continue(account.leaf) {
+                let mut siblings =
+                    account.active.iter().filter(|id| self.runs[**id].state == run.state);
+                siblings.try_for_each(|id| self.check_items_ended(view, *id))?;
+            }
+            return Ok(());
+        }
+        let Some(total) = run.values.as_ref().map(|it| it.len() as u64) else { return Ok(()) };
+        let data = data_of(record);
+        let completed = data["completed"].as_u64().unwrap_or(1);
+        let failed = data["failed"].as_u64().unwrap_or(0);
+        let listed = data["outcomes"].as_array().map_or(total, |it| it.len() as u64);
+        ensure!(
+            completed + failed == total
+                && listed == total
+                && (failed == 0 || !run.declared().fail_fast),
+            TOLD_ONCE,
+            "`onDone` miscounts its items: {data} for {run:?}"
+        );
+        let succeeded = run.items.values().filter(|it| self.has_succeeded(it)).count() as u64;
+        ensure!(
+            completed <= succeeded || run.may_be_resolved,
+            TOLD_ONCE,
+            "`onDone` reports work that nobody did: {data} for {run:?}"
+        );
+        Ok(())
+    }
+
+    /// Compares the runs that an instance lists with those that it must have.
+    pub(super) fn check_runs(
+        &mut self,
+        view: &View,
+        address: &Address,
+        instance: &Instance,
+    ) -> Check {
+        let active = self.instances[address].active.clone();
+        for &id in &active {
+            let run = &mut self.runs[id];
+            let namesakes = instance
+                .invocations
+                .iter()
+                .filter(|it| *it.name == *run.declared().name && it.state == run.state);
+            let Some(listed) = namesakes.max_by_key(|it| it.number) else {
+                return Err(Violation::safety(
+                    ONE_RUN,
+                    format!("a run is missing: {run:?} in {instance:?}"),
+                ));
+            };
+            let is_same = *run.number.get_or_insert(listed.number) == listed.number
+                && *self.runs_by_number.entry(listed.number).or_insert(id) == id;
+            ensure!(is_same, ONE_RUN, "another run is listed: {listed:?} for {run:?}");
+            ensure!(
+                run.is_told == (listed.status == InvocationStatus::Ended),
+                TOLD_ONCE,
+                "the feed disagrees: {listed:?} for {run:?}"
+            );
+        }
+        for item in all_pages(|cursor| {
+            view.children(address.0, &address.1, 1_000, cursor).ok().map(|it| (it.items, it.cursor))
+        }) {
+            if let Some(&id) = self.runs_by_number.get(&item.invocation) {
+                self.select_outcomes(id);
+                self.check_item(view, id, &item)?;
+            }
+        }
+        for listed in &instance.invocations {
+            let id = self.runs_by_number.get(&listed.number).copied();
+            ensure!(
+                listed.status != InvocationStatus::Running
+                    || id.is_some_and(|id| active.contains(&id)),
+                ONE_RUN,
+                "a run has outlived its state: {listed:?} in {instance:?}"
+            );
+            let Some(id) = id else { continue };
+            self.select_outcomes(id);
+            let run = &mut self.runs[id];
+            run.is_stopping |= listed.status == InvocationStatus::Stopping;
+            let is_counted =
+                listed.status == InvocationStatus::Ended || (listed.total > 0 && run.is_open());
+            ensure!(
+                !is_counted
+                    || run.values.as_ref().is_none_or(|it| it.len() == listed.total as usize),
+                ONE_RUN,
+                "a run has the wrong number of items: {listed:?} for {run:?}"
+            );
+            let is_within_limit = run.is_repaired
+                || listed.machine.is_some()
+                || run.declared().max_concurrency.is_none_or(|max| listed.running <= max);
+            ensure!(is_within_limit, ONE_RUN, "more than `maxConcurrency` tasks run: {listed:?}");
+        }
+        Ok(())
+    }
+
+    /// Works out the items of a run over outcomes, once all those outcomes have been seen.
+    fn select_outcomes(&mut self, id: RunId) {
+        let run = &self.runs[id];
+        let (Some(ForEach::Outcomes { outcomes, .. }), Some(source), None) =
+            (&run.declared().for_each, run.source, &run.values)
+        else {
+            return;
+        };
+        let Run { values: Some(values), items, .. } = &self.runs[source] else { return };
+        let mut selected = Vec::new();
+        for (index, value) in (0..).zip(values) {
+            let Some(outcome) = items.get(&index).and_then(|it| outcome_of(it.status?)) else {
+                return;
+            };
+            selected.extend(outcomes.contains(&outcome).then_some(value));
+        }
+        self.runs[id].values = Some(selected);
+    }
+
+    /// Notes what an operator may be about to do to a task or a child.
+    pub(super) fn note_repair(&mut self, incident: &Incident, remedy: &Remedy) {
+        let parent = address(&incident.machine, &incident.instance);
+        for run in self
+            .runs
+            .iter_mut()
+            .filter(|it| it.parent == parent && *it.declared().name == incident.name)
+        {
+            run.is_repaired = true;
+            run.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
+            run.may_lack_items |= matches!(remedy, Remedy::Resolve(_) | Remedy::Discard);
+            for item in run.items.values_mut().filter(|it| it.incident == Some(incident.id)) {
+                item.may_rerun |= *remedy == Remedy::Retry { rerun: true };
+            }
+        }
+    }
+
+    /// Checks that something will move each unfinished run. No job may be queued.
+    pub(super) fn check_progress(
+        &self,
+        view: &View,
+        described: &Described,
+        backlog: &Backlog,
+    ) -> Check {
+        for (address, instance) in described {
+            for listed in
+                instance.invocations.iter().filter(|it| it.status != InvocationStatus::Ended)
+            {
+                let is_blocked = backlog.has(address, &listed.name);
+                ensure!(
+                    listed.running > 0 || is_blocked,
+                    NO_WAIT,
+                    "a run is idle: {listed:?} in {instance:?}"
+                );
+                let Some(run) = self.runs_by_number.get(&listed.number).map(|id| &self.runs[*id])
+                else {
+                    continue;
+                };
+                let started = listed.running + listed.completed + listed.failed + listed.incidents;
+                let is_full =
+                    run.declared().max_concurrency.is_some_and(|max| listed.running >= max);
+                let waits = backlog
+                    .waiting
+                    .iter()
+                    .any(|it| it.name == listed.name && it.instance == instance.id);
+                ensure!(
+                    started == listed.total || is_full || waits,
+                    NO_WAIT,
+                    "an item does not start: {listed:?} in {instance:?}"
+                );
+                for item in run.items.values() {
+                    let is_listed = item.status != Some(ItemStatus::Incident)
+                        || backlog.incidents.iter().any(|it| Some(it.id) == item.incident);
+                    ensure!(is_listed, NO_WAIT, "an incident is not listed: {run:?}");
+                    self.check_child_will_report(run, item, described, backlog)?;
+                }
+            }
+            self.check_is_no_orphan(address, instance, backlog)?;
+        }
+        for run in self.runs.iter().filter(|it| {
+            it.number.is_some()
+                && !it.may_lack_items
+                && it.abandons()
+                && !it.is_open()
+                && it.cannot_fail()
+        }) {
+            let created = run.items.values().filter(|it| it.child.is_some()).count();
+            ensure!(
+                run.values.as_ref().is_none_or(|it| it.len() == created)
+                    || backlog.has(&run.parent, &run.declared().name),
+                ONE_RUN,
+                "an abandoned child was not created: {run:?}"
+            );
+        }
+        for incident in backlog.incidents.iter().filter(|it| it.kind == WorkKind::Task) {
+            let mut active = self
+                .instances
+                .get(&address(&incident.machine, &incident.instance))
+                .into_iter()
+                .flat_map(|it| &it.active)
+                .map(|id| &self.runs[*id]);
+            ensure!(
+                active.any(|run| run.is_open() && *run.declared().name == incident.name),
+                "cancelled work ends",
+                "an incident is left: {incident:?}"
+            );
+        }
+        self.check_tasks_are_wanted(view)
+    }
+}

@@ -1,0 +1,230 @@
+//! Equal results: a second registry gets the same entries as the first, with one difference that must
+//! not matter. This is metamorphic testing, and needs no model of what the results should be.
+
+use quorate_api::incident::WorkKind;
+use quorate_api::instance::Instance;
+use quorate_api::relations::InvocationStatus;
+use quorate_machine::{Command, Filter, Limits, Reason, Registry, Reply, View};
+use quorate_replica::state_machine::{Context, StateMachine};
+use quorate_sim::check::Violation;
+use serde_json::{Value, json};
+use strum::VariantArray;
+
+use crate::checked::Checked;
+use crate::commands::Kind;
+use crate::definitions::journal::for_each_table;
+use crate::definitions::{MACHINES, Version};
+use crate::setup::Setup;
+
+const EQUAL: &str = "equivalent runs have equal results";
+
+/// How the twin differs.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, VariantArray)]
+pub(crate) enum Variant {
+    /// Each single `invoke` is a list of one.
+    List,
+    /// Each single task is a `forEach` of one.
+    ForEach,
+    /// Its instances migrate to identical versions.
+    Migration,
+    /// It restarts often.
+    Restart,
+}
+
+impl Variant {
+    /// Removes what may tell the two registries apart: costs, sizes, and positions in the feed.
+    pub(crate) fn restrict(self, setup: &mut Setup) {
+        if self == Variant::Restart {
+            return;
+        }
+        setup.limits = Limits { retry_pause_ms: 0, ..Limits::default() };
+        setup.mix.retain(|kind| {
+            !matches!(
+                kind,
+                Kind::Configure
+                    | Kind::Watermark
+                    | Kind::BulkPropose
+                    | Kind::BulkDelete
+                    | Kind::BulkPurge
+            )
+        });
+        // A migration continues only those invocations whose form is unchanged.
+        setup.machines.values_mut().for_each(|versions| versions.truncate(1));
+        setup.mix.retain(|kind| *kind != Kind::Migrate);
+    }
+
+    fn rewrite(self, table: &mut Value) {
+        let Some(invoke) = table.get_mut("invoke").filter(|it| it.is_object()) else { return };
+        let has = |key| invoke.get(key).is_some();
+        if self == Variant::List {
+            *invoke = json!([invoke.take()]);
+        } else if self == Variant::ForEach && has("task") && has("input") && !has("forEach") {
+            let text = invoke.to_string().replace("event.output.", "event.outputs[0].");
+            *invoke = text.parse().expect("it is still JSON");
+            invoke["forEach"] = json!(1);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Twin {
+    variant: Variant,
+    pub(crate) checked: Checked,
+    /// Each definition of the first registry, with the one that the twin gets in its place.
+    definitions: Vec<(Command, Command)>,
+}
+
+impl Twin {
+    pub(crate) fn new(variant: Variant, setup: &Setup) -> Twin {
+        let translate = |version: &Version| {
+            let mut source = version.source.clone();
+            for_each_table(&mut source, &mut |table| variant.rewrite(table));
+            let rewritten = Version::compile(source, setup.has_ledger)
+                .expect("an equivalent definition is valid");
+            (version.define.clone(), rewritten.define)
+        };
+        let definitions = setup.machines.values().flatten().map(translate).collect();
+        Twin { variant, checked: Checked::new(&setup.limits), definitions }
+    }
+
+    /// Applies a command to which the first registry has given the reply `expected`.
+    pub(crate) fn apply(
+        &mut self,
+        entry: Context,
+        command: &Command,
+        expected: &Reply,
+    ) -> Result<(), Violation> {
+        let translated = self.definitions.iter().find(|(original, _)| original == command);
+        let reply = self.checked.apply(entry, translated.map_or(command, |(_, it)| it))?;
+        let is_equal = if self.variant == Variant::Restart {
+            reply == *expected
+        } else {
+            std::mem::discriminant(&reply) == std::mem::discriminant(expected)
+        };
+        if is_equal {
+            return Ok(());
+        }
+        Err(Violation::safety(EQUAL, format!("{:?}: {reply:?}, not {expected:?}", self.variant)))
+    }
+
+    /// Compares the registries, and then restarts or migrates the twin. Call this between two entries.
+    pub(crate) fn disturb(&mut self, first: &View) -> Result<(), Violation> {
+        self.compare(first)?;
+        match self.variant {
+            Variant::List | Variant::ForEach => return Ok(()),
+            Variant::Restart => return self.checked.restart(),
+            Variant::Migration => MACHINES.into_iter().try_for_each(|it| self.migrate(it))?,
+        }
+        self.compare(first)
+    }
+
+    fn compare(&self, first: &View) -> Result<(), Violation> {
+        for machine in MACHINES {
+            let mut expected = instances(first, machine).map(essence);
+            let mut found = instances(&self.checked.registry, machine).map(essence);
+            loop {
+                match (found.next(), expected.next()) {
+                    (None, None) => break,
+                    (found, expected) if found == expected => {}
+                    (found, expected) => {
+                        return Err(Violation::safety(
+                            EQUAL,
+                            format!("{:?}: {found:?}, not {expected:?}", self.variant),
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn migrate(&mut self, machine: &str) -> Result<(), Violation> {
+        let registry = &self.checked.registry;
+        let entry = self.checked.last.clone();
+        let Ok(latest) = registry.definition(machine, None) else { return Ok(()) };
+        let is_busy = registry.wake_at_ms().is_some_and(|at_ms| at_ms <= entry.timestamp_ms);
+        // A migration is meant to try these steps again, which can succeed in the present context.
+        let would_retry = |instance: Instance| {
+            let leaf = latest.state(&instance.state).expect("all versions are the same");
+            let mut kinds = instance
+                .incidents
+                .iter()
+                .map(|it| it.kind)
+                .chain(instance.waiting.iter().map(|it| it.kind));
+            latest.may_continue(leaf)
+                || instance.incidents.len() >= 20
+                || kinds.any(|kind| matches!(kind, WorkKind::Timer | WorkKind::Transition))
+                || instance
+                    .deferred
+                    .iter()
+                    .any(|it| latest.transitions(leaf, &it.event).next().is_some())
+        };
+        if is_busy
+            || !registry.suspended_machines().is_empty()
+            || instances(registry, machine).any(would_retry)
+        {
+            return Ok(());
+        }
+        let mut source: Value = latest.canonical_json().parse().expect("it is JSON");
+        source["version"] = json!(latest.version() + 1);
+        let next = Version::compile(source, false).expect("only the version has changed");
+        self.checked.apply(entry.clone(), &next.define)?;
+        let migrate = Command::Migrate { machine: machine.to_owned(), after: None, version: None };
+        self.checked.apply(entry, &migrate).map(drop)
+    }
+}
+
+fn instances(view: &View, machine: &str) -> impl Iterator<Item = Instance> {
+    let (rows, _) = view.list(machine, &Filter::default(), usize::MAX, None).unwrap_or_default();
+    rows.into_iter().map(|row| view.instance(machine, &row.id).expect("it is listed"))
+}
+
+/// Leaves out the revision, the version, and the messages that quote an expression.
+fn essence(instance: Instance) -> impl PartialEq + std::fmt::Debug {
+    let Instance { machine, id, state, context, timers, parent, invocations, deferred, .. } =
+        instance;
+    let tasks: Vec<_> = instance.tasks.iter().map(|it| (it.id, it.status, it.attempt)).collect();
+    let incidents: Vec<_> =
+        instance.incidents.into_iter().map(|it| (it.kind, it.name, it.error.code)).collect();
+    let waiting: Vec<_> = instance.waiting.into_iter().map(|it| (it.name, it.reason)).collect();
+    // An instance keeps the ended run of a `forEach`, but not that of a single task.
+    let runs: Vec<_> =
+        invocations.into_iter().filter(|it| it.status != InvocationStatus::Ended).collect();
+    (machine, id, state, context, timers, parent, deferred, tasks, incidents, waiting, runs)
+}
+
+/// Checks that a transaction of one proposal does to `before` what the proposal has done.
+pub(crate) fn check_as_transaction(
+    mut before: Registry,
+    after: &View,
+    entry: &Context,
+    command: &Command,
+    reply: &Reply,
+) -> Result<(), Violation> {
+    let Command::Propose(proposal) = command else { return Ok(()) };
+    // A malformed step makes the whole transaction malformed.
+    let Reply::Transacted(outcome) = before.apply(entry, Command::Transact(vec![command.clone()]))
+    else {
+        return Ok(());
+    };
+    let observe = |view: &View| {
+        (
+            view.instance(&proposal.machine, &proposal.id).ok(),
+            view.queued_jobs(),
+            view.blocked_counts(),
+            view.feed_end(),
+        )
+    };
+    let is_equal = match (&outcome.replies[0], reply) {
+        (Reply::Rejected(step), _) if step.reason == Reason::WouldDefer => {
+            matches!(reply, Reply::Deferred(_) | Reply::Rejected(_))
+        }
+        // A rollback also undoes the overdue timers, so the states may differ.
+        (Reply::Rejected(step), Reply::Rejected(alone)) => step.reason == alone.reason,
+        (step, alone) => step == alone && observe(&before) == observe(after),
+    };
+    if is_equal {
+        return Ok(());
+    }
+    Err(Violation::safety(EQUAL, format!("transaction: {outcome:?}, not {reply:?}")))
+}

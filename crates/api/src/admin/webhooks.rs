@@ -220,9 +220,11 @@ fn filter_with_unknown_fields<'de, D: Deserializer<'de>>(
         machine: Option<String>,
         id: Option<String>,
         state: Option<String>,
+        #[serde(default)]
+        incidents: bool,
     }
-    let Known { machine, id, state } = Known::deserialize(deserializer)?;
-    Ok(EventFilter { machine, id, state })
+    let Known { machine, id, state, incidents } = Known::deserialize(deserializer)?;
+    Ok(EventFilter { machine, id, state, incidents })
 }
 
 /// Whether the cluster delivers events to a webhook.

@@ -1,5 +1,5 @@
-//! The change feed: every creation, transition, deletion and definition, in the order of the log
-//! (`GET /v1/watch`).
+//! The change feed: every creation, transition, deletion, definition and incident, in the order of
+//! the log (`GET /v1/watch`).
 
 use std::fmt;
 use std::str::FromStr;
@@ -59,6 +59,9 @@ pub struct EventFilter {
     /// Only events that lead into this state or one of its descendants.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<String>,
+    /// Whether to select only the events about incidents. It cannot be combined with `state`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incidents: bool,
 }
 
 /// A position in the feed of a cluster. Clients should treat its text, `EPOCH-INDEX.SUB`, as opaque.

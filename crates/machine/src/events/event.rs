@@ -202,8 +202,13 @@ impl<'a> Event<'a> {
         matches!(self.kind, EventKind::Deleted { .. })
     }
 
+    pub(crate) fn is_incident(&self) -> bool {
+        matches!(self.kind, EventKind::Incident { .. })
+    }
+
     pub(crate) fn matches(&self, filter: &EventFilter) -> bool {
-        matches_filter(filter, self.machine, self.id, self.kind.target().unwrap_or_default())
+        (!filter.incidents || self.is_incident())
+            && matches_filter(filter, self.machine, self.id, self.kind.target().unwrap_or_default())
     }
 
     /// The size of the parts that callers choose, in bytes.

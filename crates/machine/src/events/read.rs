@@ -69,7 +69,8 @@ impl FeedEvent {
             | HistoryKind::Rejected { .. }
             | HistoryKind::Other => "",
         };
-        matches_filter(filter, &self.machine, &self.id, to)
+        (!filter.incidents || matches!(self.record.kind, HistoryKind::Incident { .. }))
+            && matches_filter(filter, &self.machine, &self.id, to)
     }
 
     /// Returns the approximate memory that the event takes, in bytes.

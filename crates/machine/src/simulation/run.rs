@@ -227,19 +227,22 @@ impl Run<'_> {
                 .try_map_data(|text| serde_json::from_str(&text));
             self.records.push(record.expect("the data was a JSON object"));
         };
-        let filter =
-            EventFilter { machine: Some(machine.to_owned()), id: Some(ID.to_owned()), state: None };
+        let filter = EventFilter {
+            machine: Some(machine.to_owned()),
+            id: Some(ID.to_owned()),
+            ..EventFilter::default()
+        };
         self.position = db.feed().scan(self.position, None, |event| {
             if event.matches(&filter) {
                 record(event);
             }
             true
         });
-        // Rejections are not in the feed.
+        // Rejections are not in the feed. Incidents are stored with them, but are in the feed too.
         if let Ok(instance) = db.find(machine, ID) {
             for bytes in instance.record.history.rejections(&db.storage) {
                 let event: Event<'_> = decode(&bytes);
-                if event.index > self.recorded_index {
+                if !event.is_incident() && event.index > self.recorded_index {
                     record(&event);
                 }
             }

@@ -105,6 +105,7 @@ struct EventFilterDef {
     machine: Option<String>,
     id: Option<String>,
     state: Option<String>,
+    incidents: bool,
 }
 
 /// A failed attempt to deliver an event.
@@ -132,7 +133,7 @@ impl WebhookChange {
         check_name(name).map_err(malformed("webhook"))?;
         match self {
             WebhookChange::Set { settings: WebhookSettings { url, filter, .. }, .. } => {
-                let EventFilter { machine, id, state } = filter;
+                let EventFilter { machine, id, state, incidents: _ } = filter;
                 at_most("url", url.len(), MAX_URL_BYTES)?;
                 machine.as_deref().map_or(Ok(()), check_name).map_err(malformed("machine"))?;
                 state.as_deref().map_or(Ok(()), check_path).map_err(malformed("state"))?;

@@ -71,9 +71,10 @@ fn describe(kind: &HistoryKind) -> (&'static str, [Option<&str>; 3]) {
             let from = Some(from.as_str()).filter(|from| !from.is_empty());
             (if *purged { "purged" } else { "deleted" }, [None, from, None])
         }
-        HistoryKind::Defined | HistoryKind::Rejected { .. } | HistoryKind::Other => {
-            ("other", [None; 3])
-        }
+        HistoryKind::Defined
+        | HistoryKind::Incident { .. }
+        | HistoryKind::Rejected { .. }
+        | HistoryKind::Other => ("other", [None; 3]),
     }
 }
 
@@ -118,13 +119,18 @@ impl Batch {
         self.add_record(machine, id, record)
     }
 
-    /// Adds a row to `events`.
+    /// Adds a row to `events`, if the record is a change of its instance.
     pub(super) fn add_record(
         &mut self,
         machine: &str,
         id: &str,
         record: &HistoryRecord,
     ) -> Result<()> {
+        // These repeat the revision of the previous change. Besides, the feed has no rejections, and
+        // a history keeps only the latest of both, so the rows would depend on the time of a load.
+        if matches!(record.kind, HistoryKind::Rejected { .. } | HistoryKind::Incident { .. }) {
+            return Ok(());
+        }
         let (outcome, [event, from_state, to_state]) = describe(&record.kind);
         let row = json::encode(&EventRow {
             machine,
@@ -182,5 +188,26 @@ impl Batch {
             tables.write(machine, instances).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::Batch;
+
+    #[test]
+    fn an_incident_is_not_mirrored_as_a_change() {
+        for (outcome, rows) in [("created", 1), ("incident", 0)] {
+            let record = json!({
+                "outcome": outcome, "to": "A", "action": "raised", "incident": 1, "work": "task",
+                "name": "send", "code": "error", "revision": 1, "version": 1, "index": 1, "term": 1,
+                "time_ms": 1,
+            });
+            let mut batch = Batch::default();
+            batch.add_record("mail", "1", &serde_json::from_value(record).unwrap()).unwrap();
+            assert_eq!(batch.events.len(), rows, "{outcome}");
+        }
     }
 }

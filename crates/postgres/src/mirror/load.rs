@@ -9,7 +9,7 @@
 
 use anyhow::Result;
 use quorate_api::feed::{EventFilter, Position};
-use quorate_api::history::{HistoryKind, HistoryPage};
+use quorate_api::history::HistoryPage;
 use quorate_client::{ClientError, ErrorKind};
 
 use super::Mirror;
@@ -79,11 +79,7 @@ impl Mirror<'_> {
             for history in page.histories {
                 let mut rest = Some(history);
                 while let Some(HistoryPage { id, records, next, .. }) = rest {
-                    // The feed has no rejections, so the table would have only those from before a load.
-                    let changes = records
-                        .iter()
-                        .filter(|it| !matches!(it.kind, HistoryKind::Rejected { .. }));
-                    for record in changes.filter(|record| record.index <= end.log.index) {
+                    for record in records.iter().filter(|record| record.index <= end.log.index) {
                         batch.add_record(machine, &id, record)?;
                     }
                     if batch.is_full() {

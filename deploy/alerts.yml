@@ -211,14 +211,14 @@ groups:
           cause: "The receiver failed on these events more often than the webhook's `max_attempts`."
           action: "Run `quorate webhook parked NAME` to see the errors. Fix the receiver, then run `quorate webhook redeliver NAME --all`, or `discard` them."
 
-      - alert: QuorateTasksFailed
-        expr: "max by (job, machine, task) (quorate_tasks{status=\"failed\"}) > 0"
+      - alert: QuorateIncidents
+        expr: "max by (job, machine) (quorate_incidents) > 0"
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Tasks have failed, and their instances wait for an operator."
-          cause: "The last attempt failed and no `onError` applied, or an output or a transition was invalid."
-          action: "Run `quorate task list MACHINE --status failed` to see the errors. Fix the cause, then run `quorate task retry`, or `quorate task complete`."
+          summary: "Work has failed, and waits for an operator."
+          cause: "A task, child, timer, message, deferred event or transition has failed in a way that its definition does not handle."
+          action: "Run `quorate incident list MACHINE` to see the causes. Fix them, then run `quorate incident retry`, `resolve` or `discard`."
 
       - alert: QuorateTasksUnpolled
         expr: "max by (job, machine, task) (quorate_tasks{status=\"ready\"}) > 0 and max by (job, machine, task) (quorate_task_workers) == 0 and max by (job, machine, task) (quorate_tasks{status=\"running\"}) == 0 unless max by (job, machine, task) (quorate_task_queue_paused) == 1"

@@ -36,14 +36,14 @@ tests:
       - { series: 'quorate_voters{job="b", instance="4"}', values: "2x60" }
       - { series: 'quorate_webhook_parked_events{job="a", instance="1", webhook="mail"}', values: "2x60" }
       - { series: 'quorate_webhook_parked_events{job="a", instance="2", webhook="mail"}', values: "2x60" }
-      # The workers are gone. Two nodes report the same failed tasks.
+      # The workers are gone. Two nodes report the same incidents.
       - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="ready"}', values: "0+10x60" }
       - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="running"}', values: "0x60" }
       - { series: 'quorate_task_oldest_ready_age_seconds{job="a", instance="1", machine="mail", task="send"}', values: "0+60x60" }
       - { series: 'quorate_task_workers{job="a", instance="1", machine="mail", task="send"}', values: "0x60" }
       - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="send", reason="operator"}', values: "0x60" }
-      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="send", status="failed"}', values: "2x60" }
-      - { series: 'quorate_tasks{job="a", instance="2", machine="mail", task="send", status="failed"}', values: "2x60" }
+      - { series: 'quorate_incidents{job="a", instance="1", machine="mail"}', values: "2x60" }
+      - { series: 'quorate_incidents{job="a", instance="2", machine="mail"}', values: "2x60" }
       - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="bill", reason="restore"}', values: "1x60" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -74,7 +74,7 @@ tests:
           - { labels: '{alertname="QuorateCertificateExpiresNow"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookFailing"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookParked"}', value: 1 }
-          - { labels: '{alertname="QuorateTasksFailed"}', value: 1 }
+          - { labels: '{alertname="QuorateIncidents"}', value: 1 }
           - { labels: '{alertname="QuorateTasksUnpolled"}', value: 1 }
           - { labels: '{alertname="QuorateTasksPausedByRestore"}', value: 1 }
           - { labels: '{alertname="QuorateBacklogGrowing"}', value: 1 }
@@ -129,8 +129,8 @@ tests:
       - { series: 'quorate_task_oldest_ready_age_seconds{job="a", instance="1", machine="mail", task="paused"}', values: "900+60x60" }
       - { series: 'quorate_task_workers{job="a", instance="1", machine="mail", task="paused"}', values: "0x60" }
       - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="paused", reason="operator"}', values: "1x60" }
-      # A failed task that is retried soon.
-      - { series: 'quorate_tasks{job="a", instance="1", machine="mail", task="fast", status="failed"}', values: "0x4 1x2 0x50" }
+      # An incident that is retried soon.
+      - { series: 'quorate_incidents{job="a", instance="1", machine="mail"}', values: "0x4 1x2 0x50" }
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: [] }
       - { expr: ALERTS, eval_time: 12m, exp_samples: [] }

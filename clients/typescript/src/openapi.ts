@@ -450,6 +450,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/incidents": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Count the incidents and the waiting work of all machines
+         * @description Covers only the machines that the caller may read.
+         */
+        get: operations["incident_summary"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/log-level": {
         parameters: {
             query?: never;
@@ -586,6 +606,43 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/machines/{machine}/incidents": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the incidents of a machine */
+        get: operations["list_incidents"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/incidents/repair": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Retry, resolve or discard incidents
+         * @description Each request is one step. Repeat it until there is no `cursor`.
+         */
+        post: operations["repair_incidents"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/machines/{machine}/instances": {
         parameters: {
             query?: never;
@@ -651,7 +708,7 @@ export interface paths {
         };
         /**
          * List the children of an instance
-         * @description Lists the children and tasks that its fan-outs have started, with their outcomes.
+         * @description Lists the children and tasks that its invocations have started, with their outcomes.
          */
         get: operations["list_children"];
         put?: never;
@@ -911,26 +968,6 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
-    "/v1/machines/{machine}/tasks/resolve": {
-        parameters: {
-            query?: never;
-            header?: never;
-            path?: never;
-            cookie?: never;
-        };
-        get?: never;
-        put?: never;
-        /**
-         * Retry or complete failed tasks
-         * @description Each request is one step. Repeat it until there is no `cursor`.
-         */
-        post: operations["resolve_tasks"];
-        delete?: never;
-        options?: never;
-        head?: never;
-        patch?: never;
-        trace?: never;
-    };
     "/v1/machines/{machine}/tasks/{id}": {
         parameters: {
             query?: never;
@@ -940,6 +977,23 @@ export interface paths {
         };
         /** Get an open task */
         get: operations["get_task"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/waiting": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the waiting work of a machine */
+        get: operations["list_waiting"];
         put?: never;
         post?: never;
         delete?: never;
@@ -1800,17 +1854,6 @@ export interface components {
              */
             version?: number | null;
         };
-        /** @description A fan-out that cannot go on. */
-        BlockedFanOut: {
-            /** @description What to do about it. */
-            action: string;
-            /** @description The id of the parent. It may have been deleted since. */
-            id: string;
-            /** @description The machine of the parent. */
-            machine: string;
-            /** @description Why it cannot go on, in one sentence. */
-            problem: string;
-        };
         /**
          * @description One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
          *
@@ -2069,12 +2112,19 @@ export interface components {
             /** @description The leases of all cancelled tasks that the worker has not reported yet. */
             leases: components["schemas"]["Lease"][];
         };
+        /** @description A cause of incidents, and an instance that has one of them. */
+        CauseExample: {
+            /** @description The cause. */
+            cause: components["schemas"]["IncidentCause"];
+            /** @description The id of the instance; absent if a short search has found none. */
+            instance?: string | null;
+        };
         /** @description The response to `GET /v1/machines/{machine}/instances/{id}/children`. */
         ChildList: {
             /** @description The value of `?cursor=` for the next page; absent on the last page. */
             cursor?: string | null;
-            /** @description The items that have started, sorted by fan-out and by index. */
-            items: components["schemas"]["FanOutItem"][];
+            /** @description The items that have started, sorted by invocation and by index. */
+            items: components["schemas"]["InvocationItem"][];
         };
         /** @description A problem that `quorate doctor` would report. */
         ClusterFinding: {
@@ -2099,8 +2149,6 @@ export interface components {
          */
         ClusterStatus: {
             backup?: components["schemas"]["BackupStatus"] | null;
-            /** @description Some of the fan-outs that cannot go on, a few for each machine; absent if none. */
-            blocked_fan_outs?: components["schemas"]["BlockedFanOut"][];
             /**
              * @description The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the
              *     cluster is bootstrapped.
@@ -2140,6 +2188,8 @@ export interface components {
              * @description The number of voters, including voters that did not respond; absent if no member knows it.
              */
             voters?: number | null;
+            /** @description The machines with incidents or with work that has waited long, sorted by name; absent if none. */
+            work_problems?: components["schemas"]["WorkProblems"][];
         };
         /** @description A committed transition. It may lead back to the same state. */
         Committed: {
@@ -2599,7 +2649,7 @@ export interface components {
         };
         Etag: string;
         /** @description One event of the feed: a change of an instance or a machine. */
-        Event: components["schemas"]["Event_created"] | components["schemas"]["Event_committed"] | components["schemas"]["Event_timed_out"] | components["schemas"]["Event_forced"] | components["schemas"]["Event_migrated"] | components["schemas"]["Event_deleted"] | components["schemas"]["Event_defined"] | components["schemas"]["Event_rejected"];
+        Event: components["schemas"]["Event_created"] | components["schemas"]["Event_committed"] | components["schemas"]["Event_timed_out"] | components["schemas"]["Event_forced"] | components["schemas"]["Event_migrated"] | components["schemas"]["Event_deleted"] | components["schemas"]["Event_defined"] | components["schemas"]["Event_incident"] | components["schemas"]["Event_rejected"];
         /** @description The change to another instance that has led to a record. */
         EventCause: {
             /** @description Its id. */
@@ -2623,6 +2673,8 @@ export interface components {
         EventFilter: {
             /** @description Only events of this instance. */
             id?: string | null;
+            /** @description Whether to select only the events about incidents. It cannot be combined with `state`. */
+            incidents?: boolean;
             /** @description Only events of this machine. */
             machine?: string | null;
             /** @description Only events that lead into this state or one of its descendants. */
@@ -2970,6 +3022,83 @@ export interface components {
              */
             version: number;
         };
+        Event_incident: {
+            /** @description What has happened. */
+            action: components["schemas"]["IncidentAction"];
+            /** @description The caller, if the request named one. */
+            actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
+            /** @description The code of the error. */
+            code: string;
+            /**
+             * @description The instance's context after the change. Absent for rejections and deletions, and if the
+             *     machine declares no context.
+             */
+            context?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description The data of the proposal. */
+            data?: {
+                [key: string]: unknown;
+            } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
+            /** @description The instance id. Absent if the event is about the machine itself. */
+            id?: string | null;
+            /**
+             * Format: int64
+             * @description The id of the incident.
+             */
+            incident: number;
+            /**
+             * Format: int64
+             * @description The index of the Raft log entry that produced this history record.
+             */
+            index: number;
+            /** @description The machine name. */
+            machine: string;
+            /** @description The name of the invocation, the timer or the event. */
+            name: string;
+            /**
+             * Format: int64
+             * @description If the record was imported, when it happened in the system that it came from.
+             */
+            original_time_ms?: number | null;
+            /** @enum {string} */
+            outcome: "incident";
+            /** @description The position of the event. A reader that sends it as `from` gets the events after it. */
+            position: components["schemas"]["Position"];
+            /** @description The request id, if the request had one. */
+            request_id?: string | null;
+            /**
+             * Format: int64
+             * @description The instance's revision after the recorded change or rejection.
+             */
+            revision: number;
+            signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The timestamp of the entry, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version: number;
+            /** @description The kind of the work. */
+            work: components["schemas"]["WorkKind"];
+        };
         Event_migrated: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
@@ -3301,6 +3430,16 @@ export interface components {
             /** @enum {string} */
             step: "forwarded";
         };
+        /** @description An incident that could not be repaired. */
+        FailedRepair: {
+            /** @description Why not. */
+            error: components["schemas"]["TaskError"];
+            /**
+             * Format: int64
+             * @description The id of the incident.
+             */
+            id: number;
+        };
         /**
          * @description A webhook that is not receiving events. Its URL and its error are only shown to operators, in
          *     `GET /v1/webhooks`.
@@ -3316,81 +3455,6 @@ export interface components {
             /** @description `active` if deliveries fail and are retried; otherwise the reason why they have stopped. */
             state: components["schemas"]["WebhookState"];
         };
-        /** @description One run of an `invoke` that has a `machine` or `forEach`, or is part of a list. */
-        FanOut: {
-            /**
-             * Format: int32
-             * @description How many have completed.
-             */
-            completed: number;
-            error?: components["schemas"]["TaskError"] | null;
-            /**
-             * Format: int32
-             * @description How many have failed, or were cancelled.
-             */
-            failed: number;
-            /** @description The machine of the children; absent if the items are tasks. */
-            machine?: string | null;
-            /**
-             * Format: int64
-             * @description Identifies the run. Later ones have greater numbers.
-             */
-            number: number;
-            /** @description Why it cannot go on, in one sentence; absent unless it is blocked. */
-            problem?: string | null;
-            /**
-             * Format: int32
-             * @description How many items have started and not ended.
-             */
-            running: number;
-            /** @description The state that has invoked it. */
-            state: string;
-            /** @description Where it is in its life. */
-            status: components["schemas"]["FanOutStatus"];
-            /** @description The name of the tasks; absent if the items are children. */
-            task?: string | null;
-            /**
-             * Format: int32
-             * @description The number of items.
-             */
-            total: number;
-        };
-        /** @description A child or a task that a fan-out has started. */
-        FanOutItem: {
-            error?: components["schemas"]["TaskError"] | null;
-            /**
-             * Format: int64
-             * @description The `number` of the fan-out.
-             */
-            fan_out: number;
-            /** @description The id of the child or the task; absent if it could not be created. */
-            id?: string | null;
-            /**
-             * Format: int32
-             * @description The position of the item, from 0.
-             */
-            index: number;
-            /** @description The machine of the child; absent for a task. */
-            machine?: string | null;
-            /** @description The declared fields of its output, if it has completed. */
-            output?: {
-                [key: string]: unknown;
-            } | null;
-            /** @description What has become of it. */
-            status: components["schemas"]["FanOutItemStatus"];
-            /** @description The name of the task; absent for a child. */
-            task?: string | null;
-        };
-        /**
-         * @description What has become of an item of a fan-out.
-         * @enum {string}
-         */
-        FanOutItemStatus: "running" | "cancelling" | "cancel_rejected" | "completed" | "failed";
-        /**
-         * @description Where a fan-out is in its life.
-         * @enum {string}
-         */
-        FanOutStatus: "running" | "stopping" | "ended";
         /** @description The response to `GET /v1/cluster/findings`. */
         FindingList: {
             /** @description The problems of the cluster, errors first. Empty if it is healthy. */
@@ -3426,7 +3490,7 @@ export interface components {
          */
         HintCode: "cluster_status" | "list_routes" | "list_machines" | "list_instances" | "list_states" | "omit_version" | "history_from" | "list_webhooks" | "webhook_from" | "storage_quota" | "other";
         /** @description The kind of a record in the history of an instance. */
-        HistoryKind: components["schemas"]["HistoryKind_created"] | components["schemas"]["HistoryKind_committed"] | components["schemas"]["HistoryKind_timed_out"] | components["schemas"]["HistoryKind_forced"] | components["schemas"]["HistoryKind_migrated"] | components["schemas"]["HistoryKind_deleted"] | components["schemas"]["HistoryKind_defined"] | components["schemas"]["HistoryKind_rejected"];
+        HistoryKind: components["schemas"]["HistoryKind_created"] | components["schemas"]["HistoryKind_committed"] | components["schemas"]["HistoryKind_timed_out"] | components["schemas"]["HistoryKind_forced"] | components["schemas"]["HistoryKind_migrated"] | components["schemas"]["HistoryKind_deleted"] | components["schemas"]["HistoryKind_defined"] | components["schemas"]["HistoryKind_incident"] | components["schemas"]["HistoryKind_rejected"];
         /** @description A proposal was accepted or a task ended, and the instance made a transition. */
         HistoryKind_committed: {
             /**
@@ -3476,6 +3540,27 @@ export interface components {
             outcome: "forced";
             /** @description The state after the transition. */
             to: string;
+        };
+        /**
+         * @description Work of the instance has become an incident, or an operator has dealt with one. The instance
+         *     itself is unchanged, and may have been deleted.
+         */
+        HistoryKind_incident: {
+            /** @description What has happened. */
+            action: components["schemas"]["IncidentAction"];
+            /** @description The code of the error. */
+            code: string;
+            /**
+             * Format: int64
+             * @description The id of the incident.
+             */
+            incident: number;
+            /** @description The name of the invocation, the timer or the event. */
+            name: string;
+            /** @enum {string} */
+            outcome: "incident";
+            /** @description The kind of the work. */
+            work: components["schemas"]["WorkKind"];
         };
         /** @description A migration from an older version of the machine. */
         HistoryKind_migrated: {
@@ -3542,7 +3627,7 @@ export interface components {
             oldest_revision: number;
             /**
              * @description The records of this page, sorted by revision. Within one revision, the transition comes
-             *     first, then the rejections.
+             *     first, then the rejections and incidents.
              */
             records: components["schemas"]["HistoryRecord"][];
             /**
@@ -3552,7 +3637,7 @@ export interface components {
             rejections_dropped: number;
         };
         /** @description One record in the history of an instance, for example a transition or a rejected proposal. */
-        HistoryRecord: components["schemas"]["HistoryRecord_created"] | components["schemas"]["HistoryRecord_committed"] | components["schemas"]["HistoryRecord_timed_out"] | components["schemas"]["HistoryRecord_forced"] | components["schemas"]["HistoryRecord_migrated"] | components["schemas"]["HistoryRecord_deleted"] | components["schemas"]["HistoryRecord_defined"] | components["schemas"]["HistoryRecord_rejected"];
+        HistoryRecord: components["schemas"]["HistoryRecord_created"] | components["schemas"]["HistoryRecord_committed"] | components["schemas"]["HistoryRecord_timed_out"] | components["schemas"]["HistoryRecord_forced"] | components["schemas"]["HistoryRecord_migrated"] | components["schemas"]["HistoryRecord_deleted"] | components["schemas"]["HistoryRecord_defined"] | components["schemas"]["HistoryRecord_incident"] | components["schemas"]["HistoryRecord_rejected"];
         HistoryRecord_committed: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
@@ -3865,6 +3950,77 @@ export interface components {
              */
             version: number;
         };
+        HistoryRecord_incident: {
+            /** @description What has happened. */
+            action: components["schemas"]["IncidentAction"];
+            /** @description The caller, if the request named one. */
+            actor?: string | null;
+            cause?: components["schemas"]["EventCause"] | null;
+            /** @description The code of the error. */
+            code: string;
+            /**
+             * @description The instance's context after the change. Absent for rejections and deletions, and if the
+             *     machine declares no context.
+             */
+            context?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description The data of the proposal. */
+            data?: {
+                [key: string]: unknown;
+            } | null;
+            /**
+             * Format: int64
+             * @description If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+             */
+            deferred_ms?: number | null;
+            /**
+             * Format: int64
+             * @description The id of the incident.
+             */
+            incident: number;
+            /**
+             * Format: int64
+             * @description The index of the Raft log entry that produced this history record.
+             */
+            index: number;
+            /** @description The name of the invocation, the timer or the event. */
+            name: string;
+            /**
+             * Format: int64
+             * @description If the record was imported, when it happened in the system that it came from.
+             */
+            original_time_ms?: number | null;
+            /** @enum {string} */
+            outcome: "incident";
+            /** @description The request id, if the request had one. */
+            request_id?: string | null;
+            /**
+             * Format: int64
+             * @description The instance's revision after the recorded change or rejection.
+             */
+            revision: number;
+            signed?: components["schemas"]["Proof"] | null;
+            /** @description The tasks that this change has ended or cancelled; absent if there are none. */
+            tasks?: components["schemas"]["EndedTask"][];
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term: number;
+            /**
+             * Format: int64
+             * @description The timestamp of the entry, in milliseconds since the Unix epoch.
+             */
+            time_ms: number;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version: number;
+            /** @description The kind of the work. */
+            work: components["schemas"]["WorkKind"];
+        };
         HistoryRecord_migrated: {
             /** @description The caller, if the request named one. */
             actor?: string | null;
@@ -4086,6 +4242,101 @@ export interface components {
              */
             version: number;
         };
+        /**
+         * @description Work that has failed in a way that its definition does not handle.
+         *
+         *     An instance also shows the incidents of its descendants. If the caller may not read the machine
+         *     of one, `instance` and `name` are empty, `state` and `target` are absent, and the code of `error`
+         *     is `redacted`.
+         */
+        Incident: {
+            /**
+             * Format: int64
+             * @description When the work first failed, in milliseconds since the Unix epoch.
+             */
+            created_ms: number;
+            /** @description The latest failure. */
+            error: components["schemas"]["TaskError"];
+            /**
+             * Format: int64
+             * @description When it last failed, in milliseconds since the Unix epoch.
+             */
+            failed_ms: number;
+            /**
+             * Format: int32
+             * @description How often it has failed. A set of attempts of a task counts once.
+             */
+            failures: number;
+            /**
+             * Format: int64
+             * @description Identifies the incident. It stays the same if a retry fails again.
+             */
+            id: number;
+            /** @description The id of that instance. It may have been deleted since. */
+            instance: string;
+            /** @description The kind of the work. */
+            kind: components["schemas"]["WorkKind"];
+            /** @description The machine of the instance that has caused the work. For a message, that is its sender. */
+            machine: string;
+            /** @description The name of the invocation, the timer or the event. */
+            name: string;
+            /** @description The state that the work belongs to, if any. */
+            state?: string | null;
+            /** @description The id of the task, or `MACHINE/ID` of the child or of the receiver of the message. */
+            target?: string | null;
+        };
+        /**
+         * @description What has happened to an incident.
+         * @enum {string}
+         */
+        IncidentAction: "raised" | "retried" | "resolved" | "discarded";
+        /** @description The incidents of one machine that have the same cause. */
+        IncidentCause: {
+            /** @description The code of the error. */
+            code: string;
+            /**
+             * Format: int64
+             * @description The number of incidents.
+             */
+            count: number;
+            /** @description The kind of the work. */
+            kind: components["schemas"]["WorkKind"];
+            /** @description The name of the invocation, the timer or the event. */
+            name: string;
+            /** @description The state that the work belongs to, if any. */
+            state?: string | null;
+        };
+        /** @description Selects the incidents that match all of its fields. */
+        IncidentFilter: {
+            /** @description The code of the error. */
+            code?: string | null;
+            /** @description The id of the instance. */
+            instance?: string | null;
+            kind?: components["schemas"]["WorkKind"] | null;
+            /** @description The name of the invocation, the timer or the event. */
+            name?: string | null;
+            /** @description The state that the work belongs to, or an ancestor of that state. */
+            state?: string | null;
+        };
+        /** @description A page of the incidents of a machine. */
+        IncidentList: {
+            /** @description Their causes, the most frequent first. There are at most 1,000, and only on the first page. */
+            causes: components["schemas"]["IncidentCause"][];
+            /** @description The value of `?cursor=` for the next page; absent on the last page. */
+            cursor?: string | null;
+            /** @description The incidents that match the filter, oldest first. A page can be empty and still have a cursor. */
+            incidents: components["schemas"]["Incident"][];
+            /**
+             * Format: int64
+             * @description The number of all incidents of the machine, whatever the filter.
+             */
+            total: number;
+        };
+        /** @description The response to `GET /v1/incidents`. */
+        IncidentSummary: {
+            /** @description The machines that have incidents or waiting work and that the caller may read, sorted by name. */
+            machines: components["schemas"]["MachineIncidents"][];
+        };
         Index: {
             name: string;
             /**
@@ -4129,21 +4380,34 @@ export interface components {
              *     absent without a timer.
              */
             deadline_ms?: number | null;
-            /** @description The deferred events, oldest first; absent if there are none. */
+            /** @description The oldest 100 deferred events; absent if there are none. */
             deferred?: components["schemas"]["DeferredEvent"][];
+            /**
+             * Format: int64
+             * @description The number of all deferred events; absent if there are none.
+             */
+            deferred_count?: number | null;
             /** @description Identifies the instance's last change, for `expect.etag`. */
             etag: components["schemas"]["Etag"];
-            /** @description The fan-outs that are running or have ended recently, oldest first; absent if there are none. */
-            fan_outs?: components["schemas"]["FanOut"][];
             /** @description Whether the instance has ended: its state is final and at the top level. */
             final: boolean;
             /** @description The instance id. */
             id: string;
             /**
+             * @description The oldest 20 incidents of the instance, and the oldest 20 of its descendants; absent if there
+             *     are none.
+             */
+            incidents?: components["schemas"]["Incident"][];
+            /**
              * Format: int64
              * @description The log index of the last transition.
              */
             index: number;
+            /**
+             * @description The invocations that are running or stopping, and then those that have ended and are kept;
+             *     absent if there are none.
+             */
+            invocations?: components["schemas"]["Invocation"][];
             /** @description The machine name. */
             machine: string;
             parent?: components["schemas"]["Parent"] | null;
@@ -4169,6 +4433,8 @@ export interface components {
              * @description The definition version that the instance uses.
              */
             version: number;
+            /** @description The oldest 20 pieces of its work that are waiting; absent if there are none. */
+            waiting?: components["schemas"]["WaitingWork"][];
         };
         /** @description One instance in a list. */
         InstanceSummary: {
@@ -4209,6 +4475,91 @@ export interface components {
              */
             version: number;
         };
+        /** @description One run of an `invoke`. */
+        Invocation: {
+            /**
+             * Format: int32
+             * @description How many have completed.
+             */
+            completed: number;
+            error?: components["schemas"]["TaskError"] | null;
+            /**
+             * Format: int32
+             * @description How many have failed, or were cancelled.
+             */
+            failed: number;
+            /**
+             * Format: int32
+             * @description How many are incidents.
+             */
+            incidents: number;
+            /** @description The machine of the children; absent if the items are tasks. */
+            machine?: string | null;
+            /** @description The name of the invocation. */
+            name: string;
+            /**
+             * Format: int64
+             * @description Identifies the run. Later ones have greater numbers.
+             */
+            number: number;
+            /**
+             * Format: int32
+             * @description How many items have started and not ended.
+             */
+            running: number;
+            /** @description The state that has invoked it; empty at the top level. */
+            state: string;
+            /** @description Where it is in its life. */
+            status: components["schemas"]["InvocationStatus"];
+            /** @description The name of the tasks; absent if the items are children. */
+            task?: string | null;
+            /**
+             * Format: int32
+             * @description The number of items.
+             */
+            total: number;
+        };
+        /** @description A child or a task that an invocation has started. */
+        InvocationItem: {
+            error?: components["schemas"]["TaskError"] | null;
+            /** @description The id of the child or the task; absent if it could not be created. */
+            id?: string | null;
+            /**
+             * Format: int64
+             * @description The id of its incident, if it is one.
+             */
+            incident?: number | null;
+            /**
+             * Format: int32
+             * @description The position of the item, from 0.
+             */
+            index: number;
+            /**
+             * Format: int64
+             * @description The `number` of the invocation.
+             */
+            invocation: number;
+            /** @description The machine of the child; absent for a task. */
+            machine?: string | null;
+            /** @description The declared fields of its output, if it has completed. */
+            output?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description What has become of it. */
+            status: components["schemas"]["ItemStatus"];
+            /** @description The name of the task; absent for a child. */
+            task?: string | null;
+        };
+        /**
+         * @description Where an invocation is in its life.
+         * @enum {string}
+         */
+        InvocationStatus: "running" | "stopping" | "ended";
+        /**
+         * @description What has become of an item of an invocation.
+         * @enum {string}
+         */
+        ItemStatus: "running" | "cancelling" | "cancel_rejected" | "completed" | "failed" | "not_started" | "unknown" | "incident";
         /** @description The response to `POST /v1/cluster/transfer`. */
         LeadershipTransferred: {
             /** @description The current leader. */
@@ -4707,6 +5058,22 @@ export interface components {
             /** @description The previous log level. */
             previous: string;
         };
+        /** @description Work that has waited for long. */
+        LongWait: {
+            /** @description The id of the instance that has caused the work. */
+            instance: string;
+            /** @description The kind of the work. */
+            kind: components["schemas"]["WorkKind"];
+            /** @description The name of the invocation, the timer or the event. */
+            name: string;
+            /** @description What it waits for. */
+            reason: components["schemas"]["WaitReason"];
+            /**
+             * Format: int64
+             * @description How long it has waited, in milliseconds.
+             */
+            waited_ms: number;
+        };
         /** @description The response to `GET /v1/machines/{machine}`: one definition. */
         MachineDefinition: {
             /** @description Whether the indexes of the machine's newest version are still being built. Absent if not. */
@@ -4724,6 +5091,23 @@ export interface components {
              * @description The version of the definition.
              */
             version: number;
+        };
+        /** @description The incidents of one machine, grouped by cause. */
+        MachineIncidents: {
+            /** @description The 20 most frequent causes of its incidents, the most frequent first. */
+            causes: components["schemas"]["IncidentCause"][];
+            /**
+             * Format: int64
+             * @description The number of its incidents.
+             */
+            incidents: number;
+            /** @description The name of the machine. It may have been deleted while its messages still wait. */
+            machine: string;
+            /**
+             * Format: int64
+             * @description The number of its pieces of waiting work.
+             */
+            waiting: number;
         };
         /** @description The response to `GET /v1/machines`: one page. */
         MachineList: {
@@ -5406,18 +5790,18 @@ export interface components {
         };
         /** @description The instance that has invoked this one. */
         Parent: {
-            /**
-             * Format: int64
-             * @description The `number` of the parent's fan-out.
-             */
-            fan_out: number;
             /** @description The id of the parent. It may have been deleted since. */
             id: string;
             /**
              * Format: int32
-             * @description The position of the child among the items of that fan-out, from 0.
+             * @description The position of the child among the items of that invocation, from 0.
              */
             index: number;
+            /**
+             * Format: int64
+             * @description The `number` of the parent's invocation.
+             */
+            invocation: number;
             /** @description The machine of the parent. */
             machine: string;
             /** @description Whether the parent still waits for the child's outcome. */
@@ -5953,6 +6337,42 @@ export interface components {
             /** @description One result for each lease of the request, in the same order. */
             leases: components["schemas"]["RenewalResult"][];
         };
+        /**
+         * @description What an operator does with incidents.
+         * @enum {string}
+         */
+        RepairAction: "retry" | "resolve" | "discard";
+        /** @description A request to repair incidents. It needs either `ids` or `filter`. */
+        RepairIncidents: {
+            /** @description What to do with each incident. */
+            action: components["schemas"]["RepairAction"];
+            /** @description The `cursor` of the previous response. */
+            cursor?: string | null;
+            /** @description Whether only to find out what would happen. */
+            dry_run?: boolean;
+            filter?: components["schemas"]["IncidentFilter"] | null;
+            /** @description The ids of at most 1,000 incidents. */
+            ids?: number[];
+            /** @description For `resolve`, the output. By default, `{}`. */
+            output?: unknown;
+            /**
+             * @description For `retry`, whether to repeat work that has been done: to run a handler again whose output does
+             *     not fit, or to replace a deleted child.
+             */
+            rerun?: boolean;
+        };
+        /** @description One step of repairing incidents. */
+        Repaired: {
+            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
+            cursor?: string | null;
+            /** @description The selected incidents that could not be repaired. */
+            failed: components["schemas"]["FailedRepair"][];
+            /**
+             * Format: int64
+             * @description The number of incidents that are gone. A retried task may still fail again later.
+             */
+            repaired: number;
+        };
         /** @description How an attempt has ended. Any report about a cancelled task confirms that it has stopped. */
         Report: components["schemas"]["Report_complete"] | components["schemas"]["Report_fail"] | components["schemas"]["Report_release"];
         /** @description What became of one report. */
@@ -6015,41 +6435,6 @@ export interface components {
         Reported: {
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
-        };
-        /**
-         * @description The body of `POST /v1/machines/{machine}/tasks/resolve`: retries or completes failed tasks. It
-         *     has either `ids` or `task`.
-         */
-        Resolve: {
-            /** @description What to do with each task. */
-            action: components["schemas"]["ResolveAction"];
-            /** @description With `task`: selects only those whose error has this code. */
-            code?: string | null;
-            /** @description The `cursor` of the previous response, to continue the same operation. */
-            cursor?: string | null;
-            /** @description Selects these tasks, up to 1,000. */
-            ids?: components["schemas"]["TaskId"][];
-            /** @description For `complete`: the output. By default, the one that the worker reported. */
-            output?: unknown;
-            /** @description Selects all failed tasks with this name. */
-            task?: string | null;
-        };
-        /**
-         * @description What an operator does with a failed task.
-         * @enum {string}
-         */
-        ResolveAction: "retry" | "complete";
-        /** @description The response to `POST /v1/machines/{machine}/tasks/resolve`: one step of the operation. */
-        Resolved: {
-            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
-            cursor?: string | null;
-            /**
-             * Format: int64
-             * @description The number of tasks that this step has retried or completed.
-             */
-            resolved: number;
-            /** @description The selected tasks that are unchanged. */
-            skipped: components["schemas"]["SkippedTask"][];
         };
         /** @description The body of `POST /v1/webhooks/{name}/rotate`: replaces the signing secret. */
         RotateSecret: {
@@ -6188,13 +6573,6 @@ export interface components {
              *     advances to that time. The worker does not renew the lease.
              */
             start?: string | null;
-        };
-        /** @description A task that could not be retried or completed. */
-        SkippedTask: {
-            /** @description The reason. */
-            error: components["schemas"]["TaskError"];
-            /** @description The task id. */
-            id: components["schemas"]["TaskId"];
         };
         Start: string;
         /**
@@ -6603,11 +6981,6 @@ export interface components {
         };
         /** @description A task queue that needs an operator. */
         TaskQueueProblems: {
-            /**
-             * Format: int64
-             * @description The number of failed tasks.
-             */
-            failed: number;
             /** @description The machine name. */
             machine: string;
             /** @description Whether the queue is still paused because of a restore. */
@@ -6622,7 +6995,7 @@ export interface components {
         };
         /** @description The response to a change of a task queue. */
         TaskQueueUpdated: Record<string, never>;
-        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_Cancellations: components["schemas"]["TaskResponse_Cancellations_ok"] | components["schemas"]["TaskResponse_Cancellations_rejected"];
         TaskResponse_Cancellations_ok: {
             /** @description The leases of all cancelled tasks that the worker has not reported yet. */
@@ -6662,7 +7035,7 @@ export interface components {
              */
             version?: number | null;
         };
-        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_Polled: components["schemas"]["TaskResponse_Polled_ok"] | components["schemas"]["TaskResponse_Polled_rejected"];
         TaskResponse_Polled_ok: {
             /** @enum {string} */
@@ -6707,7 +7080,7 @@ export interface components {
              */
             version?: number | null;
         };
-        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_Renewed: components["schemas"]["TaskResponse_Renewed_ok"] | components["schemas"]["TaskResponse_Renewed_rejected"];
         TaskResponse_Renewed_ok: {
             /** @description One result for each lease of the request, in the same order. */
@@ -6747,7 +7120,54 @@ export interface components {
              */
             version?: number | null;
         };
-        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
+        TaskResponse_Repaired: components["schemas"]["TaskResponse_Repaired_ok"] | components["schemas"]["TaskResponse_Repaired_rejected"];
+        TaskResponse_Repaired_ok: {
+            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
+            cursor?: string | null;
+            /** @description The selected incidents that could not be repaired. */
+            failed: components["schemas"]["FailedRepair"][];
+            /** @enum {string} */
+            outcome: "ok";
+            /**
+             * Format: int64
+             * @description The number of incidents that are gone. A retried task may still fail again later.
+             */
+            repaired: number;
+        };
+        TaskResponse_Repaired_rejected: {
+            /** @description The events that lead out of the instance's current state. */
+            allowed?: string[] | null;
+            /** @description The machine-readable reason for the rejection. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The human-readable reason for the rejection, with the relevant values. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The log index of the command.
+             */
+            index?: number | null;
+            /** @enum {string} */
+            outcome: "rejected";
+            /**
+             * Format: int64
+             * @description The instance's revision, unchanged.
+             */
+            revision?: number | null;
+            /** @description The instance's state, if the instance exists. */
+            state?: string | null;
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term?: number | null;
+            /**
+             * Format: int64
+             * @description The definition version that was used.
+             */
+            version?: number | null;
+        };
+        /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_Reported: components["schemas"]["TaskResponse_Reported_ok"] | components["schemas"]["TaskResponse_Reported_rejected"];
         TaskResponse_Reported_ok: {
             /** @enum {string} */
@@ -6787,54 +7207,7 @@ export interface components {
              */
             version?: number | null;
         };
-        /** @description The response to a `POST` or `PATCH` request about tasks. */
-        TaskResponse_Resolved: components["schemas"]["TaskResponse_Resolved_ok"] | components["schemas"]["TaskResponse_Resolved_rejected"];
-        TaskResponse_Resolved_ok: {
-            /** @description If present, send the request again with this `cursor` and a new idempotency key. */
-            cursor?: string | null;
-            /** @enum {string} */
-            outcome: "ok";
-            /**
-             * Format: int64
-             * @description The number of tasks that this step has retried or completed.
-             */
-            resolved: number;
-            /** @description The selected tasks that are unchanged. */
-            skipped: components["schemas"]["SkippedTask"][];
-        };
-        TaskResponse_Resolved_rejected: {
-            /** @description The events that lead out of the instance's current state. */
-            allowed?: string[] | null;
-            /** @description The machine-readable reason for the rejection. */
-            code: components["schemas"]["RejectionCode"];
-            /** @description The human-readable reason for the rejection, with the relevant values. */
-            detail: string;
-            /**
-             * Format: int64
-             * @description The log index of the command.
-             */
-            index?: number | null;
-            /** @enum {string} */
-            outcome: "rejected";
-            /**
-             * Format: int64
-             * @description The instance's revision, unchanged.
-             */
-            revision?: number | null;
-            /** @description The instance's state, if the instance exists. */
-            state?: string | null;
-            /**
-             * Format: int64
-             * @description The term of the entry at `index`.
-             */
-            term?: number | null;
-            /**
-             * Format: int64
-             * @description The definition version that was used.
-             */
-            version?: number | null;
-        };
-        /** @description The response to a `POST` or `PATCH` request about tasks. */
+        /** @description The response to a `POST` or `PATCH` request about tasks or incidents. */
         TaskResponse_TaskQueueUpdated: components["schemas"]["TaskResponse_TaskQueueUpdated_ok"] | components["schemas"]["TaskResponse_TaskQueueUpdated_rejected"];
         TaskResponse_TaskQueueUpdated_ok: {
             /** @enum {string} */
@@ -7001,7 +7374,7 @@ export interface components {
             worker: string;
         };
         /** @description How the wait for an instance has ended. */
-        WaitOutcome: components["schemas"]["WaitOutcome_reached"] | components["schemas"]["WaitOutcome_ended"] | components["schemas"]["WaitOutcome_deleted"] | components["schemas"]["WaitOutcome_timed_out"];
+        WaitOutcome: components["schemas"]["WaitOutcome_reached"] | components["schemas"]["WaitOutcome_ended"] | components["schemas"]["WaitOutcome_deleted"] | components["schemas"]["WaitOutcome_incident"] | components["schemas"]["WaitOutcome_timed_out"];
         /** @description The instance was deleted first. */
         WaitOutcome_deleted: {
             /** @enum {string} */
@@ -7024,6 +7397,18 @@ export interface components {
              */
             revision: number;
             /** @description The name of the state. */
+            state: string;
+        };
+        /**
+         * @description The instance or one of its descendants has an incident, so it may not go on without an
+         *     operator.
+         */
+        WaitOutcome_incident: {
+            /** @description The `incidents` of the instance. There is at least one. */
+            incidents: components["schemas"]["Incident"][];
+            /** @enum {string} */
+            outcome: "incident";
+            /** @description The present state of the instance. */
             state: string;
         };
         WaitOutcome_reached: {
@@ -7049,6 +7434,52 @@ export interface components {
             outcome: "timed_out";
             /** @description Send this as `from` to continue waiting, on any node, without missing a change. */
             position: components["schemas"]["Position"];
+        };
+        /**
+         * @description A cause that passes by itself.
+         * @enum {string}
+         */
+        WaitReason: "quota" | "limit" | "suspended" | "busy" | "invocation" | "cancel_rejected";
+        /** @description A page of the waiting work of a machine. */
+        WaitingList: {
+            /** @description The value of `?cursor=` for the next page; absent on the last page. */
+            cursor?: string | null;
+            /**
+             * Format: int64
+             * @description The number of all waiting work of the machine.
+             */
+            total: number;
+            /** @description The work, oldest first. */
+            waiting: components["schemas"]["WaitingWork"][];
+        };
+        /** @description Work that goes on by itself once its cause has passed. */
+        WaitingWork: {
+            /**
+             * Format: int64
+             * @description The number of later messages between the same two instances that wait behind it.
+             */
+            held: number;
+            /** @description The id of that instance. It may have been deleted since. */
+            instance: string;
+            /** @description The kind of the work. */
+            kind: components["schemas"]["WorkKind"];
+            /** @description The machine of the instance that has caused the work. For a message, that is its sender. */
+            machine: string;
+            /** @description The reason with its details, for people. */
+            message: string;
+            /** @description The name of the invocation, the timer or the event. */
+            name: string;
+            /** @description What it waits for. */
+            reason: components["schemas"]["WaitReason"];
+            /**
+             * Format: int64
+             * @description When it began to wait, in milliseconds since the Unix epoch.
+             */
+            since_ms: number;
+            /** @description The state that the work belongs to, if any. */
+            state?: string | null;
+            /** @description The id of the task, or `MACHINE/ID` of the child or of the receiver of the message. */
+            target?: string | null;
         };
         /**
          * @description Whether a failed request was applied.
@@ -7119,6 +7550,29 @@ export interface components {
             state: components["schemas"]["WebhookState"];
             /** @description The URL to which events are sent. */
             url: string;
+        };
+        /**
+         * @description A kind of work that a write can cause.
+         * @enum {string}
+         */
+        WorkKind: "task" | "child" | "timer" | "message" | "deferred_event" | "transition";
+        /** @description A machine that has incidents, or work that has waited for a minute. */
+        WorkProblems: {
+            /** @description A few of their causes, the most frequent first. */
+            causes: components["schemas"]["CauseExample"][];
+            /**
+             * Format: int64
+             * @description The number of its incidents.
+             */
+            incidents: number;
+            long_wait?: components["schemas"]["LongWait"] | null;
+            /** @description The name of the machine. */
+            machine: string;
+            /**
+             * Format: int64
+             * @description The number of its pieces of waiting work, however long they have waited.
+             */
+            waiting: number;
         };
         /** @description A worker, as the nodes remember it outside the log. */
         WorkerInfo: {
@@ -7923,6 +8377,8 @@ export interface operations {
                 id?: string;
                 /** @description Only events that lead to this state or one of its descendants. */
                 state?: string;
+                /** @description Only the events about incidents. It cannot be combined with `state`. */
+                incidents?: boolean;
                 /** @description The maximum number of events. */
                 limit?: number;
                 /** @description How long to wait, such as `2s` or `500ms`. */
@@ -7941,6 +8397,51 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RecentEvents"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    incident_summary: {
+        parameters: {
+            query?: {
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The counts and the most frequent causes. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["IncidentSummary"];
                 };
             };
             /** @description An error. */
@@ -8489,6 +8990,160 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["HistoryList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_incidents: {
+        parameters: {
+            query?: {
+                /** @description Only incidents of the instance with this id, without those of its descendants. */
+                instance?: string;
+                /** @description Only incidents of this kind of work. */
+                kind?: components["schemas"]["WorkKind"];
+                /** @description Only incidents whose work belongs to this state or one of its descendants. */
+                state?: string;
+                /** @description Only incidents of the invocation, the timer or the event with this name. */
+                name?: string;
+                /** @description Only incidents whose error has this code. */
+                code?: string;
+                /** @description The maximum number of items on the page. */
+                limit?: number;
+                /** @description The `cursor` of the previous page. */
+                cursor?: string;
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description One page of incidents. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["IncidentList"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    repair_incidents: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RepairIncidents"];
+            };
+        };
+        responses: {
+            /** @description The result of this step. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskResponse_Repaired"];
+                };
+            };
+            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
+            404: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
+            409: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
+            413: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                 };
             };
             /** @description An error. */
@@ -9124,6 +9779,8 @@ export interface operations {
                 wait?: string;
                 /** @description Also count the changes since this position in the feed, or since this RFC 3339 time. */
                 from?: string;
+                /** @description Keep waiting although the instance or one of its descendants has an incident. */
+                ignore_incidents?: boolean;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -9138,7 +9795,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description The outcome is `reached`, `ended`, `deleted` or `timed_out`. */
+            /** @description The outcome is `reached`, `ended`, `deleted`, `incident` or `timed_out`. */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -9927,98 +10584,6 @@ export interface operations {
             };
         };
     };
-    resolve_tasks: {
-        parameters: {
-            query?: {
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: {
-                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
-                "Idempotency-Key"?: string;
-                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
-                "Quorate-Request"?: string;
-                /** @description On a retry, the milliseconds since the first attempt. */
-                "Quorate-Age-Ms"?: number;
-                /** @description The user on whose behalf the request is made. It is recorded in the history. */
-                "Quorate-Actor"?: string;
-            };
-            path: {
-                /** @description The name of the machine. */
-                machine: string;
-            };
-            cookie?: never;
-        };
-        requestBody: {
-            content: {
-                "application/json": components["schemas"]["Resolve"];
-            };
-        };
-        responses: {
-            /** @description The result of this step. */
-            200: {
-                headers: {
-                    /** @description Whether the responding node is the leader. */
-                    "Quorate-Is-Leader"?: boolean;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["TaskResponse_Resolved"];
-                };
-            };
-            /** @description The caller lacks a role, or the signature is invalid. A rejection is application/json; an error is application/problem+json. */
-            403: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                };
-            };
-            /** @description The machine, the instance or the task does not exist. A rejection is application/json; an error is application/problem+json. */
-            404: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                };
-            };
-            /** @description The command conflicts with the definition or the current state. A rejection is application/json; an error is application/problem+json. */
-            409: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                };
-            };
-            /** @description The request is too large. A rejection is application/json; an error is application/problem+json. */
-            413: {
-                headers: {
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                    "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
     get_task: {
         parameters: {
             query?: {
@@ -10054,6 +10619,58 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Task"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_waiting: {
+        parameters: {
+            query?: {
+                /** @description The maximum number of items on the page. */
+                limit?: number;
+                /** @description The `cursor` of the previous page. */
+                cursor?: string;
+                /**
+                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
+                 *     leader.
+                 */
+                consistency?: string;
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description One page of waiting work. */
+            200: {
+                headers: {
+                    /** @description Stale reads: the last applied entry, as `term:index`. */
+                    "Quorate-Applied"?: string;
+                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
+                    "Quorate-Applied-Ms"?: number;
+                    /** @description Stale reads: the milliseconds since contact with the leader. */
+                    "Quorate-Contact-Ms"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["WaitingList"];
                 };
             };
             /** @description An error. */
@@ -10831,6 +11448,8 @@ export interface operations {
                 id?: string;
                 /** @description Only events that lead to this state or one of its descendants. */
                 state?: string;
+                /** @description Only the events about incidents. It cannot be combined with `state`. */
+                incidents?: boolean;
                 /**
                  * @description Where to start: after a position, at `oldest`, or at an RFC 3339 time in UTC. By default,
                  *     only new events are sent.

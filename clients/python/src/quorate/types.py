@@ -127,29 +127,6 @@ How an attempt ended.
 """
 
 
-class BlockedFanOut(TypedDict):
-    """
-    A fan-out that cannot go on.
-    """
-
-    action: str
-    """
-    What to do about it.
-    """
-    id: str
-    """
-    The id of the parent. It may have been deleted since.
-    """
-    machine: str
-    """
-    The machine of the parent.
-    """
-    problem: str
-    """
-    Why it cannot go on, in one sentence.
-    """
-
-
 class Bulk(TypedDict):
     """
     One step of a bulk operation. It needs a filter or `all`, and one of `event`, `to` and `delete`.
@@ -496,6 +473,10 @@ class EventFilter(TypedDict):
     """
     Only events of this instance.
     """
+    incidents: NotRequired[bool]
+    """
+    Whether to select only the events about incidents. It cannot be combined with `state`.
+    """
     machine: NotRequired[str | None]
     """
     Only events of this machine.
@@ -616,16 +597,6 @@ class ExplainStepForwarded(TypedDict):
     step: Literal["forwarded"]
 
 
-FanOutItemStatus: TypeAlias = Literal[
-    "running", "cancelling", "cancel_rejected", "completed", "failed"
-]
-"""
-What has become of an item of a fan-out.
-"""
-FanOutStatus: TypeAlias = Literal["running", "stopping", "ended"]
-"""
-Where a fan-out is in its life.
-"""
 FindingSeverity: TypeAlias = Literal["error", "warning"]
 """
 How urgent a problem is, the most urgent first.
@@ -778,6 +749,12 @@ class Ignored(TypedDict):
     """
 
 
+IncidentAction: TypeAlias = Literal["raised", "retried", "resolved", "discarded"]
+"""
+What has happened to an incident.
+"""
+
+
 class IndexEntry(TypedDict):
     method: str
     path: str
@@ -828,6 +805,23 @@ class InstanceSummary(TypedDict, Generic[StateT, ContextT]):
     """
 
 
+InvocationStatus: TypeAlias = Literal["running", "stopping", "ended"]
+"""
+Where an invocation is in its life.
+"""
+ItemStatus: TypeAlias = Literal[
+    "running",
+    "cancelling",
+    "cancel_rejected",
+    "completed",
+    "failed",
+    "not_started",
+    "unknown",
+    "incident",
+]
+"""
+What has become of an item of an invocation.
+"""
 Lease: TypeAlias = str
 LeaseStatus: TypeAlias = Literal["held", "cancelled", "lost"]
 """
@@ -1488,17 +1482,17 @@ class Parent(TypedDict):
     The instance that has invoked this one.
     """
 
-    fan_out: int
-    """
-    The `number` of the parent's fan-out.
-    """
     id: str
     """
     The id of the parent. It may have been deleted since.
     """
     index: int
     """
-    The position of the child among the items of that fan-out, from 0.
+    The position of the child among the items of that invocation, from 0.
+    """
+    invocation: int
+    """
+    The `number` of the parent's invocation.
     """
     machine: str
     """
@@ -1764,6 +1758,10 @@ class Renewal(TypedDict):
     """
 
 
+RepairAction: TypeAlias = Literal["retry", "resolve", "discard"]
+"""
+What an operator does with incidents.
+"""
 ReportStatus: TypeAlias = Literal[
     "completed",
     "retrying",
@@ -1810,12 +1808,6 @@ class ReportRelease(TypedDict):
     """
     The lease of the attempt.
     """
-
-
-ResolveAction: TypeAlias = Literal["retry", "complete"]
-"""
-What an operator does with a failed task.
-"""
 
 
 class RotateSecret(TypedDict):
@@ -2364,10 +2356,6 @@ class TaskQueueProblems(TypedDict):
     A task queue that needs an operator.
     """
 
-    failed: int
-    """
-    The number of failed tasks.
-    """
     machine: str
     """
     The machine name.
@@ -2508,7 +2496,7 @@ class TaskResponseRenewedRejected(TypedDict):
     """
 
 
-class TaskResponseReportedRejected(TypedDict):
+class TaskResponseRepairedRejected(TypedDict):
     allowed: NotRequired[list[str] | None]
     """
     The events that lead out of the instance's current state.
@@ -2544,7 +2532,7 @@ class TaskResponseReportedRejected(TypedDict):
     """
 
 
-class TaskResponseResolvedRejected(TypedDict):
+class TaskResponseReportedRejected(TypedDict):
     allowed: NotRequired[list[str] | None]
     """
     The events that lead out of the instance's current state.
@@ -2836,6 +2824,12 @@ class WaitOutcomeTimedOut(TypedDict):
     """
 
 
+WaitReason: TypeAlias = Literal[
+    "quota", "limit", "suspended", "busy", "invocation", "cancel_rejected"
+]
+"""
+A cause that passes by itself.
+"""
 WasApplied: TypeAlias = Literal["no", "unknown", "yes"]
 """
 Whether a failed request was applied.
@@ -2921,6 +2915,12 @@ class WebhookStatus(TypedDict):
     """
     The URL to which events are sent.
     """
+
+
+WorkKind: TypeAlias = Literal["task", "child", "timer", "message", "deferred_event", "transition"]
+"""
+A kind of work that a write can cause.
+"""
 
 
 class WorkerInfo(TypedDict):
@@ -4127,6 +4127,93 @@ class EventForced(_From, Generic[StateT, ContextT]):
     """
 
 
+class EventIncident(TypedDict, Generic[StateT, ContextT]):
+    action: IncidentAction
+    """
+    What has happened.
+    """
+    actor: NotRequired[str | None]
+    """
+    The caller, if the request named one.
+    """
+    cause: NotRequired[EventCause | None]
+    code: str
+    """
+    The code of the error.
+    """
+    context: NotRequired[ContextT]
+    """
+    The instance's context after the change. Absent for rejections and deletions, and if the
+    machine declares no context.
+    """
+    data: NotRequired[dict[str, Any]]
+    """
+    The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    id: str
+    """
+    The instance id.
+    """
+    incident: int
+    """
+    The id of the incident.
+    """
+    index: int
+    """
+    The index of the Raft log entry that produced this history record.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    name: str
+    """
+    The name of the invocation, the timer or the event.
+    """
+    original_time_ms: NotRequired[int | None]
+    """
+    If the record was imported, when it happened in the system that it came from.
+    """
+    outcome: Literal["incident"]
+    position: Position
+    """
+    The position of the event. A reader that sends it as `from` gets the events after it.
+    """
+    request_id: NotRequired[str | None]
+    """
+    The request id, if the request had one.
+    """
+    revision: int
+    """
+    The instance's revision after the recorded change or rejection.
+    """
+    signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    time_ms: int
+    """
+    The timestamp of the entry, in milliseconds since the Unix epoch.
+    """
+    version: int
+    """
+    The definition version that was used.
+    """
+    work: WorkKind
+    """
+    The kind of the work.
+    """
+
+
 class EventMigrated(TypedDict, Generic[StateT, ContextT]):
     actor: NotRequired[str | None]
     """
@@ -4369,6 +4456,21 @@ One step of a proposal, for `explain`.
 """
 
 
+class FailedRepair(TypedDict):
+    """
+    An incident that could not be repaired.
+    """
+
+    error: TaskError
+    """
+    Why not.
+    """
+    id: int
+    """
+    The id of the incident.
+    """
+
+
 class FailingWebhook(TypedDict):
     """
     A webhook that is not receiving events. Its URL and its error are only shown to operators, in
@@ -4386,90 +4488,6 @@ class FailingWebhook(TypedDict):
     state: WebhookState
     """
     `active` if deliveries fail and are retried; otherwise the reason why they have stopped.
-    """
-
-
-class FanOut(TypedDict):
-    """
-    One run of an `invoke` that has a `machine` or `forEach`, or is part of a list.
-    """
-
-    completed: int
-    """
-    How many have completed.
-    """
-    error: NotRequired[TaskError | None]
-    failed: int
-    """
-    How many have failed, or were cancelled.
-    """
-    machine: NotRequired[str | None]
-    """
-    The machine of the children; absent if the items are tasks.
-    """
-    number: int
-    """
-    Identifies the run. Later ones have greater numbers.
-    """
-    problem: NotRequired[str | None]
-    """
-    Why it cannot go on, in one sentence; absent unless it is blocked.
-    """
-    running: int
-    """
-    How many items have started and not ended.
-    """
-    state: str
-    """
-    The state that has invoked it.
-    """
-    status: FanOutStatus
-    """
-    Where it is in its life.
-    """
-    task: NotRequired[str | None]
-    """
-    The name of the tasks; absent if the items are children.
-    """
-    total: int
-    """
-    The number of items.
-    """
-
-
-class FanOutItem(TypedDict):
-    """
-    A child or a task that a fan-out has started.
-    """
-
-    error: NotRequired[TaskError | None]
-    fan_out: int
-    """
-    The `number` of the fan-out.
-    """
-    id: NotRequired[str | None]
-    """
-    The id of the child or the task; absent if it could not be created.
-    """
-    index: int
-    """
-    The position of the item, from 0.
-    """
-    machine: NotRequired[str | None]
-    """
-    The machine of the child; absent for a task.
-    """
-    output: NotRequired[dict[str, Any]]
-    """
-    The declared fields of its output, if it has completed.
-    """
-    status: FanOutItemStatus
-    """
-    What has become of it.
-    """
-    task: NotRequired[str | None]
-    """
-    The name of the task; absent for a child.
     """
 
 
@@ -4497,6 +4515,35 @@ class Health(TypedDict):
     ok: bool
     """
     Whether all checks passed, apart from the checks in `?exclude=`.
+    """
+
+
+class HistoryKindIncident(TypedDict):
+    """
+    Work of the instance has become an incident, or an operator has dealt with one. The instance
+    itself is unchanged, and may have been deleted.
+    """
+
+    action: IncidentAction
+    """
+    What has happened.
+    """
+    code: str
+    """
+    The code of the error.
+    """
+    incident: int
+    """
+    The id of the incident.
+    """
+    name: str
+    """
+    The name of the invocation, the timer or the event.
+    """
+    outcome: Literal["incident"]
+    work: WorkKind
+    """
+    The kind of the work.
     """
 
 
@@ -4710,6 +4757,81 @@ HistoryRecordForced = TypedDict(
 )
 
 
+class HistoryRecordIncident(TypedDict):
+    action: IncidentAction
+    """
+    What has happened.
+    """
+    actor: NotRequired[str | None]
+    """
+    The caller, if the request named one.
+    """
+    cause: NotRequired[EventCause | None]
+    code: str
+    """
+    The code of the error.
+    """
+    context: NotRequired[dict[str, Any]]
+    """
+    The instance's context after the change. Absent for rejections and deletions, and if the
+    machine declares no context.
+    """
+    data: NotRequired[dict[str, Any]]
+    """
+    The data of the proposal.
+    """
+    deferred_ms: NotRequired[int | None]
+    """
+    If the event was deferred, when it arrived, in milliseconds since the Unix epoch.
+    """
+    incident: int
+    """
+    The id of the incident.
+    """
+    index: int
+    """
+    The index of the Raft log entry that produced this history record.
+    """
+    name: str
+    """
+    The name of the invocation, the timer or the event.
+    """
+    original_time_ms: NotRequired[int | None]
+    """
+    If the record was imported, when it happened in the system that it came from.
+    """
+    outcome: Literal["incident"]
+    request_id: NotRequired[str | None]
+    """
+    The request id, if the request had one.
+    """
+    revision: int
+    """
+    The instance's revision after the recorded change or rejection.
+    """
+    signed: NotRequired[Proof | None]
+    tasks: NotRequired[list[EndedTask]]
+    """
+    The tasks that this change has ended or cancelled; absent if there are none.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
+    """
+    time_ms: int
+    """
+    The timestamp of the entry, in milliseconds since the Unix epoch.
+    """
+    version: int
+    """
+    The definition version that was used.
+    """
+    work: WorkKind
+    """
+    The kind of the work.
+    """
+
+
 class HistoryRecordMigrated(TypedDict):
     actor: NotRequired[str | None]
     """
@@ -4865,6 +4987,135 @@ HistoryRecordTimedOut = TypedDict(
 )
 
 
+class Incident(TypedDict):
+    """
+    Work that has failed in a way that its definition does not handle.
+
+    An instance also shows the incidents of its descendants. If the caller may not read the machine
+    of one, `instance` and `name` are empty, `state` and `target` are absent, and the code of `error`
+    is `redacted`.
+    """
+
+    created_ms: int
+    """
+    When the work first failed, in milliseconds since the Unix epoch.
+    """
+    error: TaskError
+    """
+    The latest failure.
+    """
+    failed_ms: int
+    """
+    When it last failed, in milliseconds since the Unix epoch.
+    """
+    failures: int
+    """
+    How often it has failed. A set of attempts of a task counts once.
+    """
+    id: int
+    """
+    Identifies the incident. It stays the same if a retry fails again.
+    """
+    instance: str
+    """
+    The id of that instance. It may have been deleted since.
+    """
+    kind: WorkKind
+    """
+    The kind of the work.
+    """
+    machine: str
+    """
+    The machine of the instance that has caused the work. For a message, that is its sender.
+    """
+    name: str
+    """
+    The name of the invocation, the timer or the event.
+    """
+    state: NotRequired[str | None]
+    """
+    The state that the work belongs to, if any.
+    """
+    target: NotRequired[str | None]
+    """
+    The id of the task, or `MACHINE/ID` of the child or of the receiver of the message.
+    """
+
+
+class IncidentCause(TypedDict):
+    """
+    The incidents of one machine that have the same cause.
+    """
+
+    code: str
+    """
+    The code of the error.
+    """
+    count: int
+    """
+    The number of incidents.
+    """
+    kind: WorkKind
+    """
+    The kind of the work.
+    """
+    name: str
+    """
+    The name of the invocation, the timer or the event.
+    """
+    state: NotRequired[str | None]
+    """
+    The state that the work belongs to, if any.
+    """
+
+
+class IncidentFilter(TypedDict):
+    """
+    Selects the incidents that match all of its fields.
+    """
+
+    code: NotRequired[str | None]
+    """
+    The code of the error.
+    """
+    instance: NotRequired[str | None]
+    """
+    The id of the instance.
+    """
+    kind: NotRequired[WorkKind | None]
+    name: NotRequired[str | None]
+    """
+    The name of the invocation, the timer or the event.
+    """
+    state: NotRequired[str | None]
+    """
+    The state that the work belongs to, or an ancestor of that state.
+    """
+
+
+class IncidentList(TypedDict):
+    """
+    A page of the incidents of a machine.
+    """
+
+    causes: list[IncidentCause]
+    """
+    Their causes, the most frequent first. There are at most 1,000, and only on the first page.
+    """
+    cursor: NotRequired[str | None]
+    """
+    The value of `?cursor=` for the next page; absent on the last page.
+    """
+    incidents: list[Incident]
+    """
+    The incidents that match the filter, oldest first. A page can be empty and still have a cursor.
+    """
+    total: int
+    """
+    The number of all incidents of the machine, whatever the filter.
+    """
+
+
 class Index(TypedDict):
     name: str
     node: int
@@ -4875,6 +5126,98 @@ class Index(TypedDict):
     version: str
     """
     The version of Quorate.
+    """
+
+
+class Invocation(TypedDict):
+    """
+    One run of an `invoke`.
+    """
+
+    completed: int
+    """
+    How many have completed.
+    """
+    error: NotRequired[TaskError | None]
+    failed: int
+    """
+    How many have failed, or were cancelled.
+    """
+    incidents: int
+    """
+    How many are incidents.
+    """
+    machine: NotRequired[str | None]
+    """
+    The machine of the children; absent if the items are tasks.
+    """
+    name: str
+    """
+    The name of the invocation.
+    """
+    number: int
+    """
+    Identifies the run. Later ones have greater numbers.
+    """
+    running: int
+    """
+    How many items have started and not ended.
+    """
+    state: str
+    """
+    The state that has invoked it; empty at the top level.
+    """
+    status: InvocationStatus
+    """
+    Where it is in its life.
+    """
+    task: NotRequired[str | None]
+    """
+    The name of the tasks; absent if the items are children.
+    """
+    total: int
+    """
+    The number of items.
+    """
+
+
+class InvocationItem(TypedDict):
+    """
+    A child or a task that an invocation has started.
+    """
+
+    error: NotRequired[TaskError | None]
+    id: NotRequired[str | None]
+    """
+    The id of the child or the task; absent if it could not be created.
+    """
+    incident: NotRequired[int | None]
+    """
+    The id of its incident, if it is one.
+    """
+    index: int
+    """
+    The position of the item, from 0.
+    """
+    invocation: int
+    """
+    The `number` of the invocation.
+    """
+    machine: NotRequired[str | None]
+    """
+    The machine of the child; absent for a task.
+    """
+    output: NotRequired[dict[str, Any]]
+    """
+    The declared fields of its output, if it has completed.
+    """
+    status: ItemStatus
+    """
+    What has become of it.
+    """
+    task: NotRequired[str | None]
+    """
+    The name of the task; absent for a child.
     """
 
 
@@ -5110,6 +5453,56 @@ class ListPage(TypedDict):
     The machine name.
     """
     position: NotRequired[Position | None]
+
+
+class LongWait(TypedDict):
+    """
+    Work that has waited for long.
+    """
+
+    instance: str
+    """
+    The id of the instance that has caused the work.
+    """
+    kind: WorkKind
+    """
+    The kind of the work.
+    """
+    name: str
+    """
+    The name of the invocation, the timer or the event.
+    """
+    reason: WaitReason
+    """
+    What it waits for.
+    """
+    waited_ms: int
+    """
+    How long it has waited, in milliseconds.
+    """
+
+
+class MachineIncidents(TypedDict):
+    """
+    The incidents of one machine, grouped by cause.
+    """
+
+    causes: list[IncidentCause]
+    """
+    The 20 most frequent causes of its incidents, the most frequent first.
+    """
+    incidents: int
+    """
+    The number of its incidents.
+    """
+    machine: str
+    """
+    The name of the machine. It may have been deleted while its messages still wait.
+    """
+    waiting: int
+    """
+    The number of its pieces of waiting work.
+    """
 
 
 class MachineList(TypedDict):
@@ -5748,6 +6141,58 @@ class Renewed(TypedDict):
     """
 
 
+class RepairIncidents(TypedDict):
+    """
+    A request to repair incidents. It needs either `ids` or `filter`.
+    """
+
+    action: RepairAction
+    """
+    What to do with each incident.
+    """
+    cursor: NotRequired[str | None]
+    """
+    The `cursor` of the previous response.
+    """
+    dry_run: NotRequired[bool]
+    """
+    Whether only to find out what would happen.
+    """
+    filter: NotRequired[IncidentFilter | None]
+    ids: NotRequired[list[int]]
+    """
+    The ids of at most 1,000 incidents.
+    """
+    output: NotRequired[Any]
+    """
+    For `resolve`, the output. By default, `{}`.
+    """
+    rerun: NotRequired[bool]
+    """
+    For `retry`, whether to repeat work that has been done: to run a handler again whose output does
+    not fit, or to replace a deleted child.
+    """
+
+
+class Repaired(TypedDict):
+    """
+    One step of repairing incidents.
+    """
+
+    cursor: NotRequired[str | None]
+    """
+    If present, send the request again with this `cursor` and a new idempotency key.
+    """
+    failed: list[FailedRepair]
+    """
+    The selected incidents that could not be repaired.
+    """
+    repaired: int
+    """
+    The number of incidents that are gone. A retried task may still fail again later.
+    """
+
+
 class ReportResult(TypedDict):
     """
     What became of one report.
@@ -5795,38 +6240,6 @@ class Reported(TypedDict):
     """
 
 
-class Resolve(TypedDict):
-    """
-    The body of `POST /v1/machines/{machine}/tasks/resolve`: retries or completes failed tasks. It
-    has either `ids` or `task`.
-    """
-
-    action: ResolveAction
-    """
-    What to do with each task.
-    """
-    code: NotRequired[str | None]
-    """
-    With `task`: selects only those whose error has this code.
-    """
-    cursor: NotRequired[str | None]
-    """
-    The `cursor` of the previous response, to continue the same operation.
-    """
-    ids: NotRequired[list[TaskId]]
-    """
-    Selects these tasks, up to 1,000.
-    """
-    output: NotRequired[Any]
-    """
-    For `complete`: the output. By default, the one that the worker reported.
-    """
-    task: NotRequired[str | None]
-    """
-    Selects all failed tasks with this name.
-    """
-
-
 SetWebhook = TypedDict(
     "SetWebhook",
     {
@@ -5854,21 +6267,6 @@ class Simulate(TypedDict):
     steps: NotRequired[list[SimulationStep]]
     """
     What happens after the creation: at most 1,000 steps.
-    """
-
-
-class SkippedTask(TypedDict):
-    """
-    A task that could not be retried or completed.
-    """
-
-    error: TaskError
-    """
-    The reason.
-    """
-    id: TaskId
-    """
-    The task id.
     """
 
 
@@ -5985,7 +6383,7 @@ TaskResponseCancellations: TypeAlias = (
     TaskResponseCancellationsOk | TaskResponseCancellationsRejected
 )
 """
-The response to a `POST` or `PATCH` request about tasks.
+The response to a `POST` or `PATCH` request about tasks or incidents.
 """
 
 
@@ -6010,6 +6408,22 @@ class TaskResponseRenewedOk(TypedDict):
     outcome: Literal["ok"]
 
 
+class TaskResponseRepairedOk(TypedDict):
+    cursor: NotRequired[str | None]
+    """
+    If present, send the request again with this `cursor` and a new idempotency key.
+    """
+    failed: list[FailedRepair]
+    """
+    The selected incidents that could not be repaired.
+    """
+    outcome: Literal["ok"]
+    repaired: int
+    """
+    The number of incidents that are gone. A retried task may still fail again later.
+    """
+
+
 class TaskResponseReportedOk(TypedDict):
     outcome: Literal["ok"]
     results: list[ReportResult]
@@ -6018,27 +6432,11 @@ class TaskResponseReportedOk(TypedDict):
     """
 
 
-class TaskResponseResolvedOk(TypedDict):
-    cursor: NotRequired[str | None]
-    """
-    If present, send the request again with this `cursor` and a new idempotency key.
-    """
-    outcome: Literal["ok"]
-    resolved: int
-    """
-    The number of tasks that this step has retried or completed.
-    """
-    skipped: list[SkippedTask]
-    """
-    The selected tasks that are unchanged.
-    """
-
-
 TaskResponseTaskQueueUpdated: TypeAlias = (
     TaskResponseTaskQueueUpdatedOk | TaskResponseTaskQueueUpdatedRejected
 )
 """
-The response to a `POST` or `PATCH` request about tasks.
+The response to a `POST` or `PATCH` request about tasks or incidents.
 """
 
 
@@ -6055,15 +6453,68 @@ class Transaction(TypedDict):
     """
 
 
-WaitOutcome: TypeAlias = (
-    WaitOutcomeReached[StateT, ContextT]
-    | WaitOutcomeEnded[StateT, ContextT]
-    | WaitOutcomeDeleted
-    | WaitOutcomeTimedOut
-)
-"""
-How the wait for an instance has ended.
-"""
+class WaitOutcomeIncident(TypedDict, Generic[StateT, ContextT]):
+    """
+    The instance or one of its descendants has an incident, so it may not go on without an
+    operator.
+    """
+
+    incidents: list[Incident]
+    """
+    The `incidents` of the instance. There is at least one.
+    """
+    outcome: Literal["incident"]
+    state: StateT
+    """
+    The present state of the instance.
+    """
+
+
+class WaitingWork(TypedDict):
+    """
+    Work that goes on by itself once its cause has passed.
+    """
+
+    held: int
+    """
+    The number of later messages between the same two instances that wait behind it.
+    """
+    instance: str
+    """
+    The id of that instance. It may have been deleted since.
+    """
+    kind: WorkKind
+    """
+    The kind of the work.
+    """
+    machine: str
+    """
+    The machine of the instance that has caused the work. For a message, that is its sender.
+    """
+    message: str
+    """
+    The reason with its details, for people.
+    """
+    name: str
+    """
+    The name of the invocation, the timer or the event.
+    """
+    reason: WaitReason
+    """
+    What it waits for.
+    """
+    since_ms: int
+    """
+    When it began to wait, in milliseconds since the Unix epoch.
+    """
+    state: NotRequired[str | None]
+    """
+    The state that the work belongs to, if any.
+    """
+    target: NotRequired[str | None]
+    """
+    The id of the task, or `MACHINE/ID` of the child or of the receiver of the message.
+    """
 
 
 class WebhookList(TypedDict):
@@ -6172,6 +6623,21 @@ class BulkOutcomeProcessed(TypedDict):
     """
 
 
+class CauseExample(TypedDict):
+    """
+    A cause of incidents, and an instance that has one of them.
+    """
+
+    cause: IncidentCause
+    """
+    The cause.
+    """
+    instance: NotRequired[str | None]
+    """
+    The id of the instance; absent if a short search has found none.
+    """
+
+
 class ChildList(TypedDict):
     """
     The response to `GET /v1/machines/{machine}/instances/{id}/children`.
@@ -6181,9 +6647,9 @@ class ChildList(TypedDict):
     """
     The value of `?cursor=` for the next page; absent on the last page.
     """
-    items: list[FanOutItem]
+    items: list[InvocationItem]
     """
-    The items that have started, sorted by fan-out and by index.
+    The items that have started, sorted by invocation and by index.
     """
 
 
@@ -6203,6 +6669,7 @@ Event: TypeAlias = (
     | EventMigrated[StateT, ContextT]
     | EventDeleted[StateT, ContextT]
     | EventDefined
+    | EventIncident[StateT, ContextT]
     | EventRejected[StateT, ContextT]
 )
 """
@@ -6216,6 +6683,7 @@ HistoryKind: TypeAlias = (
     | HistoryKindMigrated
     | HistoryKindDeleted
     | HistoryKindDefined
+    | HistoryKindIncident
     | HistoryKindRejected
 )
 """
@@ -6229,11 +6697,23 @@ HistoryRecord: TypeAlias = (
     | HistoryRecordMigrated
     | HistoryRecordDeleted
     | HistoryRecordDefined
+    | HistoryRecordIncident
     | HistoryRecordRejected
 )
 """
 One record in the history of an instance, for example a transition or a rejected proposal.
 """
+
+
+class IncidentSummary(TypedDict):
+    """
+    The response to `GET /v1/incidents`.
+    """
+
+    machines: list[MachineIncidents]
+    """
+    The machines that have incidents or waiting work and that the caller may read, sorted by name.
+    """
 
 
 class Instance(TypedDict, Generic[StateT, ContextT]):
@@ -6265,15 +6745,15 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     """
     deferred: NotRequired[list[DeferredEvent]]
     """
-    The deferred events, oldest first; absent if there are none.
+    The oldest 100 deferred events; absent if there are none.
+    """
+    deferred_count: NotRequired[int | None]
+    """
+    The number of all deferred events; absent if there are none.
     """
     etag: Etag
     """
     Identifies the instance's last change, for `expect.etag`.
-    """
-    fan_outs: NotRequired[list[FanOut]]
-    """
-    The fan-outs that are running or have ended recently, oldest first; absent if there are none.
     """
     final: bool
     """
@@ -6283,9 +6763,19 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     """
     The instance id.
     """
+    incidents: NotRequired[list[Incident]]
+    """
+    The oldest 20 incidents of the instance, and the oldest 20 of its descendants; absent if there
+    are none.
+    """
     index: int
     """
     The log index of the last transition.
+    """
+    invocations: NotRequired[list[Invocation]]
+    """
+    The invocations that are running or stopping, and then those that have ended and are kept;
+    absent if there are none.
     """
     machine: str
     """
@@ -6316,6 +6806,10 @@ class Instance(TypedDict, Generic[StateT, ContextT]):
     version: int
     """
     The definition version that the instance uses.
+    """
+    waiting: NotRequired[list[WaitingWork]]
+    """
+    The oldest 20 pieces of its work that are waiting; absent if there are none.
     """
 
 
@@ -6642,25 +7136,6 @@ class ReportTasks(TypedDict):
     """
 
 
-class Resolved(TypedDict):
-    """
-    The response to `POST /v1/machines/{machine}/tasks/resolve`: one step of the operation.
-    """
-
-    cursor: NotRequired[str | None]
-    """
-    If present, send the request again with this `cursor` and a new idempotency key.
-    """
-    resolved: int
-    """
-    The number of tasks that this step has retried or completed.
-    """
-    skipped: list[SkippedTask]
-    """
-    The selected tasks that are unchanged.
-    """
-
-
 class Simulated(TypedDict):
     """
     The response to a [`Simulate`] request.
@@ -6687,19 +7162,19 @@ class Simulated(TypedDict):
 
 TaskResponsePolled: TypeAlias = TaskResponsePolledOk | TaskResponsePolledRejected
 """
-The response to a `POST` or `PATCH` request about tasks.
+The response to a `POST` or `PATCH` request about tasks or incidents.
 """
 TaskResponseRenewed: TypeAlias = TaskResponseRenewedOk | TaskResponseRenewedRejected
 """
-The response to a `POST` or `PATCH` request about tasks.
+The response to a `POST` or `PATCH` request about tasks or incidents.
+"""
+TaskResponseRepaired: TypeAlias = TaskResponseRepairedOk | TaskResponseRepairedRejected
+"""
+The response to a `POST` or `PATCH` request about tasks or incidents.
 """
 TaskResponseReported: TypeAlias = TaskResponseReportedOk | TaskResponseReportedRejected
 """
-The response to a `POST` or `PATCH` request about tasks.
-"""
-TaskResponseResolved: TypeAlias = TaskResponseResolvedOk | TaskResponseResolvedRejected
-"""
-The response to a `POST` or `PATCH` request about tasks.
+The response to a `POST` or `PATCH` request about tasks or incidents.
 """
 
 
@@ -6712,6 +7187,61 @@ class TransactionOutcomeCommitted(TypedDict):
     steps: list[Outcome]
     """
     The outcome of each step: created, committed or ignored.
+    """
+
+
+WaitOutcome: TypeAlias = (
+    WaitOutcomeReached[StateT, ContextT]
+    | WaitOutcomeEnded[StateT, ContextT]
+    | WaitOutcomeDeleted
+    | WaitOutcomeIncident[StateT, ContextT]
+    | WaitOutcomeTimedOut
+)
+"""
+How the wait for an instance has ended.
+"""
+
+
+class WaitingList(TypedDict):
+    """
+    A page of the waiting work of a machine.
+    """
+
+    cursor: NotRequired[str | None]
+    """
+    The value of `?cursor=` for the next page; absent on the last page.
+    """
+    total: int
+    """
+    The number of all waiting work of the machine.
+    """
+    waiting: list[WaitingWork]
+    """
+    The work, oldest first.
+    """
+
+
+class WorkProblems(TypedDict):
+    """
+    A machine that has incidents, or work that has waited for a minute.
+    """
+
+    causes: list[CauseExample]
+    """
+    A few of their causes, the most frequent first.
+    """
+    incidents: int
+    """
+    The number of its incidents.
+    """
+    long_wait: NotRequired[LongWait | None]
+    machine: str
+    """
+    The name of the machine.
+    """
+    waiting: int
+    """
+    The number of its pieces of waiting work, however long they have waited.
     """
 
 
@@ -6740,10 +7270,6 @@ class ClusterStatus(TypedDict):
     """
 
     backup: NotRequired[BackupStatus | None]
-    blocked_fan_outs: NotRequired[list[BlockedFanOut]]
-    """
-    Some of the fan-outs that cannot go on, a few for each machine; absent if none.
-    """
     cluster: NotRequired[str | None]
     """
     The id of the cluster to which the reporting node belongs: 32 hex digits. Absent until the
@@ -6789,6 +7315,10 @@ class ClusterStatus(TypedDict):
     """
     The number of voters, including voters that did not respond; absent if no member knows it.
     """
+    work_problems: NotRequired[list[WorkProblems]]
+    """
+    The machines with incidents or with work that has waited long, sorted by name; absent if none.
+    """
 
 
 class HistoryPage(TypedDict):
@@ -6818,7 +7348,7 @@ class HistoryPage(TypedDict):
     records: list[HistoryRecord]
     """
     The records of this page, sorted by revision. Within one revision, the transition comes
-    first, then the rejections.
+    first, then the rejections and incidents.
     """
     rejections_dropped: int
     """

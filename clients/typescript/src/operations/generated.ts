@@ -255,6 +255,20 @@ export class GeneratedCluster extends Group {
   }
 }
 
+export class GeneratedIncidents extends Group {
+  /**
+   * Counts the incidents and the waiting work of all machines.
+   *
+   * Covers only the machines that the caller may read.
+   *
+   * It needs the role `reader`.
+   */
+  async summary(options: ReadOptions = {}): Promise<Schemas["IncidentSummary"]> {
+    const request = { method: "GET", path: "/v1/incidents" } as const;
+    return this.api.send<Schemas["IncidentSummary"]>(request, options);
+  }
+}
+
 export class GeneratedMachines extends Group {
   /**
    * Resumes a machine that was suspended after a panic.

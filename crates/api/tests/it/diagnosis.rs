@@ -290,8 +290,41 @@ fn task_queues_are_reported_only_if_they_need_an_operator() {
     check(&with("/oldest_ready_ms", json!(1)), &[], "");
     check(&with("/paused", json!("operator")), &[], "");
     check(&with("/paused", json!("restore")), &["tasks_paused null"], "restored");
-    let both = ["tasks_failed null", "tasks_unpolled null"];
-    check(&with("/counts/failed", json!(1)), &both, "has 1 failed task");
+}
+
+#[test]
+fn incidents_are_reported_by_cause_with_a_command_that_is_safe_to_paste() {
+    let common =
+        json!({"kind": "task", "state": "A", "name": "send", "code": "denied", "count": 4});
+    let hostile = json!({"kind": "child", "name": "bill", "code": "'; reboot\n", "count": 1});
+    let problems = json!({
+        "machine": "mail", "incidents": 7, "waiting": 2,
+        "causes": [{"cause": common, "instance": "m1"}, {"cause": hostile}],
+        "long_wait": {"instance": "m2", "kind": "message", "name": "go", "reason": "quota", "waited_ms": 90_500},
+    });
+    let mut status = status(Some(1), [json!({}), json!({}), json!({})]);
+    status.work_problems.push(serde_json::from_value(problems).unwrap());
+    let expected = [
+        (
+            "mail has 4 incidents: the task send in A has failed with denied, for example in mail/m1",
+            "`quorate incident retry mail --kind task --state A --name send --code denied`",
+        ),
+        (
+            r"mail has 1 incident: the child bill has failed with '; reboot\n",
+            r"`quorate incident retry mail --kind child --name bill --code=''\''; reboot\n'`",
+        ),
+        ("mail has 2 incidents with other causes", "`quorate incident list mail`"),
+        (
+            "the message go of mail/m2 has waited 1m 30s for storage space (the oldest of 2)",
+            "`quorate incident list mail --waiting`",
+        ),
+    ];
+    let found = findings(&[status]);
+    assert_eq!(found.len(), expected.len(), "{found:#?}");
+    for (finding, (detail, command)) in found.iter().zip(expected) {
+        assert_eq!(finding.detail, detail);
+        assert!(finding.action.contains(command), "{}", finding.action);
+    }
 }
 
 #[test]

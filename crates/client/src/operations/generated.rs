@@ -247,6 +247,20 @@ impl Client {
         self.call(&operation).await
     }
 
+    /// Counts the incidents and the waiting work of all machines.
+    ///
+    /// Covers only the machines that the caller may read.
+    ///
+    /// It needs the role `reader`.
+    ///
+    /// # Errors
+    ///
+    /// The [common errors](Client#errors).
+    pub async fn incident_summary(&self) -> Result<IncidentSummary, ClientError> {
+        let operation = Operation::get(&["v1", "incidents"]);
+        self.call(&operation).await
+    }
+
     /// Resumes a machine that was suspended after a panic.
     ///
     /// If the cause of the panic is still there, all nodes stop again.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::Node;
 use quorate_api::feed::{EventFilter, Position};
 use quorate_machine::{FeedEvent, FeedPage, QueryError, Registry};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::error::Result;
@@ -27,6 +27,8 @@ pub(super) struct Hub {
     subscribers: Mutex<Subscribers>,
     /// Tells the task that there may be new events, or new subscribers.
     changed: Arc<Notify>,
+    /// Signals each event about an incident, and each part of the feed that the task has not read.
+    pub(super) incidents: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -59,7 +61,7 @@ impl Hub {
     /// The applier notifies `changed` of each entry. The node's status has the applied index too, but
     /// is up to 100 ms late.
     pub(super) fn new(changed: Arc<Notify>) -> Hub {
-        Hub { subscribers: Mutex::default(), changed }
+        Hub { subscribers: Mutex::default(), changed, incidents: watch::Sender::default() }
     }
 
     /// The position up to which all events have been distributed.
@@ -157,6 +159,7 @@ async fn read(node: &Node<Registry>, after: Option<Position>) -> Result<Option<U
 
 async fn run(hub: Arc<Hub>, node: Node<Registry>) {
     let mut after = None;
+    let incidents = EventFilter { incidents: true, ..EventFilter::default() };
     let mut last_cleanup = Instant::now();
     loop {
         let Ok(Some(Update { page, has_gap, is_last })) = read(&node, after).await else {
@@ -165,6 +168,9 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
             *hub.subscribers() = Subscribers::default();
             return;
         };
+        if after.is_none() || has_gap || page.events.iter().any(|event| event.matches(&incidents)) {
+            hub.incidents.send_replace(());
+        }
         {
             let mut subscribers = hub.subscribers();
             // The readers find out whether the gap concerns them when they catch up.

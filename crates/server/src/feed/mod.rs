@@ -1,4 +1,4 @@
-//! The change feed: every creation, transition, deletion and definition, in log order.
+//! The change feed: every creation, transition, deletion, definition and incident, in log order.
 //!
 //! The events are part of the replicated state. This module gets them to their consumers:
 //!
@@ -78,6 +78,12 @@ impl Feed {
         .await
     }
 
+    /// Returns a signal that any instance may have a new incident. It works only while the caller
+    /// follows the feed with a [`Reader`], but then covers all incidents since this call.
+    pub(crate) fn subscribe_to_incidents(&self) -> tokio::sync::watch::Receiver<()> {
+        self.hub.incidents.subscribe()
+    }
+
     /// Returns the state after a linearizable read. The feed has started in it.
     pub(crate) async fn current_view(&self) -> Result<View> {
         let view = self.node.read(Registry::view).await?;
@@ -127,6 +133,17 @@ pub(crate) fn resolve(
         }
     };
     position.ok_or(QueryError::UnknownPosition)
+}
+
+/// Refuses a filter that no event can match. A webhook that should page someone would stay silent.
+pub(crate) fn check_satisfiable(filter: &EventFilter) -> Result<()> {
+    if filter.incidents && filter.state.is_some() {
+        return Err(ApiError::invalid_argument(
+            "`incidents` cannot be combined with `state`",
+            "remove `state`, because an incident does not lead into a state",
+        ));
+    }
+    Ok(())
 }
 
 /// Converts a stored event for clients.

@@ -193,10 +193,13 @@ impl Quorate for GrpcApi {
     }
 
     async fn wait(&self, request: Request<pb::WaitRequest>) -> Reply<pb::WaitOutcome> {
-        let (context, pb::WaitRequest { machine, id, states, wait, from, timeout }) =
-            split(request)?;
+        let (
+            context,
+            pb::WaitRequest { machine, id, states, wait, from, timeout, ignore_incidents },
+        ) = split(request)?;
         let context = context.with_options(timeout, None)?;
-        reply(self.0.wait(&context, machine, id, WaitOptions { states, wait, from }).await?)
+        let options = WaitOptions { states, wait, from, ignore_incidents };
+        reply(self.0.wait(&context, machine, id, options).await?)
     }
 
     async fn get(&self, request: Request<pb::InstanceRequest>) -> Reply<pb::Instance> {
@@ -255,8 +258,8 @@ impl Quorate for GrpcApi {
     type WatchStream = Stream<pb::WatchResponse>;
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> Reply<Self::WatchStream> {
-        let (context, pb::WatchRequest { machine, id, state, from }) = split(request)?;
-        let filter = EventFilter { machine, id, state };
+        let (context, pb::WatchRequest { machine, id, state, incidents, from }) = split(request)?;
+        let filter = EventFilter { machine, id, state, incidents };
         let Subscription { items, interrupt } =
             self.0.watch(context, filter, from.as_deref()).await?;
         let mut response = Response::new(items.map_ok(Into::into).err_into().boxed());
@@ -265,9 +268,10 @@ impl Quorate for GrpcApi {
     }
 
     async fn list_events(&self, request: Request<pb::EventsRequest>) -> Reply<pb::RecentEvents> {
-        let (context, pb::EventsRequest { machine, id, state, limit, timeout }) = split(request)?;
+        let (context, pb::EventsRequest { machine, id, state, incidents, limit, timeout }) =
+            split(request)?;
         let context = context.with_options(timeout, None)?;
-        let filter = EventFilter { machine, id, state };
+        let filter = EventFilter { machine, id, state, incidents };
         reply(self.0.list_events(&context, filter, limit.map(i64::from)).await?)
     }
 

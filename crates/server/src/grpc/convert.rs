@@ -349,6 +349,11 @@ impl From<WaitOutcome> for pb::WaitOutcome {
             WaitOutcome::Deleted { state } => {
                 pb::WaitOutcome { state: Some(state), ..named("deleted") }
             }
+            WaitOutcome::Incident { state, incidents } => pb::WaitOutcome {
+                state: Some(state),
+                incidents: convert_all(incidents),
+                ..named("incident")
+            },
             WaitOutcome::TimedOut { position } => {
                 pb::WaitOutcome { position: Some(position.to_string()), ..named("timed_out") }
             }
@@ -373,8 +378,11 @@ impl From<Instance> for pb::Instance {
             timers,
             tasks,
             parent,
-            fan_outs,
+            invocations,
+            incidents,
+            waiting,
             deferred,
+            deferred_count,
             created_ms,
             since_ms,
             changed_ms,
@@ -395,8 +403,11 @@ impl From<Instance> for pb::Instance {
             timers: timers.into_iter().map(timer).collect(),
             tasks: convert_all(tasks),
             parent: parent.map(Into::into),
-            fan_outs: convert_all(fan_outs),
+            invocations: convert_all(invocations),
+            incidents: convert_all(incidents),
+            waiting: convert_all(waiting),
             deferred: convert_all(deferred),
+            deferred_count,
             created_ms,
             since_ms,
             changed_ms,
@@ -536,6 +547,14 @@ impl From<HistoryRecord> for pb::Record {
                 pb::Record { purged, ..record("deleted", from, None) }
             }
             HistoryKind::Defined => record("defined", None, None),
+            HistoryKind::Incident { action, incident, work, name, code } => pb::Record {
+                action: Some(action.as_str().to_owned()),
+                incident: Some(incident),
+                work: Some(work.as_str().to_owned()),
+                name: Some(name),
+                code: Some(code),
+                ..record("incident", None, None)
+            },
             HistoryKind::Other => record("other", None, None),
             HistoryKind::Rejected { event, to, state, code } => pb::Record {
                 event,
@@ -549,14 +568,13 @@ impl From<HistoryRecord> for pb::Record {
 
 impl From<Event> for pb::Event {
     fn from(Event { position, machine, id, record }: Event) -> Self {
-        // `state` and `code` belong to rejections, which are not in the feed.
+        // `state` belongs to rejections, which are not in the feed.
         let pb::Record {
             outcome,
             event,
             from,
             to,
             state: _,
-            code: _,
             revision,
             version,
             index,
@@ -573,6 +591,11 @@ impl From<Event> for pb::Event {
             cause,
             deferred_ms,
             purged,
+            action,
+            incident,
+            work,
+            name,
+            code,
         } = record.into();
         pb::Event {
             position: position.to_string(),
@@ -598,6 +621,11 @@ impl From<Event> for pb::Event {
             cause,
             deferred_ms,
             purged,
+            action,
+            incident,
+            work,
+            name,
+            code,
         }
     }
 }

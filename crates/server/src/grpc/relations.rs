@@ -1,19 +1,22 @@
-//! Converts parents, children, deferred events and causes, like [`convert`](super::convert).
+//! Converts parents, invocations, incidents, deferred events and causes, like [`convert`](super::convert).
 
-use quorate_api::relations::{ChildList, DeferredEvent, EventCause, FanOut, FanOutItem, Parent};
+use quorate_api::incident::{Incident, WaitingWork};
+use quorate_api::relations::{
+    ChildList, DeferredEvent, EventCause, Invocation, InvocationItem, Parent,
+};
 
 use super::convert::{convert_all, json_text, name_of};
 use super::proto as pb;
 
 impl From<Parent> for pb::Parent {
-    fn from(Parent { machine, id, fan_out, index, waiting }: Parent) -> Self {
-        pb::Parent { machine, id, fan_out, index, waiting }
+    fn from(Parent { machine, id, invocation, index, waiting }: Parent) -> Self {
+        pb::Parent { machine, id, invocation, index, waiting }
     }
 }
 
-impl From<FanOut> for pb::FanOut {
-    fn from(fan_out: FanOut) -> Self {
-        let FanOut {
+impl From<Invocation> for pb::Invocation {
+    fn from(invocation: Invocation) -> Self {
+        let Invocation {
             number,
             state,
             machine,
@@ -24,11 +27,12 @@ impl From<FanOut> for pb::FanOut {
             completed,
             failed,
             error,
-            problem,
-        } = fan_out;
+            name,
+            incidents,
+        } = invocation;
         let status = name_of(&status);
         let error = error.map(Into::into);
-        pb::FanOut {
+        pb::Invocation {
             number,
             state,
             machine,
@@ -39,7 +43,8 @@ impl From<FanOut> for pb::FanOut {
             completed,
             failed,
             error,
-            problem,
+            name,
+            incidents,
         }
     }
 }
@@ -50,13 +55,33 @@ impl From<ChildList> for pb::ChildList {
     }
 }
 
-impl From<FanOutItem> for pb::child_list::Item {
-    fn from(item: FanOutItem) -> Self {
-        let FanOutItem { fan_out, index, machine, task, id, status, output, error } = item;
+impl From<InvocationItem> for pb::child_list::Item {
+    fn from(item: InvocationItem) -> Self {
+        let InvocationItem {
+            invocation,
+            index,
+            machine,
+            task,
+            id,
+            status,
+            incident,
+            output,
+            error,
+        } = item;
         let status = name_of(&status);
         let output = output.map(json_text);
         let error = error.map(Into::into);
-        pb::child_list::Item { fan_out, index, machine, task, id, status, output, error }
+        pb::child_list::Item {
+            invocation,
+            index,
+            machine,
+            task,
+            id,
+            status,
+            incident,
+            output,
+            error,
+        }
     }
 }
 
@@ -69,5 +94,69 @@ impl From<DeferredEvent> for pb::DeferredEvent {
 impl From<EventCause> for pb::Cause {
     fn from(EventCause { kind, machine, id, revision }: EventCause) -> Self {
         pb::Cause { kind: name_of(&kind), machine, id, revision }
+    }
+}
+
+impl From<Incident> for pb::Incident {
+    fn from(incident: Incident) -> Self {
+        let Incident {
+            id,
+            machine,
+            instance,
+            kind,
+            state,
+            name,
+            target,
+            error,
+            created_ms,
+            failed_ms,
+            failures,
+        } = incident;
+        let kind = kind.as_str().to_owned();
+        let error = Some(error.into());
+        pb::Incident {
+            id,
+            machine,
+            instance,
+            kind,
+            state,
+            name,
+            target,
+            error,
+            created_ms,
+            failed_ms,
+            failures,
+        }
+    }
+}
+
+impl From<WaitingWork> for pb::WaitingWork {
+    fn from(work: WaitingWork) -> Self {
+        let WaitingWork {
+            machine,
+            instance,
+            kind,
+            state,
+            name,
+            target,
+            reason,
+            message,
+            since_ms,
+            held,
+        } = work;
+        let kind = kind.as_str().to_owned();
+        let reason = reason.as_str().to_owned();
+        pb::WaitingWork {
+            machine,
+            instance,
+            kind,
+            state,
+            name,
+            target,
+            reason,
+            message,
+            since_ms,
+            held,
+        }
     }
 }

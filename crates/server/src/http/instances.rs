@@ -246,7 +246,7 @@ async fn list_histories(
 
 /// List the children of an instance
 ///
-/// Lists the children and tasks that its fan-outs have started, with their outcomes.
+/// Lists the children and tasks that its invocations have started, with their outcomes.
 #[utoipa::path(
     get, path = "/v1/machines/{machine}/instances/{id}/children", tag = "instances",
     params(InstancePath, PageParams, ReadParams),
@@ -289,13 +289,16 @@ struct WaitParams {
     wait: Option<String>,
     /// Also count the changes since this position in the feed, or since this RFC 3339 time.
     from: Option<String>,
+    /// Keep waiting although the instance or one of its descendants has an incident.
+    #[serde(default, deserialize_with = "flag")]
+    ignore_incidents: bool,
 }
 
 /// Wait until an instance reaches a state
 #[utoipa::path(
     get, path = "/v1/machines/{machine}/instances/{id}/wait", tag = "instances",
     params(InstancePath, WaitParams, Timeout),
-    responses((status = 200, description = "The outcome is `reached`, `ended`, `deleted` or `timed_out`.", body = WaitOutcome)),
+    responses((status = 200, description = "The outcome is `reached`, `ended`, `deleted`, `incident` or `timed_out`.", body = WaitOutcome)),
     extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["Wait"]))),
 )]
 async fn wait(
@@ -305,7 +308,12 @@ async fn wait(
     Query(query): Query<WaitParams>,
 ) -> Result<Json<WaitOutcome>> {
     let states = query.state.iter().flat_map(|text| text.split(',')).map(str::to_owned).collect();
-    let options = WaitOptions { states, wait: query.wait, from: query.from };
+    let options = WaitOptions {
+        states,
+        wait: query.wait,
+        from: query.from,
+        ignore_incidents: query.ignore_incidents,
+    };
     service.wait(&context, path.machine, path.id, options).await.map(Json)
 }
 

@@ -14,6 +14,7 @@ mod batch;
 mod cluster;
 mod console;
 mod extract;
+mod incidents;
 mod instances;
 mod machines;
 pub(crate) mod openapi;
@@ -54,6 +55,7 @@ fn routes() -> OpenApiRouter<Service> {
         .merge(proposals::routes())
         .merge(batch::routes())
         .merge(tasks::routes())
+        .merge(incidents::routes())
         .merge(watch::routes())
         .merge(webhooks::routes())
         .merge(cluster::routes())

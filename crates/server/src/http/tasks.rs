@@ -3,9 +3,9 @@
 use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
 use quorate_api::task::{
-    Cancellations, Lease, Poll, Polled, Renew, Renewed, Report, ReportTasks, Reported, Resolve,
-    Resolved, Task, TaskList, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus,
-    UpdateTaskQueue, WaitForCancellations, WorkerList,
+    Cancellations, Lease, Poll, Polled, Renew, Renewed, Report, ReportTasks, Reported, Task,
+    TaskList, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus, UpdateTaskQueue,
+    WaitForCancellations, WorkerList,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,6 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(report_tasks))
         .routes(routes!(renew_leases))
         .routes(routes!(wait_for_cancellations))
-        .routes(routes!(resolve_tasks))
         .routes(routes!(list_tasks))
         .routes(routes!(get_task))
         .routes(routes!(list_task_queues))
@@ -121,24 +120,6 @@ async fn wait_for_cancellations(
         .wait_for_cancellations(&context, &path.machine, request, query.wait.as_deref())
         .await
         .map(|body| respond(&body))
-}
-
-/// Retry or complete failed tasks
-///
-/// Each request is one step. Repeat it until there is no `cursor`.
-#[utoipa::path(
-    post, path = "/v1/machines/{machine}/tasks/resolve", tag = "tasks",
-    params(MachinePath, Timeout, WriteHeaders), request_body = Resolve,
-    responses((status = 200, description = "The result of this step.", body = TaskResponse<Resolved>), Rejections),
-    extensions(("x-role" = json!("operator"))),
-)]
-async fn resolve_tasks(
-    State(service): State<Service>,
-    context: RequestContext,
-    Path(path): Path<MachinePath>,
-    Json(request): Json<Resolve>,
-) -> Result<Response> {
-    service.resolve_tasks(&context, &path.machine, request).await.map(|body| respond(&body))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -17,7 +17,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::extract::common::Timeout;
-use super::extract::{Json, Query};
+use super::extract::{Json, Query, flag};
 use super::response;
 use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
@@ -39,6 +39,9 @@ struct WatchParams {
     id: Option<String>,
     /// Only events that lead to this state or one of its descendants.
     state: Option<String>,
+    /// Only the events about incidents. It cannot be combined with `state`.
+    #[serde(default, deserialize_with = "flag")]
+    incidents: bool,
     /// Where to start: after a position, at `oldest`, or at an RFC 3339 time in UTC. By default,
     /// only new events are sent.
     from: Option<String>,
@@ -63,10 +66,11 @@ async fn watch(
     Query(query): Query<WatchParams>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let WatchParams { machine, id, state, from } = query;
+    let WatchParams { machine, id, state, incidents, from } = query;
     let from =
         single_header(&headers, "last-event-id")?.filter(|id| !id.is_empty()).or(from.as_deref());
-    let subscription = service.watch(context, EventFilter { machine, id, state }, from).await?;
+    let subscription =
+        service.watch(context, EventFilter { machine, id, state, incidents }, from).await?;
     let events = subscription.items.enumerate().map(|(index, item)| {
         let event = if index == 0 {
             sse::Event::default().retry(RETRY_DELAY)
@@ -100,6 +104,9 @@ struct EventParams {
     id: Option<String>,
     /// Only events that lead to this state or one of its descendants.
     state: Option<String>,
+    /// Only the events about incidents. It cannot be combined with `state`.
+    #[serde(default, deserialize_with = "flag")]
+    incidents: bool,
     /// The maximum number of events.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<i64>,
@@ -118,8 +125,11 @@ async fn list_events(
     context: RequestContext,
     Query(query): Query<EventParams>,
 ) -> Result<Json<RecentEvents>> {
-    let EventParams { machine, id, state, limit } = query;
-    service.list_events(&context, EventFilter { machine, id, state }, limit).await.map(Json)
+    let EventParams { machine, id, state, incidents, limit } = query;
+    service
+        .list_events(&context, EventFilter { machine, id, state, incidents }, limit)
+        .await
+        .map(Json)
 }
 
 fn end_event(reason: ApiError) -> Result<Frame<Bytes>, axum::Error> {

@@ -4,12 +4,14 @@
 //! - `machines`: definitions, diagrams, simulations and migrations
 //! - `instances`: creating, reading and changing instances
 //! - `tasks`: the calls of workers, and the administration of tasks
+//! - `incidents`: work that has failed or is waiting
 //! - `feed`: watches and webhooks
 //! - `admin`: the cluster and its settings
 //! - `request`: what all of these share
 
 mod admin;
 mod feed;
+mod incidents;
 mod instances;
 mod machines;
 mod request;

@@ -11,6 +11,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
+use quorate_api::incident::BlockedCounts;
 use quorate_api::task::TaskQueue;
 use quorate_machine::{Counted, QueryError, Series, StateUsage, View};
 
@@ -23,7 +24,8 @@ pub(crate) struct MachineMetrics {
     states: Mutex<Vec<StateUsage>>,
     counters: Mutex<Vec<(Series, u64)>>,
     queues: Mutex<Vec<TaskQueue>>,
-    outbox: Mutex<Vec<(String, u64)>>,
+    jobs: Mutex<Vec<(String, u64)>>,
+    blocked: Mutex<Vec<BlockedCounts>>,
 }
 
 impl MachineMetrics {
@@ -32,7 +34,8 @@ impl MachineMetrics {
     pub(crate) fn update(&self, view: &View) -> Result<(), QueryError> {
         let counters = view.counters();
         *self.counters.lock().unwrap_or_else(PoisonError::into_inner) = counters;
-        *self.outbox.lock().unwrap_or_else(PoisonError::into_inner) = view.outbox_lengths();
+        *self.jobs.lock().unwrap_or_else(PoisonError::into_inner) = view.queued_jobs();
+        *self.blocked.lock().unwrap_or_else(PoisonError::into_inner) = view.blocked_counts();
         let usage = view.state_usage();
         let mut states = self.states.lock().unwrap_or_else(PoisonError::into_inner);
         states.clear();
@@ -53,10 +56,12 @@ impl MachineMetrics {
         counters.retain(|(series, _)| is_visible(&series.machine));
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner).clone();
         queues.retain(|queue| is_visible(&queue.machine));
-        let mut outbox = self.outbox.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        outbox.retain(|(machine, _)| is_visible(machine));
+        let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        jobs.retain(|(machine, _)| is_visible(machine));
+        let mut blocked = self.blocked.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        blocked.retain(|counts| is_visible(&counts.machine));
         let mut registry = Registry::default();
-        registry.register_collector(Box::new(Scrape { states, counters, queues, outbox }));
+        registry.register_collector(Box::new(Scrape { states, counters, queues, jobs, blocked }));
         registry
     }
 }
@@ -67,7 +72,8 @@ struct Scrape {
     states: Vec<StateUsage>,
     counters: Vec<(Series, u64)>,
     queues: Vec<TaskQueue>,
-    outbox: Vec<(String, u64)>,
+    jobs: Vec<(String, u64)>,
+    blocked: Vec<BlockedCounts>,
 }
 
 impl Scrape {
@@ -95,16 +101,41 @@ impl Scrape {
         Ok(())
     }
 
-    fn encode_outbox(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Messages that wait for their delivery, by machine; absent if there are none";
-        let mut family =
-            encoder.encode_descriptor("quorate_outbox_messages", help, None, MetricType::Gauge)?;
-        for (machine, len) in &self.outbox {
-            let gauge = ConstGauge::new(i64::try_from(*len).unwrap_or(i64::MAX));
-            gauge.encode(family.encode_family(&[("machine", machine.as_str())])?)?;
-        }
-        Ok(())
+    fn encode_work(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        encode_counts(
+            encoder,
+            "quorate_incidents",
+            "Work that has failed and needs an operator, by machine; absent if there is none",
+            self.blocked.iter().map(|counts| (counts.machine.as_str(), counts.incidents)),
+        )?;
+        encode_counts(
+            encoder,
+            "quorate_waiting_work",
+            "Work that waits for a cause to pass, such as a full state, by machine; absent if there is none",
+            self.blocked.iter().map(|counts| (counts.machine.as_str(), counts.waiting)),
+        )?;
+        encode_counts(
+            encoder,
+            "quorate_queued_jobs",
+            "Messages and steps of invocations that wait for their turn, by machine; absent if there are none",
+            self.jobs.iter().map(|(machine, len)| (machine.as_str(), *len)),
+        )
     }
+}
+
+/// Encodes a gauge with one series for each machine whose count is not zero.
+fn encode_counts<'a>(
+    encoder: &mut DescriptorEncoder<'_>,
+    name: &str,
+    help: &str,
+    counts: impl Iterator<Item = (&'a str, u64)>,
+) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    for (machine, count) in counts.filter(|(_, count)| *count > 0) {
+        let gauge = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
+        gauge.encode(family.encode_family(&[("machine", machine)])?)?;
+    }
+    Ok(())
 }
 
 const TRANSITIONS: &str = "quorate_transitions";
@@ -128,7 +159,7 @@ fn describe(Series { machine, counted }: &Series) -> (&'static str, Vec<(&str, &
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         self.encode_states(&mut encoder)?;
-        self.encode_outbox(&mut encoder)?;
+        self.encode_work(&mut encoder)?;
         tasks::encode(&self.queues, &mut encoder)?;
         for (name, help) in [
             (TRANSITIONS, "Transitions applied, by machine, from, event and to"),

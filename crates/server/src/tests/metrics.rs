@@ -32,6 +32,7 @@ This page is generated. After changing a metric or an alert, run
 ## Machines and queues
 
 `quorate_state_*`, `quorate_transitions_total`, `quorate_task*` (except for the workers),
+`quorate_incidents`, `quorate_waiting_work`, `quorate_queued_jobs`,
 `quorate_rejections_total`, `quorate_timer_failures_total` and the metrics with the label `webhook`
 describe the replicated state. Every node reports the whole cluster, so combine nodes with `max`,
 never with `sum`:

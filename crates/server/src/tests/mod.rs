@@ -6,6 +6,7 @@ mod config;
 mod grpc;
 mod http;
 mod import;
+mod incidents;
 mod limits;
 mod links;
 mod metrics;

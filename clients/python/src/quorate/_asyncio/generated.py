@@ -267,6 +267,17 @@ class AsyncGenerated(AsyncBase):
         result = await self._call("POST", path("storage", "verify"))
         return cast(types.MaintenanceStarted, result)
 
+    async def incident_summary(self) -> types.IncidentSummary:
+        """Counts the incidents and the waiting work of all machines.
+
+        Covers only the machines that the caller may read.
+
+        It needs the role `reader`.
+        """
+        query = {"consistency": self._consistency}
+        result = await self._call("GET", path("incidents"), query=query)
+        return cast(types.IncidentSummary, result)
+
     async def resume_machine(self, machine: AnyMachine) -> types.MachineResumed:
         """Resumes a machine that was suspended after a panic.
 

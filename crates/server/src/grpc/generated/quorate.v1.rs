@@ -629,10 +629,13 @@ pub struct WaitRequest {
     pub from: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "6")]
     pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether to keep waiting although the instance or a descendant has an incident.
+    #[prost(bool, tag = "7")]
+    pub ignore_incidents: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WaitOutcome {
-    /// `reached`, `ended` (in another final state), `deleted` or `timed_out`.
+    /// `reached`, `ended` (in another final state), `deleted`, `incident` or `timed_out`.
     #[prost(string, tag = "1")]
     pub outcome: ::prost::alloc::string::String,
     #[prost(string, optional, tag = "2")]
@@ -646,6 +649,9 @@ pub struct WaitOutcome {
     /// After `timed_out`: send this as `from` to continue without missing a change.
     #[prost(string, optional, tag = "6")]
     pub position: ::core::option::Option<::prost::alloc::string::String>,
+    /// After `incident`: the `incidents` of the instance.
+    #[prost(message, repeated, tag = "7")]
+    pub incidents: ::prost::alloc::vec::Vec<Incident>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstanceRequest {
@@ -698,12 +704,77 @@ pub struct Instance {
     /// The instance that has invoked this one.
     #[prost(message, optional, tag = "17")]
     pub parent: ::core::option::Option<Parent>,
-    /// The fan-outs that are running or have ended recently, oldest first.
+    /// The invocations that are running or stopping, and then those that have ended and are kept.
     #[prost(message, repeated, tag = "18")]
-    pub fan_outs: ::prost::alloc::vec::Vec<FanOut>,
-    /// The deferred events, oldest first.
+    pub invocations: ::prost::alloc::vec::Vec<Invocation>,
+    /// The oldest 100 deferred events.
     #[prost(message, repeated, tag = "19")]
     pub deferred: ::prost::alloc::vec::Vec<DeferredEvent>,
+    /// The number of all deferred events; absent if there are none.
+    #[prost(uint64, optional, tag = "20")]
+    pub deferred_count: ::core::option::Option<u64>,
+    /// The oldest 20 incidents of the instance, and the oldest 20 of its descendants.
+    #[prost(message, repeated, tag = "21")]
+    pub incidents: ::prost::alloc::vec::Vec<Incident>,
+    /// The oldest 20 pieces of its work that are waiting.
+    #[prost(message, repeated, tag = "22")]
+    pub waiting: ::prost::alloc::vec::Vec<WaitingWork>,
+}
+/// Work that has failed in a way that its definition does not handle. If the caller may not read
+/// its machine, `instance` and `name` are empty, and the code of `error` is `redacted`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Incident {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub instance: ::prost::alloc::string::String,
+    /// `task`, `child`, `timer`, `message`, `deferred_event` or `transition`.
+    #[prost(string, tag = "4")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "5")]
+    pub state: ::core::option::Option<::prost::alloc::string::String>,
+    /// The name of the invocation, the timer or the event.
+    #[prost(string, tag = "6")]
+    pub name: ::prost::alloc::string::String,
+    /// The id of the task, or `MACHINE/ID` of the child or of the receiver of the message.
+    #[prost(string, optional, tag = "7")]
+    pub target: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "8")]
+    pub error: ::core::option::Option<TaskError>,
+    #[prost(uint64, tag = "9")]
+    pub created_ms: u64,
+    #[prost(uint64, tag = "10")]
+    pub failed_ms: u64,
+    #[prost(uint32, tag = "11")]
+    pub failures: u32,
+}
+/// Work that goes on by itself once its cause has passed. It is identified like an `Incident`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitingWork {
+    #[prost(string, tag = "1")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub instance: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "4")]
+    pub state: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "5")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "6")]
+    pub target: ::core::option::Option<::prost::alloc::string::String>,
+    /// `quota`, `limit`, `suspended`, `busy`, `invocation` or `cancel_rejected`.
+    #[prost(string, tag = "7")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(string, tag = "8")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "9")]
+    pub since_ms: u64,
+    /// The number of later messages between the same two instances that wait behind it.
+    #[prost(uint64, tag = "10")]
+    pub held: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Parent {
@@ -711,18 +782,18 @@ pub struct Parent {
     pub machine: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
-    /// The `number` of the parent's fan-out.
+    /// The `number` of the parent's invocation.
     #[prost(uint64, tag = "3")]
-    pub fan_out: u64,
+    pub invocation: u64,
     #[prost(uint32, tag = "4")]
     pub index: u32,
     /// Whether the parent still waits for the child's outcome.
     #[prost(bool, tag = "5")]
     pub waiting: bool,
 }
-/// One run of an `invoke` that has a `machine` or `forEach`, or is part of a list.
+/// One run of an `invoke`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FanOut {
+pub struct Invocation {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(string, tag = "2")]
@@ -744,9 +815,11 @@ pub struct FanOut {
     pub failed: u32,
     #[prost(message, optional, tag = "10")]
     pub error: ::core::option::Option<TaskError>,
-    /// Why it cannot go on, if it is blocked.
-    #[prost(string, optional, tag = "11")]
-    pub problem: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, tag = "11")]
+    pub name: ::prost::alloc::string::String,
+    /// How many items are incidents.
+    #[prost(uint32, tag = "12")]
+    pub incidents: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeferredEvent {
@@ -797,7 +870,7 @@ pub mod child_list {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Item {
         #[prost(uint64, tag = "1")]
-        pub fan_out: u64,
+        pub invocation: u64,
         #[prost(uint32, tag = "2")]
         pub index: u32,
         #[prost(string, optional, tag = "3")]
@@ -806,13 +879,17 @@ pub mod child_list {
         pub task: ::core::option::Option<::prost::alloc::string::String>,
         #[prost(string, optional, tag = "5")]
         pub id: ::core::option::Option<::prost::alloc::string::String>,
-        /// `running`, `cancelling`, `cancel_rejected`, `completed` or `failed`.
+        /// `running`, `cancelling`, `cancel_rejected`, `completed`, `failed`, `not_started`, `unknown`
+        /// or `incident`.
         #[prost(string, tag = "6")]
         pub status: ::prost::alloc::string::String,
         #[prost(string, optional, tag = "7")]
         pub output: ::core::option::Option<::prost::alloc::string::String>,
         #[prost(message, optional, tag = "8")]
         pub error: ::core::option::Option<super::TaskError>,
+        /// The id of its incident, if it is one.
+        #[prost(uint64, optional, tag = "9")]
+        pub incident: ::core::option::Option<u64>,
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1007,6 +1084,17 @@ pub struct Record {
     /// For `deleted`: whether the instance was purged.
     #[prost(bool, tag = "22")]
     pub purged: bool,
+    /// For `incident`: `raised`, `retried`, `resolved` or `discarded`.
+    #[prost(string, optional, tag = "23")]
+    pub action: ::core::option::Option<::prost::alloc::string::String>,
+    /// For `incident`: the id of the incident. `work` is its kind, `name` its name, and `code` that of
+    /// its error.
+    #[prost(uint64, optional, tag = "24")]
+    pub incident: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "25")]
+    pub work: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "26")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HistoryPage {
@@ -1064,6 +1152,9 @@ pub struct WatchRequest {
     /// time in UTC.
     #[prost(string, optional, tag = "4")]
     pub from: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only the events about incidents. It cannot be combined with `state`.
+    #[prost(bool, tag = "5")]
+    pub incidents: bool,
 }
 /// One message of the `Watch` stream.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1126,6 +1217,16 @@ pub struct Event {
     /// For `deleted`: the instance was purged, so a consumer should erase its own copies too.
     #[prost(bool, tag = "23")]
     pub purged: bool,
+    #[prost(string, optional, tag = "24")]
+    pub action: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "25")]
+    pub incident: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "26")]
+    pub work: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "27")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "28")]
+    pub code: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EventsRequest {
@@ -1139,6 +1240,9 @@ pub struct EventsRequest {
     pub limit: ::core::option::Option<u32>,
     #[prost(string, optional, tag = "5")]
     pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only the events about incidents. It cannot be combined with `state`.
+    #[prost(bool, tag = "6")]
+    pub incidents: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecentEvents {
@@ -1600,7 +1704,7 @@ pub mod quorate_client {
                 .insert(GrpcMethod::new("quorate.v1.Quorate", "ListHistories"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the children and tasks that the fan-outs of an instance have started.
+        /// Lists the children and tasks that the invocations of an instance have started.
         pub async fn list_children(
             &mut self,
             request: impl tonic::IntoRequest<super::ChildrenRequest>,
@@ -1800,7 +1904,7 @@ pub mod quorate_server {
             &self,
             request: tonic::Request<super::HistoriesRequest>,
         ) -> std::result::Result<tonic::Response<super::HistoryList>, tonic::Status>;
-        /// Lists the children and tasks that the fan-outs of an instance have started.
+        /// Lists the children and tasks that the invocations of an instance have started.
         async fn list_children(
             &self,
             request: tonic::Request<super::ChildrenRequest>,

@@ -74,7 +74,7 @@ impl Service {
         let (reports, queues, blocked, suspended, webhooks, time_zones, usage) = tokio::join!(
             self.node.cluster_status(timeout),
             with_timeout(Some(timeout), self.local_task_queues(context)),
-            with_timeout(Some(timeout), self.local_blocked_fan_outs(context)),
+            with_timeout(Some(timeout), self.local_work_problems(context, now_ms())),
             with_timeout(Some(timeout), self.local_suspensions(context)),
             self.feed.webhooks(&context.client, timeout),
             self.local_time_zones(timeout),
@@ -105,7 +105,7 @@ impl Service {
                 context.may_monitor(machine)
             }),
             task_problems: queues.iter().filter_map(|it| it.problems(log_time_ms)).collect(),
-            blocked_fan_outs: blocked.and_then(Result::ok).unwrap_or_default(),
+            work_problems: blocked.and_then(Result::ok).unwrap_or_default(),
             suspended_machines: suspended.and_then(Result::ok).unwrap_or_default(),
             storage: usage.map(|(_, storage)| storage),
             backup: self.backup_status(statuses().collect()),

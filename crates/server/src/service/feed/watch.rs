@@ -9,7 +9,7 @@ use quorate_machine::View;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use crate::error::{ApiError, Result};
-use crate::feed::{Reader, decode_event};
+use crate::feed::{Reader, check_satisfiable, decode_event};
 use crate::service::request::read::page_len;
 use crate::service::{RequestContext, Service, Subscription};
 
@@ -41,6 +41,7 @@ impl Service {
         from: Option<&str>,
     ) -> Result<Subscription<WatchItem>> {
         self.authorize_feed(&context, &filter)?;
+        check_satisfiable(&filter)?;
         let from = from.map(parse_start).transpose()?;
         let interrupt = self.register_interrupt(&context)?;
         let open = self.feed.open(context.client.clone(), filter.clone(), from);
@@ -72,6 +73,7 @@ impl Service {
         limit: Option<i64>,
     ) -> Result<RecentEvents> {
         self.authorize_feed(context, &filter)?;
+        check_satisfiable(&filter)?;
         let limit = page_len(limit)?;
         let caller = context.clone();
         let query = move |view: &View, _| {

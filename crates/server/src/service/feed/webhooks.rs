@@ -15,7 +15,7 @@ use quorate_machine::{
 };
 
 use crate::error::{ApiError, Result};
-use crate::feed::{decode_event, has_lost_events, resolve, webhook_statuses};
+use crate::feed::{check_satisfiable, decode_event, has_lost_events, resolve, webhook_statuses};
 use crate::net::url::parse_http_url;
 use crate::query;
 use crate::service::request::read::page_len;
@@ -48,6 +48,7 @@ impl Service {
         let current = view.webhooks().get(&name).map(|webhook| webhook.settings.clone());
         let max_attempts = max_attempts.or(current.as_ref().map(|it| it.max_attempts));
         let filter = filter.or(current.map(|it| it.filter)).unwrap_or_default();
+        check_satisfiable(&filter)?;
         let check = {
             let name = name.clone();
             let filter = filter.clone();

@@ -1,16 +1,15 @@
 //! The children of an instance.
 
 use quorate_api::access::Role;
-use quorate_api::relations::{Abandoned, Abandonment, BlockedFanOut, ChildList};
+use quorate_api::relations::{Abandoned, Abandonment, ChildList};
 use quorate_machine::{Command, Reply};
 
 use crate::error::{ApiError, Result};
-use crate::query;
 use crate::service::request::read::{decode_cursor, encode_cursor, page_len};
 use crate::service::{Page, Read, RequestContext, Service};
 
 impl Service {
-    /// Lists the children and tasks that the fan-outs of an instance have started.
+    /// Lists the children and tasks that the invocations of an instance have started.
     pub(crate) async fn list_children(
         &self,
         context: &RequestContext,
@@ -44,17 +43,5 @@ impl Service {
             Ok(_) => Err(ApiError::unexpected_reply()),
             Err(rejection) => Ok(Abandonment::Rejected(rejection)),
         }
-    }
-
-    /// The blocked fan-outs that the caller may monitor, as far as this node has applied the log.
-    pub(in crate::service) async fn local_blocked_fan_outs(
-        &self,
-        context: &RequestContext,
-    ) -> Result<Vec<BlockedFanOut>> {
-        let permit = self.lookups.acquire(context.client.clone()).await;
-        let view = query::local_view(&self.node).await?;
-        let mut blocked = query::run(permit, move || view.blocked_fan_outs()).await?;
-        blocked.retain(|it| context.may_monitor(&it.machine));
-        Ok(blocked)
     }
 }

@@ -26,7 +26,7 @@ use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{Page, Read, RequestContext, Service};
+use super::{Page, Read, RequestContext, Service, incidents};
 use crate::error::{ApiError, Result};
 use crate::feed::decode_record;
 use crate::query;
@@ -74,7 +74,10 @@ impl Service {
         id: String,
     ) -> Result<Read<Instance>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
-        self.look_up_recent(context, move |view| view.instance(&machine, &id)).await
+        let mut read =
+            self.look_up_recent(context, move |view| view.instance(&machine, &id)).await?;
+        incidents::redact(context, &mut read.value.incidents);
+        Ok(read)
     }
 
     pub(crate) async fn list_instances(

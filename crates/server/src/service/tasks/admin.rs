@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use quorate_api::access::Role;
 use quorate_api::task::{
-    Resolve, Resolved, Task, TaskId, TaskList, TaskQueue, TaskQueueList, TaskQueueUpdated,
-    TaskResponse, TaskStatus, UpdateTaskQueue, WorkerList,
+    Task, TaskId, TaskList, TaskQueue, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus,
+    UpdateTaskQueue, WorkerList,
 };
-use quorate_machine::task::{Operation, TaskReply};
+use quorate_machine::task::Operation;
 use quorate_machine::{QueryError, View};
 
 use super::respond;
@@ -46,27 +46,6 @@ impl Service {
             ApiError::invalid_argument(error.to_string(), "an instance lists the ids of its tasks")
         })?;
         self.look_up(context, move |view| view.task(&machine, id)).await
-    }
-
-    /// Retries or completes as many failed tasks as one log entry allows.
-    pub(crate) async fn resolve_tasks(
-        &self,
-        context: &RequestContext,
-        machine: &str,
-        request: Resolve,
-    ) -> Result<TaskResponse<Resolved>> {
-        self.authorize_machine(context, Role::Operator, machine)?;
-        let operation = Operation::try_from(request).map_err(|error| {
-            let hint = "send either `ids` or `task`, and the `cursor` of the last step unchanged";
-            ApiError::invalid_argument(error.to_string(), hint)
-        })?;
-        let reply = self.execute_task(context, self.task_command(machine, operation)?).await;
-        respond(reply.and_then(|reply| {
-            let TaskReply::Resolved(resolved) = reply else {
-                return Err(ApiError::unexpected_reply().into());
-            };
-            Ok(resolved.into())
-        }))
     }
 
     /// Pauses or resumes a queue, or overrides its limits.

@@ -240,7 +240,7 @@ fn count_reports(command: &Command) -> usize {
 }
 
 /// Removes the reason why a transition has failed. It can quote the context, which a worker may not
-/// read. The failed task keeps it for those who may.
+/// read. The incident keeps it for those who may.
 fn hide_instance(result: &mut ReportResult) {
     if let Some(error) = &mut result.error
         && error.code == error_code::TRANSITION_FAILED

@@ -65,8 +65,12 @@ async fn a_failed_transition_tells_the_worker_nothing_of_the_context() {
         version = 1
         initial = "Sending"
         context.account = { type = "string", default = "private" }
+        context.zero = { type = "int", default = 0 }
         [states]
-        Sending.invoke = { task = "send", input = { copies = "1" }, onDone = "Sent" }
+        Sending.invoke.task = "send"
+        Sending.invoke.input.copies = "1"
+        Sending.invoke.onDone = "Sent"
+        Sending.invoke.onError = { target = "Closed", guard = "1 / ctx.zero > 0" }
         Sent = { limit = { max = 1, per = "ctx.account" }, on.close = "Closed" }
         Closed.type = "final"
     "#;
@@ -74,14 +78,20 @@ async fn a_failed_transition_tells_the_worker_nothing_of_the_context() {
     cluster.define("mail", definition).await;
     cluster.create("mail", "0").await;
     cluster.create("mail", "1").await;
+    cluster.create("mail", "2").await;
 
-    let reports: Vec<_> = lease_all(&cluster).await.iter().map(complete).collect();
+    let leases = lease_all(&cluster).await;
+    let error = json!({ "code": "bounced", "message": "" });
+    let fail = json!({ "lease": leases[2], "action": "fail", "error": error, "permanent": true });
+    let reports = [complete(&leases[0]), complete(&leases[1]), fail];
     let response = cluster.check(call("tasks/report", &json!({ "reports": reports }))).await.1;
-    assert_eq!(response["results"][1]["error"]["code"], "transition_failed", "{response}");
-    assert!(!response.to_string().contains("private"), "{response}");
+    assert_eq!(response["results"][2]["error"]["code"], "transition_failed", "{response}");
 
-    let instance = cluster.get(&format!("{MACHINE}/instances/1")).await.1;
-    assert!(instance["tasks"][0]["error"].to_string().contains("private"), "{instance}");
+    for (id, field, detail) in [(1, "waiting", "private"), (2, "incidents", "zero")] {
+        assert!(!response.to_string().contains(detail), "{response}");
+        let instance = cluster.get(&format!("{MACHINE}/instances/{id}")).await.1;
+        assert!(instance[field].to_string().contains(detail), "{instance}");
+    }
 }
 
 /// If the retry waited instead, the task would be stuck until its lease ended.
@@ -198,7 +208,7 @@ async fn a_restore_pauses_the_tasks_and_ends_their_leases() {
 }
 
 #[tokio::test]
-async fn a_bad_output_fails_only_its_own_task_which_an_operator_can_complete() {
+async fn a_bad_output_fails_only_its_own_task_which_an_operator_can_resolve() {
     let outputs = [
         r#"{"id":7}"#.to_owned(),
         r#"{"id":"a","id":"b"}"#.to_owned(),
@@ -219,11 +229,12 @@ async fn a_bad_output_fails_only_its_own_task_which_an_operator_can_complete() {
     assert_eq!(response["results"][7]["result"], "completed", "{response}");
     let failed = cluster.get(&format!("{MACHINE}/tasks?status=failed")).await.1;
     assert_eq!(column(&json!(column(&failed["tasks"], "error")), "code"), ["output_invalid"; 7]);
-    assert!(has_finding(&cluster, "tasks_failed").await);
+    assert!(has_finding(&cluster, "incidents").await);
 
-    let resolve = json!({ "action": "complete", "task": "send", "output": { "id": "by hand" } });
-    assert_eq!(cluster.check(call("tasks/resolve", &resolve)).await.1["resolved"], 7);
-    assert!(!has_finding(&cluster, "tasks_failed").await);
+    let resolve =
+        json!({ "action": "resolve", "filter": { "name": "send" }, "output": { "id": "by hand" } });
+    assert_eq!(cluster.check(call("incidents/repair", &resolve)).await.1["repaired"], 7);
+    assert!(!has_finding(&cluster, "incidents").await);
 }
 
 #[tokio::test]
@@ -283,7 +294,7 @@ async fn bad_requests_get_clear_errors_and_change_no_task() {
         (poll_with("reports", json!([{ "lease": lease, "action": "done" }])), 400, "`complete`"),
         (poll("w", "?wait=soon"), 400, "wait"),
         (call("tasks/cancellations", &json!({ "worker": "" })), 400, "`worker`"),
-        (call("tasks/resolve", &json!({ "action": "retry" })), 400, "ids"),
+        (call("incidents/repair", &json!({ "action": "retry" })), 400, "ids"),
         (patch("task-queues/sned", json!({ "paused": true })), 404, "sned"),
         (patch("task-queues/send", no_window), 400, "per_ms"),
         (read("tasks?status=lost"), 400, "`failed`"),

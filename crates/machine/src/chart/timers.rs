@@ -60,6 +60,8 @@ pub(crate) struct Expiry {
     /// Why the first transition that has failed did so. A false guard is no failure, and a
     /// full state is one only if no other transition is taken or has failed.
     pub(crate) failure: Option<Reason>,
+    /// Whether a timeout leaves its state although none of its transitions has worked.
+    pub(crate) is_forced: bool,
     /// How a repeating timer goes on, unless the transition stops or restarts it.
     pub(crate) next: Option<RunningTimer>,
 }
@@ -74,14 +76,14 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
         Ok(recurrence) => recurrence,
         Err(reason) => {
             let next = Some(RunningTimer::off(due.id, eval.now_ms));
-            return Expiry { change: None, failure: Some(reason), next };
+            return Expiry { change: None, failure: Some(reason), is_forced: false, next };
         }
     };
     // The deadline may come from older rules of its time zone. If the new rules make it later,
     // firing now would run the same local time twice.
     let current = recurrence.start(due.id, due.started_ms, eval.meter);
     if current.at_ms > eval.now_ms {
-        return Expiry { change: None, failure: None, next: Some(current) };
+        return Expiry { change: None, failure: None, is_forced: false, next: Some(current) };
     }
     let next = Some(recurrence.restart(due, eval.now_ms, eval.meter));
     Expiry { next, ..take_transition(definition, eval, timer) }
@@ -114,21 +116,23 @@ fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Time
             break;
         }
         match take(transition) {
-            Ok(change) => return Expiry { change: Some(change), failure, next: None },
+            Ok(change) => {
+                return Expiry { change: Some(change), failure, is_forced: false, next: None };
+            }
             Err(reason) if reason.passes() => full_state = full_state.or(Some(reason)),
             Err(reason) => failure = failure.or(Some(reason)),
         }
     }
     let failure = failure.or(full_state);
     let Some(last) = timer.transitions.last().filter(|_| timer.kind == TimerKind::Timeout) else {
-        return Expiry { change: None, failure, next: None };
+        return Expiry { change: None, failure, is_forced: false, next: None };
     };
     // A timeout keeps its guarantee, with as much of its last transition as works.
     eval.meter.start_instance();
     let change = take(&Transition { assign: [].into(), ..last.clone() })
         .or_else(|_| Macrostep::new(definition, eval, Mode::Forced).expire(last))
         .expect("a forced macrostep cannot fail");
-    Expiry { change: Some(change), failure, next: None }
+    Expiry { change: Some(change), failure, is_forced: true, next: None }
 }
 
 /// An instance before it migrates from one version to the next.

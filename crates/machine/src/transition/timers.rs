@@ -152,8 +152,9 @@ impl Apply<'_> {
         let mut eval = self.db.eval_context(instance, entry, None, meter);
         // The caller of the command that finds a timer overdue has nothing to do with it.
         eval.actor = None;
-        let Expiry { change, failure, next } = timers::expire(&definition, &eval, due);
-        self.settle_timer(instance, due, failure, change.is_some());
+        let expiry = timers::expire(&definition, &eval, due);
+        self.settle_timer(instance, due, &expiry);
+        let Expiry { change, next, .. } = expiry;
         let after_pause_ms = entry.timestamp_ms.saturating_add(LOOP_PAUSE_MS);
         let Some(mut change) = change else {
             let earliest_ms = if is_loop { after_pause_ms } else { 0 };
@@ -174,23 +175,17 @@ impl Apply<'_> {
         self.write_transition(instance, Cause::Timer(id), change, Details::default());
     }
 
-    /// Deals with the failure of an expired timer, or with its success after an earlier failure. `moves` says
-    /// whether the timer takes a transition.
-    fn settle_timer(
-        &mut self,
-        instance: &mut Instance<'_>,
-        due: RunningTimer,
-        failure: Option<Reason>,
-        moves: bool,
-    ) {
+    /// Deals with the failure of an expired timer, or with its success after an earlier failure.
+    fn settle_timer(&mut self, instance: &mut Instance<'_>, due: RunningTimer, expiry: &Expiry) {
+        let moves = expiry.change.is_some();
         let step = Step::Timer(due.id);
         // A later occurrence of a repeating timer does not make up for one that has failed.
         let earlier =
             instance.stalled(step).filter(|it| it.hold.is_incident() && it.timer != Some(due));
-        if earlier.is_none() && (moves || failure.is_none()) {
+        if earlier.is_none() && (moves || expiry.failure.is_none()) {
             self.lift_stalled(instance, |other| other == step);
         }
-        let Some(reason) = failure else { return };
+        let Some(reason) = expiry.failure.clone() else { return };
 
         let definition = Arc::clone(&instance.definition);
         let timer = definition.timer(due.id);
@@ -198,7 +193,7 @@ impl Apply<'_> {
         if moves || !reason.passes() {
             self.db.statistics.count_timer_failure(instance.machine_id, &definition, due.id);
         }
-        if moves && timer.kind != TimerKind::Timeout {
+        if moves && !expiry.is_forced {
             // The definition has a further transition for this case.
             let trigger = Trigger::Event(timers::label(timer));
             self.record_rejection(instance, &trigger, reason.code(), Details::default());

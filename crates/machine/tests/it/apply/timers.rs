@@ -14,6 +14,9 @@ impl Chart {
             if let HistoryKind::Rejected { event, code, .. } = &kind {
                 return Some(format!("{} {}", event.as_ref()?, code.as_str()));
             }
+            if let HistoryKind::Incident { name, .. } = &kind {
+                return Some(format!("incident {name}"));
+            }
             let HistoryKind::TimedOut { timer, to, .. } = kind else { return None };
             Some(format!("{timer} -> {to}"))
         };
@@ -141,7 +144,7 @@ fn a_failed_assignment_of_a_timer_is_recorded_and_the_next_transition_is_tried()
 }
 
 #[test]
-fn an_after_timer_is_spent_if_its_assignment_or_its_chain_fails() {
+fn an_after_timer_is_an_incident_if_its_assignment_or_its_chain_fails() {
     let mut chart = Chart::new(
         r#"
         initial = "A"
@@ -151,7 +154,7 @@ fn an_after_timer_is_spent_if_its_assignment_or_its_chain_fails() {
         "#,
     );
     chart.wait_minutes(3);
-    assert_eq!(chart.fired(), ["(after 1m) invariant_violated", "(after 2m) cost_exceeded"]);
+    assert_eq!(chart.fired(), ["incident 1m", "incident 2m"]);
     assert_eq!((&*chart.get().state, chart.get().revision, chart.running().len()), ("A", 1, 0));
     assert_eq!(chart.failures(), ["A 1m 1", "A 2m 1"]);
 }
@@ -169,7 +172,7 @@ fn a_timeout_takes_its_last_transition_without_the_assignments_if_all_fail() {
             "#
         ));
         chart.wait_minutes(1);
-        assert_eq!(chart.fired(), ["(timeout) invariant_violated", &format!("timeout -> {state}")]);
+        assert_eq!(chart.fired(), [&format!("timeout -> {state}"), "incident timeout"]);
         assert_eq!(chart.log(), log);
     }
 }
@@ -226,16 +229,16 @@ fn a_loop_of_overdue_timers_pauses_for_a_second_after_a_hundred() {
 #[test]
 fn many_looping_instances_take_turns_within_the_budget_of_an_entry() {
     let mut chart = Chart::define(LOOP);
-    (0..60).for_each(|id| drop(chart.driver.line(&format!("create m/{id}"))));
+    (0..120).for_each(|id| drop(chart.driver.line(&format!("create m/{id}"))));
     let fired = |chart: &Chart| {
         let revision =
             |id: u32| chart.driver.registry.instance("m", &id.to_string()).unwrap().revision;
-        (0..60).filter(|id| revision(*id) > 1).count()
+        (0..120).filter(|id| revision(*id) > 1).count()
     };
     chart.driver.wake();
-    assert!((1..30).contains(&fired(&chart)), "{}", fired(&chart));
+    assert!((1..60).contains(&fired(&chart)), "{}", fired(&chart));
     (0..3).for_each(|_| chart.driver.wake());
-    assert_eq!(fired(&chart), 60);
+    assert_eq!(fired(&chart), 120);
 }
 
 #[test]

@@ -51,6 +51,8 @@ impl Apply<'_> {
         let Err(failure) = self.try_remedy(run, index, remedy, create) else { return Ok(()) };
         let mut item = self.item_of(run, index);
         let incident = item.hold.filter(|hold| hold.is_incident());
+        let has_failed_again =
+            matches!(remedy, Remedy::Retry { .. }) && !failure.is_failure_of_work();
         if failure.passes() {
             let job = Job::RepairItem(run.item_key(index));
             item.retried = incident.or(item.retried);
@@ -62,9 +64,10 @@ impl Apply<'_> {
             ));
             self.save_item(run, item);
         } else if let ItemStatus::Incident(Outcome { kind, .. }) = item.status
-            && incident.is_none()
+            && (has_failed_again || incident.is_none())
         {
-            // The retry has waited, so its operator has gone.
+            // The incident shows the latest bad input or output. After a retry that has waited, it also
+            // shows a refusal, because the operator has gone.
             self.raise_on_item(run, item, kind, failure);
         } else {
             return Err(failure);

@@ -23,8 +23,8 @@ pub(super) struct Round {
     /// The round ends with this number, so that new arrivals cannot keep it from returning to the oldest
     /// work.
     last: u64,
-    /// The count of changes when the round began.
-    changes: u64,
+    /// The count of changes when the round began. `None` before the first round.
+    changes: Option<u64>,
     /// The log time at which the last pause began.
     paused_ms: u64,
 }
@@ -32,7 +32,10 @@ pub(super) struct Round {
 impl BlockedWork {
     /// Notes something that may have ended a wait.
     pub(crate) fn note_change(&mut self) {
-        self.changes += 1;
+        // While nothing is blocked, a rejected command leaves no trace in the state.
+        if !self.machines.is_empty() {
+            self.changes += 1;
+        }
     }
 
     /// Returns each machine that will try its waiting work again, with the log time for that.
@@ -45,7 +48,7 @@ impl BlockedWork {
     ) -> impl Iterator<Item = (&Arc<str>, u64)> {
         self.machines.iter().filter(|(_, backlog)| backlog.waiting > 0).filter_map(
             move |(name, Backlog { round, .. })| {
-                let is_resting = round.next == 0 && round.changes == self.changes;
+                let is_resting = round.next == 0 && round.changes == Some(self.changes);
                 let delay_ms = if is_resting { max_rest_ms? } else { pause_ms };
                 // After a restore, the pause may seem to begin in the future.
                 let at_ms = if round.paused_ms > now_ms {
@@ -64,7 +67,7 @@ impl BlockedWriter<'_> {
     pub(crate) fn next_waiting(&mut self, machine: &str) -> Option<Blocked> {
         let round = &mut self.work.machines.get_mut(machine)?.round;
         if round.next == 0 {
-            round.changes = self.work.changes;
+            round.changes = Some(self.work.changes);
             round.last = self.work.last_number;
         }
         let key = |number| records_of(machine, Status::Waiting).number(number);

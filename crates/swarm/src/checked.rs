@@ -29,8 +29,9 @@ const MAX_ENTRIES_UNTIL_REST: usize = 200_000;
 /// Far more than it takes to delete the instances of a machine one at a time.
 const MAX_BULK_DELETIONS: usize = 5_000;
 
-/// Machines that are still busy after this many timer entries are taken to be in a loop.
+/// Machines that are still busy after this many timer entries, or transitions, are taken to be in a loop.
 const MAX_ENTRIES_TO_SETTLE: usize = 60;
+const MAX_TRANSITIONS_TO_SETTLE: u64 = 100;
 
 /// Longer than any pause that slows a loop down.
 const LONG_PAUSE_MS: u64 = 70_000;
@@ -168,6 +169,7 @@ impl Checked {
 
     /// Applies timer entries until no work can go on, and checks the reasons for that.
     pub(crate) fn settle(&mut self, mut now_ms: u64) -> Result<(), Violation> {
+        let max_transitions = self.registry.activity().transitions + MAX_TRANSITIONS_TO_SETTLE;
         for _ in 0..MAX_ENTRIES_TO_SETTLE {
             let horizon_ms = now_ms + self.limits.retry_pause_ms;
             let Some(at_ms) = self.registry.wake_at_ms().filter(|at_ms| *at_ms <= horizon_ms)
@@ -179,7 +181,7 @@ impl Checked {
             };
             now_ms = at_ms.max(now_ms + 1);
             self.wake(self.next_entry(now_ms))?;
-            if self.has_run_away() {
+            if self.has_run_away() || self.registry.activity().transitions > max_transitions {
                 break;
             }
         }
@@ -188,7 +190,7 @@ impl Checked {
 
     /// Machines can breed or loop without end. More of the same would only take time.
     pub(crate) fn has_run_away(&self) -> bool {
-        self.registry.instances() > 200 || self.registry.activity().transitions > 10_000
+        self.registry.instances() > 200 || self.registry.activity().transitions > 5_000
     }
 
     /// Removes the causes of waiting that an operator can remove, and settles.

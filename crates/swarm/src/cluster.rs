@@ -23,14 +23,21 @@ use quorate_sim::workload::ledger::Append;
 use quorate_sim::workload::request::ClientId;
 use quorate_sim::world::World;
 use quorate_sim::world::trace::TraceMode;
+use strum::VariantArray;
 
 use crate::checked::{self, Checked, decode, encode};
 use crate::commands::{Clients, Subject};
 use crate::definitions::MACHINES;
+use crate::ledger::{Counter, Ledger};
 use crate::pick;
 use crate::setup::{Scale, Setup};
 
 /// What many runs together must have done at least once.
+pub fn expected_counters() -> Vec<&'static str> {
+    COUNTERS.into_iter().chain(Counter::VARIANTS.iter().map(Into::into)).collect()
+}
+
+/// What every run does.
 pub const COUNTERS: [&str; 3] = [COMMANDS, TIMER_ENTRIES, TRANSITIONS];
 
 const COMMANDS: &str = "swarm: commands";
@@ -97,7 +104,7 @@ struct Swarm {
     reference: Checked,
     results: BTreeMap<Position, Outcome>,
     /// It runs only once, because the simulator checks that all nodes have the same state.
-    final_check: OnceCell<Result<(), Violation>>,
+    final_check: OnceCell<Result<Option<Ledger>, Violation>>,
 }
 
 impl Swarm {
@@ -118,7 +125,8 @@ impl Swarm {
         }
     }
 
-    fn check_copy_of(&self, node: &Node) -> Result<(), Violation> {
+    /// Returns the ledger as it is once the copy has come to rest.
+    fn check_copy_of(&self, node: &Node) -> Result<Option<Ledger>, Violation> {
         let mut copy = Checked::new(&self.setup.limits);
         let snapshot = checked::snapshot(&node.registry);
         copy.registry.restore(&mut &snapshot[..]).expect("it was just written");
@@ -127,7 +135,9 @@ impl Swarm {
         copy.settle(copy.last.timestamp_ms)?;
         copy.recover()?;
         copy.audit()?;
-        copy.delete_everything()
+        let ledger = copy.ledger.take();
+        copy.delete_everything()?;
+        Ok(ledger)
     }
 }
 
@@ -208,11 +218,22 @@ impl Extension for Swarm {
 
     fn counters(&self) -> BTreeMap<&'static str, u64> {
         let commands = self.results.values().filter(|it| it.reply.is_some()).count();
-        BTreeMap::from([
+        let mut counters = BTreeMap::from([
             (COMMANDS, commands as u64),
             (TIMER_ENTRIES, (self.results.len() - commands) as u64),
             (TRANSITIONS, self.reference.registry.activity().transitions),
-        ])
+        ]);
+        let checked = self
+            .reference
+            .ledger
+            .iter()
+            .chain(self.final_check.get().into_iter().flatten().flatten());
+        counters.extend(
+            checked
+                .flat_map(|it| &it.counters)
+                .map(|(counter, count)| (<&str>::from(counter), *count)),
+        );
+        counters
     }
 
     fn check_final(
@@ -221,7 +242,11 @@ impl Extension for Swarm {
         _: u64,
         machine: &dyn ExtensionMachine,
     ) -> Result<(), Violation> {
-        self.final_check.get_or_init(|| self.check_copy_of(downcast(machine))).clone()
+        self.final_check
+            .get_or_init(|| self.check_copy_of(downcast(machine)))
+            .as_ref()
+            .map(|_| ())
+            .map_err(Clone::clone)
     }
 }
 

@@ -11,6 +11,7 @@ use quorate_machine::{DefineOutcome, Reply, TableOutcome, View};
 use strum::VariantArray;
 
 use crate::commands::{Kind, Subject};
+use crate::ledger::{Counter, Ledger};
 
 /// Something that is true of an instance, its machine or the cluster. Several can hold at once.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
@@ -120,6 +121,7 @@ pub struct Coverage {
     pub accepted: u64,
     pairs: BTreeMap<(Kind, Situation), u64>,
     accepted_kinds: BTreeSet<Kind>,
+    checked: BTreeMap<Counter, u64>,
 }
 
 impl Coverage {
@@ -146,9 +148,22 @@ impl Coverage {
         }
     }
 
-    /// Describes each pair that was never hit, and each kind of command that was never accepted.
+    pub(crate) fn count_ledger(&mut self, ledger: &Ledger) {
+        for (counter, count) in &ledger.counters {
+            *self.checked.entry(*counter).or_default() += count;
+        }
+    }
+
+    /// Describes how often the ledger has checked each kind of work.
+    pub fn describe_ledger(&self) -> String {
+        format!("{:?}", self.checked)
+    }
+
+    /// Describes each pair that was never hit, each kind of command that was never accepted, and each kind
+    /// of work that the ledger has never checked.
     pub fn gaps(&self) -> Vec<String> {
-        let mut gaps = Vec::new();
+        let unchecked = Counter::VARIANTS.iter().filter(|it| !self.checked.contains_key(it));
+        let mut gaps: Vec<_> = unchecked.map(|it| format!("the ledger never saw {it:?}")).collect();
         for kind in Kind::VARIANTS {
             let missed =
                 Situation::VARIANTS.iter().filter(|it| !self.pairs.contains_key(&(*kind, **it)));

@@ -74,6 +74,7 @@ fn main() -> ExitCode {
         max_cost.peak_bytes >> 20,
         max_cost.allocated_bytes >> 20
     );
+    println!("the ledger has checked {}", coverage.describe_ledger());
     let gaps = if args.require_coverage { coverage.gaps() } else { Vec::new() };
     gaps.iter().for_each(|gap| println!("{gap}"));
     if !signatures.is_empty() || !gaps.is_empty() {

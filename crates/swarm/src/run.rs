@@ -229,7 +229,10 @@ impl Runner {
             Action::Audit => checked.audit()?,
             Action::Settle => checked.settle(time_ms)?,
             Action::Recover => checked.recover()?,
-            Action::DeleteEverything => checked.delete_everything()?,
+            Action::DeleteEverything => {
+                checked.ledger.iter().for_each(|ledger| self.coverage.count_ledger(ledger));
+                checked.delete_everything()?;
+            }
         }
         Ok(())
     }

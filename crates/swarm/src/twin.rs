@@ -18,6 +18,9 @@ use crate::setup::Setup;
 
 const EQUAL: &str = "equivalent runs have equal results";
 
+/// The pause of a loop through `invoke.stopped`, which any revision ends.
+const LOOP_PAUSE_MS: u64 = 1_000;
+
 /// How the twin differs.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, VariantArray)]
 pub(crate) enum Variant {
@@ -152,6 +155,8 @@ impl Twin {
                 .map(|it| it.kind)
                 .chain(instance.waiting.iter().map(|it| it.kind));
             latest.may_continue(leaf)
+                || (latest.handles_stopped(leaf)
+                    && instance.changed_ms + LOOP_PAUSE_MS >= entry.timestamp_ms)
                 || instance.incidents.len() >= 20
                 || kinds.any(|kind| matches!(kind, WorkKind::Timer | WorkKind::Transition))
                 || instance

@@ -14,7 +14,7 @@ use quorate_machine::{
     STOPPED_EVENT, StateId, Trigger, View,
 };
 
-use super::{Account, Address, Check, Ledger, address};
+use super::{Account, Address, Check, Counter, Ledger, address};
 use crate::checked;
 
 pub(super) type Record = HistoryRecord<String>;
@@ -149,22 +149,33 @@ impl Ledger {
         event: &str,
         command: Option<&Command>,
     ) -> Check {
-        match &record.cause {
-            Some(cause) if cause.kind == EventCauseKind::Parent => self.check_cancellation(address),
-            Some(cause) => {
-                self.messages.deliver(cause, address, &self.instances[address], event, record)
+        let (counter, result) = match &record.cause {
+            Some(cause) if cause.kind == EventCauseKind::Parent => {
+                (Counter::ChildCancelled, self.check_cancellation(address))
             }
-            None if event == SEND_REJECTED_EVENT => self.messages.note_return(address, record),
-            None if event == STOPPED_EVENT => self.check_stopped(view, address, record),
-            None if event.starts_with('(') => self.check_outcome(view, address, event, record),
+            Some(cause) => (
+                Counter::MessageDelivered,
+                self.messages.deliver(cause, address, &self.instances[address], event, record),
+            ),
+            None if event == SEND_REJECTED_EVENT => {
+                (Counter::MessageRejected, self.messages.note_return(address, record))
+            }
+            None if event == STOPPED_EVENT => {
+                (Counter::ParentStopped, self.check_stopped(view, address, record))
+            }
+            None if event.starts_with('(') => {
+                (Counter::ParentTold, self.check_outcome(view, address, event, record))
+            }
             // Without a caller, it can only be a deferred event that an operator has retried.
             None if record.deferred_ms.is_some()
                 || matches!(command, None | Some(Command::Repair(_))) =>
             {
-                self.deferred.release(address, event, record)
+                (Counter::EventReleased, self.deferred.release(address, event, record))
             }
-            None => Ok(()),
-        }
+            None => return Ok(()),
+        };
+        self.count(counter);
+        result
     }
 
     /// Notes the work that a revision causes and cancels. `forced` is the target of an operator.
@@ -274,6 +285,9 @@ impl Ledger {
         name: &str,
     ) {
         self.touched.insert(address.clone());
+        if action != IncidentAction::Raised {
+            self.count(Counter::IncidentRepaired);
+        }
         if action != IncidentAction::Discarded {
             return;
         }

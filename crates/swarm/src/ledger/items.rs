@@ -12,7 +12,8 @@ use quorate_sim::check::Violation;
 use super::feed::steps_of;
 use super::runs::{Run, TOLD_ONCE};
 use super::{
-    Address, Backlog, Check, Described, Ledger, RunId, address, all_pages, describe, parse_address,
+    Address, Backlog, Check, Counter, Described, Ledger, RunId, address, all_pages, describe,
+    parse_address,
 };
 use crate::definitions::MACHINES;
 
@@ -221,6 +222,7 @@ impl Ledger {
             "a cancelled task has gone on: {lease} is {status:?} in {run:?}"
         );
         self.touched.insert(run.parent.clone());
+        self.count(Counter::TaskReported);
         Ok(())
     }
 
@@ -317,7 +319,7 @@ impl Ledger {
             run.items.values().flat_map(|it| &it.child).filter(|it| !it.has_ended()).count();
         let has_room = run.declared().max_concurrency.is_none_or(|max| running < max as usize);
         ensure!(
-            has_room || run.is_repaired || (run.abandons() && !link.waiting),
+            has_room || (run.abandons() && !link.waiting),
             ONCE,
             "more than `maxConcurrency` children run: {run:?}"
         );
@@ -328,6 +330,7 @@ impl Ledger {
             ONCE,
             "a child is repeated: {address:?} in {run:?}"
         );
+        self.count(Counter::ChildCreated);
         Ok(Some((id, link.index)))
     }
 
@@ -360,7 +363,13 @@ impl Ledger {
             });
             is_at_work || waits_to_reach(backlog, &child.address, &run.parent)
         });
-        ensure!(will_report, TOLD_ONCE, "the outcome of a child has vanished: {item:?} in {run:?}");
+        // An item that an operator has retried counts as running while it waits for a place.
+        let waits_for_place = run.is_repaired && backlog.has(&run.parent, &run.declared().name);
+        ensure!(
+            will_report || waits_for_place,
+            TOLD_ONCE,
+            "the outcome of a child has vanished: {item:?} in {run:?}"
+        );
         Ok(())
     }
 

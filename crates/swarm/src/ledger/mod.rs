@@ -43,6 +43,7 @@ use quorate_definition::Handler;
 use quorate_machine::{Command, Definition, LogPosition, Remedy, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
+use strum::{IntoStaticStr, VariantArray};
 
 use crate::definitions::{MACHINES, journal};
 
@@ -53,6 +54,22 @@ type Address = (&'static str, String);
 
 /// An index into [`Ledger::runs`].
 type RunId = usize;
+
+/// What the ledger has checked. Many runs together must have done each at least once.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray, IntoStaticStr)]
+#[strum(prefix = "ledger: ")]
+pub(crate) enum Counter {
+    MessageDelivered,
+    MessageRejected,
+    EventReleased,
+    ChildCreated,
+    ChildCancelled,
+    TaskReported,
+    ParentTold,
+    ParentStopped,
+    IncidentRepaired,
+    WaitExplained,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
@@ -72,6 +89,7 @@ pub(crate) struct Ledger {
     messages: messages::Messages,
     deferred: deferred::DeferredEvents,
     turns: rest::Turns,
+    pub(crate) counters: BTreeMap<Counter, u64>,
 }
 
 /// What the ledger knows about an instance that exists.
@@ -228,6 +246,10 @@ impl Ledger {
         self.check_touched(view)
     }
 
+    fn count(&mut self, counter: Counter) {
+        *self.counters.entry(counter).or_default() += 1;
+    }
+
     fn begin(&mut self, entry: &Context) {
         if entry.timestamp_ms < self.now_ms {
             self.deferred.has_time_gone_back = true;
@@ -239,13 +261,21 @@ impl Ledger {
 
     fn check_touched(&mut self, view: &View) -> Check {
         for address in std::mem::take(&mut self.touched) {
-            if self
-                .instances
-                .get(&address)
-                .is_some_and(|it| !it.definition.invocations().is_empty())
-            {
-                self.check_runs(view, &address, &describe(view, &address))?;
-            }
+            let Some(account) = self.instances.get(&address).filter(|it| !it.active.is_empty())
+            else {
+                continue;
+            };
+            // An instance in a loop can keep hundreds of older runs, which are left to `check_all`.
+            let relevant = account
+                .active
+                .iter()
+                .flat_map(|id| [Some(*id), self.runs[*id].source])
+                .flatten()
+                .collect::<Vec<_>>();
+            let instance = describe(view, &address);
+            self.identify_runs(&address, &instance)?;
+            let first = relevant.iter().filter_map(|id| self.runs[*id].number).min().unwrap_or(0);
+            self.check_runs(view, &address, &instance, first)?;
         }
         Ok(())
     }
@@ -259,7 +289,8 @@ impl Ledger {
         let described: Described =
             self.instances.keys().map(|it| (it.clone(), describe(view, it))).collect();
         for (address, instance) in &described {
-            self.check_runs(view, address, instance)?;
+            self.identify_runs(address, instance)?;
+            self.check_runs(view, address, instance, 0)?;
             self.instances[address].check_timers(address, instance, backlog)?;
         }
         self.messages.balance(&described, backlog)?;

@@ -10,7 +10,9 @@ use quorate_machine::{
 use quorate_replica::state_machine::{Context, StateMachine};
 
 use super::feed::Record;
-use super::{Address, Backlog, Check, Described, Ledger, address, machine_named, parse_address};
+use super::{
+    Address, Backlog, Check, Counter, Described, Ledger, address, machine_named, parse_address,
+};
 use crate::definitions::MACHINES;
 
 const TRUE_REASON: &str = "at rest, each reason for waiting is true";
@@ -29,6 +31,7 @@ impl Ledger {
         }
         ensure!(backlog.busy.is_empty(), TRUE_REASON, "jobs are left: {:?}", backlog.busy);
         for work in &backlog.waiting {
+            self.count(Counter::WaitExplained);
             let owner = address(&work.machine, &work.instance);
             let target = parse_address(work.target.as_deref()).unwrap_or(owner.clone());
             let is_true = match work.reason {
@@ -43,13 +46,7 @@ impl Ledger {
                 WaitReason::Suspended => false,
                 WaitReason::Busy => waits_to_release(backlog, &target),
                 WaitReason::Invocation => has_unfinished_items(described, backlog, &owner),
-                WaitReason::CancelRejected => {
-                    self.rejects_cancellation(registry, entry, &target)
-                        || backlog
-                            .waiting
-                            .iter()
-                            .any(|it| address(&it.machine, &it.instance) == target)
-                }
+                WaitReason::CancelRejected => self.rejects_cancellation(registry, entry, &target),
             };
             ensure!(is_true, TRUE_REASON, "{:?} is false: {work:?}", work.reason);
         }

@@ -31,11 +31,11 @@ pub(super) struct Run {
     /// The path of its state, or empty at the top level.
     state: String,
     /// The registry's number. It stays unknown if one step opens and closes the run.
-    number: Option<u64>,
+    pub(super) number: Option<u64>,
     /// The value of each item, unless that is not known.
     pub(super) values: Option<Vec<i64>>,
     /// The run whose outcomes it reads.
-    source: Option<RunId>,
+    pub(super) source: Option<RunId>,
     pub(super) items: BTreeMap<u32, Item>,
     /// Whether the parent has taken `onDone` or `onError`.
     pub(super) is_told: bool,
@@ -193,15 +193,9 @@ impl Ledger {
         Ok(())
     }
 
-    /// Compares the runs that an instance lists with those that it must have.
-    pub(super) fn check_runs(
-        &mut self,
-        view: &View,
-        address: &Address,
-        instance: &Instance,
-    ) -> Check {
-        let active = self.instances[address].active.clone();
-        for &id in &active {
+    /// Finds the run of each active invocation among those that an instance lists.
+    pub(super) fn identify_runs(&mut self, address: &Address, instance: &Instance) -> Check {
+        for &id in &self.instances[address].active {
             let run = &mut self.runs[id];
             let namesakes = instance
                 .invocations
@@ -222,8 +216,23 @@ impl Ledger {
                 "the feed disagrees: {listed:?} for {run:?}"
             );
         }
+        Ok(())
+    }
+
+    /// Checks the runs that an instance lists, and the items of those from the number `first` on.
+    pub(super) fn check_runs(
+        &mut self,
+        view: &View,
+        address: &Address,
+        instance: &Instance,
+        first: u64,
+    ) -> Check {
+        let active = self.instances[address].active.clone();
+        let start = format!("{first}.0");
         for item in all_pages(|cursor| {
-            view.children(address.0, &address.1, 1_000, cursor).ok().map(|it| (it.items, it.cursor))
+            view.children(address.0, &address.1, 1_000, cursor.or(Some(&start)))
+                .ok()
+                .map(|it| (it.items, it.cursor))
         }) {
             if let Some(&id) = self.runs_by_number.get(&item.invocation) {
                 self.select_outcomes(id);
@@ -239,9 +248,13 @@ impl Ledger {
                 "a run has outlived its state: {listed:?} in {instance:?}"
             );
             let Some(id) = id else { continue };
-            self.select_outcomes(id);
             let run = &mut self.runs[id];
             run.is_stopping |= listed.status == InvocationStatus::Stopping;
+            // A run that is cancelled while its source still runs has no items.
+            if run.is_told || (run.is_open() && !run.is_stopping) {
+                self.select_outcomes(id);
+            }
+            let run = &self.runs[id];
             let is_counted =
                 listed.status == InvocationStatus::Ended || (listed.total > 0 && run.is_open());
             ensure!(
@@ -250,8 +263,7 @@ impl Ledger {
                 ONE_RUN,
                 "a run has the wrong number of items: {listed:?} for {run:?}"
             );
-            let is_within_limit = run.is_repaired
-                || listed.machine.is_some()
+            let is_within_limit = listed.machine.is_some()
                 || run.declared().max_concurrency.is_none_or(|max| listed.running <= max);
             ensure!(is_within_limit, ONE_RUN, "more than `maxConcurrency` tasks run: {listed:?}");
         }

@@ -12,7 +12,7 @@ use quorate_verify::run_config::RunConfig;
 pub(super) fn expected(config: &RunConfig) -> Vec<&'static str> {
     if config.swarm {
         // The runs of the other workload show that the faults are covered.
-        quorate_swarm::cluster::COUNTERS.to_vec()
+        quorate_swarm::cluster::expected_counters()
     } else {
         coverage::expected().into_iter().chain(declared::COUNTERS).collect()
     }

@@ -157,6 +157,7 @@ impl Twin {
             latest.may_continue(leaf)
                 || (latest.handles_stopped(leaf)
                     && instance.changed_ms + LOOP_PAUSE_MS >= entry.timestamp_ms)
+                || (instance.is_final && !instance.timers.is_empty())
                 || instance.incidents.len() >= 20
                 || kinds.any(|kind| matches!(kind, WorkKind::Timer | WorkKind::Transition))
                 || instance

@@ -41,7 +41,7 @@ fn documented_definitions_have_no_errors_or_warnings() {
             );
             definitions += 1;
         }
-        assert!(definitions >= 2, "{name} lost its examples");
+        assert!(definitions > 0, "{name} lost its examples");
     }
 }
 

@@ -41,7 +41,7 @@ fn a_command_stops_before_its_expressions_cost_too_much() {
     assert!((1..20).contains(&step.counts.scanned), "{step:?}");
     driver.clock_offset_ms += 60 * MINUTE_MS;
     let entries = driver.fire_timeouts();
-    assert!((9..40).contains(&entries), "100 timeouts took {entries} entries");
+    assert!((5..20).contains(&entries), "100 timeouts took {entries} entries");
     assert_eq!(driver.registry.count("heavy").unwrap().states["Never"], 100);
 }
 

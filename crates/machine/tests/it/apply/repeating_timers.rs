@@ -232,10 +232,10 @@ fn a_misspelled_zone_gets_a_suggestion() {
 }
 
 #[test]
-fn an_invalid_schedule_that_nobody_can_be_told_of_is_recorded_and_can_be_repaired() {
+fn an_invalid_schedule_that_nobody_can_be_told_of_is_an_incident_and_can_be_repaired() {
     let mut chart = Chart::in_2027(&format!("{PERSONAL}\nafter.1h.assign.cron = \"'never'\""));
     assert_eq!(chart.runs_by("01-01 01:00"), 0);
-    assert_eq!(chart.fired(), ["1h -> A", "(after t) guard_failed"]);
+    assert_eq!(chart.fired(), ["1h -> A", "incident t"]);
     assert_eq!(chart.failures(), ["A t 1"]);
     assert_eq!(chart.send("touch"), "A -touch-> A r3");
     assert_eq!(chart.driver.registry.wake_at_ms(), None);

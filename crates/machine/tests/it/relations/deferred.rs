@@ -184,7 +184,7 @@ fn any_number_of_messages_is_deferred_and_then_delivered_in_order() {
         states.A.on = { odd = "defer", even = "defer", note = "defer", open = "Open" }
         states.Open.on.odd = { guard = "event.n == ctx.n + 1", assign.n = "event.n" }
         states.Open.on.even = { guard = "event.n == ctx.n + 1", assign.n = "event.n" }
-        states.Open.on.note = {}
+        states.Open.on.note = "ignore"
     "#;
     let sender = r#"
         context.n = { type = "int", default = 0 }

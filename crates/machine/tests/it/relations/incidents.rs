@@ -2,11 +2,13 @@
 //! `invocations`.
 
 use quorate_api::incident::IncidentFilter;
-use quorate_machine::{Command, EventFilter, Limits, QueryError};
+use quorate_machine::{Command, EventFilter, Hash, Limits, QueryError};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
 use super::{Machines, creation};
+use crate::store::snapshot::snapshot_bytes;
+use crate::support::propose;
 
 /// Each event of `A` leads to another kind of incident, whose cause the event `fix` removes.
 const FAULTY: &str = r#"
@@ -405,6 +407,35 @@ fn a_repeating_timer_that_fails_keeps_running_with_one_incident() {
 }
 
 #[test]
+fn a_failed_occurrence_is_retried_although_the_period_has_grown() {
+    let mut machines = timed(
+        "after.tick = { every = '1000 + ctx.n * 4000', assign.fired = 'ctx.fired + 1 / ctx.n' }",
+    );
+    machines.wait(1_000);
+    machines.propose("m/p fix");
+    assert_eq!(machines.retry("m"), "1 repaired");
+    assert_eq!(machines.field("m/p", "fired"), 1);
+    machines.wait(4_999);
+    assert_eq!(machines.field("m/p", "fired"), 1);
+    machines.wait(1);
+    assert_eq!(machines.field("m/p", "fired"), 2);
+}
+
+#[test]
+fn the_incident_of_a_purged_instance_cannot_be_retried() {
+    for (kind, ..) in KINDS {
+        let mut machines = with_incident(kind);
+        machines.driver.apply(&Command::Purge {
+            machine: "m".into(),
+            id: "p".into(),
+            force: true,
+            etag: None,
+        });
+        assert_eq!(machines.retry("m"), "0 repaired", "{kind}");
+    }
+}
+
+#[test]
 fn the_guard_of_a_timer_is_an_incident_if_it_fails_but_not_if_it_is_false() {
     for (guard, expected) in [("ctx.n > 0", ""), ("1 / ctx.n > 0", "p timer 1s: transition_failed")]
     {
@@ -439,4 +470,24 @@ fn an_overdue_timeout_comes_before_a_repair() {
     machines.driver.clock_offset_ms += 1_000;
     assert_eq!(machines.resolve("m", &json!({})), "0 repaired, conflict");
     assert_eq!(machines.field("m/p", "fired"), 0);
+}
+
+#[test]
+fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
+    let mut machines = Machines::family("maxConcurrency = 1");
+    machines.define("m", 1, FAULTY);
+    KINDS.iter().for_each(|(kind, ..)| raise(&mut machines, kind, kind));
+    machines.propose("m/deferring deferred_event create={}");
+    machines.propose("m/deferring finish");
+    machines.define("sender", 1, FAULTY);
+    machines.driver.registry.suspend("m");
+    // One message waits, and holds up the other.
+    machines.propose("sender/s message create={}");
+    machines.propose("sender/s message");
+    machines.driver.apply(&propose("child/p.1.0 finish"));
+    assert_eq!(
+        Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
+        "41845085b425d6b055e3d7f60674b09031eb65071da6b318edff4b1242baf4df",
+        "the format has changed; see docs/internals/changing-formats.md"
+    );
 }

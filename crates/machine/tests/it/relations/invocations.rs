@@ -160,12 +160,41 @@ fn a_failure_that_no_on_error_matches_is_an_incident_of_its_item() {
 }
 
 #[test]
-fn an_incident_takes_no_place_under_max_concurrency() {
+fn an_incident_takes_no_place_under_max_concurrency_and_its_retry_waits_for_one() {
     for shape in Shape::of(&[Form::ForEach]) {
-        let mut invoker =
-            Invoker::start(shape, &shape.chart("'Done'", &["maxConcurrency = 1"], ""));
-        invoker.fail(0, "offline");
-        assert_eq!(invoker.begin(), [1]);
+        for is_exited in [false, true] {
+            let chart = shape.chart("'Done'", &["maxConcurrency = 1"], &shape.stoppable());
+            let mut invoker = Invoker::start(shape, &chart);
+            invoker.fail(0, "offline");
+            assert_eq!(invoker.begin(), [1]);
+
+            if let Some(child) = invoker.children.remove(&0) {
+                invoker.machines.delete(&child);
+            }
+            let rerun = json!({ "action": "retry", "rerun": true, "filter": {} });
+            assert_eq!(invoker.machines.repair("m", rerun), "1 repaired");
+            assert_eq!(
+                invoker.machines.waiting("m"),
+                format!("p {} work: invocation", shape.kind())
+            );
+            if is_exited {
+                invoker.machines.propose("m/p stop");
+            }
+            let mut running = vec![1];
+            while !running.is_empty() {
+                assert_eq!(running.len(), 1);
+                assert!(invoker.begin().is_empty());
+                invoker.complete(&running);
+                invoker.machines.retry_waiting();
+                running = invoker.begin();
+            }
+            if is_exited {
+                assert_eq!(invoker.seen(), json!(["failed", "completed", "not_started"]));
+            } else {
+                assert_eq!(invoker.state(), "Done");
+            }
+            assert_eq!(invoker.machines.driver.registry.blocked_counts(), []);
+        }
     }
 }
 
@@ -272,11 +301,12 @@ fn an_on_done_that_fails_is_an_incident_and_its_retry_repeats_no_item() {
     }
 }
 
-/// Completes all items while `m/other` has the only place in the state `Narrow`.
-fn completed_before_a_full_state(shape: Shape, on_done: &str) -> Invoker {
-    let narrow =
-        "states.A.on.skip = 'Narrow'\nstates.Narrow = { limit.max = 1, on.leave = 'Done' }";
-    let mut invoker = Invoker::start(shape, &shape.chart(on_done, &[], narrow));
+const NARROW: &str =
+    "states.A.on.skip = 'Narrow'\nstates.Narrow = { limit.max = 1, on.leave = 'Done' }";
+
+/// Completes all items, the first one last, while `m/other` has the only place in the state `Narrow`.
+fn completed_before_a_full_state(shape: Shape, chart: &str) -> Invoker {
+    let mut invoker = Invoker::start(shape, chart);
     invoker.machines.propose("m/other skip create={}");
     invoker.complete(&shape.items()[1..]);
     invoker.complete(&[0]);
@@ -286,7 +316,8 @@ fn completed_before_a_full_state(shape: Shape, on_done: &str) -> Invoker {
 #[test]
 fn on_done_waits_for_a_place_under_a_limit() {
     for shape in Shape::all() {
-        let mut invoker = completed_before_a_full_state(shape, "'Narrow'");
+        let mut invoker =
+            completed_before_a_full_state(shape, &shape.chart("'Narrow'", &[], NARROW));
         invoker.machines.retry_waiting();
         assert_eq!(invoker.machines.waiting("m"), "p transition work: limit");
         assert_eq!(invoker.machines.incidents("m"), "");
@@ -300,7 +331,13 @@ fn on_done_waits_for_a_place_under_a_limit() {
 #[test]
 fn on_done_tries_its_next_transition_at_a_limit() {
     for shape in Shape::all() {
-        assert_eq!(completed_before_a_full_state(shape, "['Narrow', 'Done']").state(), "Done");
+        let on_done = "[{ guard = 'ctx.flag == 0', target = 'Narrow' }, 'Done']";
+        let mut chart = shape.chart(on_done, &[], NARROW);
+        if shape.form == Form::List {
+            // The `onDone` of a state is chosen by its guards alone, like `always`.
+            chart = chart.replace("input.n = '0'", &format!("input.n = '0', onDone = {on_done}"));
+        }
+        assert_eq!(completed_before_a_full_state(shape, &chart).state(), "Done");
     }
 }
 

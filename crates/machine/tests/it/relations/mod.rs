@@ -23,6 +23,7 @@ use quorate_machine::{Command, Limits, Reply};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
+use crate::store::snapshot::snapshot_bytes;
 use crate::support::{Driver, summary};
 
 /// A child that works until it is told to end, and needs an event to finish its compensation.
@@ -160,8 +161,7 @@ impl Machines {
 
     /// Replaces the state by its snapshot, which loses whatever is only in memory.
     fn restart(&mut self) {
-        let mut snapshot = Vec::new();
-        self.driver.registry.snapshot(1)(&mut snapshot).unwrap();
+        let snapshot = snapshot_bytes(&self.driver.registry);
         self.driver.registry.restore(&mut &snapshot[..]).unwrap();
     }
 

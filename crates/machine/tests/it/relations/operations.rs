@@ -28,7 +28,7 @@ fn a_migration_to_another_invocation_cancels_the_children() {
     machines.define("other", 1, CHILD);
     machines.define("parent", 2, &parent("").replace(r#""child""#, r#""other""#));
     machines.migrate("parent");
-    assert_eq!([machines.state("child/p.1.0"), machines.state("other/p.3.0")], ["Undoing", "A"]);
+    assert_eq!([machines.state("child/p.1.0"), machines.state("other/p.2.0")], ["Undoing", "A"]);
 }
 
 /// Regression test: the new field got its default, although every child had a value for it.
@@ -64,8 +64,8 @@ fn forcing_cancels_starts_and_ends_children_like_a_transition() {
     machines.propose("parent/p !Done");
     assert_eq!(machines.state("child/p.1.0"), "Undoing");
     machines.propose("parent/p !A");
-    machines.propose("child/p.3.0 !Done");
-    machines.propose("child/p.3.1 !Done");
+    machines.propose("child/p.2.0 !Done");
+    machines.propose("child/p.2.1 !Done");
     assert_eq!(machines.state("parent/p"), "Done");
 }
 
@@ -80,7 +80,7 @@ fn deleting_everything_cancels_the_children_and_frees_all_space() {
     machines.delete("parent/p");
     // The children must still be able to end when even the parent's machine is gone.
     assert_eq!(machines.apply(&Command::Drop { machine: "parent".into() }), "dropped");
-    for child in ["child/p.3.0", "child/p.3.1"] {
+    for child in ["child/p.2.0", "child/p.2.1"] {
         assert_eq!(machines.propose(&format!("{child} undone")), "Undoing -undone-> Cancelled r3");
         machines.delete(child);
     }
@@ -101,6 +101,22 @@ fn an_imported_event_starts_children_but_sends_no_message() {
     machines.apply(&Command::proposal(proposal, Some(6)));
     assert!(machines.find("child/x").is_none());
     assert_eq!(machines.state("child/p.1"), "A");
+}
+
+#[test]
+fn an_imported_event_sends_no_message_when_it_cancels_a_task_that_has_run() {
+    let order = r#"
+        states.A.invoke.task = "charge"
+        states.A.on.go = { target = "B", send = { machine = "child", id = "id", event = "stick", create = true } }
+        states.B = {}
+    "#;
+    let mut machines = Machines::new(&[("child", CHILD), ("order", order)]);
+    machines.create("order/o", json!({}));
+    machines.poll("order/charge");
+    machines.wait(600_000);
+    machines.apply(&propose("order/o go").imported_if(true));
+    assert_eq!(machines.state("order/o"), "B");
+    assert_eq!(machines.count("child"), 0);
 }
 
 #[test]

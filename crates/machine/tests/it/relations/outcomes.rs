@@ -88,6 +88,19 @@ fn it_reads_the_latest_run_even_after_other_states_and_a_migration() {
 }
 
 #[test]
+fn once_cancelled_it_does_not_wait_for_a_source_that_still_runs() {
+    let rest = format!(
+        "states.Refunding.on.leave = 'B'\nstates.B.on.'invoke.stopped' = 'Done'{REFUNDING}"
+    );
+    let chart = SINGLE_TASK.chart("'Held'", &[], &rest).replace("states.A.invoke", "invoke");
+    let mut invoker = Invoker::start(SINGLE_TASK, &chart);
+    invoker.machines.propose("m/p stop");
+    assert_eq!(invoker.machines.waiting("m"), "p task refund: invocation");
+    invoker.machines.propose("m/p leave");
+    assert_eq!(invoker.state(), "Done");
+}
+
+#[test]
 fn an_invocation_that_has_not_run_has_no_outcomes() {
     let rest =
         format!("states.A.always = {{ guard = 'ctx.flag == 0', target = 'Refunding' }}{REFUNDING}");

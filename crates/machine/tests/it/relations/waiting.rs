@@ -8,7 +8,8 @@ use super::{Machines, creation};
 use crate::support::propose;
 
 const ROOM: &str = r#"
-    on.note = {}
+    context.notes = { type = "int", default = 0 }
+    on.note.assign.notes = "ctx.notes + 1"
     on.ask.send = { machine = "none", id = "id", event = "x" }
     states.A.on = { enter = "Narrow", sleep = "Sleeping", close = "Closed", "send.rejected" = "Narrow" }
     states.Sleeping = { after.1s = "Narrow", on.wake = "A" }
@@ -147,6 +148,30 @@ fn a_message_waits_for_room_to_create_its_receiver_even_if_its_sender_is_gone() 
         machines.retry_waiting();
         assert_eq!(machines.count("room"), 20);
     }
+}
+
+#[test]
+fn a_message_does_not_wait_for_the_room_that_only_its_delivery_frees() {
+    let sender =
+        "states.A.on.go.send = { machine = 'room', id = 'id', event = 'note', create = true }";
+    let mut machines = Machines::new(&[("room", ROOM), ("m", sender)]);
+    (0..10).for_each(|_| _ = machines.driver.apply(&propose("m/p go create={}")));
+    machines.driver.set_quota(machines.used_bytes() - 100);
+    machines.wait(0);
+    assert_eq!(machines.count("room"), 1);
+}
+
+#[test]
+fn above_the_quota_a_repeating_timer_does_not_starve_a_message() {
+    let room = format!("{ROOM}after.tick = {{ every = '1s', assign.notes = 'ctx.notes' }}");
+    let mut machines = Machines::new(&[("room", &room), ("guest", GUEST)]);
+    machines.create("room/r", json!({}));
+    machines.create("guest/g", json!({}));
+    machines.driver.set_quota(1);
+    (0..10).for_each(|_| _ = machines.wait(60_000));
+    machines.propose("guest/g note");
+    machines.wait(60_000);
+    assert_eq!(machines.field("room/r", "notes"), 1);
 }
 
 #[test]

@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "6a479fff6d9144dd4ae7f74d9812b90662f88b377befaf41d7dda1f452e9dfb9",
+        "e84fcbf87ad4f504fe46340b890658a17487bd2c316c56d03466c0abec7498dc",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -252,7 +252,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "e61ca955cf452e6a4692d5749eb73fb5b5254166b0bdfbccc49423a4c74639b9",
+        "0c86b896b98dab90d822522453211ce3e6c5ac93bcb8fd4d110cc10bf0421c76",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -74,7 +74,9 @@ def test_any_exception_fails_only_its_task(
     with running(worker):
         for message in cases:
             (attempt,) = attempts(client, jobs, message)
-            assert attempt["error"]["code"] == "error"
+            with pytest.raises(BaseException) as raised:  # noqa: PT011
+                cases[message]()
+            assert attempt["error"]["code"] == raised.typename
             assert message in attempt["error"]["message"]
             assert f"{jobs}/{message}: work, attempt 1 of 1" in caplog.text
     assert "in raise_" in attempts(client, jobs, "Abort")[0]["error"]["stack"]

@@ -122,10 +122,13 @@ test("no return value makes a handler run again, or affects another task", async
   await until(() => errors.some((error) => /output_invalid.*BigInt/.test(error)));
 });
 
-test("anything can be thrown, and an error is recorded with its stack and its cause", async (t) => {
+test("anything can be thrown, and an error is recorded with its class, stack and cause", async (t) => {
   const thrown = [
     new Error("outer", { cause: new RangeError("inner") }),
     new PermanentError("declined"),
+    new (class CardError extends TypeError {})(),
+    Object.assign(new Error(), { name: "Named" }),
+    new DOMException("late", "TimeoutError"),
     `\ud83d${"x".repeat(2 << 20)}`,
     Object.create(null),
     undefined,
@@ -133,7 +136,10 @@ test("anything can be thrown, and an error is recorded with its stack and its ca
   const { start, drained } = await queue(t, thrown.length);
   start((task) => Promise.reject(thrown[Number(task.instance)]), { onError() {} });
   const errors = (await drained()).map(({ error }) => error);
-  assert.equal(errors.map((error) => error?.code).join(), "error,declined,error,error,error");
+  assert.equal(
+    errors.map((error) => error?.code).join(),
+    "Error,declined,CardError,Named,TimeoutError,error,error,error",
+  );
   assert.match(errors[0]?.stack ?? "", /worker\.test\.js.*Caused by: RangeError: inner/s);
 });
 

@@ -58,7 +58,7 @@ export function failure(execution: Execution, thrown: unknown): Report {
     lease: execution.task.lease,
     action: "fail",
     error: {
-      code: clip(own?.code || "error"),
+      code: clip(own?.code || classOf(thrown) || "error"),
       message: clip(messageOf(thrown)),
       stack: clip(stackOf(thrown)) || null,
     },
@@ -71,6 +71,14 @@ export function failure(execution: Execution, thrown: unknown): Report {
 export function release(execution: Execution, delayMs?: number): Report {
   const { lease } = execution.task;
   return new Report(execution, { lease, action: "release", delay_ms: delayMs ?? null });
+}
+
+/** The class of an error tells two bugs apart in the causes of incidents. */
+function classOf(thrown: unknown): string | undefined {
+  if (!(thrown instanceof Error)) return undefined;
+  // A name that was set on purpose survives minifiers, but most subclasses only inherit theirs.
+  const isNamed = Object.hasOwn(thrown, "name") || thrown instanceof DOMException;
+  return String((!isNamed && thrown.constructor.name) || thrown.name);
 }
 
 function stackOf(thrown: unknown): string {

@@ -45,7 +45,8 @@ def of_exception(lease: str, error: BaseException) -> Report:
         return _report(lease, "release", delay_ms=_milliseconds(error.delay))
     # Python puts the innermost call last, so the end of a long stack matters most.
     stack = "".join(traceback.format_exception(error))[-_MAX_TEXT_CHARS:]
-    details = {"code": "error", "message": message(error), "stack": _clean(stack)}
+    # The class tells two bugs apart in the causes of incidents.
+    details = {"code": type(error).__name__, "message": message(error), "stack": _clean(stack)}
     if not isinstance(error, TaskError):
         return _report(lease, "fail", error=details)
     return _report(

@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = ROOT / "src/quorate"
 OPENAPI = ROOT / "../../crates/server/openapi.json"
 #: The schemas whose states and context get the types of a `Machine`.
-GENERIC = "Instance|InstanceSummary|WaitOutcome_(reached|ended)|Event_(?!defined).*"
+GENERIC = "Instance|InstanceSummary|WaitOutcome_(reached|ended|incident)|Event_(?!defined).*"
 #: The modules of `_blocking` that are derived from `_asyncio`.
 BLOCKING = ("base", "batch", "client", "generated", "operations", "pager", "watch")
 #: The names that differ there, besides those that unasync knows.
@@ -46,7 +46,15 @@ def wire_types() -> str:
     error["properties"]["outcome"] = {"type": "string", "enum": ["error"]}
     error["required"].append("outcome")
     # Only the events that are about a whole machine have no id.
-    for outcome in ("created", "committed", "timed_out", "forced", "migrated", "rejected"):
+    for outcome in (
+        "created",
+        "committed",
+        "timed_out",
+        "forced",
+        "migrated",
+        "rejected",
+        "incident",
+    ):
         event = schemas[f"Event_{outcome}"]
         event["properties"]["id"] = {"type": "string", "description": "The instance id."}
         event["required"].append("id")

@@ -145,9 +145,33 @@ def use_tasks(client: Client) -> None:
         error: quorate.types.TaskError = {"code": task["instance"], "message": ""}
         client.report_tasks("j", [{"lease": task["lease"], "action": "fail", "error": error}])
     assert [row["instance"] for row in client.list_tasks("j", status="failed")] == ["c", "d"]
-    assert client.retry_tasks("j", task="work", code="c")["resolved"] == 1
-    completed = client.complete_tasks("j", [c["id"], d["id"]], output={"text": "by hand"})
-    assert [row["id"] for row in completed["skipped"]] == [c["id"]]
+    use_incidents(client)
+
+
+def use_incidents(client: Client) -> None:
+    """Repairs the jobs "c" and "d", which have failed with their ids as their codes."""
+    c, d = client.list_incidents("j")
+    assert list(client.list_incidents("j", kind="task", name="work", code="d")) == [d]
+    assert client.incident_summary()["machines"][0]["incidents"] == 2
+    assert list(client.list_waiting("j")) == []
+    assert len(client.list_events("j", incidents=True)["events"]) == 2
+    with client.watch("j", incidents=True, position="oldest") as watch:
+        assert next(watch)["outcome"] == "incident"
+    waited = client.wait("j", "c")
+    assert waited["outcome"] == "incident"
+    assert waited["incidents"] == [c]
+    assert client.wait("j", "c", wait=0, ignore_incidents=True)["outcome"] == "timed_out"
+
+    assert client.retry_incidents("j", filter={}, dry_run=True)["repaired"] == 2
+    with pytest.raises(quorate.QuorateError, match="either `ids` or `filter`"):
+        client.retry_incidents("j", [])
+    assert client.discard_incidents("j", [c["id"]])["failed"][0]["id"] == c["id"]
+    assert client.retry_incidents("j", filter={"code": "c"})["repaired"] == 1
+    # A step ends after 100 failures, so these unknown ids make the repair take several steps.
+    unknown = [d["id"] + n for n in range(1, 150)]
+    resolved = client.resolve_incidents("j", [d["id"], *unknown], output={"text": "by hand"})
+    assert resolved["repaired"] == 1
+    assert [row["id"] for row in resolved["failed"]] == unknown
     assert client.get("j", "d")["state"] == "Done"
 
 

@@ -1,6 +1,7 @@
 import { BatchError, isFailure, QuorateError } from "./errors.js";
 import { type AnyStep, isRepeatable, proposeAll, toMutation } from "./operations/batch.js";
 import { Cluster } from "./operations/cluster.js";
+import { Incidents } from "./operations/incidents.js";
 import { Machines } from "./operations/machines.js";
 import { Node } from "./operations/node.js";
 import { Principals } from "./operations/principals.js";
@@ -130,6 +131,8 @@ export interface WaitOptions<T extends MachineTypes = MachineTypes> extends Call
   waitMs?: number | undefined;
   /** A position or a UTC time from which earlier changes count too. */
   from?: string | undefined;
+  /** Keeps waiting although the instance or one of its descendants has an incident. */
+  ignore_incidents?: boolean | undefined;
 }
 
 /** The options of `watch`. `signal` also ends the watch. */
@@ -138,6 +141,8 @@ export interface WatchOptions<T extends MachineTypes = MachineTypes> extends Cal
   id?: string | undefined;
   /** The state after the change. */
   state?: NoInfer<StateName<T>> | undefined;
+  /** Only the events about incidents. It cannot be combined with `state`. */
+  incidents?: boolean | undefined;
   /** A position, `oldest`, or a UTC time such as `2026-01-31T08:00:00Z`. Defaults to now. */
   from?: string | undefined;
 }
@@ -182,6 +187,7 @@ export type BulkResult = Schemas["BulkCounts"] & { rejections: Schemas["BulkReje
 export class Client {
   readonly machines: Machines;
   readonly tasks: Tasks;
+  readonly incidents: Incidents;
   readonly cluster: Cluster;
   readonly node: Node;
   readonly principals: Principals;
@@ -211,6 +217,7 @@ export class Client {
     this.#hostname = runtime.hostname;
     this.machines = new Machines(this.#api);
     this.tasks = new Tasks(this.#api);
+    this.incidents = new Incidents(this.#api);
     this.cluster = new Cluster(this.#api);
     this.node = new Node(this.#api);
     this.principals = new Principals(this.#api);
@@ -450,7 +457,7 @@ export class Client {
     machine: MachineRef,
     id: string,
     options: ReadOptions = {},
-  ): AsyncGenerator<Schemas["FanOutItem"], void> {
+  ): AsyncGenerator<Schemas["InvocationItem"], void> {
     const url = path`/v1/machines/${machine}/instances/${id}/children`;
     for await (const page of this.#api.pages<Schemas["ChildList"]>(url, options)) yield* page.items;
   }
@@ -480,7 +487,10 @@ export class Client {
     }
   }
 
-  /** Waits until an instance is in one of some states, and returns its context at that moment. */
+  /**
+   * Waits until an instance is in one of some states, and returns its context at that moment. The
+   * wait ends early, with the outcome `incident`, if the instance or a descendant has an incident.
+   */
   async wait<T extends MachineTypes = MachineTypes>(
     machine: MachineRef<T>,
     id: string,

@@ -27,10 +27,16 @@ export {
   UnavailableError,
 } from "./errors.js";
 export type { Cluster } from "./operations/cluster.js";
+export type {
+  IncidentListOptions,
+  Incidents,
+  RepairOptions,
+  RepairResult,
+} from "./operations/incidents.js";
 export type { Machines, Migrated } from "./operations/machines.js";
 export type { Node, ProbeOptions } from "./operations/node.js";
 export type { Principals } from "./operations/principals.js";
-export type { PollOptions, Resolution, ResolveOptions, Tasks } from "./operations/tasks.js";
+export type { PollOptions, Tasks } from "./operations/tasks.js";
 export type { Watch } from "./operations/watch.js";
 export type { Webhooks } from "./operations/webhooks.js";
 export { Outbox, type Queryable } from "./outbox.js";

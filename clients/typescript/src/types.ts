@@ -92,12 +92,12 @@ export type Change<T extends MachineTypes = MachineTypes> = WithId<Typed<Schemas
 
 /** Only the events that can concern a whole machine may lack an `id`. */
 type WithId<E> = E extends {
-  outcome: "created" | "committed" | "timed_out" | "forced" | "migrated";
+  outcome: "created" | "committed" | "timed_out" | "forced" | "migrated" | "incident";
 }
   ? E & { id: string }
   : E;
 
-/** The result of `wait`: its `outcome` is `reached`, `ended`, `deleted` or `timed_out`. */
+/** The result of `wait`: its `outcome` is `reached`, `ended`, `deleted`, `incident` or `timed_out`. */
 export type WaitOutcome<T extends MachineTypes = MachineTypes> = Typed<Schemas["WaitOutcome"], T>;
 
 /** Conditions of a proposal. It is rejected unless the instance meets all of them. */

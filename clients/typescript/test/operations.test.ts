@@ -78,8 +78,8 @@ test("machines and instances", async () => {
   assert.equal((await client.machines.delete("m")).outcome, "deleted");
 });
 
-test("tasks and their queues", async () => {
-  const { tasks } = client;
+test("tasks, their queues and their incidents", async () => {
+  const { tasks, incidents } = client;
   await client.apply("jobs", await readFile(`${ROOT}examples/jobs.toml`, "utf8"));
   for (const id of ["1", "2", "3"]) await client.create("jobs", { id, context: { payload: id } });
   const poll = { worker: "w", tasks: ["process"], max: 3 };
@@ -103,10 +103,27 @@ test("tasks and their queues", async () => {
   const results = await tasks.report("jobs", reports);
   assert.equal(results.map(({ result }) => result).join(), "failed,failed,cancelled");
   assert.equal((await collect(tasks.list("jobs", { status: "failed", pageSize: 1 }))).length, 2);
-  const { resolved, skipped } = await tasks.complete("jobs", { ids: [first.id, third.id] });
-  assert.equal(resolved, 1);
-  assert.equal(skipped[0]?.id, third.id);
-  assert.equal((await tasks.retry("jobs", { task: "process", code: "bad" })).resolved, 1);
+
+  const [one, two] = await collect(incidents.list("jobs", { code: "bad", pageSize: 1 }));
+  assert(one && two);
+  assert.equal((await incidents.listPage("jobs")).causes[0]?.count, 2);
+  assert.deepEqual(await collect(incidents.waiting("jobs")), []);
+  const { events } = await client.events({ machine: "jobs", incidents: true });
+  assert.equal(events.map(({ outcome }) => outcome).join(), "incident,incident");
+  const waited = await client.wait("jobs", "1");
+  assert.deepEqual(waited.outcome === "incident" && waited.incidents, [one]);
+  const ignored = await client.wait("jobs", "1", { ignore_incidents: true, waitMs: 0 });
+  assert.equal(ignored.outcome, "timed_out");
+
+  assert.equal((await incidents.retry("jobs", { filter: {}, dry_run: true })).repaired, 2);
+  await assert.rejects(incidents.retry("jobs", { ids: [] }), /either `ids` or `filter`/);
+  assert.equal((await incidents.discard("jobs", { ids: [two.id] })).failed[0]?.id, two.id);
+  // A step ends after 100 failures, so these unknown ids make the repair take several steps.
+  const unknown = Array.from({ length: 150 }, (_, index) => two.id + 1 + index);
+  const { repaired, failed } = await incidents.resolve("jobs", { ids: [one.id, ...unknown] });
+  assert.equal(repaired, 1);
+  assert.equal(failed.length, unknown.length);
+  assert.equal((await incidents.retry("jobs", { filter: { code: "bad" } })).repaired, 1);
   assert.equal((await tasks.queues({ machine: "jobs" })).queues[0]?.counts.ready, 1);
 });
 

@@ -1,12 +1,5 @@
 import { keyed, path, query, split } from "../transport/api.js";
-import type {
-  CallOptions,
-  JsonObject,
-  MachineRef,
-  ReadOptions,
-  Schemas,
-  WriteOptions,
-} from "../types.js";
+import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
 import { checkDuration, toJson } from "../util.js";
 import { GeneratedTasks } from "./generated.js";
 
@@ -17,14 +10,6 @@ export interface PollOptions extends WriteOptions, Omit<Schemas["Poll"], "key"> 
   /** How long to wait for a task, in milliseconds. Defaults to 0. A poll with reports never waits. */
   waitMs?: number | undefined;
 }
-
-/** Selects failed tasks: up to 1,000 `ids`, or all of one name, optionally by their error's code. */
-export type ResolveOptions = CallOptions &
-  Pick<WriteOptions, "actor"> &
-  ({ ids: string[] } | { task: string; code?: string | undefined });
-
-/** The number of tasks that were retried or completed, and why each of the others was not. */
-export type Resolution = Omit<Schemas["Resolved"], "cursor">;
 
 /**
  * Tasks and their queues: `client.tasks`. The first four methods are the protocol of a worker; most
@@ -116,36 +101,6 @@ export class Tasks extends GeneratedTasks {
   }
 
   /**
-   * Operators only: gives failed tasks a fresh set of attempts. The timeout applies to each step.
-   *
-   * @example
-   * await client.tasks.retry("checkout", { task: "charge", code: "timeout" });
-   */
-  async retry(machine: MachineRef, options: ResolveOptions): Promise<Resolution> {
-    return this.#resolve(machine, "retry", options);
-  }
-
-  /**
-   * Operators only: completes failed tasks without running them, with `output` or else with the
-   * output that their handler has reported. The timeout applies to each step.
-   */
-  async complete(
-    machine: MachineRef,
-    options: ResolveOptions & { output?: JsonObject | undefined },
-  ): Promise<Resolution> {
-    return this.#resolve(machine, "complete", options);
-  }
-
-  /** Runs one step of `retry` or `complete`. Pass its `cursor` with the same fields to go on. */
-  async resolveStep(
-    machine: MachineRef,
-    options: WriteOptions & Schemas["Resolve"],
-  ): Promise<Schemas["Resolved"]> {
-    const url = path`/v1/machines/${machine}/tasks/resolve`;
-    return this.api.write<Schemas["Resolved"]>("POST", url, options);
-  }
-
-  /**
    * Operators only: pauses or resumes a task queue, or overrides the limits of its definition.
    * `overrides` replaces all earlier ones, so `{}` removes them.
    */
@@ -155,17 +110,6 @@ export class Tasks extends GeneratedTasks {
     options: WriteOptions & Schemas["UpdateTaskQueue"],
   ): Promise<void> {
     await this.api.write("PATCH", path`/v1/machines/${machine}/task-queues/${task}`, options);
-  }
-
-  async #resolve(machine: MachineRef, action: Schemas["ResolveAction"], options: CallOptions) {
-    const total: Resolution = { resolved: 0, skipped: [] };
-    for (let next = {}; ; ) {
-      const step = await this.resolveStep(machine, { ...options, action, ...next });
-      total.resolved += step.resolved;
-      total.skipped.push(...step.skipped);
-      if (!step.cursor) return total;
-      next = { cursor: step.cursor };
-    }
   }
 }
 

@@ -87,6 +87,7 @@ class AsyncClient(AsyncOperations):
         id: str | None = None,
         *,
         state: NoInfer[StateT] | None = None,
+        incidents: bool = False,
         position: str | None = None,
     ) -> AsyncWatch[StateT, ContextT]:
         """Watches the feed. It is connected when this returns, so it sees every later change.
@@ -95,9 +96,11 @@ class AsyncClient(AsyncOperations):
             machine: Only the changes of this machine.
             id: Only the changes of this instance.
             state: Only the changes that lead into this state or its descendants.
+            incidents: Only the events about incidents. It cannot be combined with `state`.
             position: Start after this position, at this UTC time, or at "oldest" instead.
         """
-        query = {"machine": None if machine is None else name_of(machine), "id": id, "state": state}
+        name = None if machine is None else name_of(machine)
+        query = {"machine": name, "id": id, "state": state, "incidents": incidents or None}
         watch: AsyncWatch[StateT, ContextT]
         watch = AsyncWatch(self._transport, query, position, self._timeout)
         return await watch._start()

@@ -310,7 +310,7 @@ class Operations(Generated):
             cursor="next",
         )
 
-    def children(self, machine: AnyMachine, id: str) -> Iterator[types.FanOutItem]:
+    def children(self, machine: AnyMachine, id: str) -> Iterator[types.InvocationItem]:
         """Yields the children and tasks that an instance has started, with their outcomes."""
         return self._pages(_machine(machine, "instances", id, "children"), "items")
 
@@ -343,6 +343,7 @@ class Operations(Generated):
         *,
         id: str | None = None,
         state: str | None = None,
+        incidents: bool = False,
         limit: int = 100,
     ) -> types.RecentEvents:
         """Returns the newest changes, oldest first. Only the end of the feed is searched.
@@ -353,10 +354,11 @@ class Operations(Generated):
             machine: Only changes of this machine.
             id: Only changes of this instance.
             state: Only changes that lead into this state or its descendants.
+            incidents: Only the events about incidents. It cannot be combined with `state`.
             limit: The most changes to return, from 1 to 1,000.
         """
         name = None if machine is None else name_of(machine)
-        query = {"machine": name, "id": id, "state": state, "limit": limit}
+        query = present(machine=name, id=id, state=state, incidents=incidents or None, limit=limit)
         return cast(types.RecentEvents, self._json(Request("GET", path("events"), query)))
 
     def wait(
@@ -367,6 +369,7 @@ class Operations(Generated):
         states: NoInfer[Sequence[StateT]] = (),
         wait: float | None = None,
         position: str | None = None,
+        ignore_incidents: bool = False,
     ) -> types.WaitOutcome[StateT, ContextT]:
         """Waits until an instance is in one of some states, even if it only passes through.
 
@@ -376,9 +379,11 @@ class Operations(Generated):
             states: The states. By default, any final state.
             wait: The most seconds to wait. By default there is no limit.
             position: A position in the feed, or a UTC time, from which earlier changes count too.
+            ignore_incidents: Whether to keep waiting although there is an incident.
 
         Returns:
-            The outcome "reached"; "ended" for another final state; "deleted"; or "timed_out".
+            The outcome "reached"; "ended" for another final state; "deleted"; "timed_out"; or
+            "incident", with the `incidents` of the instance and its descendants.
         """
         names = states if isinstance(states, str) else ",".join(cast("Sequence[str]", states))
         route = _machine(machine, "instances", id, "wait")
@@ -387,7 +392,12 @@ class Operations(Generated):
         poll = 0.001
         longest = _FIRST_POLL
         while True:
-            query = {"state": names or None, "wait": duration(poll), "from": position}
+            query = {
+                "state": names or None,
+                "wait": duration(poll),
+                "from": position,
+                "ignore_incidents": ignore_incidents or None,
+            }
             result = self._json(Request("GET", route, query, wait=poll))
             poll = min(until - monotonic(), longest)
             longest = min(2 * longest, _MAX_POLL)
@@ -510,52 +520,6 @@ class Operations(Generated):
         """Reads an open task, with its input. Raises `NotFoundError` if it has ended."""
         return cast(types.Task, self._read(_machine(machine, "tasks", id)))
 
-    def retry_tasks(
-        self,
-        machine: AnyMachine,
-        ids: Sequence[str] | None = None,
-        *,
-        task: str | None = None,
-        code: str | None = None,
-    ) -> types.TaskResponseResolvedOk:
-        """Gives failed tasks a fresh set of attempts. Those that it leaves out are in `skipped`.
-
-        Args:
-            machine: The machine.
-            ids: The ids of the tasks.
-            task: Instead of `ids`, all failed tasks with this name.
-            code: With `task`, only those whose error has this code.
-        """
-        return self._resolve(machine, present(action="retry", ids=ids, task=task, code=code))
-
-    def complete_tasks(
-        self,
-        machine: AnyMachine,
-        ids: Sequence[str] | None = None,
-        *,
-        task: str | None = None,
-        code: str | None = None,
-        output: Mapping[str, Any] | None = None,
-    ) -> types.TaskResponseResolvedOk:
-        """Completes failed tasks without running them. It selects them like `retry_tasks`.
-
-        Without `output`, each task keeps the output that its handler has reported.
-        """
-        body = present(action="complete", ids=ids, task=task, code=code, output=output)
-        return self._resolve(machine, body)
-
-    def _resolve(self, machine: AnyMachine, body: dict[str, Any]) -> types.TaskResponseResolvedOk:
-        route = _machine(machine, "tasks", "resolve")
-        total: types.TaskResponseResolvedOk = self._write("POST", route, body)
-        while cursor := total.get("cursor"):
-            step: types.TaskResponseResolvedOk = self._write(
-                "POST", route, {**body, "cursor": cursor}
-            )
-            step["resolved"] += total["resolved"]
-            step["skipped"] = total["skipped"] + step["skipped"]
-            total = step
-        return total
-
     def update_task_queue(
         self,
         machine: AnyMachine,
@@ -567,6 +531,106 @@ class Operations(Generated):
         """Pauses or resumes a task, or replaces the overrides of its limits. `{}` clears them."""
         body = present(paused=paused, overrides=overrides)
         self._write("PATCH", _machine(machine, "task-queues", task), body)
+
+    # Incidents
+
+    def list_incidents(
+        self,
+        machine: AnyMachine,
+        *,
+        instance: str | None = None,
+        kind: types.WorkKind | None = None,
+        state: str | None = None,
+        name: str | None = None,
+        code: str | None = None,
+    ) -> Iterator[types.Incident]:
+        """Yields the incidents of a machine, oldest first. `incident_summary` counts their causes.
+
+        Args:
+            machine: The machine.
+            instance: Only those of the instance with this id.
+            kind: Only those of this kind of work.
+            state: Only those whose work belongs to this state or its descendants.
+            name: Only those of the invocation, the timer or the event with this name.
+            code: Only those whose error has this code.
+        """
+        query = present(instance=instance, kind=kind, state=state, name=name, code=code)
+        return self._pages(_machine(machine, "incidents"), "incidents", **query)
+
+    def list_waiting(self, machine: AnyMachine) -> Iterator[types.WaitingWork]:
+        """Yields the work that goes on by itself once its `reason` has passed, oldest first."""
+        return self._pages(_machine(machine, "waiting"), "waiting")
+
+    def retry_incidents(
+        self,
+        machine: AnyMachine,
+        ids: Sequence[int] | None = None,
+        *,
+        filter: types.IncidentFilter | None = None,
+        rerun: bool = False,
+        dry_run: bool = False,
+    ) -> types.TaskResponseRepairedOk:
+        """Tries the work of incidents again. A task gets a fresh set of attempts.
+
+        It needs an operator, and works in steps. The timeout applies to each.
+
+        Args:
+            machine: The machine.
+            ids: The ids of at most 1,000 incidents.
+            filter: Instead of `ids`, the conditions of `list_incidents`, such as
+                `{"name": "charge", "code": "timeout"}`. `{}` selects all incidents.
+            rerun: Whether to repeat work that has been done: to run a handler again whose output
+                does not fit, or to replace a deleted child.
+            dry_run: Whether only to find out what would happen.
+
+        Returns:
+            The number of incidents that are `repaired`. The others are not raised, but listed in
+            `failed`, each with its `id` and `error`.
+        """
+        body = present(action="retry", ids=ids, filter=filter, rerun=rerun, dry_run=dry_run)
+        return self._repair(machine, body)
+
+    def resolve_incidents(
+        self,
+        machine: AnyMachine,
+        ids: Sequence[int] | None = None,
+        *,
+        filter: types.IncidentFilter | None = None,
+        output: Mapping[str, Any] | None = None,
+        dry_run: bool = False,
+    ) -> types.TaskResponseRepairedOk:
+        """Completes tasks or children with `output`, by default `{}`, without running them.
+
+        The other arguments and the result are those of `retry_incidents`.
+        """
+        body = present(action="resolve", ids=ids, filter=filter, output=output, dry_run=dry_run)
+        return self._repair(machine, body)
+
+    def discard_incidents(
+        self,
+        machine: AnyMachine,
+        ids: Sequence[int] | None = None,
+        *,
+        filter: types.IncidentFilter | None = None,
+        dry_run: bool = False,
+    ) -> types.TaskResponseRepairedOk:
+        """Gives up the work of incidents, except where an instance would then wait for ever.
+
+        The arguments and the result are those of `retry_incidents`.
+        """
+        body = present(action="discard", ids=ids, filter=filter, dry_run=dry_run)
+        return self._repair(machine, body)
+
+    def _repair(self, machine: AnyMachine, body: dict[str, Any]) -> types.TaskResponseRepairedOk:
+        route = _machine(machine, "incidents", "repair")
+        total: types.TaskResponseRepairedOk = self._write("POST", route, body)
+        cursor = total.pop("cursor", None)
+        while cursor:
+            step = self._write("POST", route, {**body, "cursor": cursor})
+            total["repaired"] += step["repaired"]
+            total["failed"] += step["failed"]
+            cursor = step.get("cursor")
+        return total
 
     # Machines
 

@@ -1,0 +1,113 @@
+import { path } from "../transport/api.js";
+import type {
+  CallOptions,
+  JsonObject,
+  MachineRef,
+  ReadOptions,
+  Schemas,
+  WriteOptions,
+} from "../types.js";
+import { GeneratedIncidents } from "./generated.js";
+
+/** The options of `incidents.list`. An incident must match all fields of the filter. */
+export type IncidentListOptions = ReadOptions &
+  Schemas["IncidentFilter"] & {
+    /** The number of incidents to fetch at a time, at most 1,000. */
+    pageSize?: number | undefined;
+  };
+
+/** Selects incidents: up to 1,000 `ids`, or those that match `filter`. The filter `{}` selects all. */
+export type RepairOptions = CallOptions &
+  Pick<WriteOptions, "actor"> &
+  Pick<Schemas["RepairIncidents"], "dry_run"> &
+  ({ ids: number[] } | { filter: Schemas["IncidentFilter"] });
+
+/** The number of incidents that are gone, and why each of the others could not be repaired. */
+export type RepairResult = Omit<Schemas["Repaired"], "cursor">;
+
+/**
+ * Incidents and waiting work: `client.incidents`.
+ *
+ * `retry`, `resolve` and `discard` need the role `operator`. They work in steps, and the timeout
+ * applies to each. An incident that cannot be repaired does not make them throw: check `failed`.
+ */
+export class Incidents extends GeneratedIncidents {
+  /** Yields the matching incidents of a machine, oldest first, and fetches pages as needed. */
+  async *list(
+    machine: MachineRef,
+    { pageSize, ...rest }: IncidentListOptions = {},
+  ): AsyncGenerator<Schemas["Incident"], void> {
+    const parameters = { ...rest, limit: pageSize };
+    const url = path`/v1/machines/${machine}/incidents`;
+    for await (const page of this.api.pages<Schemas["IncidentList"]>(url, parameters)) {
+      yield* page.incidents;
+    }
+  }
+
+  /** Reads one page of `list`. The first page also has the causes of all incidents of the machine. */
+  async listPage(
+    machine: MachineRef,
+    { pageSize, ...rest }: IncidentListOptions & { cursor?: string | undefined } = {},
+  ): Promise<Schemas["IncidentList"]> {
+    const url = path`/v1/machines/${machine}/incidents`;
+    return this.api.get<Schemas["IncidentList"]>(url, rest, { limit: pageSize });
+  }
+
+  /** Yields the work of a machine that goes on by itself once its `reason` passes, oldest first. */
+  async *waiting(
+    machine: MachineRef,
+    options: ReadOptions = {},
+  ): AsyncGenerator<Schemas["WaitingWork"], void> {
+    const url = path`/v1/machines/${machine}/waiting`;
+    for await (const page of this.api.pages<Schemas["WaitingList"]>(url, options)) {
+      yield* page.waiting;
+    }
+  }
+
+  /**
+   * Tries the work again. A task gets a fresh set of attempts. Work that has been done is repeated
+   * only with `rerun`.
+   *
+   * @example
+   * await client.incidents.retry("checkout", { filter: { name: "charge", code: "timeout" } });
+   */
+  async retry(
+    machine: MachineRef,
+    options: RepairOptions & Pick<Schemas["RepairIncidents"], "rerun">,
+  ): Promise<RepairResult> {
+    return this.#repair(machine, "retry", options);
+  }
+
+  /** Completes tasks or children with `output`, which defaults to `{}`, without running them. */
+  async resolve(
+    machine: MachineRef,
+    options: RepairOptions & { output?: JsonObject | undefined },
+  ): Promise<RepairResult> {
+    return this.#repair(machine, "resolve", options);
+  }
+
+  /** Gives the work up, except where an instance would then wait for ever. */
+  async discard(machine: MachineRef, options: RepairOptions): Promise<RepairResult> {
+    return this.#repair(machine, "discard", options);
+  }
+
+  /** Runs one step of a repair. Pass its `cursor` with the same fields to go on. */
+  async repairStep(
+    machine: MachineRef,
+    options: WriteOptions & Schemas["RepairIncidents"],
+  ): Promise<Schemas["Repaired"]> {
+    const url = path`/v1/machines/${machine}/incidents/repair`;
+    return this.api.write<Schemas["Repaired"]>("POST", url, options);
+  }
+
+  async #repair(machine: MachineRef, action: Schemas["RepairAction"], options: RepairOptions) {
+    const total: RepairResult = { repaired: 0, failed: [] };
+    for (let next = {}; ; ) {
+      const step = await this.repairStep(machine, { ...options, action, ...next });
+      total.repaired += step.repaired;
+      total.failed.push(...step.failed);
+      if (!step.cursor) return total;
+      next = { cursor: step.cursor };
+    }
+  }
+}

@@ -15,6 +15,7 @@ import { routes } from "./routes";
 import { Cluster } from "./views/cluster/Cluster";
 import { Definition } from "./views/definition/Definition";
 import { Feed } from "./views/Feed";
+import { Incidents } from "./views/incidents/Incidents";
 import { Instance } from "./views/instance/Instance";
 import { Instances } from "./views/instances/Instances";
 import { Machine } from "./views/Machine";
@@ -54,6 +55,7 @@ export function App() {
                 <Route path="instances" element={<Instances />} />
                 <Route path="instance" element={<Instance />} />
                 <Route path="tasks" element={<Tasks />} />
+                <Route path="incidents" element={<Incidents />} />
                 <Route path="definition" element={<Definition />} />
                 <Route path="simulator" element={<Simulator />} />
               </Route>
@@ -148,6 +150,7 @@ function MachineLayout() {
             Instances
           </NavLink>
           <NavLink to={routes.tasks(machine)}>Tasks</NavLink>
+          <NavLink to={routes.incidents(machine)}>Incidents</NavLink>
           <NavLink to={routes.definition(machine)}>Definition</NavLink>
           <NavLink to={routes.simulator(machine)}>Simulator</NavLink>
         </nav>

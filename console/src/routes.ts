@@ -16,6 +16,9 @@ export const routes = {
   machine: (name: string, view: Parameters = {}) => machine(name) + query(view),
   /** `filter` may have `task` and `status`. */
   tasks: (name: string, filter: Parameters = {}) => `${machine(name)}/tasks${query(filter)}`,
+  /** `filter` may have `instance`, `kind`, `state`, `name` and `code`. */
+  incidents: (name: string, filter: Parameters = {}) =>
+    `${machine(name)}/incidents${query(filter)}`,
   /** `filter` may have `state`, `prefix`, `older_than` and `where`. */
   instances: (name: string, filter: Parameters = {}) =>
     `${machine(name)}/instances${query(filter)}`,

@@ -40,8 +40,15 @@ test("a parent shows its children, and an operator abandons one", async ({ page,
   await client.propose("batch-part", "1", "jam");
   await client.propose("batch", "b", "stop");
   await page.getByRole("link", { name: "Overview" }).click();
-  await page.getByRole("listitem").filter({ hasText: "blocked" }).getByRole("link").click();
-  await expect(page.getByText("rejects the cancellation")).toBeVisible();
+  await page
+    .getByRole("listitem")
+    .filter({ hasText: "waiting" })
+    .getByRole("link", { name: "batch", exact: true })
+    .click();
+  await page.getByRole("row", { name: "cancel rejected" }).getByRole("link").first().click();
+  await expect(
+    page.getByRole("region", { name: "Invocations" }).getByText("cancel rejected"),
+  ).toBeVisible();
   await expectAccessible(page);
   await page.getByRole("button", { name: "Abandon" }).click();
   await expect(page.getByTestId("state")).toHaveText("Done");

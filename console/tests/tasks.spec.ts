@@ -2,6 +2,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { routes } from "../src/routes";
 import {
+  button,
   type Cluster,
   click,
   expect,
@@ -11,8 +12,8 @@ import {
   test,
 } from "./support";
 
-/** Defines a queue with a job for each of `codes`, which is its id and the code that it fails with. */
-async function failedJobs({ client }: Cluster, machine: string, ...codes: string[]) {
+/** Defines a queue with a job for each of `ids`, which fails with its id up to a `-` as the code. */
+async function failedJobs({ client }: Cluster, machine: string, ...ids: string[]) {
   await client.apply(machine, {
     format: 1,
     machine,
@@ -36,18 +37,20 @@ async function failedJobs({ client }: Cluster, machine: string, ...codes: string
       Archived: { type: "final" },
     },
   });
-  await client.proposeAll(
-    codes.map((id) => ({ machine, id, context: { to: `${id}@example.com` } })),
-  );
+  await client.proposeAll(ids.map((id) => ({ machine, id, context: { to: `${id}@example.com` } })));
   const { tasks } = await client.tasks.poll(machine, {
     worker: "mailer-1",
     tasks: ["send"],
-    max: codes.length,
+    max: ids.length,
   });
   const reports = tasks.map(({ lease, instance }) => ({
     lease,
     action: "fail" as const,
-    error: { code: instance, message: "the mail was refused", stack: "at send (mail.js:7)" },
+    error: {
+      code: instance.replace(/-.*/, ""),
+      message: "the mail was refused",
+      stack: "at send (mail.js:7)",
+    },
     permanent: true,
   }));
   await client.tasks.report(machine, reports);
@@ -57,52 +60,67 @@ test("failed tasks lead from the start page to their repair, singly and in bulk"
   page,
   cluster,
 }) => {
-  await failedJobs(cluster, "mail", "bounced", "full", "spam", "busy");
+  await failedJobs(cluster, "mail", "bounced", "full", "spam", "busy-1", "busy-2");
   const dialog = page.getByRole("dialog");
   // They are listed even if the search for stuck states fails.
   await page.route("**/statistics*", (route) => route.fulfill({ status: 400 }));
   await page.goto(cluster.url(routes.overview));
   await expect(page.getByText("Cannot search for stuck states")).toBeVisible();
-  await page.getByRole("link", { name: "mail / send", exact: true }).click();
+  await page.getByRole("listitem").filter({ hasText: "2 × busy" }).getByRole("link").click();
   await page.unrouteAll();
-  await expect(page.getByRole("heading", { name: "4 failed tasks" })).toBeVisible();
+  await expect(page.getByRole("heading", { name: "5 incidents" })).toBeVisible();
+  const causes = page.getByRole("region", { name: "Causes" });
+  const incidents = page.getByRole("region", { name: "Incidents", exact: true });
+  await expect(causes.getByRole("row").nth(1)).toHaveAccessibleName(/^busy 2 task send in Sending/);
+  await expect(incidents.getByRole("link")).toHaveText(["busy-1", "busy-2"]);
 
-  await page.getByRole("link", { name: "bounced" }).click();
-  const task = page.getByRole("article", { name: "Task send" });
+  await page.getByRole("link", { name: "Show all" }).click();
+  await incidents.getByRole("link", { name: "bounced" }).click();
+  const task = page.getByRole("article", { name: "Incident send" });
+  await task.getByText("Input and attempts").click();
+  await expect(task).toContainText("bounced@example.com");
   await task.getByText("Stack trace").first().click();
   await expect(task.getByText("mail.js:7").first()).toBeVisible();
-  await task.getByText("Input").click();
-  await expect(task).toContainText("bounced@example.com");
-  await click(task, "Complete…");
+  await click(task, "Resolve…");
   await dialog.getByLabel("receipt").fill("by hand");
+  await click(dialog, "Dry run");
   await expectAccessible(page);
-  await click(dialog, "Complete");
+  await click(dialog, "Resolve");
   await expect(page.getByTestId("state")).toHaveText("Sent");
   expect((await cluster.client.get("mail", "bounced")).context.receipt).toBe("by hand");
-  await page.getByText("Task send completed by an operator after 1 attempt").click();
+  await expect(page.getByText("incident resolved")).toBeVisible();
+  await page.getByText("Task send resolved by an operator after 1 attempt").click();
   await expect(page.getByText("on mailer-1")).toBeVisible();
 
   await page.goBack();
-  await click(page, "Retry all…");
-  await dialog.getByLabel("error code").fill("busy");
+  await click(causes.getByRole("row", { name: "busy" }), "Retry all…");
+  await click(dialog, "Dry run");
+  await expect(dialog).toContainText("This would retry 2 incidents.");
+  expect((await cluster.client.incidents.listPage("mail")).total).toBe(4);
   await click(dialog, "Retry");
-  await expect(dialog).toContainText("Retried 1 task.");
+  await expect(dialog).toContainText("Retried 2 incidents.");
   await click(dialog, "Close");
-  await click(page, "Complete all…");
-  await dialog.getByLabel("Use the output").check();
-  await click(dialog, "Complete");
-  await expect(dialog).toContainText("Completed 0 tasks and skipped 2.");
-  await click(dialog, "Close");
-  await click(page.getByRole("row", { name: "full" }), "Retry…");
+  await click(causes.getByRole("row", { name: "spam" }), "Discard all…");
+  await click(dialog, "Dry run");
+  await expect(dialog).toContainText("This would discard 0 incidents and leave 1.");
+  await expect(button(dialog, "Discard")).toHaveCount(0);
+  await click(dialog, "Cancel");
+  await click(incidents.getByRole("row", { name: "full" }), "Retry…");
+  await click(dialog, "Dry run");
   await click(dialog, "Retry");
 
   await page.getByRole("link", { name: "Map", exact: true }).click();
-  const state = page.getByRole("button", { name: /^Sending, .*send: 2 ready, 1 failed/ });
-  await expect(state.locator(".map-counts > span")).toHaveText(["2", "0", "0", "1"]);
+  const state = page.getByRole("button", {
+    name: /^Sending, .*send: 3 ready, 1 failed, 1 incident/,
+  });
+  await expect(state.locator(".map-counts > span")).toHaveText(["3", "0", "0", "1"]);
   for (const name of ["Sending to Sent, done send, count: 1", "every 12h", "cron 0 9 29 2 *"]) {
     await expect(page.getByRole("button", { name })).toBeAttached();
   }
   await expect(page.locator(".map-arrow.is-undeclared")).toHaveCount(0);
+  await state.click();
+  await page.getByRole("link", { name: "send: 1 × spam" }).click();
+  await expect(incidents.getByRole("link")).toHaveText(["spam"]);
 });
 
 test("an operator pauses and limits a queue, and is told what forcing starts", async ({

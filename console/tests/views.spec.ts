@@ -39,6 +39,7 @@ test.beforeAll(async () => {
     instances: [routes.instances(machine), "td a"],
     instance: [routes.instance(machine, order?.id ?? ""), ".map-label"],
     tasks: [routes.tasks(machine), "td code"],
+    incidents: [routes.incidents(machine), "td code"],
     task: [routes.instance(machine, "ord-stuck"), ".map-label"],
     workers: [routes.workers(), "td a"],
     definition: [routes.definition("support_ticket"), "pre"],
@@ -73,12 +74,12 @@ for (const [width, colorScheme] of SCREENS.slice(0, SCREENSHOTS ? 4 : 2)) {
   });
 }
 
-test("the demo shows a failed task and a stuck order", async ({ page }) => {
+test("the demo shows an incident and a stuck order", async ({ page }) => {
   // A state is stuck only after 30 seconds.
   await skipClusterTime(page, "statistics", 30_000);
   await page.goto(cluster.url(routes.overview));
   const problems = page.getByRole("region", { name: "Needs attention" }).getByRole("listitem");
-  await expect(problems.filter({ hasText: "shop_order / charge" })).toContainText("failed");
+  await expect(problems.filter({ hasText: "shop_order / charge" })).toContainText("incident");
   const stuck = problems.filter({ hasText: "shop_order / Fulfillment.Charging" });
   await expect(stuck).toContainText("stuck");
   await stuck.getByRole("link").click();

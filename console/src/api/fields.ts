@@ -33,6 +33,18 @@ export function outputFields(definition: JsonObject, task: string): Fields {
     {}) as Fields;
 }
 
+/** The declared output of the invocation `name` in the state `path`, which is empty at the top. */
+export function invocationOutputFields(definition: JsonObject, path: string, name: string): Fields {
+  type Invoke = { name?: string; task?: string; machine?: string; output?: Fields };
+  type State = { states?: Record<string, State>; invoke?: Invoke | Invoke[] };
+  let state: State | undefined = definition;
+  for (const part of path.split(".").filter(Boolean)) state = state?.states?.[part];
+  const invoke = [state?.invoke ?? []]
+    .flat()
+    .find((it) => (it.name ?? it.task ?? it.machine) === name);
+  return invoke?.machine ? (invoke.output ?? {}) : outputFields(definition, invoke?.task ?? name);
+}
+
 /** The events of a definition that can be proposed, in alphabetical order. */
 export function eventNames(definition: JsonObject): string[] {
   const within = (state: JsonObject): string[] => [

@@ -1,4 +1,5 @@
 import type { HistoryRecord } from "quorate";
+import { describeWork } from "../api/incidents";
 import { Badge } from "./parts";
 
 /** What a record of a history or an event of the feed says, in one line. */
@@ -53,6 +54,15 @@ export function Change({ record }: { record: HistoryRecord }) {
         <>
           <Badge tone="danger">rejected</Badge> {record.event ?? record.to} in {record.state}:{" "}
           <code>{record.code}</code>
+        </>
+      );
+    case "incident":
+      return (
+        <>
+          <Badge tone={record.action === "raised" ? "danger" : undefined}>
+            incident {record.action}
+          </Badge>{" "}
+          {describeWork({ kind: record.work, name: record.name })}: <code>{record.code}</code>
         </>
       );
     case "defined":

@@ -3,6 +3,7 @@
 import { X } from "lucide-react";
 import { type ReactNode, useEffect, useRef } from "react";
 import { Link } from "react-router";
+import { describeCause, filterOf } from "../api/incidents";
 import { Age } from "../components/Age";
 import { formatCount, formatDuration } from "../format";
 import { routes } from "../routes";
@@ -156,6 +157,15 @@ export function StateDetails({ state, figures, arrows, machine, onSelect }: Stat
         {state.final && <Fact name="Type">final</Fact>}
       </dl>
       <Link to={routes.instances(machine, { state: state.path })}>Show the instances</Link>
+      <List title="Incidents">
+        {(figures.causes ?? []).map((cause, index) => (
+          <li key={index}>
+            <Link to={routes.incidents(machine, filterOf(cause))}>
+              {cause.name}: {describeCause(cause)}
+            </Link>
+          </li>
+        ))}
+      </List>
       <List title="Tasks">
         {(figures.tasks ?? []).map((tasks) => (
           <li key={tasks.name}>

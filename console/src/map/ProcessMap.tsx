@@ -1,5 +1,6 @@
 import { ReactFlowProvider } from "@xyflow/react";
 import { Clock, TriangleAlert } from "lucide-react";
+import type { Schemas } from "quorate";
 import { useMemo, useRef, useState } from "react";
 import { Link } from "react-router";
 import { useLiveEvents } from "../api/live";
@@ -28,6 +29,8 @@ interface Props {
   statistics: Statistics;
   /** Absent until they are loaded. */
   queues?: TaskQueue[];
+  /** Absent until they are loaded. */
+  incidents?: Pick<Schemas["IncidentList"], "total" | "causes">;
   /** Whether the last refresh has failed. */
   isStale: boolean;
 }
@@ -36,7 +39,8 @@ interface Props {
  * The map with its controls. The URL holds `select` (a state, or `FROM>TO`), `arrows` (the percentage
  * shown), `triggers` (`on` or `off`) and `mode` (`table`).
  */
-export function ProcessMap({ machine, version, definition, statistics, queues, isStale }: Props) {
+export function ProcessMap(props: Props) {
+  const { machine, version, definition, statistics, queues, incidents, isStale } = props;
   const [url, update] = useUrlState();
   const chart = useMemo(() => toChart(definition), [definition]);
   const inUse = statistics.states.flatMap((it) => it.oldest_version ?? []);
@@ -46,8 +50,8 @@ export function ProcessMap({ machine, version, definition, statistics, queues, i
   );
   const figures = useMemo(() => {
     const charts = new Map(others.map((it) => [it.version, toChart(it.definition)]));
-    return toFigures(chart, charts.set(version, chart), statistics, queues);
-  }, [chart, version, others, statistics, queues]);
+    return toFigures(chart, charts.set(version, chart), statistics, queues, incidents?.causes);
+  }, [chart, version, others, statistics, queues, incidents]);
   const graph = useMemo(() => {
     const occupied = statistics.states.filter((it) => it.instances > 0).map((it) => it.state);
     return toGraph(chart, statistics.edges, occupied);
@@ -77,7 +81,6 @@ export function ProcessMap({ machine, version, definition, statistics, queues, i
     .filter((it) => figuresOf(it).stuck)
     .sort((a, b) => figuresOf(b).instances - figuresOf(a).instances);
   const total = statistics.states.reduce((sum, it) => sum + it.instances, 0);
-  const failed = queues?.reduce((sum, it) => sum + it.counts.failed, 0) ?? 0;
   const waiting = !layout && !error;
 
   return (
@@ -101,9 +104,9 @@ export function ProcessMap({ machine, version, definition, statistics, queues, i
                 {stuck.length === 1 ? stuck[0]?.name : plural(stuck.length, "state")}
               </button>
             )}
-            {failed > 0 && (
-              <Link className="bad" to={routes.tasks(machine, { status: "failed" })}>
-                {plural(failed, "failed task")}
+            {incidents && incidents.total > 0 && (
+              <Link className="bad" to={routes.incidents(machine)}>
+                {plural(incidents.total, "incident")}
               </Link>
             )}
             {statistics.dropped > 0 && (

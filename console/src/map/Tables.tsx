@@ -1,8 +1,9 @@
 // The content of the map as tables, for screen readers, small screens and graphs too tangled to draw.
 
 import { TriangleAlert } from "lucide-react";
+import { countIncidents } from "../api/incidents";
 import { Age } from "../components/Age";
-import { formatCount, formatDuration } from "../format";
+import { formatCount, formatDuration, plural } from "../format";
 import { ROOT, type State } from "./chart";
 import { arrowName, triggerItems } from "./Details";
 import { type Figures, NO_FIGURES } from "./figures";
@@ -50,7 +51,8 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
         </thead>
         <tbody>
           {states.map(({ path, final }) => {
-            const { instances, oldestSince, stuck, tasks } = figures.get(path) ?? NO_FIGURES;
+            const { instances, oldestSince, stuck, tasks, causes } =
+              figures.get(path) ?? NO_FIGURES;
             return (
               <tr key={path}>
                 <td>
@@ -60,6 +62,7 @@ export function Tables({ note, states, figures, arrows, onSelect }: Props) {
                       <TriangleAlert /> stuck
                     </span>
                   )}
+                  {causes && <p className="bad">{plural(countIncidents(causes), "incident")}</p>}
                   {tasks && <p className="map-guard">{describeTasks(tasks)}</p>}
                 </td>
                 <td className="number">{formatCount(instances)}</td>

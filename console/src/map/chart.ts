@@ -63,6 +63,7 @@ interface RawTimer {
 }
 
 interface RawInvocation {
+  name?: string;
   task?: string;
   machine?: string;
   onDone?: Many<RawTransition>;
@@ -116,9 +117,9 @@ export function toChart(definition: object): Chart {
       if (typeof handler !== "string") add(handler, event === STOPPED ? "task" : "event", event);
     }
     for (const invocation of invocationsOf(raw)) {
-      const work = workOf(invocation);
-      add(invocation.onDone, "task", `(done ${work})`, `done ${work}`);
-      add(invocation.onError, "task", `(error ${work})`, `error ${work}`);
+      const name = invocation.name ?? workOf(invocation);
+      add(invocation.onDone, "task", `(done ${name})`, `done ${name}`);
+      add(invocation.onError, "task", `(error ${name})`, `error ${name}`);
     }
     for (const [key, timer] of Object.entries(raw.after ?? {})) {
       if (timer && "transitions" in timer) {

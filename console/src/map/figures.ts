@@ -20,6 +20,8 @@ export interface Figures {
   load: number;
   /** One entry for each task name. There are several only if versions invoke different tasks. */
   tasks?: StateTasks[];
+  /** The causes of the incidents of the state's own work, the most frequent first. */
+  causes?: Schemas["IncidentCause"][];
 }
 
 /** The open tasks of one name that a state has invoked. */
@@ -63,6 +65,7 @@ export function toFigures(
   versions: Map<number, Chart>,
   { time_ms, states, edges }: Statistics,
   queues: Schemas["TaskQueue"][] = [],
+  causes: Schemas["IncidentCause"][] = [],
 ) {
   const usual = usualWaits(edges);
   const slowest = usual.size > 0 ? Math.max(...usual.values()) : Number.POSITIVE_INFINITY;
@@ -102,6 +105,9 @@ export function toFigures(
       const tasks = { name: queue.task, counts, isPaused: queue.paused != null };
       figures.set(state, { ...own, tasks: [...(own.tasks ?? []), tasks] });
     }
+  }
+  for (const [state, own] of Map.groupBy(causes, (it) => it.state)) {
+    if (state) figures.set(state, { ...(figures.get(state) ?? NO_FIGURES), causes: own });
   }
   return figures;
 }

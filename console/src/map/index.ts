@@ -1,4 +1,4 @@
-export { type Chart, tasksOnEntry, toChart } from "./chart";
+export { type Chart, STOPPED, tasksOnEntry, toChart } from "./chart";
 export { Diagram } from "./Diagram";
 export { toFigures } from "./figures";
 export { ProcessMap } from "./ProcessMap";

@@ -3,8 +3,9 @@
 import { Clock, TriangleAlert } from "lucide-react";
 import type { CSSProperties } from "react";
 import { useNow } from "../api/clock";
+import { countIncidents } from "../api/incidents";
 import { Age, formatAge } from "../components/Age";
-import { formatCount, formatDuration } from "../format";
+import { formatCount, formatDuration, plural } from "../format";
 import type { State } from "./chart";
 import type { Figures } from "./figures";
 import { type Arrow, isErrorArrow, nodeName } from "./graph";
@@ -55,6 +56,7 @@ export function StateBox(props: StateProps) {
   const { state, lines, figures, selected, active, visited } = props;
   const { path, leaf, final } = state;
   const { instances = 0, oldestSince, stuck, load = 0, tasks } = figures ?? {};
+  const incidents = countIncidents(figures?.causes);
   const now = useNow();
   const name = [
     path,
@@ -62,6 +64,7 @@ export function StateBox(props: StateProps) {
     oldestSince && `oldest: ${formatAge(oldestSince, now)}`,
     stuck && "stuck",
     describeTasks(tasks),
+    incidents > 0 && plural(incidents, "incident"),
   ];
   const Tag = props.onSelect ? "button" : "div";
   const Icon = stuck ? TriangleAlert : Clock;
@@ -71,7 +74,7 @@ export function StateBox(props: StateProps) {
       className={classes(leaf ? "map-state" : "map-parent", {
         final,
         stuck,
-        failed: tasks?.some(({ counts }) => counts.failed > 0),
+        failed: incidents > 0,
         selected,
         active,
         visited,
@@ -99,6 +102,7 @@ export function StateBox(props: StateProps) {
           </span>
         )}
         {state.task && <Invocation name={state.task} tasks={tasks} />}
+        {incidents > 0 && <span className="map-incidents">{plural(incidents, "incident")}</span>}
       </Tag>
     </div>
   );

@@ -4,7 +4,13 @@ import { keepPreviousData, type QueryClient, useQuery } from "@tanstack/react-qu
 import type { Client, Schemas } from "quorate";
 import { type ReactNode, useState } from "react";
 import { Link } from "react-router";
-import { useClusterStatus } from "../api/health";
+import {
+  countIncidents,
+  describeCause,
+  describeWork,
+  filterOf,
+  useIncidentSummary,
+} from "../api/incidents";
 import { definitionQuery, REFRESH_MS, useMachines } from "../api/queries";
 import { useClient } from "../api/session";
 import { isUnpolled, useTaskQueues } from "../api/tasks";
@@ -19,6 +25,8 @@ import { MachineCard } from "./Machines";
 /** The search for stuck states costs a request for each machine, so it begins with the largest. */
 const SEARCHED_MACHINES = 50;
 const SHOWN_MACHINES = 6;
+/** The causes that are listed for each machine, so that one machine cannot hide the others. */
+const SHOWN_CAUSES = 3;
 
 interface Problem {
   kind: string;
@@ -74,15 +82,16 @@ function Attention({ machines }: { machines: string[] }) {
     refetchInterval: (REFRESH_MS * limit) / SEARCHED_MACHINES,
     placeholderData: keepPreviousData,
   });
-  const status = useClusterStatus().data;
-  // Failed tasks do not wait for the search, which is slow and fails if any one machine does.
-  const known = queues.data && [
-    ...queueProblems(queues.data),
-    ...blockedParents(status),
+  const summary = useIncidentSummary();
+  // Incidents do not wait for the search, which is slow and fails if any one machine does.
+  const known = [
+    ...(summary.data ? incidentProblems(summary.data) : []),
+    ...(queues.data ? queueProblems(queues.data) : []),
     ...(stuck.data ?? []),
   ];
-  const data = stuck.data || known?.length ? known : undefined;
-  const error = queues.error ?? (data ? null : stuck.error);
+  const isComplete = summary.data && queues.data && stuck.data;
+  const data = isComplete || known.length > 0 ? known : undefined;
+  const error = summary.error ?? queues.error ?? (data ? null : stuck.error);
   return (
     <Card title="Needs attention">
       {data && stuck.error && (
@@ -93,7 +102,7 @@ function Attention({ machines }: { machines: string[] }) {
           problems.length > 0 ? (
             <ul className="problems">
               {problems.map(({ kind, tone, subject, detail, to }) => (
-                <li key={`${kind} ${subject}`}>
+                <li key={`${kind} ${to}`}>
                   <Badge tone={tone}>{kind}</Badge>
                   <Link to={to}>{subject}</Link>
                   <span className="hint">{detail}</span>
@@ -102,7 +111,8 @@ function Attention({ machines }: { machines: string[] }) {
             </ul>
           ) : (
             <Notice tone="ok">
-              No task has failed, is paused or lacks a worker, and no state is stuck.
+              There is no incident or waiting work, no queue is paused or lacks a worker, and no
+              state is stuck.
             </Notice>
           )
         }
@@ -121,27 +131,49 @@ function Attention({ machines }: { machines: string[] }) {
   );
 }
 
-/** Failed tasks come first, because nothing but an operator moves them on. */
+/** Incidents come first, because nothing but an operator moves them on. */
+function incidentProblems({ machines }: Schemas["IncidentSummary"]): Problem[] {
+  const problems: Problem[] = [];
+  for (const { machine, incidents, causes } of machines) {
+    const shown = causes.slice(0, SHOWN_CAUSES);
+    for (const cause of shown) {
+      problems.push({
+        kind: "incident",
+        tone: "danger",
+        subject: `${machine} / ${cause.name}`,
+        detail: (
+          <>
+            <b>{describeCause(cause)}</b> · {describeWork(cause)}
+          </>
+        ),
+        to: routes.incidents(machine, filterOf(cause)),
+      });
+    }
+    const others = incidents - countIncidents(shown);
+    if (others > 0) {
+      const detail = plural(others, "more incident");
+      const to = routes.incidents(machine);
+      problems.push({ kind: "incident", tone: "danger", subject: machine, detail, to });
+    }
+  }
+  for (const { machine, waiting } of machines.filter((it) => it.waiting > 0)) {
+    const detail = `${plural(waiting, "piece")} of work cannot go on yet`;
+    const to = routes.incidents(machine);
+    problems.push({ kind: "waiting", tone: "warn", subject: machine, detail, to });
+  }
+  return problems;
+}
+
 function queueProblems({ queues, time_ms }: Schemas["TaskQueueList"]): Problem[] {
-  const failed: Problem[] = [];
-  const others: Problem[] = [];
+  const problems: Problem[] = [];
   for (const queue of queues) {
     const { machine, task, counts } = queue;
     const subject = `${machine} / ${task}`;
     const to = routes.tasks(machine, { task });
     const ready = `${plural(counts.ready, "task")} ready`;
-    if (counts.failed > 0) {
-      failed.push({
-        kind: "failed",
-        tone: "danger",
-        subject,
-        detail: `${plural(counts.failed, "task")} to retry or complete`,
-        to: routes.tasks(machine, { task, status: "failed" }),
-      });
-    }
     if (queue.paused) {
       const detail = `${ready}; paused by ${queue.paused === "restore" ? "a restore" : "an operator"}`;
-      others.push({ kind: "paused", tone: "warn", subject, detail, to });
+      problems.push({ kind: "paused", tone: "warn", subject, detail, to });
     }
     if (isUnpolled(queue, time_ms)) {
       const detail = (
@@ -149,21 +181,10 @@ function queueProblems({ queues, time_ms }: Schemas["TaskQueueList"]): Problem[]
           {ready}, the oldest for <Age since={queue.oldest_ready_ms ?? time_ms} />
         </>
       );
-      others.push({ kind: "no worker", tone: "warn", subject, detail, to });
+      problems.push({ kind: "no worker", tone: "warn", subject, detail, to });
     }
   }
-  return [...failed, ...others];
-}
-
-/** The instances that cannot go on with their children. Each is listed once. */
-function blockedParents(status?: Schemas["ClusterStatus"]): Problem[] {
-  const problems = new Map<string, Problem>();
-  for (const { machine, id, problem } of status?.blocked_fan_outs ?? []) {
-    const subject = `${machine}/${id}`;
-    const to = routes.instance(machine, id);
-    problems.set(subject, { kind: "blocked", tone: "danger", subject, detail: problem, to });
-  }
-  return [...problems.values()];
+  return problems;
 }
 
 /** The states that the map of a machine marks as stuck. */

@@ -11,7 +11,8 @@ import { Badge, Card } from "../components/parts";
 import { Values } from "../components/Values";
 import { formatDuration } from "../format";
 import { Diagram } from "../map";
-import { Progress } from "./instance/Relations";
+import { IncidentDetails, WaitingDetails } from "./incidents/details";
+import { invocationsOf, Progress } from "./instance/Relations";
 import { pathOf, Timeline } from "./instance/Timeline";
 import { SimulatedTask } from "./tasks/SimulatedTask";
 import { TaskDetails } from "./tasks/TaskDetails";
@@ -125,6 +126,20 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
           )}
           <ErrorNotice error={simulate.error} />
         </Card>
+        {run && instance?.incidents && (
+          <Card title="Incidents">
+            {instance.incidents.map((incident) => (
+              <IncidentDetails key={incident.id} incident={incident} now={run.result.time_ms} />
+            ))}
+          </Card>
+        )}
+        {run && instance?.waiting && (
+          <Card title="Waiting work">
+            {instance.waiting.map((work, index) => (
+              <WaitingDetails key={index} work={work} now={run.result.time_ms} />
+            ))}
+          </Card>
+        )}
         {run && instance?.tasks && (
           <Card title="Tasks">
             {instance.tasks.map((task) => (
@@ -139,10 +154,10 @@ function Simulation({ machine, version, definition }: Schemas["MachineDefinition
             ))}
           </Card>
         )}
-        {instance?.fan_outs && (
-          <Card title="Children">
-            {instance.fan_outs.map((fanOut) => (
-              <Progress key={fanOut.number} fanOut={fanOut} />
+        {instance && invocationsOf(instance).length > 0 && (
+          <Card title="Invocations">
+            {invocationsOf(instance).map((invocation) => (
+              <Progress key={invocation.number} invocation={invocation} />
             ))}
           </Card>
         )}

@@ -29,9 +29,9 @@ import { Values } from "../../components/Values";
 import { Diagram } from "../../map";
 import { routes } from "../../routes";
 import { Explanation } from "./Explanation";
-import { InstanceTasks } from "./InstanceTasks";
 import { Relations } from "./Relations";
 import { pathOf, Timeline } from "./Timeline";
+import { Work } from "./Work";
 
 type Current = Schemas["Instance"];
 
@@ -103,7 +103,7 @@ function InstanceView({ machine, id }: { machine: string; id: string }) {
             </header>
             <div className="columns">
               <div className="stack">
-                <InstanceTasks instance={instance} now={now} />
+                <Work instance={instance} now={now} />
                 <Relations instance={instance} />
                 <Card title="Events">
                   {definition && <Events {...{ instance, definition, mayWrite }} />}

@@ -1,29 +1,31 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import type { Schemas } from "quorate";
 import { useState } from "react";
-import { Link } from "react-router";
 import { readOptions } from "../../api/health";
-import { collect, REFRESH_MS } from "../../api/queries";
+import { REFRESH_MS } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
 import { useWrite } from "../../api/writes";
-import { ErrorNotice, Loaded, Notice } from "../../components/Notice";
+import { InstanceLink } from "../../components/InstanceLink";
+import { ErrorNotice, Loaded } from "../../components/Notice";
 import { Badge, Card, Time } from "../../components/parts";
-import { formatCount } from "../../format";
-import { routes } from "../../routes";
+import { formatCount, plural } from "../../format";
+import { TaskError } from "../tasks/TaskDetails";
 
 type Instance = Schemas["Instance"];
-type Item = Schemas["FanOutItem"];
+type Invocation = Schemas["Invocation"];
+type Item = Schemas["InvocationItem"];
 
-/** The number of children that an instance shows at first. */
-const CHILDREN = 20;
+/** The number of items that an invocation shows at first. */
+const ITEMS = 20;
 
-export function InstanceLink({ machine, id }: { machine: string; id: string }) {
-  return <Link to={routes.instance(machine, id)}>{`${machine}/${id}`}</Link>;
-}
+/** The invocations of an instance, running ones first. A single task is shown as a task instead. */
+export const invocationsOf = ({ invocations = [] }: Instance) =>
+  invocations.filter(({ machine, total }) => machine || total !== 1);
 
-/** The parent, the children and the deferred events of an instance, if it has any. */
+/** The parent, the invocations and the deferred events of an instance, if it has any. */
 export function Relations({ instance }: { instance: Instance }) {
-  const { parent, fan_outs = [], deferred = [] } = instance;
+  const { parent, deferred = [] } = instance;
+  const moreDeferred = (instance.deferred_count ?? 0) - deferred.length;
   return (
     <>
       {parent && (
@@ -34,9 +36,9 @@ export function Relations({ instance }: { instance: Instance }) {
           </p>
         </Card>
       )}
-      {fan_outs.length > 0 && (
-        <Card title="Children">
-          <Children instance={instance} />
+      {invocationsOf(instance).length > 0 && (
+        <Card title="Invocations">
+          <Invocations instance={instance} />
         </Card>
       )}
       {deferred.length > 0 && (
@@ -46,41 +48,80 @@ export function Relations({ instance }: { instance: Instance }) {
               <Badge>{event}</Badge> since <Time ms={time_ms} /> {actor && `by ${actor}`}
             </p>
           ))}
+          {moreDeferred > 0 && <p className="hint">And {formatCount(moreDeferred)} more.</p>}
         </Card>
       )}
     </>
   );
 }
 
-export function Progress({ fanOut }: { fanOut: Schemas["FanOut"] }) {
-  const { machine, task, state, status, total, running, completed, failed, problem } = fanOut;
-  const name = `${machine ?? task} in ${state}`;
+export function Progress({ invocation }: { invocation: Invocation }) {
+  const { name, state, status, total, running, completed, failed, incidents, error } = invocation;
+  const title = state ? `${name} in ${state}` : name;
   const parts = [
     `${formatCount(completed)} of ${formatCount(total)} completed`,
     running > 0 && `${formatCount(running)} running`,
-    failed > 0 && `${formatCount(failed)} failed`,
-    status === "stopping" && "stopping",
+    failed > 0 && `${formatCount(failed)} failed or cancelled`,
+    incidents > 0 && plural(incidents, "incident"),
+    status !== "running" && status,
   ];
   return (
     <>
       <div className="row spread">
         <span className="break">
-          <b>{name}</b>: {parts.filter(Boolean).join(", ")}
+          <b>{title}</b>: {parts.filter(Boolean).join(", ")}
         </span>
-        <progress aria-label={name} max={total || 1} value={total ? completed + failed : 1} />
+        {status !== "ended" && (
+          <progress aria-label={title} max={total || 1} value={completed + failed} />
+        )}
       </div>
-      {problem && <Notice tone="danger">It cannot go on: {problem}.</Notice>}
+      {error && <TaskError error={error} />}
     </>
   );
 }
 
-function Children({ instance: { machine, id, fan_outs = [] } }: { instance: Instance }) {
+function Invocations({ instance }: { instance: Instance }) {
+  return invocationsOf(instance).map((invocation) => (
+    <InvocationDetails key={invocation.number} instance={instance} invocation={invocation} />
+  ));
+}
+
+function InvocationDetails(props: { instance: Instance; invocation: Invocation }) {
+  const { invocation } = props;
+  const [isOpen, setOpen] = useState(invocation.status !== "ended");
+  return (
+    <div>
+      <Progress invocation={invocation} />
+      <details open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
+        <summary>{invocation.machine ? "Children" : "Tasks"}</summary>
+        {isOpen && <Items {...props} />}
+      </details>
+    </div>
+  );
+}
+
+function Items({
+  instance: { machine, id },
+  invocation,
+}: {
+  instance: Instance;
+  invocation: Invocation;
+}) {
   const client = useClient();
-  const [limit, setLimit] = useState(CHILDREN);
+  const [limit, setLimit] = useState(ITEMS);
   const query = useQuery({
     // The counts are part of the key, so that the list is read again as soon as they change.
-    queryKey: ["children", machine, id, limit, fan_outs],
-    queryFn: (context) => collect(client.children(machine, id, readOptions(context)), limit + 1),
+    queryKey: ["children", machine, id, limit, invocation],
+    async queryFn(context) {
+      // This cursor skips the items of earlier invocations, of which there can be many thousands.
+      const options = { ...readOptions(context), cursor: `${invocation.number}.0` };
+      const items: Item[] = [];
+      for await (const item of client.children(machine, id, options)) {
+        if (item.invocation !== invocation.number || items.length > limit) break;
+        items.push(item);
+      }
+      return items;
+    },
     refetchInterval: REFRESH_MS,
     placeholderData: keepPreviousData,
   });
@@ -88,22 +129,14 @@ function Children({ instance: { machine, id, fan_outs = [] } }: { instance: Inst
     <Loaded query={query}>
       {(items) => (
         <>
-          {fan_outs.map((fanOut) => (
-            <div key={fanOut.number}>
-              <Progress fanOut={fanOut} />
-              <ul className="tree">
-                {items
-                  .slice(0, limit)
-                  .filter((item) => item.fan_out === fanOut.number)
-                  .map((item) => (
-                    <Child key={item.index} item={item} />
-                  ))}
-              </ul>
-            </div>
-          ))}
+          <ul className="tree">
+            {items.slice(0, limit).map((item) => (
+              <Child key={item.index} item={item} />
+            ))}
+          </ul>
           {items.length > limit && (
             <button type="button" onClick={() => setLimit(4 * limit)}>
-              Show more children
+              Show more
             </button>
           )}
         </>
@@ -118,6 +151,9 @@ const TONES = {
   cancel_rejected: "danger",
   completed: undefined,
   failed: "danger",
+  not_started: undefined,
+  unknown: "warn",
+  incident: "danger",
 } as const;
 
 function Child({ item }: { item: Item }) {
@@ -156,7 +192,7 @@ function Subtree({ machine, id }: { machine: string; id: string }) {
       {(instance) => (
         <>
           <p className="hint">In {instance.state}.</p>
-          {instance.fan_outs && <Children instance={instance} />}
+          <Invocations instance={instance} />
         </>
       )}
     </Loaded>

@@ -1,11 +1,11 @@
 import type { HistoryRecord, JsonObject, Schemas } from "quorate";
 import { Age, waitingSince } from "../../components/Age";
 import { Change } from "../../components/Change";
+import { InstanceLink } from "../../components/InstanceLink";
 import { Badge, Time } from "../../components/parts";
 import { Values } from "../../components/Values";
 import { formatDuration, formatValue, plural } from "../../format";
 import { Attempts } from "../tasks/TaskDetails";
-import { InstanceLink } from "./Relations";
 
 type Current = Schemas["Instance"];
 type Move = Extract<HistoryRecord, { to: string }>;
@@ -112,7 +112,7 @@ function ContextChanges({ before, after }: { before: JsonObject; after: JsonObje
 
 function EndedTask({ task, outcome, attempts }: Schemas["EndedTask"]) {
   const last = attempts.at(-1);
-  const text = `Task ${task} ${outcome === "resolved" ? "completed by an operator" : outcome}`;
+  const text = `Task ${task} ${outcome === "resolved" ? "resolved by an operator" : outcome}`;
   if (!last) return <p className="hint">{text}</p>;
   return (
     <Attempts summary={`${text} after ${plural(last.attempt, "attempt")}`} attempts={attempts} />
@@ -148,7 +148,8 @@ export function Timeline(props: { instance: Current; records: HistoryRecord[]; n
             record.signed && "signed",
             record.deferred_ms != null && "deferred",
             record.original_time_ms != null && "imported",
-            record.outcome !== "rejected" && `revision ${record.revision}`,
+            record.outcome === "incident" && `incident ${record.incident}`,
+            isMove(record) && `revision ${record.revision}`,
           ]
             .filter(Boolean)
             .join(" · ")}

@@ -75,7 +75,7 @@ export function TaskDetails(props: { task: Task; now: number; children?: ReactNo
   );
 }
 
-function TaskError({ error }: { error: Schemas["TaskError"] }) {
+export function TaskError({ error }: { error: Schemas["TaskError"] }) {
   return (
     <div className="break">
       <code className="bad">{error.code}</code> {error.message}
@@ -92,7 +92,11 @@ function TaskError({ error }: { error: Schemas["TaskError"] }) {
 }
 
 /** The attempts that have ended, newest first. */
-export function Attempts(props: { summary: string; attempts: Schemas["Attempt"][] }) {
+export function Attempts(props: {
+  summary: string;
+  attempts: Schemas["Attempt"][];
+  isOpen?: boolean;
+}) {
   if (props.attempts.length === 0) return null;
   const items = props.attempts.map((attempt, index) => (
     <li key={index}>
@@ -105,7 +109,7 @@ export function Attempts(props: { summary: string; attempts: Schemas["Attempt"][
     </li>
   ));
   return (
-    <details>
+    <details open={props.isOpen}>
       <summary>{props.summary}</summary>
       <ul className="plain">{items.reverse()}</ul>
     </details>

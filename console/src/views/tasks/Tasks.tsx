@@ -4,7 +4,7 @@ import { Link } from "react-router";
 import { useNow } from "../../api/clock";
 import { readOptions } from "../../api/health";
 import { collect, REFRESH_MS } from "../../api/queries";
-import { useClient, useRole } from "../../api/session";
+import { useClient } from "../../api/session";
 import { STATUSES, type Task, type TaskQueue, useTaskQueues } from "../../api/tasks";
 import { useMachineName, useUrlState } from "../../components/hooks";
 import { Empty, Loaded } from "../../components/Notice";
@@ -12,7 +12,6 @@ import { Card, Table } from "../../components/parts";
 import { plural } from "../../format";
 import { routes } from "../../routes";
 import { Queues } from "./Queues";
-import { type Resolution, ResolveButtons, ResolveDialog } from "./ResolveDialog";
 import { Activity, StatusBadge } from "./TaskDetails";
 
 const PAGE_SIZE = 50;
@@ -42,8 +41,6 @@ export function Tasks() {
 
 function OpenTasks({ machine, queues }: { machine: string; queues: TaskQueue[] }) {
   const [url, update] = useUrlState();
-  const isOperator = useRole("operator", machine);
-  const [resolution, setResolution] = useState<Resolution>();
   const status = STATUSES.find((it) => it === url.status);
   const selected = queues.filter(({ task }) => !url.task || task === url.task);
   const total = selected
@@ -75,26 +72,10 @@ function OpenTasks({ machine, queues }: { machine: string; queues: TaskQueue[] }
         </>
       }
     >
-      {selected
-        .filter(({ counts }) => isOperator && counts.failed > 0)
-        .map(({ task, counts }) => (
-          <div key={task} className="notice danger row spread">
-            {plural(counts.failed, `failed ${task} task`)}
-            <ResolveButtons name={task} onChoose={setResolution} />
-          </div>
-        ))}
       {total > 0 ? (
-        <TaskTable
-          key={`${url.task} ${status}`}
-          {...{ machine, status, total }}
-          task={url.task}
-          onResolve={isOperator ? setResolution : undefined}
-        />
+        <TaskTable key={`${url.task} ${status}`} {...{ machine, status, total }} task={url.task} />
       ) : (
         <Empty>A task that has ended is in the timeline of its instance.</Empty>
-      )}
-      {resolution && (
-        <ResolveDialog {...resolution} machine={machine} onClose={() => setResolution(undefined)} />
       )}
     </Card>
   );
@@ -106,9 +87,8 @@ function TaskTable(props: {
   status?: Task["status"];
   /** The number of matches, according to the counts of the queues. */
   total: number;
-  onResolve?: (resolution: Resolution) => void;
 }) {
-  const { machine, task, status, total, onResolve } = props;
+  const { machine, task, status, total } = props;
   const client = useClient();
   const now = useNow();
   const [limit, setLimit] = useState(PAGE_SIZE);
@@ -148,8 +128,10 @@ function TaskTable(props: {
                   <code className="bad">{task.error?.code}</code> {task.error?.message}
                 </td>
                 <td className="clip">
-                  {onResolve && task.status === "failed" ? (
-                    <ResolveButtons name={task.task} only={task} onChoose={onResolve} />
+                  {task.status === "failed" ? (
+                    <Link to={routes.incidents(machine, { instance: task.instance, kind: "task" })}>
+                      Show the incident
+                    </Link>
                   ) : (
                     <Activity task={task} now={now} />
                   )}

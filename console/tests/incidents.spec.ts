@@ -1,0 +1,99 @@
+// Incidents and waiting work across machines. Those of single tasks are in tasks.spec.ts.
+
+import { PermanentError } from "quorate";
+import { routes } from "../src/routes";
+import { type Cluster, click, expect, expectAccessible, test } from "./support";
+
+function define({ client }: Cluster, machine: string, states: object) {
+  return client.apply(machine, {
+    format: 1,
+    machine,
+    version: 1,
+    initial: Object.keys(states)[0],
+    states: { ...states, Done: { type: "final" } },
+  });
+}
+
+test("one click leads from a hanging parent to the failed task of its grandchild", async ({
+  page,
+  cluster,
+}) => {
+  const { client } = cluster;
+  await define(cluster, "page", {
+    Printing: { invoke: { task: "print", name: "proof", onDone: "Done" } },
+  });
+  await define(cluster, "chapter", {
+    Setting: { invoke: { machine: "page", id: "'p/1'", onDone: "Done" } },
+  });
+  await define(cluster, "book", {
+    Reading: { invoke: { task: "read", forEach: "30", onDone: "Binding" } },
+    Binding: { invoke: { machine: "chapter", id: "'c'", onDone: "Done" } },
+  });
+  await client.create("book", { id: "b" });
+  const reader = client.worker("book").task("read", () => {});
+  const reading = reader.run();
+  await client.wait("book", "b", { states: ["Binding"] });
+  await Promise.all([reader.stop(), reading]);
+  const printer = client.worker("page", { onError() {} }).task("print", () => {
+    throw new PermanentError("no_ink", "the cartridge is empty");
+  });
+  const printing = printer.run();
+  expect((await client.wait("book", "b")).outcome).toBe("incident");
+  await Promise.all([printer.stop(), printing]);
+
+  await page.goto(cluster.url(routes.instance("book", "b")));
+  // The invocation that has ended neither comes first, nor hides the child behind its 30 items.
+  const invocations = page.getByRole("region", { name: "Invocations" });
+  await expect(invocations).toContainText(/chapter in Binding.*chapter\/c.*read in Reading/);
+  await expectAccessible(page);
+  await page.getByRole("link", { name: "page/p/1" }).click();
+
+  const incident = page.getByRole("article", { name: "Incident proof" });
+  await expect(incident).toContainText("no_ink the cartridge is empty");
+  await click(incident, "Resolve…");
+  await click(page, "Dry run");
+  await click(page, "Resolve");
+  expect((await client.wait("book", "b", { ignore_incidents: true })).outcome).toBe("reached");
+
+  await page.getByRole("link", { name: "Map", exact: true }).click();
+  await expect(page.getByRole("button", { name: "done proof, count: 1" })).toBeAttached();
+});
+
+test("a message waits with its reason, and one that is an incident can be discarded", async ({
+  page,
+  cluster,
+}) => {
+  const { client } = cluster;
+  await define(cluster, "guest", {
+    Outside: { on: { enter: "Inside" } },
+    Inside: { limit: { max: 1 }, on: { leave: "Done" } },
+  });
+  const send = { machine: "guest", id: "id", event: "enter" };
+  await define(cluster, "ticket", { Valid: { on: { scan: { target: "Done", send } } } });
+  await client.propose("guest", "early", "enter", { create: true });
+  await client.create("guest", { id: "late" });
+  for (const id of ["late", "missing"])
+    await client.propose("ticket", id, "scan", { create: true });
+
+  await page.goto(cluster.url(routes.incidents("ticket")));
+  const waiting = page.getByRole("region", { name: "Waiting work" });
+  await expect(waiting).toContainText(/message enter.*guest\/late.*limit/);
+  const incident = page.getByRole("row", { name: "guest/missing" });
+  await expect(incident.getByRole("button")).toHaveText(["Retry…", "Discard…"]);
+  await expectAccessible(page);
+
+  const dialog = page.getByRole("dialog");
+  await click(incident, "Retry…");
+  await click(dialog, "Dry run");
+  await expect(dialog).toContainText(/would retry 0 incidents and leave 1.*instance_not_found/);
+  await click(dialog, "Cancel");
+  await click(incident, "Discard…");
+  await click(dialog, "Dry run");
+  await click(dialog, "Discard");
+  await expect(page.getByRole("heading", { name: "0 incidents" })).toBeVisible();
+
+  await waiting.getByRole("link", { name: "late", exact: true }).click();
+  await expect(waiting.getByRole("article")).toContainText("limit");
+  await client.propose("guest", "early", "leave");
+  await expect(waiting).toHaveCount(0);
+});

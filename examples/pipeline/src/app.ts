@@ -86,10 +86,10 @@ export function createApp(client: Client) {
 
 /** What the web page shows about an episode. */
 async function describe(client: Client, id: string, running: Schemas["Task"][]) {
-  const { state, context, allowed, fan_outs } = await client.get(episode, id);
+  const { state, context, allowed, invocations } = await client.get(episode, id);
 
   // The progress of a fan-out counts its completed tasks, and parts of the running ones.
-  const fanOut = fan_outs?.find((it) => it.state === state);
+  const fanOut = invocations?.find((it) => it.state === state);
   const tasks = running.filter((task) => task.instance === id);
   const parts = tasks.reduce((sum, task) => sum + Number(task.progress ?? 0), 0);
   const progress = fanOut ? Math.min(1, (fanOut.completed + parts) / fanOut.total) : 0;

@@ -1,8 +1,8 @@
 // Generated from the OpenAPI document by `cargo xtask generate`. Do not edit.
 
 use quorate_api::{
-    access::*, cluster::*, definition::*, log::*, monitoring::*, statistics::*, storage::*,
-    task::*, time_zones::*, webhooks::*,
+    access::*, cluster::*, definition::*, incident::*, log::*, monitoring::*, statistics::*,
+    storage::*, task::*, time_zones::*, webhooks::*,
 };
 
 use crate::http::Operation;

@@ -22,6 +22,9 @@ impl Client {
     /// Waits until an instance reaches a state, by default any final state, and returns its context
     /// at that time. A state that it only passes through counts too, even during a failover.
     ///
+    /// The wait also ends if the instance or one of its descendants has an incident, unless you call
+    /// [`ignore_incidents`](Wait::ignore_incidents).
+    ///
     /// # Errors
     ///
     /// - Refused with `machine_not_found`, `instance_not_found`, `invalid_argument` if a state is
@@ -52,6 +55,7 @@ impl Client {
             states: Vec::new(),
             max_wait: Duration::MAX,
             from: None,
+            ignore_incidents: false,
             types: PhantomData,
         }
     }
@@ -67,6 +71,7 @@ pub struct Wait<S, C> {
     states: Vec<String>,
     max_wait: Duration,
     from: Option<Start>,
+    ignore_incidents: bool,
     types: Types<(S, C)>,
 }
 
@@ -80,6 +85,11 @@ impl<S: Serialize, C> Wait<S, C> {
     /// Sets how long to wait. Default: without limit.
     pub fn max_wait(self, max_wait: Duration) -> Self {
         Wait { max_wait, ..self }
+    }
+
+    /// Keeps waiting while there are incidents, which an operator may yet repair.
+    pub fn ignore_incidents(self) -> Self {
+        Wait { ignore_incidents: true, ..self }
     }
 
     /// Also counts the changes since a point in the past, such as the position of a count.
@@ -97,9 +107,10 @@ where
     type IntoFuture = ResponseFuture<WaitOutcome<S, Arrival<S, C>>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Wait { draft, id, states, max_wait, mut from, .. } = self;
+        let Wait { draft, id, states, max_wait, mut from, ignore_incidents, .. } = self;
         let base = Operation::get(&["v1", "machines", &draft.machine, "instances", &id, "wait"])
-            .query("state", (!states.is_empty()).then(|| states.join(",")));
+            .query("state", (!states.is_empty()).then(|| states.join(",")))
+            .query("ignore_incidents", ignore_incidents.then_some(true));
         Box::pin(async move {
             draft.check()?;
             let started = Instant::now();

@@ -91,7 +91,8 @@ impl Client {
         let operation = Operation::get(&["v1", "events"])
             .query("machine", filter.machine.as_ref())
             .query("id", filter.id.as_ref())
-            .query("state", filter.state.as_ref());
+            .query("state", filter.state.as_ref())
+            .query("incidents", filter.incidents.then_some(true));
         self.call(&operation.query("limit", Some(limit))).await
     }
 }
@@ -116,6 +117,12 @@ impl<M: Machine> Subscribe<M> {
     /// Selects the changes that lead into this state or one of its descendants.
     pub fn state(mut self, state: impl Into<M::State>) -> Self {
         self.filter.state = self.draft.encode("state", state.into());
+        self
+    }
+
+    /// Selects only the events about incidents. It cannot be combined with [`state`](Self::state).
+    pub fn incidents(mut self) -> Self {
+        self.filter.incidents = true;
         self
     }
 
@@ -259,6 +266,7 @@ impl Watch {
             .query("machine", self.filter.machine.as_ref())
             .query("id", self.filter.id.as_ref())
             .query("state", self.filter.state.as_ref())
+            .query("incidents", self.filter.incidents.then_some(true))
             .query("from", self.from)
             .without_timeout();
         let since = *self.connecting_since.get_or_insert_with(Instant::now);

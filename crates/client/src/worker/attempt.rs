@@ -103,7 +103,10 @@ async fn call_handler(
     }
     match run.worker.handlers.get(&task.task) {
         Some(handler) => handler(task, held).await,
-        None => Err(TaskError::unexpected(format!("the worker has no handler for {}", task.task))),
+        None => Err(TaskError::unexpected(
+            "no_handler",
+            format!("the worker has no handler for {}", task.task),
+        )),
     }
 }
 
@@ -113,5 +116,8 @@ fn panicked(error: JoinError) -> TaskError {
         let formatted = payload.downcast_ref::<String>().map(String::as_str);
         formatted.or(payload.downcast_ref::<&str>().copied())
     });
-    TaskError::unexpected(format!("the handler panicked: {}", message.unwrap_or("no message")))
+    TaskError::unexpected(
+        "panic",
+        format!("the handler panicked: {}", message.unwrap_or("no message")),
+    )
 }

@@ -82,9 +82,14 @@ impl<I> Task<I> {
 
 /// Why a handler has not completed its task.
 ///
-/// Any error converts to it with `?`, and is then retried by the task's policy, with the code
-/// `error`. To allow that, `TaskError` itself does not implement [`Error`]. Operators see where it
-/// was created, or the whole backtrace if `RUST_BACKTRACE` is set.
+/// Any error converts to it with `?`, and is then retried by the task's policy. To allow that,
+/// `TaskError` itself does not implement [`Error`]. Operators see where it was created, or the whole
+/// backtrace if `RUST_BACKTRACE` is set.
+///
+/// The code of a converted error is the name of its type, such as `ParseIntError`, so that incidents
+/// with different causes can be told apart. A type that is just called `Error` keeps its module, as
+/// in `io::Error`. A string or a boxed error has the code `error`. Type names can change with a
+/// dependency, so use [`new`](Self::new) for the codes that a definition reads.
 ///
 /// # Examples
 ///
@@ -151,8 +156,8 @@ impl TaskError {
     }
 
     /// A failure that the worker has noticed itself, so that a stack would not show the handler.
-    pub(super) fn unexpected(message: impl Display) -> TaskError {
-        TaskError::failure(error_code::DEFAULT, message, false)
+    pub(super) fn unexpected(code: &str, message: impl Display) -> TaskError {
+        TaskError::failure(code, message, false)
     }
 
     /// The handler has succeeded, but its output cannot reach the cluster.
@@ -197,7 +202,22 @@ impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for TaskError {
         let error: Box<dyn Error> = error.into();
         let causes = std::iter::successors(Some(&*error), |&error| error.source());
         let messages: Vec<_> = causes.map(ToString::to_string).collect();
-        TaskError::new(error_code::DEFAULT, messages.join(": "))
+        TaskError::new(type_code::<E>(), messages.join(": "))
+    }
+}
+
+/// Returns the code for errors of the type `E`.
+fn type_code<E>() -> String {
+    let name = std::any::type_name::<E>().trim_start_matches('&');
+    let path = name.split_once('<').map_or(name, |(path, _parameters)| path);
+    let mut segments = path.rsplit("::");
+    match segments.next() {
+        None | Some("str" | "String" | "Cow" | "Box" | "Arc") => error_code::DEFAULT.to_owned(),
+        Some("Error") => match segments.find(|module| !["error", "errors"].contains(module)) {
+            Some(module) => format!("{module}::Error"),
+            None => "Error".to_owned(),
+        },
+        Some(name) => name.to_owned(),
     }
 }
 
@@ -240,7 +260,10 @@ fn typed<I: DeserializeOwned>(
 ) -> Result<Task<I>, TaskError> {
     // This is retried: during a deployment, another worker may already have the right types.
     let input = serde_json::from_value(Value::Object(leased.input)).map_err(|error| {
-        TaskError::unexpected(format!("the input does not fit the handler's type: {error}"))
+        TaskError::unexpected(
+            "type_mismatch",
+            format!("the input does not fit the handler's type: {error}"),
+        )
     })?;
     Ok(Task {
         id: leased.id,
@@ -254,4 +277,19 @@ fn typed<I: DeserializeOwned>(
         last_progress: leased.progress,
         held,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_code_of_an_error_is_the_name_of_its_type() {
+        assert_eq!(type_code::<std::num::ParseIntError>(), "ParseIntError");
+        assert_eq!(type_code::<std::sync::mpsc::SendError<String>>(), "SendError");
+        assert_eq!(type_code::<std::io::Error>(), "io::Error");
+        assert_eq!(type_code::<serde_json::Error>(), "serde_json::Error");
+        assert_eq!(type_code::<&str>(), "error");
+        assert_eq!(type_code::<Box<dyn Error + Send + Sync>>(), "error");
+    }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_client::{Client, DiagramFormat, SigningKey, TaskSelection, Write};
+use quorate_client::{Client, DiagramFormat, IncidentSelection, SigningKey, Write};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -44,7 +44,9 @@ async fn call_hand_written_methods(client: &Client) {
         client.wait_for_cancellations("m", "w", &[], Duration::ZERO),
         client.list_tasks("m").all(),
         client.get_task("m", body(json!("t-00000000000000ab-9"))),
-        client.retry_tasks("m", TaskSelection::Ids(Vec::new())),
+        client.list_incidents("m", &body(json!({}))).all(),
+        client.list_waiting("m").all(),
+        client.repair_incidents("m", body(json!("retry")), IncidentSelection::Ids(vec![1])),
         client.update_task_queue("m", "t", &body(json!({}))),
         client.bulk("m", body(json!({}))).step(),
         client.delete("m", "1"),

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_api::incident::{IncidentFilter, RepairAction};
 use quorate_api::task::{
     self, LeaseStatus, PauseReason, Renewal, Report, ReportStatus, TaskStatus, UpdateTaskQueue,
 };
 use quorate_client::{
-    Client, ErrorKind, Task, TaskError, TaskSelection, TaskType, TestCluster, WorkerError, Write,
+    Client, ErrorKind, IncidentSelection, Task, TaskError, TaskType, TestCluster, WaitOutcome,
+    WorkerError, Write,
 };
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -91,18 +93,18 @@ async fn handle(task: Task<BTreeMap<String, u8>>) -> Result<Value, TaskError> {
 #[tokio::test]
 async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
     let mut expected = BTreeMap::from([
-        ("panic", "error: the handler panicked: on purpose"),
-        ("cause", "error: cannot send: no route"),
+        ("panic", "panic: the handler panicked: on purpose"),
+        ("cause", "SendError: cannot send: no route"),
         ("long", "error: €€€"),
         ("guarded", "transition_failed"),
         ("deep", "output_invalid"),
         ("deep-progress", "error: after the refused renewal"),
-        ("large-progress", "error: the progress exceeds"),
+        ("large-progress", "ClientError: the progress exceeds"),
     ]);
     let cluster = start(expected.keys().chain(&["good"])).await;
     let client = cluster.client();
     client.create("job", json!({ "size": 256 })).id("mistyped").await.unwrap();
-    expected.insert("mistyped", "error: the input does not fit");
+    expected.insert("mistyped", "type_mismatch: the input does not fit");
     for idle in [client.worker("job"), client.worker("job").task(Work, handle).concurrency(0)] {
         assert_eq!(idle.run().await.unwrap_err().kind(), ErrorKind::InvalidArgument);
     }
@@ -115,7 +117,7 @@ async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
     worker.task(Work, handle).run_until(drained(client)).await.unwrap();
     assert_eq!(client.get("job", "good").await.unwrap().state, "Done");
     for (id, prefix) in &expected {
-        let error = client.get("job", id).await.unwrap().tasks.remove(0).error.unwrap();
+        let error = client.get("job", id).await.unwrap().incidents.remove(0).error;
         assert!(
             format!("{}: {}", error.code, error.message).starts_with(prefix),
             "{id}: {error:?}"
@@ -127,7 +129,7 @@ async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
 }
 
 #[tokio::test]
-async fn polls_renewals_reports_and_resolutions_are_split_to_fit_their_requests() {
+async fn polls_renewals_reports_and_repairs_are_split_to_fit_their_requests() {
     const JOBS: usize = 1_100;
     let cluster = start(0..JOBS).await;
     let client = cluster.client();
@@ -152,9 +154,16 @@ async fn polls_renewals_reports_and_resolutions_are_split_to_fit_their_requests(
     assert_eq!(failed.len(), JOBS);
     assert!(failed.iter().all(|task| task.progress.as_ref() == Some(&progress)));
 
-    let broken = TaskSelection::Named { task: "work".into(), code: Some("broken".into()) };
-    let completed = client.complete_tasks("job", broken, Some(json!({ "n": 1 }))).await.unwrap();
-    assert_eq!(completed.resolved, JOBS as u64);
+    let filter = IncidentFilter { code: Some("broken".into()), ..IncidentFilter::default() };
+    assert_eq!(client.list_incidents("job", &filter).all().await.unwrap().len(), JOBS);
+    let resolve = || {
+        let broken = IncidentSelection::Matching(filter.clone());
+        client.repair_incidents("job", RepairAction::Resolve, broken)
+    };
+    assert_eq!(resolve().await.unwrap().failed.len(), JOBS);
+    let output = json!({ "n": 1 });
+    assert_eq!(resolve().output(&output).dry_run().await.unwrap().repaired, JOBS as u64);
+    assert_eq!(resolve().output(&output).await.unwrap().repaired, JOBS as u64);
     assert_eq!(client.count("job").await.unwrap().states["Done"], JOBS as u64);
 }
 
@@ -227,9 +236,16 @@ async fn a_task_can_be_driven_without_a_worker() {
     let report = Report::Fail { lease: first.lease, error, permanent: false, delay_ms: None };
     let results = client.report_tasks("job", vec![report]).await.unwrap();
     assert_eq!(results[0].result, ReportStatus::Failed);
-    let retry = || client.retry_tasks("job", TaskSelection::Ids(vec![first.id]));
-    assert_eq!(retry().await.unwrap().resolved, 1);
-    assert_eq!(retry().await.unwrap().skipped[0].id, first.id);
+    let waited = client.wait("job", "1").max_wait(DEADLINE).await.unwrap();
+    let WaitOutcome::Incident { incidents, .. } = waited else { panic!("{waited:?}") };
+    let waited = client.wait("job", "1").ignore_incidents().max_wait(Duration::ZERO).await.unwrap();
+    assert!(matches!(waited, WaitOutcome::TimedOut { .. }), "{waited:?}");
+    let incident = incidents[0].id;
+    let retry = || {
+        client.repair_incidents("job", RepairAction::Retry, IncidentSelection::Ids(vec![incident]))
+    };
+    assert_eq!(retry().await.unwrap().repaired, 1);
+    assert_eq!(retry().await.unwrap().failed[0].id, incident);
 
     let second = poll().await.unwrap().tasks.remove(0);
     let complete = |lease| {

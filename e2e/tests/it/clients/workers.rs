@@ -107,7 +107,12 @@ fn errors_progress_and_releases_reach_the_server(clients: &[&'static str]) {
         assert!(error["stack"].as_str().unwrap().contains("driver"), "{error}");
         queue.resume("flaky");
         let end = queue.wait_end("flaky", "Done");
-        assert_eq!(attempts(&end["tasks"][0]), ["busy", "error", "completed"]);
+        let class = match queue.client.name {
+            "rust" => "io::Error",
+            "typescript" => "Error",
+            _ => "RuntimeError",
+        };
+        assert_eq!(attempts(&end["tasks"][0]), ["busy", class, "completed"]);
         let second_start = json!({
             "event": "started", "instance": "flaky", "id": task["id"], "name": "work",
             "key": "acme", "attempt": 2, "max_attempts": 100, "last_progress": { "page": 3 },

@@ -17,8 +17,8 @@ pub(super) fn module(root: &Path, operations: &[Operation]) -> Result<String> {
         "// {HEADER}
 
         use quorate_api::{{
-            access::*, cluster::*, definition::*, log::*, monitoring::*, statistics::*, storage::*,
-            task::*, time_zones::*, webhooks::*,
+            access::*, cluster::*, definition::*, incident::*, log::*, monitoring::*, statistics::*,
+            storage::*, task::*, time_zones::*, webhooks::*,
         }};
 
         use crate::http::Operation;

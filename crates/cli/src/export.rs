@@ -261,7 +261,10 @@ impl Exporter<'_> {
                 ("rejected", event, Some(state), to, Some(code.as_str()))
             }
             HistoryKind::Other => ("other", label("(other)"), None, None, None),
-            HistoryKind::Rejected { .. } | HistoryKind::Deleted { .. } | HistoryKind::Defined => {
+            HistoryKind::Rejected { .. }
+            | HistoryKind::Incident { .. }
+            | HistoryKind::Deleted { .. }
+            | HistoryKind::Defined => {
                 return Ok(());
             }
         };

@@ -102,10 +102,10 @@ fn reason(responses: &[StatusResult]) -> String {
 fn can_stall(code: FindingCode) -> bool {
     !matches!(
         code,
-        FindingCode::TasksFailed
+        FindingCode::Incidents
             | FindingCode::TasksPaused
             | FindingCode::TasksUnpolled
-            | FindingCode::FanOutBlocked
+            | FindingCode::WorkWaiting
             | FindingCode::WebhookFailing
             | FindingCode::StorageQuota
             | FindingCode::TimeZonesOutdated

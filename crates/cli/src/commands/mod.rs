@@ -7,6 +7,7 @@ mod cluster;
 mod completions;
 mod debug;
 mod doctor;
+pub(crate) mod incident;
 mod instance;
 pub(crate) mod machine;
 mod man;
@@ -36,7 +37,7 @@ Examples:
 
 const EXIT_CODES: &str = "\
 Exit codes: 0 ok, 1 error, 2 usage, 3 rejected, 4 conflict, 5 not found, 6 unavailable, 7 outcome unknown, \
-8 applied, but the response was lost, 10 timed out waiting";
+8 applied, but the response was lost, 10 timed out waiting, 11 incident";
 
 /// The headings in `quorate --help`, each with its first command. A group runs up to the next one,
 /// in the order of [`Command`], so every command is in one.
@@ -167,7 +168,7 @@ pub(crate) enum Command {
     Get(instance::get::GetArgs),
     /// List the instances of a machine, or count them by state
     List(instance::list::ListArgs),
-    /// Show the transitions and rejections of an instance
+    /// Show the transitions, rejections and incidents of an instance
     History(instance::history::HistoryArgs),
     /// List the children of an instance, with their outcomes, or draw them as a tree
     Children(instance::children::ChildrenArgs),
@@ -178,7 +179,7 @@ pub(crate) enum Command {
     /// Export instances or their histories as CSV or JSON Lines
     Export(export::ExportArgs),
 
-    /// Run, inspect, retry and pause the tasks that states invoke
+    /// Run, inspect and pause the tasks that states invoke
     #[command(subcommand, arg_required_else_help = true)]
     Task(task::TaskCommand),
     /// Manage webhooks
@@ -219,6 +220,9 @@ pub(crate) enum Command {
 
     /// Diagnose cluster problems
     Doctor,
+    /// List, retry, resolve and discard work that has failed
+    #[command(subcommand, arg_required_else_help = true)]
+    Incident(incident::IncidentCommand),
     /// Collect diagnostics for a bug report
     #[command(subcommand, arg_required_else_help = true)]
     Debug(debug::DebugCommand),
@@ -275,6 +279,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: Command) -> Result<Exit, C
         Command::Import(args) => import::run(&mut context()?, global, args).await,
         Command::Export(args) => export::run(&mut context()?, args).await,
         Command::Doctor => doctor::run(output, global).await,
+        Command::Incident(command) => incident::run(&mut context()?, command).await,
         Command::Cluster(command) => cluster::run(&mut context()?, global, command).await,
         Command::TimeZones(command) => time_zones::run(&mut context()?, command).await,
         Command::Storage(command) => storage::run(output, global, command).await,

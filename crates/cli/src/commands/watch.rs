@@ -5,8 +5,7 @@ use quorate_api::status_codes::Exit;
 use quorate_client::request::ResponseFuture;
 use quorate_client::{ClientError, Watch};
 
-use crate::commands::instance::history::change;
-use crate::commands::task::show::describe_ended;
+use crate::commands::instance::history::{change, describe_details};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::{note, warn};
@@ -22,6 +21,9 @@ pub(crate) struct WatchArgs {
     /// Only show changes that end in this state
     #[arg(long)]
     state: Option<String>,
+    /// Only show incidents, and what operators do with them
+    #[arg(long, conflicts_with = "state")]
+    incidents: bool,
     /// Start after a feed position, at `oldest`, or at a UTC time such as 2026-01-31T08:00:00Z
     /// [default: now]
     #[arg(long, value_name = "START")]
@@ -29,8 +31,9 @@ pub(crate) struct WatchArgs {
 }
 
 pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, CliError> {
-    let WatchArgs { target, state, from } = args;
-    let EventFilter { machine, id, state } = filter(target.as_deref(), state)?;
+    let WatchArgs { target, state, incidents, from } = args;
+    let EventFilter { machine, id, state, incidents } =
+        filter(target.as_deref(), state, incidents)?;
     let mut request = match machine.clone() {
         Some(machine) => context.client.watch(machine),
         None => context.client.watch_all(),
@@ -40,6 +43,9 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
     }
     if let Some(state) = state {
         request = request.state(state);
+    }
+    if incidents {
+        request = request.incidents();
     }
     if let Some(from) = from {
         request = request.from(from);
@@ -65,7 +71,7 @@ pub(crate) async fn run(context: &mut Context, args: WatchArgs) -> Result<Exit, 
                     .line(&format!("{:24}  {:30}  {:9}  CHANGE", "TIME", "INSTANCE", "REVISION"))?;
             }
             context.output.line(&line(&event))?;
-            for detail in describe_ended(&event.record.tasks) {
+            for detail in describe_details(&event.record) {
                 context.output.line(&format!("{:24}    {detail}", ""))?;
             }
         }
@@ -119,8 +125,14 @@ fn line(event: &Event) -> String {
     format!("{time:24}  {instance:30}  {:<9}  {way}{original}", record.revision)
 }
 
-pub(super) fn filter(target: Option<&str>, state: Option<String>) -> Result<EventFilter, CliError> {
-    let Some(target) = target else { return Ok(EventFilter { state, ..EventFilter::default() }) };
+pub(super) fn filter(
+    target: Option<&str>,
+    state: Option<String>,
+    incidents: bool,
+) -> Result<EventFilter, CliError> {
+    let Some(target) = target else {
+        return Ok(EventFilter { state, incidents, ..EventFilter::default() });
+    };
     let (machine, id) = target::split(target)?;
-    Ok(EventFilter { machine: Some(machine), id, state })
+    Ok(EventFilter { machine: Some(machine), id, state, incidents })
 }

@@ -33,6 +33,9 @@ pub(crate) enum WebhookCommand {
         /// Only send changes that end in this state
         #[arg(long)]
         state: Option<String>,
+        /// Only send incidents, and what operators do with them
+        #[arg(long, conflicts_with = "state")]
+        incidents: bool,
         /// Start after a feed position, at `oldest`, or at a UTC time [default: now]
         #[arg(long, value_name = "START")]
         from: Option<Start>,
@@ -152,6 +155,7 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
             url,
             of,
             state,
+            incidents,
             from,
             max_attempts,
             secret_file,
@@ -162,8 +166,8 @@ pub(crate) async fn run(context: &mut Context, command: WebhookCommand) -> Resul
                 warn_if_headers_are_dropped(context, &name, &url).await;
             }
             let secret = secret_file.as_deref().map(read_secret).transpose()?;
-            let has_filter = of.is_some() || state.is_some();
-            let filter = has_filter.then(|| filter(of.as_deref(), state)).transpose()?;
+            let has_filter = of.is_some() || state.is_some() || incidents;
+            let filter = has_filter.then(|| filter(of.as_deref(), state, incidents)).transpose()?;
             (name, SetWebhook { url, filter, paused: false, from, max_attempts, secret, headers })
         }
         WebhookCommand::Pause { name } => {

@@ -29,7 +29,7 @@ pub(super) async fn prepare(session: &Session, choice: Option<TaskChoice>) -> Re
         }
         prepare_machine(session, &machine, choice).await?;
         let definition = parse_definition(&session.definition(&machine).await?)?;
-        let children = definition.fan_outs().iter().filter_map(|fan_out| fan_out.work.child());
+        let children = definition.invocations().iter().filter_map(|it| it.work.child());
         left.extend(children.map(|child| child.machine.to_string()));
     }
     Ok(())

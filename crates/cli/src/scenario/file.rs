@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use quorate_api::task::TaskStatus;
+use quorate_machine::Remedy;
 use quorate_machine::simulation::{Failure, TaskAction};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -66,6 +67,10 @@ pub(super) struct Step {
     code: Option<String>,
     message: Option<String>,
     permanent: Option<bool>,
+    retry: Option<String>,
+    rerun: Option<bool>,
+    resolve: Option<String>,
+    discard: Option<String>,
     pub(super) skip: Option<Delay>,
     pub(super) until: Option<Time>,
     #[serde(default)]
@@ -87,8 +92,16 @@ pub(super) struct Expect {
     pub(super) condition: Option<Spanned<String>>,
     pub(super) timers: Option<Spanned<BTreeMap<String, Spanned<Deadline>>>>,
     pub(super) tasks: Option<Spanned<BTreeMap<String, Statuses>>>,
+    pub(super) incidents: Option<Spanned<BTreeMap<String, Codes>>>,
+    pub(super) waiting: Option<Spanned<BTreeMap<String, Codes>>>,
     #[serde(default)]
     pub(super) input: BTreeMap<String, Spanned<Json>>,
+}
+
+impl Expect {
+    pub(super) fn expects_incidents(&self) -> bool {
+        self.incidents.as_ref().is_some_and(|incidents| !incidents.get_ref().is_empty())
+    }
 }
 
 /// The status of each open task of one name. There can be a cancelled one beside its successor.
@@ -104,6 +117,23 @@ impl Statuses {
         match self {
             Statuses::One(status) => std::slice::from_ref(status),
             Statuses::Several(all) => all,
+        }
+    }
+}
+
+/// The code of each incident of one name, or the reason for each piece of waiting work.
+#[derive(Deserialize, Debug)]
+#[serde(untagged, expecting = "expected a code, or a list of codes")]
+pub(super) enum Codes {
+    One(String),
+    Several(Vec<String>),
+}
+
+impl Codes {
+    pub(super) fn as_slice(&self) -> &[String] {
+        match self {
+            Codes::One(code) => std::slice::from_ref(code),
+            Codes::Several(all) => all,
         }
     }
 }
@@ -177,6 +207,18 @@ impl Step {
         }
     }
 
+    /// Returns the name of the work whose incident the step repairs, and what it does.
+    pub(super) fn remedy(&self) -> Option<(&str, Remedy)> {
+        if let Some(name) = &self.retry {
+            Some((name, Remedy::Retry { rerun: self.rerun.unwrap_or(false) }))
+        } else if let Some(name) = &self.resolve {
+            let output = self.output.as_ref().map(|output| Value::Object(output.0.clone()));
+            Some((name, Remedy::Resolve(output.into())))
+        } else {
+            Some((self.discard.as_ref()?, Remedy::Discard))
+        }
+    }
+
     fn check(&self) -> Result<(), &'static str> {
         let creates = self.create.is_some();
         let proposes = self.event.is_some() || self.to.is_some();
@@ -188,12 +230,15 @@ impl Step {
             self.start.is_some(),
             self.complete.is_some(),
             self.fail.is_some(),
+            self.retry.is_some(),
+            self.resolve.is_some(),
+            self.discard.is_some(),
             self.skip.is_some(),
             self.until.is_some(),
         ];
         if actions.into_iter().filter(|is_set| *is_set).count() > 1 {
             Err(
-                "a step can have only one of `create`, `event`, `to`, `start`, `complete`, `fail`, `skip` and `until`",
+                "a step can have only one of `create`, `event`, `to`, `start`, `complete`, `fail`, `retry`, `resolve`, `discard`, `skip` and `until`",
             )
         } else if self.start_in.is_some() && !creates {
             Err("`startIn` requires `create`")
@@ -201,8 +246,10 @@ impl Step {
             Err("`data` and `roles` require `event` or `to`")
         } else if self.actor.is_some() && !proposes && !creates {
             Err("`actor` requires `create`, `event` or `to`")
-        } else if self.output.is_some() && self.complete.is_none() {
-            Err("`output` requires `complete`")
+        } else if self.output.is_some() && self.complete.is_none() && self.resolve.is_none() {
+            Err("`output` requires `complete` or `resolve`")
+        } else if self.rerun.is_some() && self.retry.is_none() {
+            Err("`rerun` requires `retry`")
         } else if has_error && self.fail.is_none() {
             Err("`code`, `message` and `permanent` require `fail`")
         } else if !self.expect.input.is_empty() && self.task_action().is_none() {

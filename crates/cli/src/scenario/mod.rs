@@ -1,8 +1,9 @@
 //! `quorate test`: reads scenario [`file`](mod@file)s and [`run`](mod@run)s them without a cluster.
 
 mod file;
+pub(crate) mod incidents;
 mod run;
-pub(crate) mod tasks;
+mod tasks;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

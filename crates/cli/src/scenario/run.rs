@@ -12,6 +12,7 @@ use serde_json::Value;
 use toml::Spanned;
 
 use super::file::{Deadline, Delay, Expect, Fault, Scenario, Step, Time};
+use super::incidents::{NewIncidents, check_waiting, repair};
 use super::tasks::{check_input, check_tasks};
 use crate::output::timestamp;
 
@@ -60,7 +61,7 @@ fn play(
 ) -> Result<(), Fault> {
     let step = spanned.get_ref();
     let first_index = simulation.index + 1;
-    let tasks_before = simulation.open_tasks(id);
+    let mut incidents = NewIncidents::after(simulation);
     let mutation = Mutation {
         id: id.to_owned(),
         context: step.create.as_ref().map(|context| context.0.clone()),
@@ -75,23 +76,28 @@ fn play(
     let mut outcome = writes.then(|| simulation.mutate(mutation, caller));
     let mut worked = None;
     if let Some((task, action)) = step.task_action() {
-        advance(simulation, simulation.task_ready_ms(id, task, &action), spanned)?;
+        advance(simulation, simulation.task_ready_ms(id, task, &action), &mut incidents, spanned)?;
         match simulation.work(id, task, action) {
             Ok(result) => worked = Some(result),
             Err(rejection) => outcome = Some(Outcome::Rejected(*rejection)),
         }
     }
+    let repaired = step.remedy().map(|(name, remedy)| repair(simulation, id, name, remedy));
 
     let until_ms = match (step.skip, step.until) {
         (Some(Delay(delay_ms)), _) => simulation.now_ms.saturating_add(delay_ms),
         (_, Some(Time(time_ms))) => time_ms,
         (None, None) => simulation.now_ms,
     };
-    advance(simulation, until_ms, spanned)?;
+    advance(simulation, until_ms, &mut incidents, spanned)?;
 
-    let rejection = match &outcome {
-        Some(Outcome::Rejected(it)) => Some((it.code.as_str(), it.detail.clone())),
-        Some(_) | None => failed_timer(simulation, id, first_index),
+    incidents.check(simulation, spanned)?;
+    let rejection = match (&outcome, &repaired) {
+        (Some(Outcome::Rejected(it)), _) => Some((it.code.as_str(), it.detail.clone())),
+        (_, Some(Err(error))) => Some((error.code.as_str(), error.message.clone())),
+        // A rejected message or deferred event is also in the history, but one expectation suffices.
+        _ if step.expect.expects_incidents() && step.expect.rejected.is_none() => None,
+        _ => background_rejection(simulation, id, first_index),
     };
     match (&step.expect.rejected, rejection) {
         (None, None) => {}
@@ -105,7 +111,8 @@ fn play(
         }
     }
     check_input(&step.expect, worked.as_ref())?;
-    check_tasks(spanned, &tasks_before, &simulation.open_tasks(id))?;
+    check_tasks(&step.expect, &simulation.open_tasks(id))?;
+    check_waiting(simulation, &step.expect)?;
     let instance = simulation.instance(id);
     equal(
         step.expect.ignored.as_ref(),
@@ -130,19 +137,27 @@ fn play(
     }
 }
 
-fn advance(simulation: &mut Simulation, until_ms: u64, step: &Spanned<Step>) -> Result<(), Fault> {
+fn advance(
+    simulation: &mut Simulation,
+    until_ms: u64,
+    incidents: &mut NewIncidents,
+    step: &Spanned<Step>,
+) -> Result<(), Fault> {
     if !(simulation.now_ms..=MAX_ORIGINAL_TIME_MS).contains(&until_ms) {
         return Err(Fault::at(step, "the clock cannot go back, or beyond the year 9999"));
     }
-    if (0..=MAX_TIMERS_PER_STEP).all(|_| simulation.advance(until_ms)) {
-        return Err(Fault::at(step, format!("more than {MAX_TIMERS_PER_STEP} timers fired")));
+    for _ in 0..=MAX_TIMERS_PER_STEP {
+        incidents.observe(simulation);
+        if !simulation.advance(until_ms) {
+            return Ok(());
+        }
     }
-    Ok(())
+    Err(Fault::at(step, format!("more than {MAX_TIMERS_PER_STEP} timers fired")))
 }
 
-/// The first transition of a timer or of `invoke.stopped` that has failed since the entry
-/// `first_index`.
-fn failed_timer(
+/// The first rejection in the history since the entry `first_index`, such as that of an
+/// `invoke.stopped` whose guards are all false.
+fn background_rejection(
     simulation: &Simulation,
     id: &str,
     first_index: u64,

@@ -145,7 +145,7 @@ fn the_demo_has_a_past_and_its_traffic_survives_kills_and_restarts() {
     let exits = edges.iter().filter(|edge| edge["from"] == "Fulfillment.Charging");
     let usual = exits.max_by_key(|edge| edge["count"].as_u64()).expect("orders were charged");
     assert!(5 * usual["p90_ms"].as_u64().expect("a duration") < 30_000, "{usual}");
-    dev.run(&["task", "retry", "shop_order/charge", "--all"]).check(0, &[]);
+    dev.run(&["incident", "retry", "shop_order", "--all"]).check(0, &[]);
     wait_until("the retry succeeds", || stuck()["context"]["charge_id"].is_string()).unwrap();
     wait_until("a mail is sent", || {
         get(&dev, "/v1/machines/email_job/count")["states"]["Sent"].as_u64() > Some(0)

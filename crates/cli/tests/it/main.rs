@@ -14,6 +14,7 @@ mod formats;
 mod guides;
 mod help;
 mod import;
+mod incidents;
 mod interop;
 mod node;
 mod offline;

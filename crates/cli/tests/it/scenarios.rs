@@ -51,7 +51,7 @@ fn scenario(steps: &str) -> String {
 fn the_examples_pass_and_have_no_warnings() {
     quorate(&["test", EXAMPLES])
         .check(0, &["out:subscription.test", "out:approval.test", "err:, 0 failed"]);
-    for name in ["subscription", "approval", "checkout"] {
+    for name in ["subscription", "approval", "checkout", "billing"] {
         quorate(&["check", "--strict", &format!("{EXAMPLES}/{name}.toml")]).check(0, &[]);
     }
     quorate(&["test", EXAMPLES, "--filter", "no such name"]).check(2, &["err:no scenario"]);
@@ -66,7 +66,7 @@ fn expectations_that_hold_pass() {
         { skip = "5m", expect.timers = { dim = "10m", "On.1h" = 2026-01-01T01:00:00Z } },
         { skip = "10m", expect = { state = "On.Dim", context = { n = 1, wait = "15m" } } },
         { id = "b", create = { n = 2 }, startIn = "On", expect.timers = { dim = true, 1h = "1h" } },
-        { id = "b", skip = "15m", expect.rejected = "invariant_violated" },
+        { id = "b", skip = "15m", expect.incidents.dim = "transition_failed" },
         { expect.where = "ctx.n == 1 && time == timestamp('2026-01-01T00:30:00Z')" },
         { until = 2026-01-03, expect.exists = false },
         { until = 9999-12-31T23:59:59Z, expect.exists = false },"#;
@@ -107,7 +107,7 @@ fn a_long_output_can_be_stored_indexed_and_limited() {
     let steps = format!(
         "{{ {complete}, expect.where = 'size(ctx.answer) == 250000' }},
          {{ id = 'b', create = {{}} }},
-         {{ id = 'b', {complete}, expect.tasks.ask = 'failed' }},"
+         {{ id = 'b', {complete}, expect.waiting.ask = 'limit' }},"
     );
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), "chat.toml", definition);
@@ -157,11 +157,17 @@ fn every_kind_of_expectation_can_fail() {
         (r#"{ event = "fix", expect.tasks.fix = "running" }"#, "fix running, found [fix ready]"),
         (r#"{ event = "fix", expect.tasks = {} }"#, "no other task, found fix ready"),
         (r#"{ event = "fix" }, { start = "fix", expect.input.n = 1 }"#, "input.n = 1, found 0"),
-        (r#"{ event = "fix" }, { complete = "fix" }"#, "fix has failed: output_invalid"),
+        (r#"{ event = "fix" }, { complete = "fix" }"#, "task fix: output_invalid"),
+        (r#"{ expect.incidents.fix = "error" }"#, "expected incident fix: error, found []"),
+        (r#"{ event = "fix" }, { complete = "fix", expect.incidents.fix = "x" }"#, "fix: x, found"),
+        (r#"{ event = "fix" }, { complete = "fix", expect.incidents = {} }"#, "no other incident"),
+        (r#"{ expect.waiting.fix = "limit" }"#, "expected waiting work fix: limit, found []"),
+        (r#"{ retry = "fix" }"#, "unexpected rejection: incident_not_found"),
         ("{ until = 2025-01-01 }", "cannot go back"),
+        // A later timer of the same step leaves the state, and so ends this incident.
         (
-            r#"{ id = "b", create = { n = 2 }, startIn = "On" }, { id = "b", skip = "20m" }"#,
-            "unexpected rejection: invariant_violated",
+            r#"{ id = "b", create = { n = 2 }, startIn = "On" }, { skip = "2h" }"#,
+            "of lamp/b: timer dim",
         ),
         (r#"{ event = "spin" }, { skip = "99d" }"#, "timers fired"),
     ] {
@@ -194,6 +200,7 @@ fn an_invalid_file_is_refused_with_the_position() {
         (r#"{ fail = "fix", output = {} }"#, "`output` requires `complete`"),
         (r#"{ complete = "fix", code = "x" }"#, "require `fail`"),
         (r#"{ expect.tasks.fix = "done" }"#, "expected scheduled, ready"),
+        (r#"{ discard = "fix", rerun = true }"#, "`rerun` requires `retry`"),
         ("{ data = {} }", "require `event` or `to`"),
     ] {
         test(dir.path(), &scenario(steps)).check(2, &[&format!("err:{message}"), "err:toml:5:"]);

@@ -291,32 +291,36 @@ fn a_stopping_worker_finishes_its_tasks_until_its_timeout_or_a_second_signal() {
 }
 
 #[test]
-fn an_operator_retries_and_completes_failed_tasks_and_learns_what_was_skipped() {
+fn an_operator_retries_and_resolves_failed_tasks_and_learns_what_is_left() {
     let job = Fixture::start();
     for id in ["a", "b", "c", "d"] {
         job.create(id);
         job.work(&format!(r#"echo '{{"code":"bad_{id}"}}'; exit 65"#));
     }
-    let [a, b] = ["a", "b"].map(|id| job.task_id(id));
-    job.sh("quorate doctor").check(1, &["out:failed", "out:quorate task"]);
+    let a = job.task_id("a");
+    let [first, second] = ["a", "b"].map(|id| job.instance(id)["incidents"][0]["id"].clone());
+    job.sh("quorate doctor").check(1, &["out:quorate incident"]);
     job.sh("quorate task list job/work --status failed --limit 2")
         .check(0, &["out:bad_b", "err:more tasks"]);
     job.sh(&format!("quorate task get job {a}")).check(0, &[r#"out:"tenant":"acme""#, "out:bad_a"]);
-    for arguments in ["job", "job/work", "job --all", &format!("job/other {a}"), "job 7"] {
-        job.sh(&format!("quorate task retry {arguments}")).check(2, &[]);
+    for arguments in ["job", "job 7 --all", "job 7 --code bad_a", &format!("job {a}")] {
+        job.sh(&format!("quorate incident retry {arguments}")).check(2, &[]);
+    }
+    job.sh(&format!("quorate incident retry job/a {second}")).check(5, &["err:has no incident"]);
+    for (selection, count) in [("job --all", 4), (&format!("job/a {first}"), 1)] {
+        let preview = job.sh(&format!("quorate incident retry {selection} --dry-run -o json"));
+        assert_eq!(preview.check(0, &["err:dry run"]).json()["repaired"], count);
     }
 
-    job.sh("quorate task retry job/work --all --code bad_a").check(0, &[]);
-    let partly = job.sh(&format!("quorate task retry job {a} {b} -o json"));
-    assert_eq!(
-        partly.check(4, &[&format!("err:{a}"), "err:1 task was skipped"]).json()["resolved"],
-        1
-    );
+    job.sh("quorate incident retry job --code bad_a").check(0, &[]);
+    let partly = job.sh(&format!("quorate incident retry job {first} {second} -o json"));
+    let errors = [&format!("err:incident {first}:"), "err:1 incident could not be retried"];
+    assert_eq!(partly.check(4, &errors).json()["repaired"], 1);
     assert_eq!(job.sh("quorate task list job --status ready -o jsonl").stdout.lines().count(), 2);
 
-    job.sh(r#"quorate task complete job/work --all --data '{"text":1}'"#)
-        .check(4, &["err:output_invalid", "err:2 tasks were skipped"]);
-    job.sh(r#"quorate task complete job/work --all --data '{"text":"by hand"}' --actor ann"#)
+    job.sh(r#"quorate incident resolve job --all --data '{"text":1}'"#)
+        .check(4, &["err:output_invalid", "err:2 incidents could not be resolved"]);
+    job.sh(r#"quorate incident resolve job --all --data '{"text":"by hand"}' --actor ann"#)
         .check(0, &[]);
     assert_eq!(job.instance("d")["context"]["result"], "by hand");
 

@@ -157,6 +157,7 @@ fn signer(
         | HistoryKind::Forced { .. }
         | HistoryKind::Migrated { .. }
         | HistoryKind::Deleted { .. }
+        | HistoryKind::Incident { .. }
         | HistoryKind::Defined
         | HistoryKind::Other => false,
         HistoryKind::Committed { event, to, .. } => match &proposal.event {

@@ -155,8 +155,11 @@ async fn note_forced_tasks(context: &Context, machine: &str, state: &str) -> Res
     let mut tasks = BTreeSet::new();
     for definition in all_definitions(&context.client, machine).await?.values() {
         if let Some(state) = definition.state(state) {
-            let invocations = definition.invocations(definition.initial_leaf(state));
-            tasks.extend(invocations.map(|(_, invoke)| invoke.task.name.clone()));
+            let active = definition.active_invocations(definition.initial_leaf(state));
+            // The invocations of the top level are running already.
+            let entered =
+                active.iter().map(|id| definition.invocation(*id)).filter(|it| it.state.is_some());
+            tasks.extend(entered.filter_map(|it| it.work.task()).map(|task| task.name.clone()));
         }
     }
     for task in tasks {

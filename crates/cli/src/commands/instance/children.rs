@@ -1,17 +1,22 @@
 //! `quorate children` and `quorate abandon`.
 
 use quorate_api::instance::Instance;
-use quorate_api::relations::{Abandonment, FanOut, FanOutItem, FanOutItemStatus, FanOutStatus};
+use quorate_api::relations::{
+    Abandonment, Invocation, InvocationItem, InvocationStatus, ItemStatus,
+};
 use quorate_api::status_codes::Exit;
+use quorate_api::text::escape;
 use quorate_client::ClientError;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::write::{decision, report_rejection};
+use crate::commands::incident::describe::{describe_incident, describe_waiting};
+use crate::commands::task::show::{describe_error, in_state};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::pages;
 use crate::output::stderr::note;
+use crate::output::{pages, pluralize};
 use crate::target::Target;
 
 #[derive(clap::Args, Debug)]
@@ -50,11 +55,11 @@ pub(crate) async fn run(context: &mut Context, args: ChildrenArgs) -> Result<Exi
         let list = context.client.children(&machine, &id).page_size(page_len);
         list.page(cursor).await.map_err(|error| CliError::from_read(error, &machine))
     };
-    let row = |item: &FanOutItem| {
+    let row = |item: &InvocationItem| {
         let status = status_name(item.status).to_owned();
-        vec![item.fan_out.to_string(), item.index.to_string(), name(item), status, result(item)]
+        vec![item.invocation.to_string(), item.index.to_string(), name(item), status, result(item)]
     };
-    let head = ["FAN-OUT", "INDEX", "CHILD", "STATUS", "RESULT"];
+    let head = ["INVOCATION", "INDEX", "CHILD", "STATUS", "RESULT"];
     if pages::show(context, args.limit, None, &head, row, request).await?.is_some() {
         note("there are more children; raise --limit");
     }
@@ -87,7 +92,7 @@ struct Tree {
 #[derive(Serialize)]
 struct Branch {
     #[serde(flatten)]
-    item: FanOutItem,
+    item: InvocationItem,
     /// Absent for a task, and for a child that is deleted, too deep, or may not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
     tree: Option<Tree>,
@@ -117,7 +122,7 @@ impl Tree {
         depth: u32,
     ) -> Result<Tree, CliError> {
         let mut children = Vec::new();
-        if depth == 0 || instance.fan_outs.is_empty() {
+        if depth == 0 || instance.invocations.is_empty() {
             return Ok(Tree { instance, children });
         }
         let list = context.client.children(&instance.machine, &instance.id).page_size(width);
@@ -139,18 +144,30 @@ impl Tree {
         Ok(Tree { instance, children })
     }
 
-    /// Draws the fan-outs of the instance, and the children below each.
+    /// Whether a drawn descendant lists the incident, and so is a better place for it.
+    fn shows_below(&self, incident: u64) -> bool {
+        let mut below = self.children.iter().filter_map(|branch| branch.tree.as_ref());
+        below.any(|tree| tree.instance.incidents.iter().any(|it| it.id == incident))
+    }
+
+    /// Draws the incidents and waiting work of the instance, and its invocations with their items.
     fn lines(&self) -> Vec<String> {
-        let fan_outs = self.instance.fan_outs.iter().map(|fan_out| {
-            let own = self.children.iter().filter(|branch| branch.item.fan_out == fan_out.number);
+        let incidents = self.instance.incidents.iter().filter(|it| !self.shows_below(it.id));
+        let incidents = incidents.map(|it| format!("incident {}", describe_incident(it)));
+        let waiting =
+            self.instance.waiting.iter().map(|it| format!("waiting: {}", describe_waiting(it)));
+        let blocked = incidents.chain(waiting).map(|label| (label, Vec::new()));
+        let invocations = self.instance.invocations.iter().map(|invocation| {
+            let own =
+                self.children.iter().filter(|branch| branch.item.invocation == invocation.number);
             let mut items: Vec<_> = own.map(Branch::draw).collect();
-            let started = (fan_out.running + fan_out.completed + fan_out.failed) as usize;
+            let started = started_items(invocation) as usize;
             if let Some(hidden) = started.checked_sub(items.len()).filter(|hidden| *hidden > 0) {
                 items.push((format!("{hidden} more"), Vec::new()));
             }
-            (describe_fan_out(fan_out), draw_branches(items))
+            (describe_invocation(invocation), draw_branches(items))
         });
-        draw_branches(fan_outs.collect())
+        draw_branches(blocked.chain(invocations).collect())
     }
 }
 
@@ -177,22 +194,29 @@ fn draw_branches(branches: Vec<(String, Vec<String>)>) -> Vec<String> {
     lines
 }
 
-/// Describes the progress of a fan-out, as in `shipment in Shipping: 2 of 3 completed, 1 running`.
-pub(super) fn describe_fan_out(fan_out: &FanOut) -> String {
-    let FanOut { state, total, completed, .. } = fan_out;
-    let work = fan_out.machine.as_ref().or(fan_out.task.as_ref()).map_or("", String::as_str);
-    let mut parts = vec![format!("{work} in {state}: {completed} of {total} completed")];
-    for (count, what) in [(fan_out.running, "running"), (fan_out.failed, "failed or cancelled")] {
+/// Describes an invocation, as in `shipment in Shipping: 2 of 3 completed, 1 running`.
+pub(super) fn describe_invocation(invocation: &Invocation) -> String {
+    let Invocation { name, state, total, completed, .. } = invocation;
+    let mut parts = vec![format!("{}: {completed} of {total} completed", in_state(name, state))];
+    for (count, what) in
+        [(invocation.running, "running"), (invocation.failed, "failed or cancelled")]
+    {
         parts.extend((count > 0).then(|| format!("{count} {what}")));
     }
-    let unstarted = total - completed - fan_out.running - fan_out.failed;
+    if invocation.incidents > 0 {
+        parts.push(pluralize(invocation.incidents.into(), "incident", "incidents"));
+    }
+    let unstarted = total.saturating_sub(started_items(invocation));
     parts.extend((unstarted > 0).then(|| format!("{unstarted} not started")));
-    parts.extend((fan_out.status == FanOutStatus::Stopping).then(|| "stopping".to_owned()));
-    parts.extend(fan_out.problem.as_ref().map(|problem| format!("blocked: {problem}")));
+    parts.extend((invocation.status == InvocationStatus::Stopping).then(|| "stopping".to_owned()));
     parts.join(", ")
 }
 
-fn name(item: &FanOutItem) -> String {
+fn started_items(invocation: &Invocation) -> u32 {
+    invocation.running + invocation.completed + invocation.failed + invocation.incidents
+}
+
+fn name(item: &InvocationItem) -> String {
     let work = item.machine.as_ref().or(item.task.as_ref()).map_or("", String::as_str);
     match &item.id {
         None => format!("{work} (not created)"),
@@ -201,21 +225,23 @@ fn name(item: &FanOutItem) -> String {
     }
 }
 
-fn result(item: &FanOutItem) -> String {
+fn result(item: &InvocationItem) -> String {
     match (&item.error, &item.output) {
-        (Some(error), _) if error.message.is_empty() => error.code.clone(),
-        (Some(error), _) => format!("{}: {}", error.code, error.message),
+        (Some(error), _) => escape(&describe_error(error)).into_owned(),
         (None, Some(output)) if !output.is_empty() => Value::Object(output.clone()).to_string(),
         (None, _) => String::new(),
     }
 }
 
-fn status_name(status: FanOutItemStatus) -> &'static str {
+fn status_name(status: ItemStatus) -> &'static str {
     match status {
-        FanOutItemStatus::Running => "running",
-        FanOutItemStatus::Cancelling => "cancelling",
-        FanOutItemStatus::CancelRejected => "rejects its cancellation",
-        FanOutItemStatus::Completed => "completed",
-        FanOutItemStatus::Failed => "failed",
+        ItemStatus::Running => "running",
+        ItemStatus::Cancelling => "cancelling",
+        ItemStatus::CancelRejected => "rejects its cancellation",
+        ItemStatus::Completed => "completed",
+        ItemStatus::Failed => "failed",
+        ItemStatus::NotStarted => "not started",
+        ItemStatus::Unknown => "unknown",
+        ItemStatus::Incident => "incident",
     }
 }

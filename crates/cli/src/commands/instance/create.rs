@@ -81,7 +81,8 @@ pub(crate) async fn run(context: &mut Context, args: CreateArgs) -> Result<Exit,
                 | Exit::Unavailable
                 | Exit::Unknown
                 | Exit::Applied
-                | Exit::TimedOut => None,
+                | Exit::TimedOut
+                | Exit::Incident => None,
             };
             report_rejection(rejection, hint);
         }

@@ -3,11 +3,12 @@
 use quorate_api::instance::Timer;
 use quorate_api::status_codes::Exit;
 
-use super::children::describe_fan_out;
+use super::children::describe_invocation;
+use crate::commands::incident::describe::{describe_incident, describe_waiting};
 use crate::commands::task::show::print_task;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::timestamp;
+use crate::output::{number, timestamp};
 use crate::target::Target;
 
 #[derive(clap::Args, Debug)]
@@ -55,9 +56,22 @@ pub(crate) async fn run(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
         let waits = if parent.waiting { " (waits for it)" } else { "" };
         rows.push(("parent", format!("{}/{}{waits}", parent.machine, parent.id)));
     }
-    rows.extend(instance.fan_outs.iter().map(|fan_out| ("invoked", describe_fan_out(fan_out))));
+    rows.extend(instance.incidents.iter().map(|it| ("incident", describe_incident(it))));
+    rows.extend(instance.waiting.iter().map(|it| ("waiting", describe_waiting(it))));
+    for invocation in &instance.invocations {
+        // A single open task has a table of its own below.
+        let is_open = invocation.running + invocation.incidents > 0;
+        if !(invocation.task.is_some() && invocation.total == 1 && is_open) {
+            rows.push(("invoked", describe_invocation(invocation)));
+        }
+    }
     for event in &instance.deferred {
         rows.push(("deferred", format!("{} since {}", event.event, timestamp(event.time_ms))));
+    }
+    let hidden =
+        instance.deferred_count.unwrap_or(0).saturating_sub(instance.deferred.len() as u64);
+    if hidden > 0 {
+        rows.push(("deferred", format!("{} more", number(hidden))));
     }
     if instance.is_final {
         rows.push(("final", "yes".to_owned()));

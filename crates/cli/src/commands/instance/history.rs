@@ -5,8 +5,10 @@ use std::cell::Cell;
 use quorate_api::history::{HistoryKind, HistoryRecord};
 use quorate_api::relations::{EventCause, EventCauseKind};
 use quorate_api::status_codes::Exit;
+use quorate_api::text::escape;
 
 use crate::commands::auth::key;
+use crate::commands::incident::describe::describe_work;
 use crate::commands::task::show::describe_ended;
 use crate::context::Context;
 use crate::error::CliError;
@@ -59,7 +61,7 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
         row
     };
     let details = |record: &HistoryRecord| {
-        let mut lines = describe_ended(&record.tasks);
+        let mut lines = describe_details(record);
         lines.extend(record.cause.as_ref().map(
             |EventCause { kind, machine, id, revision, .. }| {
                 let how =
@@ -83,6 +85,18 @@ pub(crate) async fn run(context: &mut Context, args: HistoryArgs) -> Result<Exit
             "the history or the log has been tampered with; compare it with other nodes and with backups",
         )),
     }
+}
+
+/// Describes the tasks that a record has ended, or its incident.
+pub(crate) fn describe_details(record: &HistoryRecord) -> Vec<String> {
+    let mut lines = describe_ended(&record.tasks);
+    if let HistoryKind::Incident { action, incident, work, name, code } = &record.kind {
+        let work = describe_work(*work, name, None);
+        let actor = record.actor.as_ref().map(|actor| format!(" by {actor}")).unwrap_or_default();
+        let line = format!("incident {incident} {}{actor}: {work}: {code}", action.as_str());
+        lines.push(escape(&line).into_owned());
+    }
+    lines
 }
 
 /// The table row of a history record. The caller adds the last column (data or signature).
@@ -129,6 +143,9 @@ pub(crate) fn change(what: &HistoryKind) -> [String; 4] {
             from.clone(),
             String::new(),
         ],
+        HistoryKind::Incident { action, name, .. } => {
+            [format!("incident {}", action.as_str()), name.clone(), String::new(), String::new()]
+        }
         HistoryKind::Other => ["other".to_owned(), String::new(), String::new(), String::new()],
         HistoryKind::Defined => ["defined".to_owned(), String::new(), String::new(), String::new()],
         HistoryKind::Rejected { event, to, state, code } => [

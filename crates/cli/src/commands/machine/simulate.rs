@@ -11,10 +11,11 @@ use quorate_machine::simulation::{Caller, START_MS, Simulation, TaskAction, desc
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use crate::commands::incident::describe::describe_incident;
 use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::{Output, OutputFormat};
-use crate::scenario::tasks::new_failure;
+use crate::scenario::incidents::open_incidents;
 
 /// The id of the temporary instance that `check --run` creates.
 const ID: &str = "simulated";
@@ -36,7 +37,7 @@ struct StepResult {
 /// list of events, outcomes of tasks and waiting times. Prints the instance after each step.
 ///
 /// A rejected event changes nothing, and the simulation continues. The function then returns an
-/// error at the end, as it does if a task is left failed.
+/// error at the end, as it does if an incident is left.
 pub(super) fn run(
     output: &mut Output,
     definition: &Definition,
@@ -66,7 +67,8 @@ pub(super) fn run(
             output.table(&header, rows.into_iter().map(|row| row.cells(has_tasks)).collect())?;
         }
     }
-    match new_failure(&[], &simulation.open_tasks(ID)).or(rejected) {
+    let incidents = open_incidents(&simulation);
+    match incidents.first().map(|it| format!("incident {}", describe_incident(it))).or(rejected) {
         Some(reason) => Err(CliError::new(Exit::Rejected, reason)),
         None => Ok(Exit::Ok),
     }

@@ -1,12 +1,10 @@
 //! `quorate task`: inspects and controls tasks, and runs them.
 //!
-//! `show` prints single tasks, and `resolve` retries or completes those that have failed. `queue`
-//! has the commands for all tasks of one name. `worker` is `quorate task run`, which starts a
-//! `process` for each task.
+//! `show` prints single tasks, and `queue` has the commands for all tasks of one name. `worker` is
+//! `quorate task run`, which starts a `process` for each task.
 
 mod process;
 mod queue;
-mod resolve;
 pub(crate) mod show;
 mod worker;
 
@@ -36,10 +34,6 @@ pub(crate) enum TaskCommand {
     List(show::ListArgs),
     /// Show an open task with its input, attempts and last error
     Get(show::GetArgs),
-    /// Give failed tasks a fresh set of attempts
-    Retry(resolve::SelectionArgs),
-    /// Complete failed tasks without running them again
-    Complete(resolve::CompleteArgs),
     /// Stop starting tasks; those that are running can finish
     Pause(queue::PauseArgs),
     /// Start tasks again after a pause or a restore
@@ -58,8 +52,6 @@ pub(crate) async fn run(global: &GlobalArgs, command: TaskCommand) -> Result<Exi
         }
         TaskCommand::List(args) => show::list(&mut context()?, args).await,
         TaskCommand::Get(args) => show::get(&mut context()?, args).await,
-        TaskCommand::Retry(args) => resolve::retry(&mut context()?, args).await,
-        TaskCommand::Complete(args) => resolve::complete(&mut context()?, args).await,
         TaskCommand::Pause(args) => queue::set_paused(&mut context()?, args, true).await,
         TaskCommand::Resume(args) => queue::set_paused(&mut context()?, args, false).await,
         TaskCommand::Limit(args) => queue::limit(&mut context()?, args).await,

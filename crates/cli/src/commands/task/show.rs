@@ -82,7 +82,7 @@ pub(super) async fn get(context: &mut Context, args: GetArgs) -> Result<Exit, Cl
 pub(crate) fn print_task(output: &mut Output, task: &Task) -> Result<(), CliError> {
     let fields = [
         ("id", Some(task.id.to_string())),
-        ("invoked by", Some(format!("{} in {}", task.instance, task.state))),
+        ("invoked by", Some(in_state(&task.instance, &task.state))),
         ("status", Some(task.status.as_str().to_owned())),
         ("attempt", Some(format!("{} of {}", task.attempt, task.max_attempts))),
         ("key", task.key.clone()),
@@ -118,6 +118,11 @@ pub(crate) fn print_task(output: &mut Output, task: &Task) -> Result<(), CliErro
     Ok(())
 }
 
+/// Adds the invoking state to a name. The path of the top level is empty.
+pub(crate) fn in_state(name: &str, state: &str) -> String {
+    if state.is_empty() { name.to_owned() } else { format!("{name} in {state}") }
+}
+
 /// Describes the tasks that a change has ended, with a line for each task and each attempt.
 pub(crate) fn describe_ended(tasks: &[EndedTask]) -> Vec<String> {
     let mut lines = Vec::new();
@@ -143,7 +148,7 @@ fn describe_attempt(attempt: &Attempt) -> String {
     }
 }
 
-pub(super) fn describe_error(error: &TaskError) -> String {
+pub(crate) fn describe_error(error: &TaskError) -> String {
     if error.message.is_empty() {
         return error.code.clone();
     }

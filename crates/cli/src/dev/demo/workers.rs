@@ -28,7 +28,7 @@ async fn charge(task: Task) -> Result<Value, TaskError> {
         if STUCK_ORDER_HAS_FAILED.swap(true, Ordering::Relaxed) {
             return Ok(charged);
         }
-        // No `onError` handles this code, so the task waits for an operator.
+        // No `onError` handles this code, so the task becomes an incident.
         let error =
             TaskError::permanent("unauthorized", "the provider refused the store's API key");
         return Err(error.stack("POST https://payments.example.com/charges\n401 Unauthorized"));

@@ -159,7 +159,7 @@ async fn check(client: &Client, jobs: u64, output: &str) -> usize {
     count
 }
 
-fn connect(endpoints: &str) -> Client {
+pub(super) fn connect(endpoints: &str) -> Client {
     let config = ClientConfig::new(Endpoint::parse_list(endpoints).unwrap());
     Client::new(config.with_retry_timeout(TIMEOUT)).unwrap()
 }

@@ -226,6 +226,7 @@ impl Worker {
                 | HistoryKind::Migrated { to } => Some(instance_state(to, record.revision)),
                 HistoryKind::Rejected { .. }
                 | HistoryKind::Deleted { .. }
+                | HistoryKind::Incident { .. }
                 | HistoryKind::Defined
                 | HistoryKind::Other => None,
             })

@@ -240,7 +240,10 @@ pub(crate) async fn changes(client: &Client, id: &str) -> (Vec<Change>, usize) {
                     key: record.request_id,
                 }),
                 HistoryKind::Rejected { .. } => rejected += 1,
-                HistoryKind::Deleted { .. } | HistoryKind::Defined | HistoryKind::Other => {
+                HistoryKind::Deleted { .. }
+                | HistoryKind::Incident { .. }
+                | HistoryKind::Defined
+                | HistoryKind::Other => {
                     unreachable!("only the feed has these")
                 }
             }

@@ -89,6 +89,25 @@ pub(crate) fn expire(definition: &Definition, eval: &EvalContext<'_>, due: Runni
     Expiry { next, ..take_transition(definition, eval, timer) }
 }
 
+/// Decides what a blocked timer does when it is tried again. Its time has come, whatever has happened
+/// to the schedule of a repeating timer since, and the next occurrence in `running` stays as it is.
+pub(crate) fn retry(
+    definition: &Definition,
+    eval: &EvalContext<'_>,
+    due: RunningTimer,
+    running: &Timers,
+) -> Expiry {
+    let timer = definition.timer(due.id);
+    // If the schedule itself has failed, there may have been no occurrence.
+    if let Schedule::Repeat(repeat) = &timer.schedule
+        && (due == failed(&EvalContext { now_ms: due.started_ms, ..*eval }, due.id)
+            || Recurrence::of(definition, eval, repeat).is_err())
+    {
+        return expire(definition, eval, due);
+    }
+    Expiry { next: running.find(due.id), ..take_transition(definition, eval, timer) }
+}
+
 /// Takes the first transition of a timer that is enabled and succeeds.
 fn take_transition(definition: &Definition, eval: &EvalContext<'_>, timer: &Timer) -> Expiry {
     let scope = scope(definition, eval, &[]);

@@ -152,7 +152,12 @@ impl Apply<'_> {
         let mut eval = self.db.eval_context(instance, entry, None, meter);
         // The caller of the command that finds a timer overdue has nothing to do with it.
         eval.actor = None;
-        let expiry = timers::expire(&definition, &eval, due);
+        let is_running = instance.record.timers.find(id) == Some(due);
+        let expiry = if is_running {
+            timers::expire(&definition, &eval, due)
+        } else {
+            timers::retry(&definition, &eval, due, &instance.record.timers)
+        };
         self.settle_timer(instance, due, &expiry);
         let Expiry { change, next, .. } = expiry;
         let after_pause_ms = entry.timestamp_ms.saturating_add(LOOP_PAUSE_MS);

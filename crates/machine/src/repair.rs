@@ -167,7 +167,7 @@ impl Apply<'_> {
                     Some(self.repair_incident(&incident, remedy))
                 }
                 Some(_) => None,
-                None => Some(Err(Reason::IncidentNotFound.into())),
+                None => (!ids.is_empty()).then(|| Err(Reason::IncidentNotFound.into())),
             };
             match result {
                 Some(Ok(())) => step.repaired += 1,
@@ -180,8 +180,10 @@ impl Apply<'_> {
         step
     }
 
+    /// The incidents of a purged instance are gone, even before a job has removed their records.
     fn read_incident(&self, machine: &str, number: u64) -> Option<Blocked> {
         Blocked::read(&self.db.storage, machine, Status::Incident, number, self.meter)
+            .filter(|it| !self.db.events.was_purged(&self.db.storage, &it.subject.instance))
     }
 
     fn repair_incident(&mut self, selected: &Blocked, remedy: &Remedy) -> Result<(), Failure> {

@@ -126,10 +126,12 @@ impl Apply<'_> {
         if revision.may_change_state() || is_releasing {
             instance.offer_deferred_at(self.entry.timestamp_ms);
         }
+        // Cancelling work that has run here clears the mark, but only for `invoke.stopped`.
+        let is_imported = instance.record.is_imported;
         // Jobs are done in order: children are created before they get messages, and a parent gets the messages
         // of its child before the outcome.
         details.tasks.append(&mut self.update_runs(instance, revision));
-        if !instance.record.is_imported {
+        if !is_imported {
             messages.into_iter().for_each(|event| self.send(instance, event));
         }
         self.update_parent(instance, revision);

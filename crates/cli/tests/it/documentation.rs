@@ -94,6 +94,12 @@ fn masked(text: &str) -> String {
             let is_token = bare.parse::<Etag>().is_ok() || bare.parse::<TaskId>().is_ok();
             if is_entry || is_time || is_hash || is_token {
                 "#".to_owned()
+            } else if let [parent, invocation, index] = word.split('.').collect::<Vec<_>>()[..]
+                && parent.contains('/')
+                && digits(invocation)
+            {
+                // The default id of a child depends on the invocations of the earlier pages.
+                format!("{parent}.#.{index}")
             } else {
                 without_numbers_of_json(word)
             }

@@ -309,7 +309,7 @@ fn a_filter_selects_the_same_incidents_for_a_list_and_for_a_repair_in_steps() {
             request["cursor"] = cursor.into();
         }
         assert_eq!(list(&machines).incidents, []);
-        assert_eq!(list(&machines).total as usize, KINDS.len() - expected.len());
+        assert_eq!(list(&machines).total, (KINDS.len() - expected.len()) as u64);
     }
 }
 

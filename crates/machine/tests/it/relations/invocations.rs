@@ -24,7 +24,7 @@ fn no_item_starts_after_the_state_is_exited() {
                 Invoker::define(shape, &shape.chart("'Done'", &[], &shape.stoppable()));
             invoker.machines.driver.apply(&creation("m/p"));
             (0..entries).for_each(|_| invoker.machines.driver.wake());
-            let children = invoker.machines.count("work") as usize;
+            let children = usize::try_from(invoker.machines.count("work")).unwrap();
             // No timer entry comes between the exit and the poll.
             invoker.machines.driver.apply(&propose("m/p stop"));
             let begun = invoker.begin();

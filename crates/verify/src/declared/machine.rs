@@ -45,7 +45,11 @@ impl Settings {
             ),
             max_tasks_per_step: draw_limit(rng, 3, ordinary.max_tasks_per_step),
             task_budget: draw_limit(rng, 400, ordinary.task_budget),
-            max_stopped_tasks: draw_limit(rng, 3, ordinary.max_stopped_tasks),
+            background_budget: draw_limit(rng, 1_000, ordinary.background_budget),
+            max_items_per_step: draw_limit(rng, 2, ordinary.max_items_per_step),
+            max_retries_per_step: draw_limit(rng, 3, ordinary.max_retries_per_step),
+            // No instance would reach the ordinary limit.
+            max_deferred_events: draw_limit(rng, 2, 4),
             max_evictions: draw_limit(rng, 3, ordinary.max_evictions),
             max_units_per_group: draw_limit(rng, 100, 200),
             sweep_budget: draw_limit(rng, 1_000, ordinary.sweep_budget),

@@ -9,7 +9,7 @@ use quorate_machine::Hash;
 use quorate_machine::task::FlowLimits;
 use serde_json::{Map, Value, json};
 
-use super::data::{Assignment, Context, Field, Guard};
+use super::data::{Assignment, Context, Effect, Field, Guard, MAX_TRIES, child_id_text};
 use super::zones;
 
 /// The path of the top level, which contains all states.
@@ -20,6 +20,8 @@ pub(super) const FINISH: &str = "finish";
 pub(super) const CANCEL: &str = "cancel";
 /// The event that reports cancelled tasks.
 pub(super) const STOPPED: &str = "invoke.stopped";
+/// The event that reports a rejected message to its sender.
+pub(super) const REJECTED: &str = "send.rejected";
 /// The names of the tasks. Input and output of each are the integer `value`.
 pub(super) const TASKS: [&str; 2] = ["charge", "ship"];
 
@@ -31,7 +33,7 @@ pub(super) struct Chart {
     /// All states by path, including [`ROOT`].
     pub(super) states: BTreeMap<String, State>,
     /// The source states and the transition of [`CANCEL`].
-    pub(super) cancel: Option<(Vec<String>, Transition)>,
+    pub(super) cancel: Option<(Vec<String>, Handler)>,
     pub(super) indexes: Vec<Field>,
     /// The settings of all [`TASKS`], even of those that no state invokes.
     pub(super) tasks: BTreeMap<&'static str, TaskSettings>,
@@ -46,13 +48,58 @@ pub(super) struct State {
     pub(super) is_final: bool,
     pub(super) entry: Vec<Assignment>,
     pub(super) exit: Vec<Assignment>,
-    /// The transitions of each event or wildcard. An empty list ignores the event.
-    pub(super) on: BTreeMap<&'static str, Vec<Transition>>,
+    /// The handler of each event or wildcard.
+    pub(super) on: BTreeMap<&'static str, Handler>,
     pub(super) always: Vec<Transition>,
     pub(super) on_done: Vec<Transition>,
     pub(super) timers: Vec<Timer>,
     pub(super) limit: Option<Limit>,
-    pub(super) invoke: Option<Invoke>,
+    pub(super) invoke: Vec<Invoke>,
+    pub(super) result: Option<FinalResult>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Handler {
+    Take(Vec<Transition>),
+    Ignore,
+    Defer,
+}
+
+impl Handler {
+    pub(super) fn transitions(&self) -> Option<&[Transition]> {
+        if let Handler::Take(transitions) = self { Some(transitions) } else { None }
+    }
+}
+
+/// What a child reports from a final state.
+#[derive(Copy, Clone, Debug)]
+pub(super) enum FinalResult {
+    /// The output's `value` is this field.
+    Output(Field),
+    Error(&'static str),
+}
+
+/// A `send`. The payload of [`FINISH`] is the sender's priority.
+#[derive(Copy, Clone, Debug)]
+pub(super) struct SendAction {
+    pub(super) machine: &'static str,
+    pub(super) id: &'static str,
+    pub(super) event: &'static str,
+    pub(super) creates: bool,
+}
+
+impl SendAction {
+    fn to_json(self) -> Value {
+        let id = format!("'{}'", self.id);
+        let mut json = json!({ "machine": self.machine, "id": id, "event": self.event });
+        if self.event == FINISH {
+            json["data"]["value"] = json!(Field::Priority.reference());
+        }
+        if self.creates {
+            json["create"] = Context::inherited_json();
+        }
+        json
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -61,6 +108,7 @@ pub(super) struct Transition {
     pub(super) reenter: bool,
     pub(super) guard: Option<Guard>,
     pub(super) assign: Vec<Assignment>,
+    pub(super) send: Vec<SendAction>,
 }
 
 #[derive(Clone, Debug)]
@@ -100,11 +148,84 @@ pub(super) struct Limit {
 
 #[derive(Clone, Debug)]
 pub(super) struct Invoke {
-    pub(super) task: &'static str,
-    /// The input is one more than this field, and fails to evaluate if that is not set.
+    pub(super) name: &'static str,
+    pub(super) work: Invoked,
+    pub(super) for_each: Option<ForEach>,
+    pub(super) max_concurrency: Option<usize>,
+    pub(super) fail_fast: bool,
+    pub(super) abandon: bool,
+    /// The input is the sum of this field, the item and 1, and fails to evaluate if the field is not
+    /// set. The id of a child follows from it.
     pub(super) input: Field,
     pub(super) on_done: Vec<Transition>,
     pub(super) on_error: Vec<Transition>,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Invoked {
+    Task(&'static str),
+    Machine(&'static str),
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum ForEach {
+    /// As many items as this field says. It fails to evaluate if the field is not set.
+    Count(Field),
+    /// These outcomes of the invocation with this name.
+    Outcomes(&'static str, &'static [Effect]),
+}
+
+impl Invoked {
+    pub(super) fn name(self) -> &'static str {
+        let (Invoked::Task(name) | Invoked::Machine(name)) = self;
+        name
+    }
+}
+
+impl Invoke {
+    /// The name of the invocation whose outcomes it runs over.
+    pub(super) fn reads(&self) -> Option<&'static str> {
+        if let Some(ForEach::Outcomes(name, _)) = self.for_each { Some(name) } else { None }
+    }
+
+    fn to_json(&self, state: &str) -> Value {
+        let item = if self.for_each.is_some() { " + item" } else { "" };
+        let input = format!("{} + 1{item}", self.input.reference());
+        let mut json = match self.work {
+            Invoked::Task(task) => json!({ "task": task, "input": { "value": input } }),
+            Invoked::Machine(machine) => json!({
+                "machine": machine,
+                "id": child_id_text(&input),
+                "input": Context::inherited_json(),
+                "output": { "value": { "type": "int" } },
+                "abandon": self.abandon,
+            }),
+        };
+        if self.name != self.work.name() {
+            json["name"] = json!(self.name);
+        }
+        if let Some(for_each) = self.for_each {
+            json["failFast"] = json!(self.fail_fast);
+            json["forEach"] = match for_each {
+                ForEach::Count(field) => {
+                    json!(format!("{} % {}", field.reference(), MAX_TRIES + 1))
+                }
+                ForEach::Outcomes(name, effects) => {
+                    let outcomes: Value = effects.iter().map(|effect| effect.name()).collect();
+                    json!({ "invocation": name, "outcomes": outcomes })
+                }
+            };
+        }
+        if let Some(max) = self.max_concurrency {
+            json["maxConcurrency"] = json!(max);
+        }
+        for (key, transitions) in [("onDone", &self.on_done), ("onError", &self.on_error)] {
+            if !transitions.is_empty() {
+                json[key] = transitions.iter().map(|it| it.to_json(state)).collect();
+            }
+        }
+        json
+    }
 }
 
 #[derive(Copy, Clone, Debug)]
@@ -224,18 +345,18 @@ impl Chart {
         &'a self,
         leaf: &'a str,
         event: &str,
-    ) -> Vec<(&'a str, &'a [Transition])> {
+    ) -> Vec<(&'a str, &'a Handler)> {
         let mut handlers = Vec::new();
         for path in self.active(leaf) {
-            if let Some((sources, transition)) = &self.cancel
+            if let Some((sources, handler)) = &self.cancel
                 && event == CANCEL
                 && sources.iter().any(|source| source == path)
             {
-                handlers.push((path, std::slice::from_ref(transition)));
+                handlers.push((path, handler));
             }
             let on = &self.states[path].on;
             let found = keys_of(event).filter_map(|key| on.get(key));
-            handlers.extend(found.map(|transitions| (path, transitions.as_slice())));
+            handlers.extend(found.map(|handler| (path, handler)));
         }
         handlers
     }
@@ -250,15 +371,23 @@ impl Chart {
             || self.states.values().any(|state| state.on.contains_key(key))
     }
 
-    /// # Panics
-    /// If the state invokes no task.
-    pub(super) fn invoke(&self, path: &str) -> &Invoke {
-        self.states[path].invoke.as_ref().expect("the state invokes a task")
+    pub(super) fn invocations(&self) -> impl Iterator<Item = &Invoke> {
+        self.states.values().flat_map(|state| &state.invoke)
+    }
+
+    pub(super) fn invokes_children(&self) -> bool {
+        self.invocations().any(|it| matches!(it.work, Invoked::Machine(_)))
+    }
+
+    /// The names of the invocations whose outcomes a `forEach` reads.
+    pub(super) fn outcomes_read(&self) -> impl Iterator<Item = &'static str> {
+        self.invocations().filter_map(Invoke::reads)
     }
 
     pub(super) fn invoked_tasks(&self) -> impl Iterator<Item = (&&'static str, &TaskSettings)> {
-        let invocations = || self.states.values().flat_map(|state| &state.invoke);
-        self.tasks.iter().filter(move |(name, _)| invocations().any(|it| it.task == **name))
+        self.tasks
+            .iter()
+            .filter(|(name, _)| self.invocations().any(|it| it.work == Invoked::Task(name)))
     }
 
     /// The definition, as a user would write it.
@@ -272,8 +401,8 @@ impl Chart {
         if self.has_key(FINISH) {
             json["events"][FINISH]["payload"]["value"] = json!({ "type": "int" });
         }
-        if let Some((sources, transition)) = &self.cancel {
-            json["on"][CANCEL] = transition.to_json(ROOT);
+        if let Some((sources, Handler::Take(transitions))) = &self.cancel {
+            json["on"][CANCEL] = transitions[0].to_json(ROOT);
             json["on"][CANCEL]["from"] = json!(sources);
         }
         for (name, settings) in self.invoked_tasks() {
@@ -312,9 +441,12 @@ impl Chart {
                 json[key] = assignments.iter().map(|it| it.to_json()).collect();
             }
         }
-        for (key, transitions) in &state.on {
-            json["on"][key] =
-                if transitions.is_empty() { json!("ignore") } else { list(transitions) };
+        for (key, handler) in &state.on {
+            json["on"][key] = match handler {
+                Handler::Take(transitions) => list(transitions),
+                Handler::Ignore => json!("ignore"),
+                Handler::Defer => json!("defer"),
+            };
         }
         for (key, transitions) in [("always", &state.always), ("onDone", &state.on_done)] {
             if !transitions.is_empty() {
@@ -350,14 +482,15 @@ impl Chart {
                 json["limit"]["per"] = json!(per.reference());
             }
         }
-        if let Some(Invoke { task, input, on_done, on_error }) = &state.invoke {
-            let value = format!("{} + 1", input.reference());
-            json["invoke"] = json!({ "task": task, "input": { "value": value } });
-            for (key, transitions) in [("onDone", on_done), ("onError", on_error)] {
-                if !transitions.is_empty() {
-                    json["invoke"][key] = list(transitions);
-                }
-            }
+        match &state.invoke[..] {
+            [] => {}
+            [only] => json["invoke"] = only.to_json(path),
+            all => json["invoke"] = all.iter().map(|it| it.to_json(path)).collect(),
+        }
+        match state.result {
+            Some(FinalResult::Output(field)) => json["output"]["value"] = json!(field.reference()),
+            Some(FinalResult::Error(code)) => json["error"] = json!(code),
+            None => {}
         }
         json
     }
@@ -366,7 +499,7 @@ impl Chart {
 /// The keys under `on` that match an event, in the order in which a state tries them.
 fn keys_of(event: &str) -> impl Iterator<Item = &str> {
     let is_log = is_within(event, "log");
-    [Some(event), is_log.then_some("log.*"), (event != STOPPED).then_some("*")]
+    [Some(event), is_log.then_some("log.*"), (event != STOPPED && event != REJECTED).then_some("*")]
         .into_iter()
         .flatten()
 }
@@ -374,7 +507,10 @@ fn keys_of(event: &str) -> impl Iterator<Item = &str> {
 impl State {
     /// The paths of the initial child and of all targets.
     pub(super) fn references(&mut self) -> impl Iterator<Item = &mut String> {
-        let of_events = self.on.values_mut().flatten();
+        let of_events = self.on.values_mut().flat_map(|handler| match handler {
+            Handler::Take(transitions) => &mut transitions[..],
+            Handler::Ignore | Handler::Defer => &mut [],
+        });
         let of_timers = self.timers.iter_mut().flat_map(|timer| &mut timer.transitions);
         let all = of_events.chain(of_timers).chain(&mut self.always).chain(&mut self.on_done);
         let of_task =
@@ -401,6 +537,9 @@ impl Transition {
         }
         if let Some(guard) = self.guard {
             json["guard"] = json!(guard.text());
+        }
+        if !self.send.is_empty() {
+            json["send"] = self.send.iter().map(|it| it.to_json()).collect();
         }
         if !self.assign.is_empty() {
             json["assign"] = self.assign.iter().map(|it| it.to_json()).collect();

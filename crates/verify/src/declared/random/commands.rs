@@ -3,31 +3,45 @@
 
 use std::collections::VecDeque;
 
-use quorate_api::task::{Lease, TaskStatus};
+use quorate_api::incident::{IncidentFilter, WorkKind};
+use quorate_api::task::Lease;
 use quorate_machine::task::{
-    Action, HandlerError, LeaseRequest, Operation, Output, Renewal, Report, Resolution, Selection,
-    TaskCommand, TaskReply,
+    Action, HandlerError, LeaseRequest, Operation, Output, Renewal, Report, TaskCommand, TaskReply,
 };
-use quorate_machine::{BulkAction, BulkCommand, Command, Expect, ProposeCommand, Reply, Trigger};
+use quorate_machine::{
+    BulkAction, BulkCommand, Command, Expect, ProposeCommand, Remedy, RepairCommand, Reply, Trigger,
+};
 use quorate_sim::rng::Rng;
 
 use super::chart::{CANCEL, FINISH, TASKS, lineage};
 use super::data::{Context, DECLINED, Field, Guard, MAX_TRIES};
-use super::generate::flow_limits;
+use super::generate::{DONE, FAILED, flow_limits};
 use super::model::Model;
-use super::{Catalog, IDS, Key, MACHINES, pick};
+use super::{CLIENT_IDS, Catalog, IDS, Key, MACHINES, pick};
 
 const EVENTS: [&str; 8] =
     ["start", "next", "retry", FINISH, "log", "log.slow disk", CANCEL, "unheard of"];
 /// How many leases a client keeps. Most of them have ended.
 const MAX_LEASES: usize = 6;
 
+fn plain_proposal(key: Key, trigger: Trigger) -> ProposeCommand {
+    ProposeCommand {
+        machine: key.machine.to_owned(),
+        id: key.id.to_owned(),
+        trigger,
+        data: None,
+        expect: Expect::default(),
+        roles: None,
+        create: None,
+    }
+}
+
 /// What a client remembers between its commands.
 #[derive(Debug)]
 pub(in crate::declared) struct Client {
     rng: Rng,
     leases: VecDeque<Lease>,
-    /// The next step of a bulk operation or a migration. It may be sent several times.
+    /// The next step of a bulk operation, a repair or a migration. It may be sent several times.
     continuation: Option<Command>,
 }
 
@@ -39,14 +53,10 @@ impl Client {
     /// Keeps the leases and cursors in a reply, for later commands.
     pub(in crate::declared) fn on_reply(&mut self, command: &Command, reply: &Reply) {
         match (command, reply) {
-            (Command::Task(command), Reply::Task(TaskReply::Resolved(step)))
-                if step.cursor.is_some() =>
-            {
-                let mut next = command.clone();
-                if let Operation::Resolve { cursor, .. } = &mut next.operation {
-                    *cursor = step.cursor;
-                }
-                self.continuation = Some(Command::Task(next));
+            (Command::Repair(repair), Reply::Repaired(step)) if step.cursor.is_some() => {
+                let cursor = step.cursor.clone();
+                self.continuation =
+                    Some(Command::Repair(RepairCommand { cursor, ..(**repair).clone() }.into()));
             }
             (_, Reply::Task(TaskReply::Polled { leases, .. })) => {
                 self.leases.extend(leases);
@@ -81,22 +91,35 @@ impl Client {
             self.continuation.take_if(|_| self.rng.chance(700));
             return continuation;
         }
+        let blocked =
+            model.blocked_summaries().into_iter().filter(|it| it.instance.machine == machine);
+        let incidents: Vec<u64> = blocked.filter_map(|it| it.id).collect();
+        if self.rng.chance(if incidents.is_empty() { 5 } else { 100 }) {
+            return self.repair(machine, incidents, model);
+        }
+        if let Some(command) = self.force_child(model) {
+            return command;
+        }
         let has_tasks = model.task_summaries().iter().any(|it| it.instance.machine == machine);
         if self.rng.chance(if has_tasks { 450 } else { 20 }) {
             return self.task_command(machine, model);
         }
         match self.rng.below(100) {
-            0..69 => self.step(model),
+            0..67 => self.step(model),
+            67..69 => {
+                let Key { machine, id } = self.key(MACHINES[1].0, model);
+                Command::Abandon { machine: machine.to_owned(), id: id.to_owned() }
+            }
             69..70 => Command::Compact,
             70..73 => Command::Purge {
                 machine: machine.to_owned(),
-                id: pick(&mut self.rng, &IDS).to_owned(),
+                id: self.key(machine, model).id.to_owned(),
                 force: self.rng.chance(600),
                 etag: None,
             },
             73..78 => Command::Delete {
                 machine: machine.to_owned(),
-                id: pick(&mut self.rng, &IDS).to_owned(),
+                id: self.key(machine, model).id.to_owned(),
                 force: self.rng.chance(600),
                 etag: None,
             },
@@ -111,14 +134,16 @@ impl Client {
         MACHINES[usize::from(self.rng.chance(250))].0
     }
 
-    fn key(&mut self, machine: &'static str) -> Key {
-        Key { machine, id: pick(&mut self.rng, &IDS) }
+    fn key(&mut self, machine: &'static str, model: &Model) -> Key {
+        let mut keys = IDS.map(|id| Key { machine, id }).to_vec();
+        keys.retain(|key| IDS[..CLIENT_IDS].contains(&key.id) || model.leaf(*key).is_some());
+        pick(&mut self.rng, &keys)
     }
 
     /// A creation or a proposal.
     fn step(&mut self, model: &Model) -> Command {
         let machine = self.machine();
-        let key = self.key(machine);
+        let key = self.key(machine, model);
         // Long before the log time, so that a timer that counted from it would be overdue.
         let original_time_ms = self.rng.chance(100).then_some(1);
         if self.rng.chance(if model.leaf(key).is_some() { 30 } else { 750 }) {
@@ -139,13 +164,10 @@ impl Client {
         };
         let has_payload = trigger == Trigger::Event(FINISH.to_owned()) && self.rng.chance(900);
         let proposal = ProposeCommand {
-            machine: key.machine.to_owned(),
-            id: key.id.to_owned(),
-            trigger,
             data: has_payload.then(|| format!(r#"{{"value":{}}}"#, self.rng.between(1, MAX_TRIES))),
             expect,
-            roles: None,
             create: self.rng.chance(200).then(|| self.context(model)),
+            ..plain_proposal(key, trigger)
         };
         Command::proposal(proposal, original_time_ms)
     }
@@ -188,7 +210,7 @@ impl Client {
     }
 
     fn bulk(&mut self, machine: &'static str, model: &Model) -> Command {
-        let key = self.key(machine);
+        let key = self.key(machine, model);
         let action = if self.rng.chance(200) {
             let force = self.rng.chance(300);
             if self.rng.chance(400) {
@@ -238,8 +260,7 @@ impl Client {
                 };
                 Operation::Renew(leases.into_iter().map(renewal).collect())
             }
-            22..34 => self.resolve(machine, model),
-            34..40 => Operation::Update {
+            22..28 => Operation::Update {
                 task: pick(&mut self.rng, &TASKS).to_owned(),
                 paused: self.rng.chance(800).then(|| self.rng.chance(150)),
                 overrides: self.rng.chance(500).then(|| flow_limits(&mut self.rng, true)),
@@ -304,24 +325,44 @@ impl Client {
         }
     }
 
-    fn resolve(&mut self, machine: &str, model: &Model) -> Operation {
-        let resolution = match self.rng.below(4) {
-            0 => Resolution::Complete(Output::None),
-            1 => Resolution::Complete(self.output()),
-            _ => Resolution::Retry,
-        };
-        let rng = &mut self.rng;
-        let mut tasks = model.task_summaries();
-        tasks.retain(|task| {
-            task.instance.machine == machine
-                && rng.chance(if task.status == TaskStatus::Failed { 500 } else { 50 })
-        });
-        let selection = if tasks.is_empty() {
-            let code = rng.chance(200).then(|| DECLINED.to_owned());
-            Selection::Queue { task: pick(rng, &TASKS).to_owned(), code }
+    /// Sometimes revives a failed child, or ends a running one. Few would end by themselves before their
+    /// parents move on.
+    fn force_child(&mut self, model: &Model) -> Option<Command> {
+        let has_failed = self.rng.chance(500);
+        let key = *self.rng.pick(&model.children(has_failed))?;
+        let state = if has_failed {
+            self.state(key, model)
         } else {
-            Selection::Ids(tasks.iter().map(|task| task.id).collect())
+            pick(&mut self.rng, &[DONE, FAILED]).to_owned()
         };
-        Operation::Resolve { resolution, selection, cursor: None }
+        self.rng
+            .chance(if has_failed { 400 } else { 150 })
+            .then(|| Command::Propose(plain_proposal(key, Trigger::Force(state))))
+    }
+
+    fn repair(&mut self, machine: &'static str, mut ids: Vec<u64>, model: &Model) -> Command {
+        let remedy = match self.rng.below(4) {
+            0 => Remedy::Discard,
+            1 => Remedy::Resolve(self.output()),
+            _ => Remedy::Retry { rerun: self.rng.chance(400) },
+        };
+        ids.retain(|_| self.rng.chance(400));
+        let mut filter = IncidentFilter::default();
+        if ids.is_empty() {
+            filter.instance = self.rng.chance(200).then(|| self.key(machine, model).id.to_owned());
+            filter.kind = self
+                .rng
+                .chance(200)
+                .then(|| pick(&mut self.rng, &[WorkKind::Task, WorkKind::Message]));
+            filter.code = self.rng.chance(100).then(|| DECLINED.to_owned());
+        }
+        Command::Repair(Box::new(RepairCommand {
+            machine: machine.to_owned(),
+            remedy,
+            ids,
+            filter,
+            dry_run: self.rng.chance(100),
+            cursor: None,
+        }))
     }
 }

@@ -6,6 +6,8 @@ use std::ops::{Index, IndexMut};
 use quorate_machine::RejectionCode;
 use serde_json::{Map, Value, json};
 
+use super::IDS;
+
 /// A field of the context.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) enum Field {
@@ -23,9 +25,11 @@ pub(super) enum Field {
     Trail,
     /// How often `invoke.stopped` was handled. Its guards read this, so that it cannot loop.
     Stops,
+    /// An assignment fails if it exceeds [`MAX_SPENT`], which ends loops of messages and invocations.
+    Spent,
 }
 
-const FIELDS: [Field; 7] = [
+const FIELDS: [Field; 8] = [
     Field::Owner,
     Field::Priority,
     Field::Account,
@@ -33,11 +37,57 @@ const FIELDS: [Field; 7] = [
     Field::Tries,
     Field::Trail,
     Field::Stops,
+    Field::Spent,
 ];
+const INHERITED: [Field; 4] = [Field::Owner, Field::Priority, Field::Trail, Field::Spent];
 pub(super) const MAX_TRIES: u64 = 3;
 /// The one error code that guards ask for.
 pub(super) const DECLINED: &str = "declined";
 const TRAIL_MODULUS: u64 = 1_000_003;
+const MAX_SPENT: u64 = 12;
+
+/// The most that a task or a child may have done. [`Assignment::CountStop`] adds up these numbers.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) enum Effect {
+    #[default]
+    NotStarted = 1,
+    Failed = 10,
+    Unknown = 100,
+    Completed = 1_000,
+}
+
+impl Effect {
+    pub(super) const ALL: [Effect; 4] =
+        [Effect::NotStarted, Effect::Failed, Effect::Unknown, Effect::Completed];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Effect::NotStarted => "not_started",
+            Effect::Failed => "failed",
+            Effect::Unknown => "unknown",
+            Effect::Completed => "completed",
+        }
+    }
+}
+
+/// The id of the child with this input. Clients create only the first of these ids.
+pub(super) fn child_id(input: u64) -> &'static str {
+    IDS[(input % 5) as usize + 4]
+}
+
+/// [`child_id`] as an expression.
+pub(super) fn child_id_text(input: &str) -> String {
+    format!("string(({input}) % 5 + 5)")
+}
+
+pub(super) fn payload_text(value: u64) -> String {
+    json!({ "value": value }).to_string()
+}
+
+/// The `value` in a payload or an output.
+pub(super) fn parse_payload(text: &str) -> Option<u64> {
+    serde_json::from_str::<Value>(text).ok()?["value"].as_u64()
+}
 
 impl Field {
     pub(super) fn name(self) -> &'static str {
@@ -49,6 +99,7 @@ impl Field {
             Field::Tries => "tries",
             Field::Trail => "trail",
             Field::Stops => "stops",
+            Field::Spent => "spent",
         }
     }
 
@@ -86,6 +137,7 @@ impl Context {
             "tries": { "type": "int", "default": 0, "max": MAX_TRIES },
             "trail": { "type": "int", "default": 0 },
             "stops": { "type": "int", "default": 0 },
+            "spent": { "type": "int", "default": 0, "max": MAX_SPENT },
         })
     }
 
@@ -103,12 +155,23 @@ impl Context {
         }))
     }
 
+    /// What an instance passes on to one that it creates.
+    pub(super) fn inherited(&self) -> Context {
+        Context(FIELDS.map(|field| self[field].filter(|_| INHERITED.contains(&field))))
+    }
+
+    /// [`inherited`](Self::inherited) as a table of expressions.
+    pub(super) fn inherited_json() -> Value {
+        INHERITED.into_iter().map(|field| (field.name(), field.reference())).collect()
+    }
+
     /// The context of a new instance, with the defaults of the fields that `text` omits.
     pub(super) fn of_creation(text: &str) -> Context {
         let mut context = Context::from_json(&serde_json::from_str(text).expect("it is an object"));
         context[Field::Tries].get_or_insert(0);
         context[Field::Trail].get_or_insert(0);
         context[Field::Stops].get_or_insert(0);
+        context[Field::Spent].get_or_insert(0);
         context
     }
 }
@@ -207,7 +270,14 @@ pub(super) enum Assignment {
     CopyOutput,
     /// Counts an `invoke.stopped`, and adds a power of ten to the trail for each of its outcomes.
     /// The model's payload is their sum.
-    CountStop,
+    CountStop {
+        /// Whether the definition invokes children, without which the event has no such list.
+        has_children: bool,
+    },
+    /// Sets the priority to the number of completed items of a `forEach`.
+    CopyCompleted,
+    /// Adds one to [`Field::Spent`].
+    Spend,
 }
 
 impl Assignment {
@@ -223,12 +293,17 @@ impl Assignment {
             Assignment::Swap => json!({ "priority": "ctx.tries", "tries": "ctx.priority" }),
             Assignment::CopyPayload => json!({ "priority": "event.value" }),
             Assignment::CopyOutput => json!({ "priority": "event.output.value" }),
-            Assignment::CountStop => {
+            Assignment::CopyCompleted => json!({ "priority": "event.completed" }),
+            Assignment::Spend => json!({ "spent": "ctx.spent + 1" }),
+            Assignment::CountStop { has_children } => {
                 let mut trail = Field::Trail.reference();
-                for (power, outcome) in (0..).zip(["not_started", "failed", "unknown", "completed"])
-                {
-                    let count = format!("size(event.tasks.filter(t, t.outcome == '{outcome}'))");
-                    trail += &format!(" + {} * {count}", 10_u64.pow(power));
+                for list in std::iter::once("tasks").chain(has_children.then_some("children")) {
+                    for effect in Effect::ALL {
+                        let outcome = effect.name();
+                        let count =
+                            format!("size(event.{list}.filter(t, t.outcome == '{outcome}'))");
+                        trail += &format!(" + {} * {count}", effect as u64);
+                    }
                 }
                 json!({ "stops": "ctx.stops + 1", "trail": trail })
             }
@@ -252,13 +327,16 @@ impl Assignment {
                 context[Field::Priority] = old[Field::Tries];
                 context[Field::Tries] = old[Field::Priority];
             }
-            Assignment::CopyPayload | Assignment::CopyOutput => context[Field::Priority] = payload,
-            Assignment::CountStop => {
+            Assignment::CopyPayload | Assignment::CopyOutput | Assignment::CopyCompleted => {
+                context[Field::Priority] = payload
+            }
+            Assignment::Spend => context[Field::Spent] = old[Field::Spent].map(|it| it + 1),
+            Assignment::CountStop { .. } => {
                 context[Field::Stops] = old[Field::Stops].map(|it| it + 1);
                 context[Field::Trail] = old[Field::Trail].map(|it| it + payload.unwrap_or(0));
             }
         }
-        if context[Field::Tries] > Some(MAX_TRIES) {
+        if context[Field::Tries] > Some(MAX_TRIES) || context[Field::Spent] > Some(MAX_SPENT) {
             return Err(RejectionCode::InvariantViolated);
         }
         Ok(())

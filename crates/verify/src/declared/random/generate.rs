@@ -8,14 +8,17 @@ use quorate_machine::{Command, Format, parse};
 use quorate_sim::rng::Rng;
 
 use super::chart::{
-    Chart, FINISH, Invoke, Limit, Migration, RETAIN, ROOT, STOPPED, Schedule, State, TASKS,
-    TIMEOUT, TaskSettings, Timer, Transition, is_within, lineage, parent,
+    Chart, FINISH, FinalResult, ForEach, Handler, Invoke, Invoked, Limit, Migration, REJECTED,
+    RETAIN, ROOT, STOPPED, Schedule, SendAction, State, TASKS, TIMEOUT, TaskSettings, Timer,
+    Transition, is_within, lineage, parent,
 };
-use super::data::{Assignment, Field, Guard, MAX_TRIES};
-use super::pick;
+use super::data::{Assignment, DECLINED, Effect, Field, Guard, MAX_TRIES};
+use super::{IDS, MACHINES, pick};
 
 /// The final state that every version has.
-const DONE: &str = "Done";
+pub(super) const DONE: &str = "Done";
+/// A further final state of the machine that most children belong to.
+pub(super) const FAILED: &str = "Failed";
 
 /// The keys under `on`, each with the chance in thousandths that a leaf has it.
 const KEYS: [(&str, u64); 7] = [
@@ -30,7 +33,8 @@ const KEYS: [(&str, u64); 7] = [
 
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
-const EXPECTED_ERRORS: [&str; 2] = ["never end", "cannot target a state with a `limit`"];
+const EXPECTED_ERRORS: [&str; 4] =
+    ["never end", "cannot have run", "unknown invocation", "cannot target a state with a `limit`"];
 
 /// A version, with the command that defines it.
 #[derive(Debug)]
@@ -47,6 +51,15 @@ pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<
     let mut generator = Generator {
         max_depth: pick(rng, &[1, 2, 3, 3]),
         invokes_per_mille: pick(rng, &[0, 400, 900, 900]),
+        children_per_mille: if machine == MACHINES[0].0 {
+            pick(rng, &[0, 300, 700])
+        } else {
+            pick(rng, &[0, 0, 200])
+        },
+        fan_outs_per_mille: pick(rng, &[0, 300, 600]),
+        sends_per_mille: pick(rng, &[0, 150, 400]),
+        defers_per_mille: pick(rng, &[0, 200, 400]),
+        limits_per_mille: pick(rng, &[300, 300, 800]),
         rng,
         names: 0,
     };
@@ -58,10 +71,13 @@ pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<
         };
         let text = chart.to_json().to_string();
         let checked = parse(&text, Format::Json);
-        for error in &checked.errors {
-            let is_expected = EXPECTED_ERRORS.iter().any(|part| error.message.contains(part));
-            assert!(is_expected, "a generated definition is invalid: {error:?} in {text}");
-        }
+        // An expected error can cause further ones.
+        let errors = &checked.errors;
+        let is_expected = |part: &&str| errors.iter().any(|error| error.message.contains(part));
+        assert!(
+            errors.is_empty() || EXPECTED_ERRORS.iter().any(is_expected),
+            "a generated definition is invalid: {errors:?} in {text}"
+        );
         if let Some(definition) = checked.definition {
             let canonical_json = definition.canonical_json().to_owned();
             let define = Command::Define { canonical_json, hash: definition.hash() };
@@ -83,12 +99,30 @@ pub(super) fn flow_limits(rng: &mut Rng, has_keys: bool) -> FlowLimits {
     }
 }
 
+/// Bounds how often one instance can take these transitions.
+fn spending(mut transitions: Vec<Transition>) -> Vec<Transition> {
+    for transition in &mut transitions {
+        transition.assign.push(Assignment::Spend);
+    }
+    transitions
+}
+
 struct Generator<'a> {
     rng: &'a mut Rng,
     /// The most levels of states in the first version. 1 makes it flat.
     max_depth: usize,
-    /// The chance that a state invokes a task.
+    /// The chance that a state has invocations.
     invokes_per_mille: u64,
+    /// The chance that the items of an invocation are children.
+    children_per_mille: u64,
+    /// The chance that an invocation has a `forEach`, and twice the chance that a state has two.
+    fan_outs_per_mille: u64,
+    /// The chance that a transition sends messages.
+    sends_per_mille: u64,
+    /// The chance that a handler defers its event.
+    defers_per_mille: u64,
+    /// The chance that a state has a limit.
+    limits_per_mille: u64,
     /// How many states have been named.
     names: u64,
 }
@@ -100,6 +134,9 @@ impl Generator<'_> {
         let mut chart = Chart { machine, version: 1, history, ..Chart::default() };
         chart.states.insert(ROOT.to_owned(), State::default());
         chart.states.insert(DONE.to_owned(), State { is_final: true, ..State::default() });
+        if machine == MACHINES[1].0 {
+            chart.states.insert(FAILED.to_owned(), State { is_final: true, ..State::default() });
+        }
         for _ in 0..self.rng.between(2, 3) {
             self.add_child(&mut chart, ROOT);
         }
@@ -201,8 +238,16 @@ impl Generator<'_> {
         }
         chart.cancel = self.rng.chance(600).then(|| {
             let sources = self.live_states(chart);
-            (sources, self.transition(chart, None))
+            (sources, Handler::Take(vec![self.transition(chart, None)]))
         });
+        let has_children = chart.invokes_children();
+        for state in chart.states.values_mut() {
+            if let Some(Handler::Take(transitions)) = state.on.get_mut(STOPPED) {
+                let assign = &mut transitions[0].assign;
+                assign.retain(|it| !matches!(it, Assignment::CountStop { .. }));
+                assign.push(Assignment::CountStop { has_children });
+            }
+        }
         let indexed = [Field::Owner, Field::Priority, Field::Account, Field::Tries];
         chart.indexes = indexed.into_iter().filter(|_| self.rng.chance(600)).collect();
         for name in TASKS {
@@ -230,24 +275,109 @@ impl Generator<'_> {
     }
 
     fn invoke(&mut self, chart: &Chart) -> Invoke {
+        let work = if self.rng.chance(self.children_per_mille) {
+            Invoked::Machine(MACHINES[usize::from(chart.machine == MACHINES[0].0)].0)
+        } else {
+            // Most tasks share one queue, so that they compete.
+            Invoked::Task(TASKS[usize::from(self.rng.chance(250))])
+        };
+        let for_each = self.rng.chance(self.fan_outs_per_mille).then(|| self.for_each(chart));
+        let fail_fast = for_each.is_none() || self.rng.chance(650);
         let mut on_done =
             if self.rng.chance(900) { self.transitions(chart, None) } else { Vec::new() };
         if let Some(first) = on_done.first_mut().filter(|_| self.rng.chance(500)) {
-            first.guard = first.guard.map(|_| Guard::OutputAbove(1));
-            first.assign.push(Assignment::CopyOutput);
+            if for_each.is_some() {
+                first.assign.push(Assignment::CopyCompleted);
+            } else {
+                first.guard = first.guard.map(|_| Guard::OutputAbove(1));
+                first.assign.push(Assignment::CopyOutput);
+            }
         }
-        let mut on_error =
-            if self.rng.chance(600) { self.transitions(chart, None) } else { Vec::new() };
+        let mut on_error = if fail_fast && self.rng.chance(600) {
+            self.transitions(chart, None)
+        } else {
+            Vec::new()
+        };
         if let Some(first) = on_error.first_mut().filter(|_| self.rng.chance(400)) {
             first.guard = Some(Guard::Declined);
         }
+        let has_children = matches!(work, Invoked::Machine(_));
+        // Such a run can end without any worker, so it could loop for ever.
+        if has_children || for_each.is_some() {
+            on_done = spending(on_done);
+            on_error = spending(on_error);
+        }
         Invoke {
-            // Most tasks share one queue, so that they compete.
-            task: TASKS[usize::from(self.rng.chance(250))],
+            name: match for_each {
+                None => work.name(),
+                Some(ForEach::Count(_)) => "each",
+                Some(ForEach::Outcomes(..)) => "undo",
+            },
+            work,
+            for_each,
+            max_concurrency: for_each.and(pick(self.rng, &[None, None, Some(1), Some(1), Some(2)])),
+            fail_fast,
+            abandon: has_children && self.rng.chance(200),
             input: if self.rng.chance(100) { Field::Account } else { Field::Trail },
             on_done,
             on_error,
         }
+    }
+
+    fn for_each(&mut self, chart: &Chart) -> ForEach {
+        let sources: Vec<_> =
+            chart.invocations().filter(|it| it.reads().is_none()).map(|it| it.name).collect();
+        if sources.is_empty() || self.rng.chance(600) {
+            return ForEach::Count(pick(
+                self.rng,
+                &[Field::Priority, Field::Priority, Field::Trail, Field::Account],
+            ));
+        }
+        let effects: [&[Effect]; 3] = [
+            &Effect::ALL,
+            &[Effect::Unknown, Effect::Completed],
+            &[Effect::NotStarted, Effect::Failed],
+        ];
+        ForEach::Outcomes(pick(self.rng, &sources), pick(self.rng, &effects))
+    }
+
+    fn invocations(&mut self, chart: &Chart) -> Vec<Invoke> {
+        let mut all = vec![self.invoke(chart)];
+        if self.rng.chance(self.fan_outs_per_mille / 2) {
+            all.push(self.invoke(chart));
+            all.dedup_by_key(|it| it.name);
+            // Otherwise the first to end would almost always leave the state.
+            for invoke in all.iter_mut().filter(|_| self.rng.chance(700)) {
+                invoke.on_done.clear();
+            }
+        }
+        all
+    }
+
+    fn handler(&mut self, chart: &Chart, key: &str) -> Handler {
+        if self.rng.chance(60) {
+            Handler::Ignore
+        } else if !key.ends_with('*') && self.rng.chance(self.defers_per_mille) {
+            Handler::Defer
+        } else {
+            Handler::Take(self.transitions(chart, Some(key)))
+        }
+    }
+
+    /// One or two messages to the same receiver.
+    fn sends(&mut self) -> Vec<SendAction> {
+        let rng = &mut *self.rng;
+        let (machine, _) = MACHINES[usize::from(rng.chance(self.children_per_mille.max(400)))];
+        // These include the ids of children.
+        let id = pick(rng, if machine == MACHINES[0].0 { &IDS[..3] } else { &IDS[3..] });
+        let len = rng.between(1, 2);
+        let send = |_| SendAction {
+            machine,
+            id,
+            event: pick(rng, &["start", "next", FINISH]),
+            creates: rng.chance(300),
+        };
+        (0..len).map(send).collect()
     }
 
     fn state(&mut self, chart: &Chart, path: &str) -> State {
@@ -261,6 +391,11 @@ impl Generator<'_> {
             let schedule = Schedule::Fixed(self.delay_ms());
             state.timers.push(Timer { name: RETAIN, schedule, transitions: Vec::new() });
         }
+        if path == FAILED {
+            state.result = Some(FinalResult::Error(pick(self.rng, &["error", DECLINED])));
+        } else if path == DONE {
+            state.result = self.rng.chance(850).then_some(FinalResult::Output(Field::Priority));
+        }
         if state.is_final {
             return state;
         }
@@ -270,11 +405,22 @@ impl Generator<'_> {
         for (key, per_mille) in KEYS {
             // The handlers of a parent apply in many leaves, so it needs fewer.
             if self.rng.chance(if live.is_empty() { per_mille } else { per_mille / 2 }) {
-                let is_ignored = self.rng.chance(60);
-                let transitions =
-                    if is_ignored { Vec::new() } else { self.transitions(chart, Some(key)) };
-                state.on.insert(key, transitions);
+                state.on.insert(key, self.handler(chart, key));
             }
+        }
+        if self.rng.chance(self.sends_per_mille) {
+            let handler = if self.rng.chance(300) {
+                Handler::Ignore
+            } else {
+                Handler::Take(self.transitions(chart, None))
+            };
+            state.on.insert(REJECTED, handler);
+        }
+        if self.rng.chance(self.invokes_per_mille / if path == ROOT { 6 } else { 1 }) {
+            state.invoke = self.invocations(chart);
+        }
+        if live.is_empty() && state.invoke.len() > 1 {
+            state.on_done = spending(self.transitions(chart, None));
         }
         if self.rng.chance(if live.is_empty() { 200 } else { 30 }) {
             state.always = self.transitions(chart, None);
@@ -286,16 +432,19 @@ impl Generator<'_> {
             if !finals.is_empty() && self.rng.chance(800) {
                 state.on_done = self.transitions(chart, None);
             }
-            state.limit = self.rng.chance(300).then(|| Limit {
-                max: pick(self.rng, &[1, 1, 2]),
-                per: pick(self.rng, &[None, Some(Field::Owner), Some(Field::Account)]),
-            });
-            state.invoke = self.rng.chance(self.invokes_per_mille).then(|| self.invoke(chart));
+            // Few instances could be created if many initial states had one.
+            let is_initial = chart.states[parent(path)].initial.as_deref() == Some(path);
+            state.limit = self
+                .rng
+                .chance(if is_initial { 300 } else { self.limits_per_mille })
+                .then(|| Limit {
+                    max: pick(self.rng, &[1, 1, 2]),
+                    per: pick(self.rng, &[None, Some(Field::Owner), Some(Field::Account)]),
+                });
             if self.rng.chance(self.invokes_per_mille / 4) {
                 let mut transition = self.transition(chart, None);
                 transition.guard = Some(Guard::Below(Field::Stops, self.rng.between(2, 8)));
-                transition.assign.push(Assignment::CountStop);
-                state.on.insert(STOPPED, vec![transition]);
+                state.on.insert(STOPPED, Handler::Take(vec![transition]));
             }
         }
         state
@@ -377,7 +526,12 @@ impl Generator<'_> {
         }
         let reenter = self.rng.chance(300);
         let guard = self.rng.chance(300).then(|| self.guard(key));
-        Transition { target, reenter, guard, assign }
+        let mut send = Vec::new();
+        if self.rng.chance(self.sends_per_mille) {
+            send = self.sends();
+            assign.push(Assignment::Spend);
+        }
+        Transition { target, reenter, guard, assign, send }
     }
 
     fn guard(&mut self, key: Option<&str>) -> Guard {

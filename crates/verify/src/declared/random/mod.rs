@@ -21,7 +21,7 @@ mod observe;
 mod zones;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -41,7 +41,9 @@ pub(super) use self::zones::time_zones;
 /// The name of each machine, in ascending order, and how many versions it gets.
 const MACHINES: [(&str, usize); 2] = [("first", 6), ("second", 2)];
 /// The ids of the instances, in ascending order. There are few, so that commands often meet.
-const IDS: [&str; 5] = ["1", "2", "3", "4", "5"];
+const IDS: [&str; 9] = ["1", "2", "3", "4", "5", "6", "7", "8", "9"];
+/// How many of them clients create. The others are left to children and messages.
+const CLIENT_IDS: usize = 5;
 
 /// All versions of each machine that a run may define, oldest first.
 type Catalog = BTreeMap<&'static str, Vec<Version>>;
@@ -57,6 +59,12 @@ impl Key {
     fn new(machine: &str, id: &str) -> Key {
         let (machine, _) = MACHINES.iter().find(|(it, _)| *it == machine).expect("it is generated");
         Key { machine, id: IDS.iter().find(|it| **it == id).expect("clients use no other ids") }
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.machine, self.id)
     }
 }
 
@@ -136,12 +144,13 @@ impl Generated {
                 (found != expected).then(|| format!("replies {found:?}, not {expected:?}"));
             self.model.follow_remaining_steps();
         } else {
-            self.model.fire_all_timers();
-            self.model.follow_expiries();
+            self.model.wake();
         }
+        self.model.adopt_incident_ids(&entry.blocked);
         let difference = wrong_reply
             .or_else(|| difference(&entry.instances, &self.model.summaries()))
-            .or_else(|| difference(&entry.tasks, &self.model.task_summaries()));
+            .or_else(|| difference(&entry.tasks, &self.model.task_summaries()))
+            .or_else(|| difference(&entry.blocked, &self.model.blocked_summaries()));
         if let Some(what) = difference {
             return Err(self.violation(
                 "a declared machine matches the reference model",
@@ -159,11 +168,19 @@ impl Generated {
 
     fn check_wake(&self, entry: &Entry) -> Result<(), Violation> {
         let task_ms = self.model.task_due_ms().map(|due_ms| due_ms.max(entry.now_ms));
-        let due_ms = self.model.due_ms().into_iter().chain(task_ms).min().unwrap_or(u64::MAX);
+        let due_ms = self
+            .model
+            .due_ms()
+            .into_iter()
+            .chain(task_ms)
+            .chain(self.model.work_due_ms())
+            .min()
+            .unwrap_or(u64::MAX);
         let wake_at_ms = entry.wake_at_ms.unwrap_or(u64::MAX);
         // The registry also wakes at once if it has indexes to build or garbage to collect. A queue
         // wakes it for its rate, and for leases that have been renewed or have ended since.
         let may_be_early = wake_at_ms == entry.now_ms
+            || self.model.has_waiting_work()
             || self.model.is_purge_deadline(wake_at_ms)
             || self.model.queues().next().is_some();
         if wake_at_ms == due_ms || (wake_at_ms < due_ms && may_be_early) {
@@ -177,6 +194,7 @@ impl Generated {
     fn violation(&self, rule: &'static str, entry: &Entry, what: &str) -> Violation {
         let command = entry.command.as_ref().map(|(command, _)| command);
         let mut text = format!("entry {} at {}, {command:?}, {what}", entry.index, entry.now_ms);
+        text += &format!("\nsteps: {:?}", entry.steps);
         for chart in MACHINES.iter().flat_map(|(machine, _)| self.model.versions(machine)) {
             text += &format!("\n{}", chart.to_json());
         }

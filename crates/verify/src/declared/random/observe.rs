@@ -5,17 +5,18 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 
+use quorate_api::incident::{IncidentFilter, WaitReason, WorkKind};
 use quorate_api::task::{Lease, TaskId, TaskStatus};
-use quorate_machine::task::{LeaseRequest, TaskStep};
+use quorate_machine::task::LeaseRequest;
 use quorate_machine::{
-    Command, EventFilter, Filter, HistoryKind, LogPosition, QueryError, Registry, Reply,
-    StateObserver, View,
+    Choice, Command, EventFilter, Filter, HistoryKind, InstanceChoice, InstanceName, LogPosition,
+    MessageName, QueryError, Registry, Reply, RunChoice, StateObserver, View,
 };
 use quorate_replica::state_machine::{self, StateMachine};
 use quorate_sim::check::Violation;
 
 use super::chart::TASKS;
-use super::data::{CONDITIONS, Context};
+use super::data::{CONDITIONS, Context, parse_payload};
 use super::model::QueueName;
 use super::{Catalog, IDS, Key, MACHINES};
 
@@ -34,6 +35,42 @@ pub(super) struct Summary {
     pub(super) since_ms: u64,
     /// The state, the name and the deadline of each timer, in the order in which they fire.
     pub(super) timers: Vec<(String, String, u64)>,
+    /// The names of its deferred events, oldest first.
+    pub(super) deferred: Vec<String>,
+    /// The parent that waits for it.
+    pub(super) awaited_by: Option<Key>,
+}
+
+/// What the model and a node must agree on about an incident, or about work that waits.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct BlockedSummary {
+    pub(super) instance: Key,
+    pub(super) subject: Subject,
+    pub(super) cause: Cause,
+    /// Only incidents have one.
+    pub(super) id: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Subject {
+    pub(super) kind: WorkKind,
+    pub(super) name: String,
+    pub(super) target: Option<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Cause {
+    Waiting(WaitReason),
+    /// With the code of the error.
+    Incident(String),
+}
+
+impl BlockedSummary {
+    /// Brings a list into an order in which it can be compared.
+    pub(super) fn sorted(mut all: Vec<BlockedSummary>) -> Vec<BlockedSummary> {
+        all.sort_by_cached_key(|it| it.id.ok_or_else(|| format!("{it:?}")));
+        all
+    }
 }
 
 /// What the model and a node must agree on about an open task.
@@ -57,13 +94,63 @@ pub(super) struct TaskSummary {
     pub(super) progress: Option<String>,
 }
 
-/// A [`TaskStep`] that borrows nothing.
-#[derive(Copy, Clone, Debug)]
+/// A [`Choice`] that borrows nothing.
+#[derive(Clone, Debug)]
 pub(super) enum Step {
-    FireTimers(Key),
+    Turn(&'static str),
+    Wake(Key),
+    CatchUp(Key),
+    Retry(Key, OwnStep),
+    Run(u64, RunChoice),
+    Deliver(ChosenMessage),
+    Return(ChosenMessage),
     Expire(u64),
+    Consider(u64),
     Start(Lease),
-    Resolve(TaskId),
+    Repair(u64),
+}
+
+/// A transition that an instance takes by itself.
+#[derive(Clone, Debug)]
+pub(super) enum OwnStep {
+    Timer { state: String, name: String },
+    Stopped,
+    Deferred,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct ChosenMessage {
+    pub(super) envelope: Envelope,
+    pub(super) is_blocked: bool,
+}
+
+/// What tells a message from others. The fields are those of [`MessageName`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Envelope {
+    pub(super) sender: Option<(Key, u64)>,
+    pub(super) receiver: Key,
+    pub(super) event: String,
+    pub(super) payload: Option<u64>,
+    pub(super) time_ms: u64,
+}
+
+impl From<InstanceName<'_>> for Key {
+    fn from(name: InstanceName<'_>) -> Key {
+        Key::new(name.machine, name.id)
+    }
+}
+
+impl From<MessageName<'_>> for ChosenMessage {
+    fn from(name: MessageName<'_>) -> ChosenMessage {
+        let envelope = Envelope {
+            sender: name.sender.map(|(sender, revision)| (sender.into(), revision)),
+            receiver: name.receiver.into(),
+            event: name.event.to_owned(),
+            payload: name.data.and_then(parse_payload),
+            time_ms: name.time_ms,
+        };
+        ChosenMessage { envelope, is_blocked: name.is_blocked }
+    }
 }
 
 struct StepSender(mpsc::Sender<Step>);
@@ -73,12 +160,28 @@ impl StateObserver for StepSender {
 
     fn changed(&self) {}
 
-    fn task_step(&self, step: TaskStep<'_>) {
-        let step = match step {
-            TaskStep::FireTimers { machine, id } => Step::FireTimers(Key::new(machine, id)),
-            TaskStep::Expire(number) => Step::Expire(number),
-            TaskStep::Start(lease) => Step::Start(lease),
-            TaskStep::Resolve(id) => Step::Resolve(id),
+    fn chosen(&self, choice: Choice<'_>) {
+        let step = match choice {
+            Choice::Turn(machine) => Step::Turn(Key::new(machine, IDS[0]).machine),
+            Choice::Instance(instance, choice) => {
+                let key = instance.into();
+                match choice {
+                    InstanceChoice::Wake => Step::Wake(key),
+                    InstanceChoice::CatchUp => Step::CatchUp(key),
+                    InstanceChoice::RetryTimer { state, name } => {
+                        Step::Retry(key, OwnStep::Timer { state: state.into(), name: name.into() })
+                    }
+                    InstanceChoice::RetryStopped => Step::Retry(key, OwnStep::Stopped),
+                    InstanceChoice::RetryDeferred => Step::Retry(key, OwnStep::Deferred),
+                }
+            }
+            Choice::Run(number, choice) => Step::Run(number, choice),
+            Choice::Deliver(message) => Step::Deliver(message.into()),
+            Choice::Return(message) => Step::Return(message.into()),
+            Choice::Expire(number) => Step::Expire(number),
+            Choice::Consider(number) => Step::Consider(number),
+            Choice::Start(lease) => Step::Start(lease),
+            Choice::Repair(id) => Step::Repair(id),
         };
         self.0.send(step).expect("the observer lives as long as the registry");
     }
@@ -136,6 +239,7 @@ pub(super) struct Entry {
     pub(super) epoch: u64,
     pub(super) steps: Vec<Step>,
     pub(super) tasks: Vec<TaskSummary>,
+    pub(super) blocked: Vec<BlockedSummary>,
     /// The queues for which the registry would wake a poll.
     pub(super) startable: Vec<QueueName>,
     /// The end of the feed before the entry.
@@ -199,6 +303,7 @@ impl Observer {
                     epoch: context.epoch,
                     steps,
                     tasks: read_tasks(registry)?,
+                    blocked: read_blocked(registry)?,
                     startable: read_startable(registry)?,
                     feed_before,
                     feed: read_feed(registry, feed_before)?,
@@ -254,6 +359,11 @@ fn read_instances(registry: &Registry) -> Result<Vec<Summary>, QueryError> {
             timers: timers
                 .map(|it| (it.state.unwrap_or_default(), it.name, it.deadline_ms))
                 .collect(),
+            deferred: instance.deferred.into_iter().map(|it| it.event).collect(),
+            awaited_by: instance
+                .parent
+                .filter(|it| it.waiting)
+                .map(|it| Key::new(&it.machine, &it.id)),
         });
     }
     Ok(summaries)
@@ -289,6 +399,29 @@ fn read_tasks(registry: &Registry) -> Result<Vec<TaskSummary>, QueryError> {
     Ok(summaries)
 }
 
+fn read_blocked(registry: &Registry) -> Result<Vec<BlockedSummary>, QueryError> {
+    let mut summaries = Vec::new();
+    for counts in registry.blocked_counts() {
+        let machine = &counts.machine;
+        let incidents =
+            registry.incidents(machine, &IncidentFilter::default(), usize::MAX, None)?;
+        summaries.extend(incidents.incidents.into_iter().map(|it| BlockedSummary {
+            instance: Key::new(machine, &it.instance),
+            subject: Subject { kind: it.kind, name: it.name, target: it.target },
+            cause: Cause::Incident(it.error.code),
+            id: Some(it.id),
+        }));
+        let waiting = registry.waiting_work(machine, usize::MAX, None)?;
+        summaries.extend(waiting.waiting.into_iter().map(|it| BlockedSummary {
+            instance: Key::new(machine, &it.instance),
+            subject: Subject { kind: it.kind, name: it.name, target: it.target },
+            cause: Cause::Waiting(it.reason),
+            id: None,
+        }));
+    }
+    Ok(BlockedSummary::sorted(summaries))
+}
+
 fn read_startable(registry: &Registry) -> Result<Vec<QueueName>, QueryError> {
     let mut names = Vec::new();
     for name in defined(registry).flat_map(|machine| TASKS.map(|task| QueueName { machine, task }))
@@ -311,7 +444,7 @@ fn read_feed(registry: &Registry, after: LogPosition) -> Result<Vec<FeedPart>, Q
         let filter = EventFilter { machine: Some(machine.to_owned()), ..EventFilter::default() };
         let after = registry.feed_start(&filter).map_or(after, |start| start.log.max(after));
         let page = registry.feed_after(after, &filter, usize::MAX)?;
-        let events = page.events.iter().map(|event| {
+        let events = page.events.iter().filter_map(|event| {
             let record = event.record();
             let change = |leaf| Change::new(Key::new(machine, &event.id), leaf, record.revision);
             let change = match &record.kind {
@@ -322,11 +455,12 @@ fn read_feed(registry: &Registry, after: LogPosition) -> Result<Vec<FeedPart>, Q
                 | HistoryKind::Migrated { to } => change(Some(to.as_str())),
                 HistoryKind::Deleted { purged, .. } => Change { is_purge: *purged, ..change(None) },
                 HistoryKind::Defined => Change::definition(machine),
+                HistoryKind::Incident { .. } => return None,
                 HistoryKind::Rejected { .. } | HistoryKind::Other => {
                     unreachable!("the feed has only changes")
                 }
             };
-            (event.position.log, change)
+            Some((event.position.log, change))
         });
         parts.push(FeedPart {
             machine,
@@ -392,8 +526,9 @@ fn find_problems(registry: &Registry, catalog: &Catalog) -> Result<Vec<String>, 
         let kept = catalog[machine][0].chart.history.unwrap_or(u64::MAX);
         for Summary { key, revision, .. } in instances {
             let records = registry.history(machine, key.id, None, usize::MAX)?.records;
-            let changes =
-                records.iter().filter(|it| !matches!(it.kind, HistoryKind::Rejected { .. }));
+            let changes = records.iter().filter(|it| {
+                !matches!(it.kind, HistoryKind::Rejected { .. } | HistoryKind::Incident { .. })
+            });
             let found: Vec<u64> = changes.map(|record| record.revision).collect();
             if !found.iter().copied().eq(revision.saturating_sub(kept) + 1..=*revision) {
                 problems

@@ -4,7 +4,7 @@ use quorate_machine::{BulkAction, BulkCommand, RejectionCode, Reply, Trigger};
 
 use super::coverage::{BULK_RESUMED, BULK_SKIPPED};
 use super::text::{self, BulkCounts};
-use super::{Instance, Model, Outcome};
+use super::{Instance, Model, Outcome, Selected, Source};
 use crate::declared::random::Key;
 use crate::declared::random::chart::is_within;
 use crate::declared::random::data::Guard;
@@ -22,12 +22,25 @@ pub(super) struct BulkCursor {
 }
 
 impl BulkCursor {
+    /// Whether an instance has changed since the operation began, or has deferred the event of this or a
+    /// later operation.
+    fn is_behind(self, instance: &Instance) -> bool {
+        instance.changed > self.start
+            || (!instance.deferred.is_empty() && instance.bulk_operation >= Some(self.operation))
+    }
+
     /// Whether something else has changed an instance that existed when the operation began.
     fn skips(self, instance: &Instance) -> bool {
         instance.created <= self.start
-            && instance.changed > self.start
+            && self.is_behind(instance)
             && instance.bulk_operation != Some(self.operation)
     }
+}
+
+enum Acted {
+    Committed,
+    Ignored,
+    Deferred,
 }
 
 impl Model {
@@ -65,12 +78,13 @@ impl Model {
                 has_more = false;
                 break;
             }
-            if instance.changed > cursor.start {
+            if cursor.is_behind(instance) {
                 counts.skipped += u64::from(holds(instance) && cursor.skips(instance));
             } else if holds(instance) {
                 match self.act(key, bulk, cursor.operation) {
-                    Ok(true) => counts.committed += 1,
-                    Ok(false) => counts.ignored += 1,
+                    Ok(Acted::Committed) => counts.committed += 1,
+                    Ok(Acted::Deferred) => counts.deferred += 1,
+                    Ok(Acted::Ignored) => counts.ignored += 1,
                     Err(_) => counts.rejected += 1,
                 }
             }
@@ -105,8 +119,12 @@ impl Model {
         Ok(())
     }
 
-    /// Returns false if the instance ignores the event.
-    fn act(&mut self, key: Key, bulk: &BulkCommand, operation: u64) -> Result<bool, RejectionCode> {
+    fn act(
+        &mut self,
+        key: Key,
+        bulk: &BulkCommand,
+        operation: u64,
+    ) -> Result<Acted, RejectionCode> {
         let instance = &self.instances[&key];
         match &bulk.action {
             BulkAction::Delete { force: false } | BulkAction::Purge { force: false }
@@ -118,7 +136,16 @@ impl Model {
             BulkAction::Delete { .. } => self.remove(key),
             BulkAction::Purge { .. } => self.erase(key),
             BulkAction::Propose { trigger: Trigger::Event(event), .. } => {
-                let Some(mut step) = self.select(instance, event, None)? else { return Ok(false) };
+                let mut step = match self.select(instance, event, None)? {
+                    Selected::Take(step) => *step,
+                    Selected::Ignore => return Ok(Acted::Ignored),
+                    Selected::Defer if bulk.dry_run => return Ok(Acted::Deferred),
+                    Selected::Defer => {
+                        self.defer(key, event, None, Source::Caller)?;
+                        self.instance_mut(key).bulk_operation = Some(operation);
+                        return Ok(Acted::Deferred);
+                    }
+                };
                 if !bulk.dry_run {
                     step.instance.bulk_operation = Some(operation);
                     self.commit(step);
@@ -126,6 +153,6 @@ impl Model {
             }
             BulkAction::Propose { .. } => unreachable!("clients send only events"),
         }
-        Ok(true)
+        Ok(Acted::Committed)
     }
 }

@@ -1,57 +1,92 @@
 //! The coverage counters of the model. They show that the random machines and commands reach the
 //! rare cases.
 
+use quorate_api::incident::WorkKind;
+
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 49] = [
+pub const COUNTERS: [&str; 82] = [
     ALREADY_PAST,
     ASSIGNMENT_FAILED,
     ATTEMPT_TIMED_OUT,
     BULK_RESUMED,
     BULK_SKIPPED,
+    CHILD_ABANDONED,
+    CHILD_CANCELLED,
+    CHILD_INCIDENT,
     CHILD_MOVED,
+    CHILD_REPORTED,
+    CHILD_REVIVED,
+    CHILD_WAITED,
     COMPACTED,
     CRON_FIRED,
+    DEFERRED_DROPPED,
+    DEFERRED_FULL,
+    DEFERRED_INCIDENT,
+    DEFERRED_RELEASED,
+    DEFERRED_WAITED,
+    DISCARDED,
+    FAILED_AGAIN,
+    FAILURE_WAS_OUTCOME,
     HELD_BY_CONCURRENCY,
     HELD_BY_ORDER,
     HELD_BY_PAUSE,
     HELD_BY_RATE,
     IMPORTED,
     INPUT_INVALID,
+    ITEM_NEVER_STARTED,
     KEYS_TOOK_TURNS,
     LATE_OUTCOME,
     LEASE_EXPIRED,
     LEASE_RENEWED,
     LIMIT_REACHED,
+    LIST_DONE,
+    MESSAGE_AWAITED_CHILD,
+    MESSAGE_DELIVERED,
+    MESSAGE_HELD,
+    MESSAGE_INCIDENT,
+    MESSAGE_WAITED,
     MIGRATED_AND_SETTLED,
     MIGRATED_SPENT_TIMER,
     MIGRATED_TIMER,
     MIGRATED_TWICE,
     MIGRATION_FAILED,
     MIGRATION_RESUMED,
+    NEIGHBOR_CANCELLED,
+    ON_ERROR_TAKEN,
+    OUTCOMES_READ,
+    OUTPUT_INVALID,
     PLACE_YIELDED,
     PRIORITY_DECIDED,
     PURGED,
     PURGED_AGAIN,
+    REJECTION_HANDLED,
+    REPAIR_FAILED,
     REPORT_UNPROCESSED,
+    RESOLVED,
+    RETRIED,
     REVIVED,
     ROLLED_BACK,
+    RUN_MIGRATED,
     SEVERAL_TIMERS,
     STALE_LEASE,
     STOPPED_DELIVERED,
     STOPPED_WAITED,
     TASK_COMPLETED,
-    TASK_HANDLED,
+    TASK_INCIDENT,
     TASK_IN_TRANSACTION,
-    TASK_MIGRATED,
     TASK_PURGED,
-    TASK_RESOLVED,
     TASK_RETRIED,
-    TASK_SUCCESS_KEPT,
+    TASK_WAITED,
     TIMEOUT_FELL_BACK,
     TIMERS_LEFT,
     TIMER_CAUGHT_UP,
+    TIMER_INCIDENT,
     TIMER_REPEATED,
     TIMER_SPENT,
+    TIMER_WAITED,
+    TRANSITION_INCIDENT,
+    TRANSITION_WAITED,
+    WAIT_ENDED,
 ];
 
 pub(super) const ALREADY_PAST: &str = "machine: `at` already past on entry";
@@ -59,47 +94,97 @@ pub(super) const ASSIGNMENT_FAILED: &str = "machine: assignment failed";
 pub(super) const ATTEMPT_TIMED_OUT: &str = "machine: attempt timed out";
 pub(super) const BULK_RESUMED: &str = "machine: bulk operation resumed";
 pub(super) const BULK_SKIPPED: &str = "machine: bulk operation skipped an instance";
+pub(super) const CHILD_ABANDONED: &str = "machine: child abandoned";
+pub(super) const CHILD_CANCELLED: &str = "machine: child took its cancellation";
+pub(super) const CHILD_INCIDENT: &str = "machine: child became an incident";
 pub(super) const CHILD_MOVED: &str = "machine: child changed while a parent's timer ran";
+pub(super) const CHILD_REPORTED: &str = "machine: child completed";
+pub(super) const CHILD_REVIVED: &str = "machine: failed child ran again";
+pub(super) const CHILD_WAITED: &str = "machine: child waited";
 pub(super) const COMPACTED: &str = "machine: compaction after a purge";
 pub(super) const CRON_FIRED: &str = "machine: cron timer fired";
+pub(super) const DEFERRED_DROPPED: &str = "machine: receiver of a deferred message deleted";
+pub(super) const DEFERRED_FULL: &str = "machine: too many deferred events";
+pub(super) const DEFERRED_INCIDENT: &str = "machine: deferred event became an incident";
+pub(super) const DEFERRED_RELEASED: &str = "machine: deferred event taken";
+pub(super) const DEFERRED_WAITED: &str = "machine: deferred event waited";
+pub(super) const DISCARDED: &str = "machine: incident discarded";
+pub(super) const FAILED_AGAIN: &str = "machine: retried item failed again";
+pub(super) const FAILURE_WAS_OUTCOME: &str = "machine: item failed without `failFast`";
 pub(super) const HELD_BY_CONCURRENCY: &str = "machine: task held by a concurrency limit";
 pub(super) const HELD_BY_ORDER: &str = "machine: task held by `ordered`";
 pub(super) const HELD_BY_PAUSE: &str = "machine: task held by a pause";
 pub(super) const HELD_BY_RATE: &str = "machine: task held by a rate";
 pub(super) const IMPORTED: &str = "machine: imported into a state";
 pub(super) const INPUT_INVALID: &str = "machine: input of a task failed";
+pub(super) const ITEM_NEVER_STARTED: &str = "machine: item cancelled before its start";
 pub(super) const KEYS_TOOK_TURNS: &str = "machine: poll chose among keys";
 pub(super) const LATE_OUTCOME: &str = "machine: outcome of a cancelled task";
 pub(super) const LEASE_EXPIRED: &str = "machine: lease expired";
 pub(super) const LEASE_RENEWED: &str = "machine: lease renewed";
 pub(super) const LIMIT_REACHED: &str = "machine: limit reached";
+pub(super) const LIST_DONE: &str = "machine: all invocations of a list ended";
+pub(super) const MESSAGE_AWAITED_CHILD: &str = "machine: message waited for a child";
+pub(super) const MESSAGE_DELIVERED: &str = "machine: message delivered";
+pub(super) const MESSAGE_HELD: &str = "machine: message held up by an earlier one";
+pub(super) const MESSAGE_INCIDENT: &str = "machine: message became an incident";
+pub(super) const MESSAGE_WAITED: &str = "machine: message waited";
 pub(super) const MIGRATED_AND_SETTLED: &str = "machine: migration followed by `always` or `onDone`";
 pub(super) const MIGRATED_SPENT_TIMER: &str = "machine: migrated with a spent timer";
 pub(super) const MIGRATED_TIMER: &str = "machine: migrated with a running timer";
 pub(super) const MIGRATED_TWICE: &str = "machine: migrated across several versions";
 pub(super) const MIGRATION_FAILED: &str = "machine: instance could not migrate";
 pub(super) const MIGRATION_RESUMED: &str = "machine: migration resumed";
+pub(super) const NEIGHBOR_CANCELLED: &str = "machine: `onError` cancelled another invocation";
+pub(super) const ON_ERROR_TAKEN: &str = "machine: `onError` taken";
+pub(super) const OUTCOMES_READ: &str = "machine: item started for an earlier outcome";
+pub(super) const OUTPUT_INVALID: &str = "machine: output did not fit";
 pub(super) const PLACE_YIELDED: &str = "machine: poll for one key left a place to others";
 pub(super) const PRIORITY_DECIDED: &str = "machine: poll chose by priority";
 pub(super) const PURGED: &str = "machine: purged";
 pub(super) const PURGED_AGAIN: &str = "machine: purged after its deletion";
+pub(super) const REJECTION_HANDLED: &str = "machine: `send.rejected` taken";
+pub(super) const REPAIR_FAILED: &str = "machine: incident outlasted a remedy";
 pub(super) const REPORT_UNPROCESSED: &str = "machine: report left for a later entry";
+pub(super) const RESOLVED: &str = "machine: incident resolved";
+pub(super) const RETRIED: &str = "machine: incident retried";
 pub(super) const REVIVED: &str = "machine: forced out of a final state";
 pub(super) const ROLLED_BACK: &str = "machine: transaction rolled back";
+pub(super) const RUN_MIGRATED: &str = "machine: run kept by a migration";
 pub(super) const SEVERAL_TIMERS: &str = "machine: several timers overdue at once";
 pub(super) const STALE_LEASE: &str = "machine: lease of an earlier attempt";
 pub(super) const STOPPED_DELIVERED: &str = "machine: `invoke.stopped` with outcomes";
-pub(super) const STOPPED_WAITED: &str = "machine: `invoke.stopped` waited for a lease";
+pub(super) const STOPPED_WAITED: &str = "machine: `invoke.stopped` waited for an item";
 pub(super) const TASK_COMPLETED: &str = "machine: task completed";
-pub(super) const TASK_HANDLED: &str = "machine: `onError` taken";
+pub(super) const TASK_INCIDENT: &str = "machine: task became an incident";
 pub(super) const TASK_IN_TRANSACTION: &str = "machine: task completed in a transaction";
-pub(super) const TASK_MIGRATED: &str = "machine: task kept by a migration";
 pub(super) const TASK_PURGED: &str = "machine: purge ended a lease";
-pub(super) const TASK_RESOLVED: &str = "machine: failed task resolved";
 pub(super) const TASK_RETRIED: &str = "machine: task retried";
-pub(super) const TASK_SUCCESS_KEPT: &str = "machine: success kept for an operator";
+pub(super) const TASK_WAITED: &str = "machine: task waited";
 pub(super) const TIMEOUT_FELL_BACK: &str = "machine: timeout dropped its assignments";
 pub(super) const TIMERS_LEFT: &str = "machine: timers left for a later entry";
 pub(super) const TIMER_CAUGHT_UP: &str = "machine: repeating timer skipped periods";
+pub(super) const TIMER_INCIDENT: &str = "machine: timer became an incident";
 pub(super) const TIMER_REPEATED: &str = "machine: timer repeated";
 pub(super) const TIMER_SPENT: &str = "machine: timer spent without a transition";
+pub(super) const TIMER_WAITED: &str = "machine: timer waited";
+pub(super) const TRANSITION_INCIDENT: &str = "machine: transition became an incident";
+pub(super) const TRANSITION_WAITED: &str = "machine: transition waited";
+pub(super) const WAIT_ENDED: &str = "machine: waiting work went on";
+
+pub(super) fn of_blocked(kind: WorkKind, is_waiting: bool) -> &'static str {
+    match kind {
+        WorkKind::Task if is_waiting => TASK_WAITED,
+        WorkKind::Task => TASK_INCIDENT,
+        WorkKind::Child if is_waiting => CHILD_WAITED,
+        WorkKind::Child => CHILD_INCIDENT,
+        WorkKind::Timer if is_waiting => TIMER_WAITED,
+        WorkKind::Timer => TIMER_INCIDENT,
+        WorkKind::Message if is_waiting => MESSAGE_WAITED,
+        WorkKind::Message => MESSAGE_INCIDENT,
+        WorkKind::DeferredEvent if is_waiting => DEFERRED_WAITED,
+        WorkKind::DeferredEvent => DEFERRED_INCIDENT,
+        WorkKind::Transition if is_waiting => TRANSITION_WAITED,
+        WorkKind::Transition => TRANSITION_INCIDENT,
+    }
+}

@@ -5,12 +5,34 @@ use std::sync::Arc;
 
 use quorate_machine::RejectionCode;
 
+use super::message::Outgoing;
 use super::{Instance, RunningTimer};
-use crate::declared::random::chart::{ROOT, Transition, is_within, lineage, parent};
-use crate::declared::random::data::Assignment;
+use crate::declared::random::Key;
+use crate::declared::random::chart::{
+    FINISH, ROOT, SendAction, Transition, is_within, lineage, parent,
+};
+use crate::declared::random::data::{Assignment, Field};
 
 /// The most `always` and `onDone` transitions in a row.
 const MAX_MICROSTEPS: usize = 100;
+
+/// A top-level transition for an event acts as if its target declared it, if that is active.
+pub(super) fn acting_source<'a>(
+    leaf: &str,
+    source: &'a str,
+    transition: &'a Transition,
+) -> &'a str {
+    let active = transition.target.as_deref().filter(|target| is_within(leaf, target));
+    active.filter(|_| source == ROOT && !transition.reenter).unwrap_or(source)
+}
+
+/// The innermost state that a transition neither exits nor enters.
+pub(super) fn kept_state<'a>(source: &'a str, target: &str, reenter: bool) -> &'a str {
+    if !reenter && is_within(target, source) {
+        return source;
+    }
+    lineage(source).skip(1).find(|path| *path != target && is_within(target, path)).unwrap_or(ROOT)
+}
 
 /// A transition and those that follow it, on a copy of an instance.
 pub(super) struct Macrostep {
@@ -19,6 +41,7 @@ pub(super) struct Macrostep {
     pub(super) has_exited: bool,
     /// All states that were entered, even if they were exited again.
     pub(super) entered: BTreeSet<String>,
+    pub(super) messages: Vec<Outgoing>,
     now_ms: u64,
     /// Whether only the states and their timers change.
     is_forced: bool,
@@ -31,9 +54,10 @@ pub(super) struct Macrostep {
 impl Macrostep {
     pub(super) fn new(instance: &Instance, now_ms: u64) -> Macrostep {
         Macrostep {
-            instance: instance.clone(),
+            instance: Instance { is_imported: false, ..instance.clone() },
             has_exited: false,
             entered: BTreeSet::new(),
+            messages: Vec::new(),
             now_ms,
             is_forced: false,
             done: VecDeque::new(),
@@ -44,6 +68,12 @@ impl Macrostep {
     /// Leaves out all assignments, `always` and `onDone`, so that the macrostep cannot fail.
     pub(super) fn forced(self) -> Macrostep {
         Macrostep { is_forced: true, ..self }
+    }
+
+    /// With `is_done`, the `onDone` of the leaf follows, because its invocations have all ended.
+    pub(super) fn with_leaf_done(mut self, is_done: bool) -> Macrostep {
+        self.done.extend(is_done.then(|| self.instance.leaf.clone()));
+        self
     }
 
     /// Enters the root and the states down to `target`, for a new instance.
@@ -126,21 +156,15 @@ impl Macrostep {
         payload: Option<u64>,
     ) -> Result<(), RejectionCode> {
         let Some(target) = &transition.target else {
-            return self.assign(&transition.assign, payload);
+            return self.act(transition, payload);
         };
-        // The innermost state that is neither exited nor entered.
-        let kept = if !transition.reenter && is_within(target, source) {
-            source
-        } else {
-            let mut outer = lineage(source).skip(1);
-            outer.find(|path| path != target && is_within(target, path)).unwrap_or(ROOT)
-        };
+        let kept = kept_state(source, target, transition.reenter);
         let leaf = self.instance.leaf.clone();
         for path in lineage(&leaf).take_while(|path| *path != kept) {
             self.exit(path)?;
             self.has_exited = true;
         }
-        self.assign(&transition.assign, payload)?;
+        self.act(transition, payload)?;
         self.enter_below(kept, target)
     }
 
@@ -178,6 +202,23 @@ impl Macrostep {
         for timer in &instance.chart.states[path].timers {
             instance.timers.push(RunningTimer::start(instance, path, timer, self.now_ms));
         }
+    }
+
+    /// Messages see the context after the assignments.
+    fn act(&mut self, transition: &Transition, payload: Option<u64>) -> Result<(), RejectionCode> {
+        self.assign(&transition.assign, payload)?;
+        let context = self.instance.context;
+        for &SendAction { machine, id, event, creates } in
+            transition.send.iter().filter(|_| !self.is_forced)
+        {
+            self.messages.push(Outgoing {
+                receiver: Key { machine, id },
+                event,
+                payload: context[Field::Priority].filter(|_| event == FINISH),
+                create: creates.then(|| context.inherited()),
+            });
+        }
+        Ok(())
     }
 
     fn assign(&mut self, tables: &[Assignment], payload: Option<u64>) -> Result<(), RejectionCode> {

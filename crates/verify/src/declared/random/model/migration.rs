@@ -53,12 +53,18 @@ impl Model {
     }
 
     fn migrate_to_newest(&mut self, mut instance: Instance) -> Result<Macrostep, RejectionCode> {
+        // The new version may have corrected a blocked timer, so that timer is due again.
+        for timer in self.blocked_timers(instance.address()) {
+            instance.revive(timer);
+        }
         for chart in self.versions(instance.key.machine).to_vec() {
             if chart.version > instance.chart.version {
                 instance = self.migrate_once(&instance, chart)?;
             }
         }
-        Macrostep::new(&instance, self.now_ms).resume()
+        Macrostep::new(&instance, self.now_ms)
+            .with_leaf_done(self.is_done_after_migration(&instance))
+            .resume()
     }
 
     fn migrate_once(

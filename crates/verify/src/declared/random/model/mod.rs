@@ -4,11 +4,18 @@
 //! fast one. It keeps all instances in one map, scans them instead of keeping indexes or counts, and
 //! rolls back by restoring a copy.
 
+mod blocked;
 mod bulk;
 pub(in crate::declared) mod coverage;
+mod deferred;
+mod invocation;
 mod macrostep;
+mod message;
 mod migration;
 mod purge;
+mod repair;
+mod scheduler;
+mod select;
 mod task;
 pub(in crate::declared) mod text;
 mod timers;
@@ -19,20 +26,27 @@ use std::sync::Arc;
 
 use quorate_machine::task::{Operation, TaskCommand};
 use quorate_machine::{
-    Command, ImportCommand, Limits, ProposeCommand, RejectionCode, Reply, Trigger,
+    Command, Expect, ImportCommand, Limits, ProposeCommand, RejectionCode, Reply, RunChoice,
+    Trigger,
 };
 
+use self::blocked::{Blocked, Work};
 use self::bulk::BulkCursor;
 use self::coverage::{
     ASSIGNMENT_FAILED, CHILD_MOVED, IMPORTED, LIMIT_REACHED, REVIVED, ROLLED_BACK,
 };
+use self::deferred::Deferred;
+use self::invocation::{Invocations, ParentLink, Report, Run};
 use self::macrostep::Macrostep;
+use self::message::Message;
 use self::migration::MigrationCursor;
+use self::scheduler::Chore;
+use self::select::Selected;
 pub(super) use self::task::QueueName;
-use self::task::{Stopping, Tasks};
+use self::task::Tasks;
 use self::timers::RunningTimer;
-use super::chart::{Chart, FINISH, Limit, ROOT, is_within, lineage};
-use super::data::{Context, Field};
+use super::chart::{Chart, Limit, ROOT, is_within, lineage};
+use super::data::{Context, Field, parse_payload};
 use super::observe::{Change, Entry, Step, Summary};
 use super::{Catalog, Key};
 
@@ -42,8 +56,6 @@ type Outcome = Result<String, RejectionCode>;
 #[derive(Debug, Default)]
 pub(super) struct Model {
     limits: Limits,
-    /// The machine whose timers a timer entry has fired last.
-    last_timer_turn: Option<&'static str>,
     /// The index, the epoch and the timestamp of the current entry.
     index: u64,
     epoch: u64,
@@ -56,6 +68,24 @@ pub(super) struct Model {
     /// The events that the current entry must add to the feed.
     events: Vec<Change>,
     tasks: Tasks,
+    runs: BTreeMap<u64, Run>,
+    /// Those that are on their way or blocked, by sequence number.
+    messages: BTreeMap<u64, Message>,
+    reports: BTreeMap<u64, Report>,
+    blocked: BTreeMap<Work, Blocked>,
+    /// Each blocked timer as it was when it expired.
+    expired_timers: BTreeMap<Work, RunningTimer>,
+    incident_ids: BTreeMap<Work, u64>,
+    /// Orders messages, reports and blocked work.
+    sequence: u64,
+    /// Counts the lasting changes that may end a wait.
+    progress: u64,
+    /// How many timer entries in a row have passed over each chore.
+    passes: BTreeMap<Chore, u32>,
+    /// The numbers that the current entry has given to new runs, and that the model has yet to use.
+    run_numbers: VecDeque<u64>,
+    /// The value of `changes` at the last purge of each id.
+    purges: BTreeMap<Key, u64>,
     /// Every lease that has ever been granted.
     granted: BTreeSet<String>,
     /// The steps of the current entry that the model has yet to follow.
@@ -82,15 +112,17 @@ struct Instance {
     context: Context,
     revision: u64,
     timers: Vec<RunningTimer>,
-    stopping: Stopping,
+    invocations: Invocations,
+    deferred: Deferred,
+    parent: Option<ParentLink>,
+    /// Whether its last step has already happened in another system, and so sends nothing.
+    is_imported: bool,
     /// When it entered its leaf.
     since_ms: u64,
     /// When its retention began, if it has ended.
     ended_ms: u64,
     /// The number of the change with which it entered its leaf.
     entered: u64,
-    /// The time of its last change.
-    changed_ms: u64,
     /// The number of its last change.
     changed: u64,
     /// The number of the change that created it.
@@ -105,7 +137,36 @@ pub(super) struct BrokenRule {
     pub(super) evidence: String,
 }
 
+/// Tells an instance from earlier and later ones with the same id.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Address {
+    key: Key,
+    created: u64,
+}
+
+/// Where a proposal comes from.
+#[derive(Copy, Clone)]
+enum Source<'a> {
+    Caller,
+    Transaction,
+    Import,
+    Message(&'a Message),
+}
+
+/// Where a new instance comes from.
+#[derive(Copy, Clone)]
+enum Origin<'a> {
+    Request,
+    /// With the state that it is imported into, if any.
+    Import(Option<&'a str>),
+    Parent(ParentLink),
+}
+
 impl Instance {
+    fn address(&self) -> Address {
+        Address { key: self.key, created: self.created }
+    }
+
     fn has_ended(&self) -> bool {
         self.chart.ends(&self.leaf)
     }
@@ -172,6 +233,8 @@ impl Model {
             context: it.context,
             since_ms: it.since_ms,
             timers: it.scheduled().into_iter().filter_map(timer).collect(),
+            deferred: it.deferred.names(),
+            awaited_by: it.awaited_by(),
         };
         self.instances.values().map(summary).collect()
     }
@@ -184,7 +247,15 @@ impl Model {
         self.index = entry.index;
         self.epoch = entry.epoch;
         self.now_ms = entry.now_ms;
-        self.steps = entry.steps.iter().copied().collect();
+        self.run_numbers.clear();
+        for step in &entry.steps {
+            if let Step::Run(number, RunChoice::Open) = step {
+                self.run_numbers.push_back(*number);
+            } else {
+                self.steps.push_back(step.clone());
+            }
+        }
+        self.forget_old_runs();
         self.observed_due_ms =
             entry.tasks.iter().filter_map(|task| Some((task.id.number, task.due_ms?))).collect();
         self.has_backlog = entry.wake_at_ms.is_some_and(|at_ms| at_ms <= entry.now_ms);
@@ -196,7 +267,11 @@ impl Model {
     pub(super) fn apply(&mut self, catalog: &Catalog, command: &Command, reply: &Reply) -> String {
         let outcome = match command {
             Command::Define { .. } => Ok(self.define(catalog, command)),
-            Command::Create { .. } | Command::Propose(_) | Command::Import(_) => self.step(command),
+            Command::Create { .. } | Command::Propose(_) | Command::Import(_) => {
+                self.step(command, Source::Caller)
+            }
+            Command::Repair(repair) => self.repair(repair, reply),
+            Command::Abandon { machine, id } => self.abandon(Key::new(machine, id)),
             Command::Transact(steps) => Ok(self.transact(steps)),
             Command::Delete { machine, id, force, .. } => {
                 self.delete(Key::new(machine, id), *force)
@@ -216,7 +291,6 @@ impl Model {
             | Command::UpdateTimeZones { .. }
             | Command::Watermark { .. }
             | Command::Resume { .. }
-            | Command::Abandon { .. }
             | Command::Drop { .. } => unreachable!("clients do not send {command:?}"),
         };
         self.count(LIMIT_REACHED, outcome == Err(RejectionCode::LimitReached));
@@ -239,16 +313,20 @@ impl Model {
 
     /// Applies a creation, a proposal or the completion of a task.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a transaction has no other steps")]
-    fn step(&mut self, command: &Command) -> Outcome {
+    fn step(&mut self, command: &Command, source: Source<'_>) -> Outcome {
         match command {
             Command::Create { machine, id, context } => {
-                self.create(Key::new(machine, id), context.as_deref(), None)
+                self.create(Key::new(machine, id), context.as_deref(), Origin::Request)
             }
-            Command::Import(ImportCommand::Instance { machine, id, context, state, .. }) => {
-                self.create(Key::new(machine, id), context.as_deref(), state.as_deref())
-            }
-            Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
-                self.create_and_propose(proposal)
+            Command::Import(ImportCommand::Instance { machine, id, context, state, .. }) => self
+                .create(
+                    Key::new(machine, id),
+                    context.as_deref(),
+                    Origin::Import(state.as_deref()),
+                ),
+            Command::Propose(proposal) => self.create_and_propose(proposal, source),
+            Command::Import(ImportCommand::Event { proposal, .. }) => {
+                self.create_and_propose(proposal, Source::Import)
             }
             Command::Task(TaskCommand {
                 machine,
@@ -262,7 +340,9 @@ impl Model {
     fn transact(&mut self, steps: &[Command]) -> String {
         let mut results = Vec::new();
         let outcome = self.atomically(|model| {
-            steps.iter().try_for_each(|step| model.step(step).map(|result| results.push(result)))
+            steps.iter().try_for_each(|step| {
+                model.step(step, Source::Transaction).map(|result| results.push(result))
+            })
         });
         let Err(code) = outcome else { return text::transacted(None, &results) };
         self.count(ROLLED_BACK, !results.is_empty());
@@ -275,18 +355,32 @@ impl Model {
     ) -> Result<T, RejectionCode> {
         let instances = self.instances.clone();
         let tasks = self.tasks.clone();
+        let runs = self.runs.clone();
+        let messages = self.messages.clone();
+        let reports = self.reports.clone();
+        let blocked = self.blocked.clone();
+        let expired_timers = self.expired_timers.clone();
+        let incident_ids = self.incident_ids.clone();
+        let progress = self.progress;
         let events_len = self.events.len();
         let result = change(self);
         if result.is_err() {
             self.instances = instances;
             self.tasks = tasks;
+            self.runs = runs;
+            self.messages = messages;
+            self.reports = reports;
+            self.blocked = blocked;
+            self.expired_timers = expired_timers;
+            self.incident_ids = incident_ids;
+            self.progress = progress;
             self.events.truncate(events_len);
         }
         result
     }
 
-    /// With a `state`, the instance is imported into it.
-    fn create(&mut self, key: Key, context: Option<&str>, state: Option<&str>) -> Outcome {
+    fn create(&mut self, key: Key, context: Option<&str>, origin: Origin<'_>) -> Outcome {
+        let state = if let Origin::Import(state) = origin { state } else { None };
         let chart = Arc::clone(self.newest(key.machine)?);
         self.fire_timers(key);
         if self.instances.contains_key(&key) {
@@ -302,17 +396,20 @@ impl Model {
             context: Context::of_creation(context.expect("clients send a context")),
             revision: 0,
             timers: Vec::new(),
-            stopping: Stopping::default(),
+            invocations: Invocations::default(),
+            deferred: Deferred::default(),
+            parent: if let Origin::Parent(link) = origin { Some(link) } else { None },
+            is_imported: false,
             since_ms: 0,
             ended_ms: 0,
             entered: 0,
-            changed_ms: 0,
+
             changed: 0,
             created: self.changes + 1,
             bulk_operation: None,
         };
         let step = Macrostep::new(&new, self.now_ms);
-        let step = match state {
+        let mut step = match state {
             Some(state) => step.forced().start(state)?,
             None => step.start(ROOT)?,
         };
@@ -320,26 +417,32 @@ impl Model {
             return Err(RejectionCode::LimitReached);
         }
         self.count(IMPORTED, state.is_some());
+        step.instance.is_imported = matches!(origin, Origin::Import(_));
         let created = self.commit(step);
         Ok(text::created(&created.leaf, created.chart.version))
     }
 
-    fn create_and_propose(&mut self, proposal: &ProposeCommand) -> Outcome {
+    fn create_and_propose(&mut self, proposal: &ProposeCommand, source: Source<'_>) -> Outcome {
         let key = Key::new(&proposal.machine, &proposal.id);
         self.newest(key.machine)?;
         self.fire_timers(key);
         let must_create = proposal.create.is_some() && !self.instances.contains_key(&key);
         if !must_create {
-            return self.propose(key, proposal);
+            return self.propose(key, proposal, source);
         }
         self.atomically(|model| {
-            model.create(key, proposal.create.as_deref(), None)?;
+            let origin = if matches!(source, Source::Import) {
+                Origin::Import(None)
+            } else {
+                Origin::Request
+            };
+            model.create(key, proposal.create.as_deref(), origin)?;
             model.fire_timers(key);
-            Ok(text::proposed(true, &model.propose(key, proposal)?))
+            Ok(text::proposed(true, &model.propose(key, proposal, source)?))
         })
     }
 
-    fn propose(&mut self, key: Key, proposal: &ProposeCommand) -> Outcome {
+    fn propose(&mut self, key: Key, proposal: &ProposeCommand, source: Source<'_>) -> Outcome {
         let ProposeCommand { trigger, data, expect, .. } = proposal;
         let instance = self.instances.get(&key).cloned();
         let instance = instance.ok_or(RejectionCode::InstanceNotFound)?;
@@ -348,70 +451,31 @@ impl Model {
         {
             return Err(RejectionCode::Conflict);
         }
-        let step = match trigger {
+        let mut step = match trigger {
             Trigger::Event(event) => {
-                let data =
-                    data.as_deref().map(|text| serde_json::from_str(text).expect("it is JSON"));
-                let payload = data.and_then(|data: serde_json::Value| data["value"].as_u64());
-                self.select(&instance, event, payload)?
+                let payload = data.as_deref().and_then(parse_payload);
+                match self.select(&instance, event, payload)? {
+                    Selected::Take(step) => *step,
+                    Selected::Ignore => return Ok(text::IGNORED.to_owned()),
+                    Selected::Defer if *expect != Expect::default() => {
+                        return Err(RejectionCode::WouldDefer);
+                    }
+                    Selected::Defer => {
+                        self.defer(key, event, payload, source)?;
+                        return Ok(text::DEFERRED.to_owned());
+                    }
+                }
             }
             Trigger::Force(state) if instance.chart.has_state(state) => {
                 self.count(REVIVED, instance.has_ended());
-                Some(Macrostep::new(&instance, self.now_ms).force(state))
+                Macrostep::new(&instance, self.now_ms).force(state)
             }
             Trigger::Force(_) => return Err(RejectionCode::NoTransition),
             Trigger::State(_) => unreachable!("clients send only events, or force"),
         };
-        let Some(step) = step else { return Ok(text::IGNORED.to_owned()) };
+        step.instance.is_imported = matches!(source, Source::Import);
         let moved = self.commit(step);
         Ok(text::moved(&moved.leaf, moved.revision))
-    }
-
-    /// Takes the first transition for `event` that is permitted. `None` if the event is ignored.
-    fn select(
-        &self,
-        instance: &Instance,
-        event: &str,
-        payload: Option<u64>,
-    ) -> Result<Option<Macrostep>, RejectionCode> {
-        let Instance { chart, leaf, context, .. } = instance;
-        let mut first_failure = None;
-        for (source, transitions) in chart.handlers(leaf, event) {
-            if transitions.is_empty() {
-                return Ok(None);
-            }
-            if event == FINISH && chart.has_key(FINISH) && payload.is_none() {
-                return Err(RejectionCode::PayloadInvalid);
-            }
-            let mut is_full = false;
-            for transition in transitions {
-                if transition.guard.is_some_and(|guard| !guard.holds(context, payload)) {
-                    first_failure.get_or_insert(RejectionCode::GuardFailed);
-                    continue;
-                }
-                // A top-level transition to an active state acts as if that state declared it.
-                let active = transition.target.as_deref().filter(|target| is_within(leaf, target));
-                let source =
-                    active.filter(|_| source == ROOT && !transition.reenter).unwrap_or(source);
-                let step =
-                    Macrostep::new(instance, self.now_ms).take(source, transition, payload)?;
-                if self.admits(Some(instance), &step.instance) {
-                    return Ok(Some(step));
-                }
-                first_failure.get_or_insert(RejectionCode::LimitReached);
-                is_full = true;
-            }
-            // Only false guards lead on to the next handler.
-            if is_full {
-                break;
-            }
-        }
-        Err(match first_failure {
-            Some(code) => code,
-            None if !chart.knows(event) => RejectionCode::UnknownEvent,
-            None if instance.has_ended() => RejectionCode::Final,
-            None => RejectionCode::NoTransition,
-        })
     }
 
     /// Whether each limit has room that counts `new` and did not count `old`.
@@ -449,8 +513,24 @@ impl Model {
             new.since_ms = self.now_ms;
             new.ended_ms = self.now_ms;
         }
-        new.changed_ms = self.now_ms;
-        new.stopping = self.update_tasks(old.as_ref(), &new, &step.entered);
+        self.progress += 1;
+        let has_migrated = old.as_ref().is_some_and(|old| old.chart.version != new.chart.version);
+        let has_moved = step.has_exited || has_migrated;
+        if has_moved {
+            self.blocked.remove(&Work::Stopped(new.address()));
+        }
+        self.cancel_blocked_timers(new.address(), |state| {
+            has_migrated
+                || step.entered.contains(state)
+                || new.chart.active(&new.leaf).all(|path| path != state)
+        });
+        self.release_deferred(&mut new, has_moved);
+        let messages = if new.is_imported { Vec::new() } else { step.messages };
+        self.update_runs(old.as_ref(), &mut new, &step.entered);
+        for message in &messages {
+            self.send(&new, message);
+        }
+        self.update_parent(&mut new, has_migrated);
         if old.is_some_and(|old| old.leaf != new.leaf) {
             let is_kept = |it: &RunningTimer| it.state != ROOT && it.start_ms < self.now_ms;
             self.count(CHILD_MOVED, step.has_exited && new.timers.iter().any(is_kept));
@@ -460,9 +540,26 @@ impl Model {
     }
 
     fn remove(&mut self, key: Key) {
-        let instance = self.instances.remove(&key).expect("the instance exists");
-        self.cancel_all(&instance);
+        let mut instance = self.instances.remove(&key).expect("the instance exists");
+        self.progress += 1;
+        self.cancel_blocked_timers(instance.address(), |_| true);
+        self.drop_deferred(&instance);
+        self.detach(&mut instance, text::DELETED);
+        self.close_all_runs(&mut instance);
         self.events.push(Change::new(key, None, instance.revision));
+    }
+
+    fn instance_at(&self, address: Address) -> Option<&Instance> {
+        self.instances.get(&address.key).filter(|it| it.created == address.created)
+    }
+
+    fn instance_mut(&mut self, key: Key) -> &mut Instance {
+        self.instances.get_mut(&key).expect("the instance exists")
+    }
+
+    fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
     }
 
     fn newest(&self, machine: &str) -> Result<&Arc<Chart>, RejectionCode> {

@@ -2,8 +2,9 @@
 
 use quorate_machine::RejectionCode;
 
+use super::blocked::Work;
 use super::coverage::{COMPACTED, PURGED, PURGED_AGAIN, TASK_PURGED};
-use super::{Model, Outcome, text};
+use super::{Address, Model, Outcome, text};
 use crate::declared::random::Key;
 use crate::declared::random::observe::Change;
 
@@ -17,6 +18,10 @@ impl Model {
     /// Whether the registry may wake at this time, to compact or to forget a purge.
     pub(in crate::declared::random) fn is_purge_deadline(&self, time_ms: u64) -> bool {
         self.purge_deadlines_ms.contains(&time_ms)
+    }
+
+    pub(super) fn is_purged(&self, address: Address) -> bool {
+        self.purges.get(&address.key).is_some_and(|changes| address.created <= *changes)
     }
 
     pub(super) fn purge(&mut self, key: Key, force: bool) -> Outcome {
@@ -39,7 +44,17 @@ impl Model {
         if revision.is_some() {
             self.remove(key);
         }
-        let has_lost_tasks = self.tasks.purge(key);
+        self.purges.insert(key, self.changes);
+        // The incidents of invocations hold up other work until the registry gets to them.
+        for (work, blocked) in self.blocked.clone() {
+            if blocked.owner.key == key
+                && !blocked.cause.passes()
+                && !matches!(work, Work::Item(_) | Work::Run(_))
+            {
+                self.discard(&work);
+            }
+        }
+        let has_lost_tasks = self.purge_tasks(key);
         self.count(TASK_PURGED, has_lost_tasks);
         let purge = Change::purge(key, revision.unwrap_or(0));
         self.events.retain(|event| !purge.hides(event));

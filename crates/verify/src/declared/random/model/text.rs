@@ -4,6 +4,8 @@ use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::task::TaskReply;
 use quorate_machine::{DefineOutcome, Reply, TableOutcome};
 
+pub(super) const ABANDONED: &str = "abandoned";
+pub(super) const DEFERRED: &str = "deferred";
 pub(super) const DEFINED: &str = "defined";
 pub(super) const DELETED: &str = "deleted";
 pub(super) const DONE: &str = "done";
@@ -25,7 +27,9 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             polled(results.iter().map(|it| it.result), leases)
         }
         Reply::Task(TaskReply::Renewed(results)) => renewed(results.iter().map(|it| it.status)),
-        Reply::Task(TaskReply::Resolved(step)) => resolved(step.resolved, step.skipped.len()),
+        Reply::Repaired(step) => repaired(step.repaired, step.failed.iter().map(|(id, _)| *id)),
+        Reply::Deferred(it) => proposed(it.created, DEFERRED),
+        Reply::Abandoned => ABANDONED.to_owned(),
         Reply::Task(TaskReply::Done) => UPDATED.to_owned(),
         Reply::Table(it) if it.outcome == TableOutcome::Done => DONE.to_owned(),
         Reply::Deleted(_) => DELETED.to_owned(),
@@ -38,16 +42,13 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             let counts = BulkCounts {
                 committed: counts.committed,
                 ignored: counts.ignored,
+                deferred: counts.deferred,
                 rejected: counts.rejected,
                 skipped: counts.skipped,
             };
             bulk(&counts, step.cursor.is_some())
         }
-        Reply::Defined(_)
-        | Reply::Table(_)
-        | Reply::Dropped { .. }
-        | Reply::Deferred(_)
-        | Reply::Abandoned => format!("{reply:?}"),
+        Reply::Defined(_) | Reply::Table(_) | Reply::Dropped { .. } => format!("{reply:?}"),
     }
 }
 
@@ -73,8 +74,8 @@ pub(super) fn renewed(results: impl Iterator<Item = LeaseStatus>) -> String {
     format!("renewed [{}]", results.map(LeaseStatus::as_str).collect::<Vec<_>>().join(" "))
 }
 
-pub(super) fn resolved(resolved: u64, skipped: usize) -> String {
-    format!("{resolved} resolved, {skipped} skipped")
+pub(super) fn repaired(repaired: u64, failed: impl IntoIterator<Item = u64>) -> String {
+    format!("{repaired} repaired, but not {:?}", Vec::from_iter(failed))
 }
 
 /// `steps` are the results of all steps, or only that of the `failed` one.
@@ -92,13 +93,15 @@ pub(super) fn migrated(version: u64, moved: u64, failed: u64, has_more: bool) ->
 pub(super) struct BulkCounts {
     pub(super) committed: u64,
     pub(super) ignored: u64,
+    pub(super) deferred: u64,
     pub(super) rejected: u64,
     pub(super) skipped: u64,
 }
 
 pub(super) fn bulk(counts: &BulkCounts, has_more: bool) -> String {
-    let BulkCounts { committed, ignored, rejected, skipped } = counts;
+    let BulkCounts { committed, ignored, deferred, rejected, skipped } = counts;
     format!(
-        "{committed} committed, {ignored} ignored, {rejected} rejected, {skipped} skipped, more: {has_more}"
+        "{committed} committed, {ignored} ignored, {deferred} deferred, \
+         {rejected} rejected, {skipped} skipped, more: {has_more}"
     )
 }

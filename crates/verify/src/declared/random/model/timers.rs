@@ -1,13 +1,23 @@
 //! When timers fire, and what they do.
 
+use quorate_api::incident::WorkKind;
+use quorate_api::task::error_code;
+use quorate_machine::RejectionCode;
+
+use super::blocked::Work;
 use super::coverage::{
     ALREADY_PAST, CRON_FIRED, SEVERAL_TIMERS, TIMEOUT_FELL_BACK, TIMER_CAUGHT_UP, TIMER_REPEATED,
-    TIMER_SPENT, TIMERS_LEFT,
+    TIMER_SPENT,
 };
 use super::macrostep::Macrostep;
-use super::{Instance, Model};
+use super::scheduler::Chore;
+use super::{Address, Instance, Model};
 use crate::declared::random::Key;
 use crate::declared::random::chart::{RETAIN, Schedule, TIMEOUT, Timer, Transition};
+use crate::declared::random::observe::{Cause, Subject};
+
+/// By how much `retain` is put off while cancelled work still runs.
+const RETAIN_PAUSE_MS: u64 = 60_000;
 
 /// A timer that has neither fired nor been stopped.
 #[derive(Clone, Debug)]
@@ -17,12 +27,25 @@ pub(super) struct RunningTimer {
     pub(super) start_ms: u64,
     /// `None` if it never expires, because its time was not set.
     pub(super) deadline_ms: Option<u64>,
+    /// Its deadline if it had started at time 0, which tells repeating schedules apart.
+    pub(super) schedule_ms: Option<u64>,
 }
 
 impl RunningTimer {
     pub(super) fn start(instance: &Instance, state: &str, timer: &Timer, start_ms: u64) -> Self {
         let deadline_ms = timer.schedule.deadline_ms(instance.key.id, &instance.context, start_ms);
-        RunningTimer { state: state.to_owned(), name: timer.name, start_ms, deadline_ms }
+        let schedule_ms = timer.schedule.deadline_ms(instance.key.id, &instance.context, 0);
+        RunningTimer {
+            state: state.to_owned(),
+            name: timer.name,
+            start_ms,
+            deadline_ms,
+            schedule_ms,
+        }
+    }
+
+    pub(super) fn work(&self, owner: Address) -> Work {
+        Work::Timer { owner, state: self.state.clone(), name: self.name }
     }
 }
 
@@ -36,10 +59,15 @@ impl Instance {
     }
 
     /// When the next timer is due. A time in the past counts as the time at which its timer started.
+    /// Released events go before the timers of all other instances.
     pub(super) fn due_ms(&self) -> Option<u64> {
         let timer_ms =
             self.scheduled().first().and_then(|it| Some(it.deadline_ms?.max(it.start_ms)));
-        timer_ms.into_iter().chain(self.stopping.due_ms).min()
+        timer_ms
+            .into_iter()
+            .chain(self.invocations.stopped_due_ms)
+            .chain(self.deferred.due_ms.and(Some(0)))
+            .min()
     }
 
     fn declaration(&self, running: &RunningTimer) -> &Timer {
@@ -47,15 +75,30 @@ impl Instance {
         timers.iter().find(|it| it.name == running.name).expect("it is declared")
     }
 
+    /// Adds a timer, in place of any other occurrence of it.
+    fn set_timer(&mut self, timer: RunningTimer) {
+        self.stop_timer(&timer);
+        self.timers.push(timer);
+    }
+
+    fn stop_timer(&mut self, timer: &RunningTimer) {
+        self.timers.retain(|other| other.state != timer.state || other.name != timer.name);
+    }
+
+    /// Makes an expired timer due again.
+    pub(super) fn revive(&mut self, timer: &RunningTimer) {
+        let schedule_ms =
+            RunningTimer::start(self, &timer.state, self.declaration(timer), 0).schedule_ms;
+        self.set_timer(RunningTimer { schedule_ms, ..timer.clone() });
+    }
+
     /// Restarts the repeating timers whose period has changed.
     pub(super) fn follow_schedules(&mut self, now_ms: u64) {
         let follow = |running: &RunningTimer| {
             let timer = self.declaration(running);
-            let start_at = |start_ms| RunningTimer::start(self, &running.state, timer, start_ms);
-            if timer.schedule.repeats()
-                && start_at(running.start_ms).deadline_ms != running.deadline_ms
-            {
-                start_at(now_ms)
+            let restarted = RunningTimer::start(self, &running.state, timer, now_ms);
+            if timer.schedule.repeats() && restarted.schedule_ms != running.schedule_ms {
+                restarted
             } else {
                 running.clone()
             }
@@ -70,97 +113,144 @@ impl Model {
         self.instances.values().filter_map(Instance::due_ms).min()
     }
 
-    /// Fires the timers of as many instances as one entry may. The machines take turns by name, and
-    /// each fires its most overdue instances, up to an equal part of what is left.
-    pub(in crate::declared::random) fn fire_all_timers(&mut self) {
-        let due = self.instances.values().filter_map(|it| Some((it.due_ms()?, it.entered, it.key)));
-        let mut due: Vec<_> = due.filter(|(due_ms, ..)| *due_ms <= self.now_ms).collect();
-        due.sort();
-        let mut machines: Vec<_> = due.iter().map(|(.., key)| key.machine).collect();
-        machines.sort_by_key(|name| (Some(*name) <= self.last_timer_turn, *name));
-        machines.dedup();
+    pub(super) fn blocked_timers(&self, owner: Address) -> impl Iterator<Item = &RunningTimer> {
+        self.blocked
+            .iter()
+            .filter(move |(_, it)| it.owner == owner)
+            .filter_map(|(work, _)| self.expired_timers.get(work))
+    }
 
-        let mut room = self.limits.max_instances_per_timer_step;
-        self.count(TIMERS_LEFT, due.len() > room);
-        for (number, machine) in machines.iter().enumerate() {
-            if room == 0 {
-                break;
-            }
-            self.last_timer_turn = Some(machine);
-            let part = (room / (machines.len() - number)).max(1);
-            for (.., key) in due.iter().filter(|(.., key)| key.machine == *machine).take(part) {
-                room -= 1;
-                self.fire_timers(*key);
-            }
-        }
+    pub(super) fn cancel_blocked_timers(&mut self, owner: Address, is_left: impl Fn(&str) -> bool) {
+        self.blocked.retain(|work, it| {
+            it.owner != owner || !matches!(work, Work::Timer { state, .. } if is_left(state))
+        });
     }
 
     /// Fires the overdue timers of an instance, as every command does before it looks at one.
+    /// `invoke.stopped` and released events count as timers.
     pub(super) fn fire_timers(&mut self, key: Key) {
+        self.passes.remove(&Chore::Timers(key));
         let mut fired = 0;
-        while let Some(instance) = self.instances.get_mut(&key) {
+        while let Some(instance) = self.instances.get(&key) {
             let timer = instance.scheduled().first().copied().cloned();
             let timer = timer.filter(|timer| timer.deadline_ms <= Some(self.now_ms));
             let deadline_ms = timer.as_ref().and_then(|it| it.deadline_ms).unwrap_or(self.now_ms);
-            if instance.stopping.due_ms.is_some_and(|due_ms| due_ms <= deadline_ms) {
-                self.deliver_stopped(key);
-                continue;
-            }
-            let Some(timer) = timer else { return };
-            instance.timers.retain(|other| other.state != timer.state || other.name != timer.name);
-            if timer.name == RETAIN {
-                return self.remove(key);
-            }
-            let mut periods = 0;
-            let declaration = instance.declaration(&timer);
-            let schedule = declaration.schedule;
-            if schedule == Schedule::Cron {
-                let next = RunningTimer::start(instance, &timer.state, declaration, self.now_ms);
-                instance.timers.push(next);
-            } else if schedule.repeats() {
-                let period_ms = deadline_ms - timer.start_ms;
-                periods = (self.now_ms - timer.start_ms) / period_ms;
-                let start_ms = timer.start_ms + periods * period_ms;
-                let deadline_ms = Some(start_ms + period_ms);
-                instance.timers.push(RunningTimer { start_ms, deadline_ms, ..timer.clone() });
-            }
-            let instance = instance.clone();
-            self.count(CRON_FIRED, schedule == Schedule::Cron);
-            self.count(TIMER_REPEATED, periods > 0);
-            self.count(TIMER_CAUGHT_UP, periods > 1);
-            let step = self.expire(&instance, &timer);
-            fired += 1;
-            self.count(SEVERAL_TIMERS, fired == 2);
-            self.count(ALREADY_PAST, timer.deadline_ms < Some(timer.start_ms));
-            self.count(TIMER_SPENT, step.is_none());
-            if let Some(step) = step {
-                self.commit(step);
+            let comes_first =
+                |due_ms: Option<u64>| due_ms.is_some_and(|due_ms| due_ms <= deadline_ms);
+            match timer {
+                _ if comes_first(instance.invocations.stopped_due_ms) => self.deliver_stopped(key),
+                _ if comes_first(instance.deferred.due_ms) => self.offer_deferred(key),
+                None => return,
+                Some(timer) if timer.name != RETAIN => {
+                    fired += 1;
+                    self.count(SEVERAL_TIMERS, fired == 2);
+                    self.fire_timer(key, &timer);
+                }
+                Some(timer) if self.is_stopping(instance.address()) => {
+                    let deadline_ms = Some(self.now_ms + RETAIN_PAUSE_MS);
+                    self.instance_mut(key).set_timer(RunningTimer { deadline_ms, ..timer });
+                }
+                Some(_) => self.remove(key),
             }
         }
     }
 
-    /// Takes the first transition of a timer that works. A timeout always takes one.
-    fn expire(&mut self, instance: &Instance, running: &RunningTimer) -> Option<Macrostep> {
+    fn fire_timer(&mut self, key: Key, timer: &RunningTimer) {
+        let now_ms = self.now_ms;
+        let instance = self.instance_mut(key);
+        instance.stop_timer(timer);
+        let declaration = instance.declaration(timer);
+        let schedule = declaration.schedule;
+        if schedule.repeats() {
+            let start_at =
+                |start_ms| RunningTimer::start(instance, &timer.state, declaration, start_ms);
+            // The schedule of a revived timer may have changed since it first expired.
+            let current = start_at(timer.start_ms);
+            if current.deadline_ms > Some(now_ms) {
+                return instance.set_timer(current);
+            }
+            let period_ms = current.schedule_ms.filter(|_| schedule != Schedule::Cron);
+            let elapsed_ms = now_ms - timer.start_ms;
+            let next = start_at(now_ms - period_ms.map_or(0, |period_ms| elapsed_ms % period_ms));
+            instance.set_timer(next);
+            self.count(if period_ms.is_some() { TIMER_REPEATED } else { CRON_FIRED }, true);
+            self.count(
+                TIMER_CAUGHT_UP,
+                period_ms.is_some_and(|period_ms| elapsed_ms >= 2 * period_ms),
+            );
+        }
+        self.count(ALREADY_PAST, timer.deadline_ms < Some(timer.start_ms));
+        self.take_timer(key, timer, false);
+    }
+
+    /// Takes the transition of a timer that has expired, or blocks the timer.
+    pub(super) fn take_timer(&mut self, key: Key, timer: &RunningTimer, is_retry: bool) {
+        let instance = self.instances[&key].clone();
+        let owner = instance.address();
+        let work = timer.work(owner);
+        let subject = Subject::new(WorkKind::Timer, timer.name);
+        let (step, failure) = self.expire(&instance, timer);
+        self.count(TIMER_SPENT, step.is_none() && failure.is_none());
+        // A later occurrence of a repeating timer does not make up for one that has failed.
+        let keeps_incident = self.is_incident(&work) && !is_retry;
+        match failure.map(Cause::of_transition) {
+            Some(_) if timer.name == TIMEOUT => {
+                let work = Work::Timeout(self.next_sequence());
+                self.block(work, owner, subject, Cause::incident(error_code::TRANSITION_FAILED));
+            }
+            Some(cause) if step.is_none() && !(keeps_incident && cause.passes()) => {
+                self.expired_timers.insert(work.clone(), timer.clone());
+                self.block(work, owner, subject, cause);
+            }
+            _ if keeps_incident => {}
+            _ => drop(self.blocked.remove(&work)),
+        }
+        if let Some(step) = step {
+            self.commit(step);
+        }
+    }
+
+    /// Returns the first transition of a timer that works, or else what has failed. A timeout takes a
+    /// transition even then. A full state is a failure only if nothing else happens.
+    fn expire(
+        &mut self,
+        instance: &Instance,
+        running: &RunningTimer,
+    ) -> (Option<Macrostep>, Option<RejectionCode>) {
         let timer = instance.declaration(running);
         let is_timeout = timer.name == TIMEOUT;
         let now_ms = self.now_ms;
         let take = |step: Macrostep, transition: &Transition| {
             let reenter = transition.reenter || is_timeout;
-            step.take(&running.state, &Transition { reenter, ..transition.clone() }, None).ok()
+            step.take(&running.state, &Transition { reenter, ..transition.clone() }, None)
         };
         let attempt = |model: &Model, transition: &Transition| {
-            let step = take(Macrostep::new(instance, now_ms), transition);
-            step.filter(|step| model.admits(Some(instance), &step.instance))
+            let step = take(Macrostep::new(instance, now_ms), transition)?;
+            model
+                .admits(Some(instance), &step.instance)
+                .then_some(step)
+                .ok_or(RejectionCode::LimitReached)
         };
-        let mut enabled = timer.transitions.iter().filter(|transition| {
-            transition.guard.is_none_or(|guard| guard.holds(&instance.context, None))
-        });
-        let step = enabled.find_map(|transition| attempt(self, transition));
-        if step.is_some() || !is_timeout {
-            return step;
+        let mut failure = None;
+        let mut is_full = false;
+        for transition in &timer.transitions {
+            if transition.guard.is_some_and(|guard| guard.fails(&instance.context)) {
+                failure = Some(RejectionCode::GuardFailed);
+            } else if transition.guard.is_none_or(|guard| guard.holds(&instance.context, None)) {
+                match attempt(self, transition) {
+                    Ok(step) => return (Some(step), None),
+                    Err(RejectionCode::LimitReached) => is_full = true,
+                    Err(code) => failure = Some(code),
+                }
+            }
         }
-        self.count(TIMEOUT_FELL_BACK, true);
-        let last = Transition { assign: Vec::new(), ..timer.transitions.last()?.clone() };
-        attempt(self, &last).or_else(|| take(Macrostep::new(instance, now_ms).forced(), &last))
+        self.count(TIMEOUT_FELL_BACK, is_timeout);
+        let fallback = timer.transitions.last().filter(|_| is_timeout).and_then(|last| {
+            let last = Transition { assign: Vec::new(), ..last.clone() };
+            attempt(self, &last)
+                .or_else(|_| take(Macrostep::new(instance, now_ms).forced(), &last))
+                .ok()
+        });
+        (fallback, failure.or(is_full.then_some(RejectionCode::LimitReached)))
     }
 }

@@ -1,16 +1,16 @@
-//! How attempts end: by a report, with their lease, or by an operator's hand.
+//! How attempts end: by a report, or with their lease.
 
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus, error_code};
 use quorate_machine::RejectionCode;
-use quorate_machine::task::{Action, Output, Renewal, Report, Resolution};
+use quorate_machine::task::{Action, Output, Renewal, Report};
 
 use super::{Effect, LeaseTerms, Phase, Task};
-use crate::declared::random::chart::Transition;
-use crate::declared::random::data::DECLINED;
+use crate::declared::random::data::parse_payload;
 use crate::declared::random::model::coverage::{
     ATTEMPT_TIMED_OUT, LATE_OUTCOME, LEASE_EXPIRED, LEASE_RENEWED, STALE_LEASE, TASK_COMPLETED,
-    TASK_HANDLED, TASK_IN_TRANSACTION, TASK_RETRIED, TASK_SUCCESS_KEPT,
+    TASK_IN_TRANSACTION, TASK_RETRIED,
 };
+use crate::declared::random::model::invocation::Ending;
 use crate::declared::random::model::{Model, Outcome, text};
 
 /// Why an attempt has failed, and what its handler wants to happen next.
@@ -22,9 +22,9 @@ struct Failure<'a> {
 }
 
 /// The one field that all generated tasks declare as their output. `None` if it is invalid.
-fn value_of(output: &Output) -> Option<u64> {
+pub(in crate::declared::random::model) fn value_of(output: &Output) -> Option<u64> {
     let Output::Json(text) = output else { return None };
-    serde_json::from_str::<serde_json::Value>(text).ok()?["value"].as_u64()
+    parse_payload(text)
 }
 
 impl Model {
@@ -48,7 +48,7 @@ impl Model {
 
     fn held_task(&mut self, machine: &str, lease: Lease) -> Option<Task> {
         self.grant_of(machine, lease)?;
-        self.after_timers(lease.number)
+        self.current_task(lease.number)
     }
 
     pub(super) fn report(&mut self, machine: &str, report: &Report) -> ReportStatus {
@@ -67,16 +67,9 @@ impl Model {
         }
         match &report.action {
             Action::Complete(output) => {
-                task.output = value_of(output);
-                let Err(code) = self.complete(&task, task.output) else {
-                    return ReportStatus::Completed;
-                };
-                self.count(TASK_SUCCESS_KEPT, true);
-                if code == RejectionCode::PayloadInvalid {
-                    self.wait_for_operator(task, error_code::OUTPUT_INVALID)
-                } else {
-                    self.wait_for_operator(task, error_code::TRANSITION_FAILED)
-                }
+                let has_ended = self.finish(task, Ending::completion(value_of(output)));
+                self.count(TASK_COMPLETED, has_ended);
+                if has_ended { ReportStatus::Completed } else { ReportStatus::Failed }
             }
             Action::Fail { error, permanent, delay_ms } => {
                 let code = &error.code;
@@ -99,24 +92,29 @@ impl Model {
     ) -> Outcome {
         self.newest(machine)?;
         let task = self.held_task(machine, lease).filter(|task| !task.is_cancelled);
-        let outcome = self.complete(&task.ok_or(RejectionCode::LeaseLost)?, value_of(output));
-        self.count(TASK_IN_TRANSACTION, outcome.is_ok());
-        outcome
+        let task = task.ok_or(RejectionCode::LeaseLost)?;
+        let output = value_of(output).ok_or(RejectionCode::PayloadInvalid)?;
+        self.end_item(task.item, Effect::Completed, Some(output));
+        if let Some(code) = self.conclude(task.item.run) {
+            return Err(code);
+        }
+        self.count(TASK_IN_TRANSACTION, true);
+        let instance = &self.instances[&task.instance.key];
+        Ok(text::moved(&instance.leaf, instance.revision))
     }
 
-    /// Ends a task and takes its `onDone`, or else changes nothing.
-    fn complete(&mut self, task: &Task, output: Option<u64>) -> Outcome {
-        let output = output.ok_or(RejectionCode::PayloadInvalid)?;
-        let instance = &self.instances[&task.instance];
-        let on_done = instance.chart.invoke(&task.state).on_done.as_slice();
-        let empty = [Transition::default()];
-        let on_done = if on_done.is_empty() { &empty[..] } else { on_done };
-        let step = self.decide(instance, &[(&task.state, on_done)], output)?;
-        let step = step.ok_or(RejectionCode::GuardFailed)?;
-        self.count(TASK_COMPLETED, true);
-        self.tasks.open.remove(&task.id.number);
-        let moved = self.commit(step);
-        Ok(text::moved(&moved.leaf, moved.revision))
+    /// Passes the last attempt of a task to its run. Returns false if the task becomes an incident.
+    fn finish(&mut self, task: Task, ending: Ending) -> bool {
+        let item = task.item;
+        self.tasks.store(task);
+        let has_ended = self.settle_item(item, ending);
+        self.conclude(item.run);
+        has_ended
+    }
+
+    fn confirm_cancellation(&mut self, task: &Task) {
+        self.end_item(task.item, task.effect, None);
+        self.conclude(task.item.run);
     }
 
     fn fail(&mut self, mut task: Task, failure: Failure<'_>) -> ReportStatus {
@@ -128,19 +126,8 @@ impl Model {
             self.schedule(task, delay_ms);
             return ReportStatus::Retrying;
         }
-        let instance = &self.instances[&task.instance];
-        let on_error = instance.chart.invoke(&task.state).on_error.as_slice();
-        let payload = u64::from(failure.code == DECLINED);
-        match self.decide(instance, &[(&task.state, on_error)], payload) {
-            Ok(Some(step)) => {
-                self.count(TASK_HANDLED, true);
-                self.tasks.open.remove(&task.id.number);
-                self.commit(step);
-                ReportStatus::Handled
-            }
-            Ok(None) => self.wait_for_operator(task, failure.code),
-            Err(_) => self.wait_for_operator(task, error_code::TRANSITION_FAILED),
-        }
+        let ending = Ending::failure(task.effect, failure.code);
+        if self.finish(task, ending) { ReportStatus::Handled } else { ReportStatus::Failed }
     }
 
     /// The jitter is not specified, so this is the registry's delay if that is within the bounds.
@@ -151,19 +138,14 @@ impl Model {
         due_ms.saturating_sub(self.now_ms).clamp(max_ms / 2, max_ms)
     }
 
-    fn schedule(&mut self, mut task: Task, delay_ms: u64) {
+    pub(super) fn schedule(&mut self, mut task: Task, delay_ms: u64) {
         let ready_ms = self.now_ms + delay_ms;
         task.phase = if delay_ms == 0 { self.tasks.ready() } else { Phase::Scheduled { ready_ms } };
         self.tasks.store(task);
     }
 
-    pub(super) fn wait_for_operator(&mut self, task: Task, code: &str) -> ReportStatus {
-        self.tasks.store(Task { phase: Phase::Failed, error: Some(code.to_owned()), ..task });
-        ReportStatus::Failed
-    }
-
-    pub(super) fn expire_task(&mut self, number: u64) {
-        let Some(mut task) = self.after_timers(number) else { return };
+    pub(in crate::declared::random::model) fn expire_task(&mut self, number: u64) {
+        let Some(mut task) = self.current_task(number) else { return };
         let is_due = task.due_ms().is_some_and(|due_ms| due_ms <= self.now_ms);
         self.require(is_due, "a lease or a delay lasts as long as promised", &task);
         let Some(terms) = task.terms() else { return self.schedule(task, 0) };
@@ -175,23 +157,5 @@ impl Model {
         self.count(if is_timeout { ATTEMPT_TIMED_OUT } else { LEASE_EXPIRED }, true);
         let code = if is_timeout { error_code::TIMEOUT } else { error_code::LEASE_EXPIRED };
         self.fail(task, Failure { code, is_permanent: false, delay_ms: None });
-    }
-
-    /// Returns false if the task stays as it is.
-    pub(super) fn resolve_task(&mut self, mut task: Task, resolution: &Resolution) -> bool {
-        match resolution {
-            Resolution::Complete(Output::None) => self.complete(&task, task.output).is_ok(),
-            Resolution::Complete(output) => self.complete(&task, value_of(output)).is_ok(),
-            Resolution::Retry => {
-                if task.input.is_none() {
-                    task.evaluate(&self.instances[&task.instance]);
-                }
-                let can_run = task.input.is_some();
-                if can_run {
-                    self.schedule(Task { attempt: 0, output: None, ..task }, 0);
-                }
-                can_run
-            }
-        }
     }
 }

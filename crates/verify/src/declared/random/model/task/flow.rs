@@ -165,6 +165,7 @@ impl Model {
     /// Whether nothing can excuse a registry without background work from offering the task.
     fn is_available(&self, task: &Task) -> bool {
         self.obstacle(task).is_none()
+            && !self.is_cancelled(task.item)
             && !self.tasks.queues[&task.queue].is_throttled(&task.key, self.now_ms, |_| true)
     }
 
@@ -213,8 +214,8 @@ impl Model {
         while let Some(step) = self.steps.pop_front() {
             let Step::Start(lease) = step else {
                 let changes = self.changes;
-                self.follow_background_step(step);
-                has_fired |= matches!(step, Step::FireTimers(_)) && self.changes > changes;
+                self.follow_background_step(&step);
+                has_fired |= matches!(step, Step::Consider(_)) && self.changes > changes;
                 continue;
             };
             let task = self.tasks.open.get(&lease.number).filter(|task| {
@@ -276,8 +277,13 @@ impl Model {
             self.require(false, obstacle.rule(), &task);
         }
         let now_ms = self.now_ms;
-        let due_ms = self.instances.get(&task.instance).and_then(|instance| instance.due_ms());
+        let due_ms = self.instances.get(&task.instance.key).and_then(|instance| instance.due_ms());
         self.require(due_ms.is_none_or(|it| it > now_ms), "timers precede a start", &task);
+        self.require(
+            !self.is_cancelled(task.item),
+            "no item starts after its state is left",
+            &task,
+        );
         let is_new = self.granted.insert(lease.to_string());
         self.require(is_new, "a lease never repeats", lease);
 
@@ -346,6 +352,8 @@ impl Model {
             |task: &Task| task.is_cancelled && was_active.contains(&task.id.number);
         let owed = self.tasks.open.values().filter(|task| !is_newly_cancelled(task));
         let overdue_ms = owed.filter_map(Task::due_ms).find(|due_ms| *due_ms <= self.now_ms);
-        self.require(overdue_ms.is_none() || self.has_small_steps(), NOTHING_STARVES, overdue_ms);
+        let is_excused = self.has_small_steps()
+            || self.limits.background_budget < Limits::default().background_budget;
+        self.require(overdue_ms.is_none() || is_excused, NOTHING_STARVES, overdue_ms);
     }
 }

@@ -1,26 +1,25 @@
 //! Tasks, as `docs/reference/tasks.md` describes them.
 //!
 //! What an outcome or a transition does is predicted exactly. Which task starts or expires next is
-//! partly up to the registry, so the model follows its [`Step`]s, and [`flow`] judges them.
+//! partly up to the registry, so the model follows its steps, and [`flow`] judges them.
 
 mod attempt;
 mod flow;
-mod invoke;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
-use quorate_machine::task::{
-    LeaseRequest, Operation, Report, Resolution, Selection, TaskCommand, TaskReply,
-};
+use quorate_machine::task::{LeaseRequest, Operation, Report, TaskCommand, TaskReply};
 use quorate_machine::{RejectionCode, Reply};
 
+pub(super) use self::attempt::value_of;
 use self::flow::Queue;
-pub(super) use self::invoke::Stopping;
-use super::coverage::{REPORT_UNPROCESSED, TASK_RESOLVED};
-use super::{Model, Outcome, text};
+use super::coverage::REPORT_UNPROCESSED;
+use super::invocation::ItemId;
+use super::{Address, Model, Outcome, text};
 use crate::declared::random::Key;
-use crate::declared::random::observe::{Step, TaskSummary};
+use crate::declared::random::data::Effect;
+use crate::declared::random::observe::TaskSummary;
 
 const NOTHING_STARVES: &str = "no task is starved";
 
@@ -42,12 +41,11 @@ pub(in crate::declared::random) struct QueueName {
 }
 
 #[derive(Clone, Debug)]
-struct Task {
+pub(super) struct Task {
     id: TaskId,
     queue: QueueName,
-    instance: Key,
-    /// The `created` of the instance, which tells it from a later one with the same id.
-    instance_created: u64,
+    instance: Address,
+    item: ItemId,
     state: String,
     key: String,
     priority: u64,
@@ -60,8 +58,6 @@ struct Task {
     /// The code of the last error.
     error: Option<String>,
     progress: Option<String>,
-    /// What a worker has reported, if that could not be applied.
-    output: Option<u64>,
     /// The other keys that have started a task while this one could have started.
     passed_by: BTreeSet<String>,
 }
@@ -82,14 +78,12 @@ struct LeaseTerms {
     timeout_at_ms: u64,
 }
 
-/// The most that the attempts of a task may have done. The numbers are those of
-/// [`Assignment::CountStop`](crate::declared::random::data::Assignment::CountStop).
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Effect {
-    NotStarted = 1,
-    Failed = 10,
-    Unknown = 100,
-    Completed = 1_000,
+/// What the expressions of a task have yielded.
+pub(super) struct Arguments {
+    pub(super) key: String,
+    pub(super) priority: u64,
+    /// `None` if it could not be evaluated.
+    pub(super) input: Option<u64>,
 }
 
 impl Task {
@@ -131,11 +125,27 @@ impl Tasks {
         self.open.insert(task.id.number, task);
     }
 
-    /// Removes the tasks of all instances with this id. Returns whether there were any.
-    pub(super) fn purge(&mut self, key: Key) -> bool {
-        let before = self.open.len();
-        self.open.retain(|_, task| task.instance != key);
-        self.open.len() < before
+    pub(super) fn has_input(&self, number: u64) -> bool {
+        self.open[&number].input.is_some()
+    }
+
+    pub(super) fn remove(&mut self, number: u64) {
+        self.open.remove(&number);
+    }
+
+    /// A task that is an incident stays in its queue.
+    pub(super) fn mark_failed(&mut self, number: u64, code: &str) {
+        self.store(Task {
+            phase: Phase::Failed,
+            error: Some(code.to_owned()),
+            ..self.open[&number].clone()
+        });
+    }
+
+    pub(super) fn move_to_state(&mut self, run: u64, state: &str) {
+        for task in self.open.values_mut().filter(|task| task.item.run == run) {
+            state.clone_into(&mut task.state);
+        }
     }
 
     fn find_queue(&self, machine: &str, task: &str) -> Result<QueueName, RejectionCode> {
@@ -154,7 +164,7 @@ impl Model {
     pub(in crate::declared::random) fn task_summaries(&self) -> Vec<TaskSummary> {
         let summary = |task: &Task| TaskSummary {
             id: task.id,
-            instance: task.instance,
+            instance: task.instance.key,
             task: task.queue.task.to_owned(),
             state: task.state.clone(),
             status: task.status(),
@@ -190,11 +200,6 @@ impl Model {
             }
             Operation::Renew(renewals) => {
                 Ok(text::renewed(renewals.iter().map(|renewal| self.renew(machine, renewal))))
-            }
-            Operation::Resolve { resolution, selection, cursor } => {
-                let has_more =
-                    matches!(reply, Reply::Task(TaskReply::Resolved(it)) if it.cursor.is_some());
-                self.resolve(machine, resolution, selection, cursor.is_none() && !has_more)
             }
             Operation::Update { task, paused, overrides } => {
                 let name = self.tasks.find_queue(machine, task)?;
@@ -234,67 +239,81 @@ impl Model {
         let leases = request.map(|request| self.follow_poll(request, &queues, allowances));
         Ok(text::polled(results, &leases.unwrap_or_default()))
     }
+}
 
-    /// `is_whole` says that the operation has no other step, so it must cover its selection.
-    fn resolve(
+/// # What invocations do to their tasks
+impl Model {
+    pub(super) fn create_task(
         &mut self,
-        machine: &str,
-        resolution: &Resolution,
-        selection: &Selection,
-        is_whole: bool,
-    ) -> Outcome {
-        let is_failed = |task: &Task| task.status() == TaskStatus::Failed;
-        let mut selected = match selection {
-            Selection::Ids(ids) => ids.clone(),
-            Selection::Queue { task, .. } => {
-                let all = self.tasks.of_queue(self.tasks.find_queue(machine, task)?);
-                all.filter(|task| is_failed(task)).map(|task| task.id).collect()
-            }
+        item: ItemId,
+        instance: Address,
+        name: &'static str,
+        state: &str,
+        arguments: Arguments,
+    ) -> TaskId {
+        let Arguments { key, priority, input } = arguments;
+        self.tasks.created += 1;
+        let id = TaskId { number: self.tasks.created, epoch: self.epoch };
+        let task = Task {
+            id,
+            queue: QueueName { machine: instance.key.machine, task: name },
+            instance,
+            item,
+            state: state.to_owned(),
+            key,
+            priority,
+            input,
+            attempt: 0,
+            phase: self.tasks.ready(),
+            is_cancelled: false,
+            effect: Effect::NotStarted,
+            error: None,
+            progress: None,
+            passed_by: BTreeSet::new(),
         };
-        let mut resolved = 0;
-        let mut skipped = 0;
-        while let Some(Step::Resolve(id)) = self.steps.front().copied() {
-            self.steps.pop_front();
-            self.require(selected.contains(&id), "an operator resolves what was selected", id);
-            selected.retain(|other| *other != id);
-            let task = self.after_timers(id.number);
-            if let Selection::Queue { code, .. } = selection
-                && !task.as_ref().is_some_and(|task| code.is_none() || task.error == *code)
-            {
-                continue;
-            }
-            if task.filter(is_failed).is_some_and(|task| self.resolve_task(task, resolution)) {
-                resolved += 1;
-            } else {
-                skipped += 1;
-            }
-        }
-        let is_covered = !is_whole || selected.is_empty();
-        self.require(is_covered, "an operator resolves what was selected", selected);
-        self.count(TASK_RESOLVED, resolved > 0);
-        Ok(text::resolved(resolved, skipped))
+        self.tasks.store(task);
+        id
     }
 
-    /// Follows the steps of the entry that its command has not accounted for.
-    pub(in crate::declared::random) fn follow_remaining_steps(&mut self) {
-        while let Some(step) = self.steps.pop_front() {
-            self.follow_background_step(step);
+    /// Gives a failed task a fresh set of attempts, and the `arguments` if it has none.
+    pub(super) fn retry_task(&mut self, number: u64, arguments: Arguments) {
+        let mut task = self.tasks.open[&number].clone();
+        if task.input.is_none() {
+            let Arguments { key, priority, input } = arguments;
+            task = Task { key, priority, input, ..task };
+        }
+        self.schedule(Task { attempt: 0, ..task }, 0);
+    }
+
+    /// A task that a worker holds ends with that attempt, unless its instance is purged.
+    pub(super) fn cancel_task(&mut self, number: u64) {
+        let task = self.tasks.open[&number].clone();
+        if task.terms().is_some() && !self.is_purged(task.instance) {
+            self.tasks.store(Task { is_cancelled: true, ..task });
+        } else {
+            self.end_item(task.item, task.effect, None);
         }
     }
 
-    fn follow_background_step(&mut self, step: Step) {
-        match step {
-            Step::FireTimers(key) => self.fire_timers(key),
-            Step::Expire(number) => self.expire_task(number),
-            Step::Start(_) | Step::Resolve(_) => {
-                self.require(false, "tasks start only on request", step);
-            }
+    /// Ends the cancelled attempts of all instances with this id. Returns whether there were any.
+    pub(super) fn purge_tasks(&mut self, key: Key) -> bool {
+        let held =
+            self.tasks.open.values().filter(|task| task.instance.key == key && task.is_cancelled);
+        let numbers: Vec<u64> = held.map(|task| task.id.number).collect();
+        for number in &numbers {
+            self.cancel_task(*number);
         }
+        !numbers.is_empty()
     }
 
-    /// Fires the overdue timers of a task's instance, and returns the task as it is then.
-    fn after_timers(&mut self, number: u64) -> Option<Task> {
-        self.fire_timers(self.tasks.open.get(&number)?.instance);
+    /// Fires the overdue timers of a task's instance, cancels the task if its run is cancelled, and
+    /// returns the task as it is then.
+    pub(super) fn current_task(&mut self, number: u64) -> Option<Task> {
+        self.fire_timers(self.tasks.open.get(&number)?.instance.key);
+        let item = self.tasks.open.get(&number)?.item;
+        if self.is_cancelled(item) {
+            self.cancel_item(item);
+        }
         self.tasks.open.get(&number).cloned()
     }
 }

@@ -1,0 +1,237 @@
+//! How children are created, cancelled and abandoned, and how they report to their parents.
+
+use quorate_api::incident::WaitReason;
+use quorate_api::task::error_code;
+use quorate_machine::RejectionCode;
+
+use super::{Ending, ItemId, Template};
+use crate::declared::random::Key;
+use crate::declared::random::chart::{CANCEL, FinalResult};
+use crate::declared::random::data::{Context, Effect, child_id};
+use crate::declared::random::model::blocked::Work;
+use crate::declared::random::model::coverage::{
+    CHILD_ABANDONED, CHILD_CANCELLED, CHILD_REPORTED, CHILD_REVIVED,
+};
+use crate::declared::random::model::scheduler::ONLY_ACCEPTED_WORK;
+use crate::declared::random::model::{Address, Instance, Model, Origin, Outcome, Selected, text};
+use crate::declared::random::observe::Cause;
+
+/// The most ancestors of an instance.
+const MAX_DEPTH: u8 = 16;
+
+#[derive(Copy, Clone, Debug)]
+pub(in crate::declared::random::model) struct ParentLink {
+    parent: Key,
+    item: ItemId,
+    /// The number of the child's ancestors.
+    pub(super) depth: u8,
+    status: Status,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+enum Status {
+    Awaited,
+    Reported,
+    Abandoned,
+}
+
+/// News of a child that is on its way to the parent.
+#[derive(Clone, Debug)]
+pub(in crate::declared::random::model) struct Report {
+    pub(in crate::declared::random::model) child: Address,
+    pub(in crate::declared::random::model) parent: Key,
+    item: ItemId,
+    /// `None` if the child runs again.
+    ending: Option<Ending>,
+}
+
+impl Instance {
+    /// The parent that waits for its result.
+    pub(in crate::declared::random::model) fn awaited_by(&self) -> Option<Key> {
+        self.parent.filter(|link| link.status == Status::Awaited).map(|link| link.parent)
+    }
+
+    fn ending(&self) -> Option<Ending> {
+        self.has_ended().then(|| match self.chart.states[&self.leaf].result {
+            Some(FinalResult::Error(code)) => Ending::failure(Effect::Failed, code),
+            Some(FinalResult::Output(field)) => Ending::completion(self.context[field]),
+            None => Ending::completion(None),
+        })
+    }
+}
+
+impl Model {
+    /// Returns false, and changes nothing, if the child must wait for a place.
+    pub(super) fn start_child(&mut self, id: ItemId, template: &Template) -> bool {
+        let is_abandoning = self.runs[&id.run].is_abandoning();
+        let effect = self.item_mut(id).effect;
+        match self.create_child(id, template) {
+            Ok(()) if is_abandoning => self.end_item(id, Effect::Unknown, None),
+            Ok(()) => self.unblock_item(id),
+            Err(code) if code == RejectionCode::LimitReached.as_str() => return false,
+            Err(code) if is_abandoning => self.raise_on_item(id, effect, code),
+            Err(code) => _ = self.settle_item(id, Ending::failure(effect, code)),
+        }
+        true
+    }
+
+    fn create_child(&mut self, item: ItemId, template: &Template) -> Result<(), &'static str> {
+        let run = &self.runs[&item.run];
+        if run.depth == MAX_DEPTH {
+            return Err("too_deep");
+        }
+        let input = self.input(item, template).ok_or(error_code::INPUT_INVALID)?;
+        let key = Key { machine: run.original.invoke().work.name(), id: child_id(input) };
+        let status = if run.is_abandoning() { Status::Abandoned } else { Status::Awaited };
+        let link = ParentLink { parent: run.parent.key, item, depth: run.depth + 1, status };
+        let context = Context::inherited(&template.context).text();
+        self.create(key, Some(&context), Origin::Parent(link)).map_err(RejectionCode::as_str)?;
+        self.item_mut(item).child = Some(key);
+        Ok(())
+    }
+
+    /// Reports that a new revision is in a final state, or no longer is.
+    pub(in crate::declared::random::model) fn update_parent(
+        &mut self,
+        child: &mut Instance,
+        has_migrated: bool,
+    ) {
+        match (child.parent.map(|link| link.status), child.ending()) {
+            (None | Some(Status::Abandoned), _) | (Some(Status::Awaited), None) => {}
+            (Some(Status::Reported), Some(_)) if has_migrated => {}
+            (Some(Status::Reported), None) => self.report_to_parent(child, Status::Awaited, None),
+            (Some(_), ending) => self.report_to_parent(child, Status::Reported, ending),
+        }
+    }
+
+    /// Reports that the parent will get no result, for the reason `code`.
+    pub(in crate::declared::random::model) fn detach(&mut self, child: &mut Instance, code: &str) {
+        if child.awaited_by().is_some() {
+            self.report_to_parent(
+                child,
+                Status::Abandoned,
+                Some(Ending::failure(Effect::Unknown, code)),
+            );
+        }
+    }
+
+    fn report_to_parent(&mut self, child: &mut Instance, status: Status, ending: Option<Ending>) {
+        let link = child.parent.expect("it is a child");
+        child.parent = Some(ParentLink { status, ..link });
+        let number = self.next_sequence();
+        self.reports.insert(
+            number,
+            Report { child: child.address(), parent: link.parent, item: link.item, ending },
+        );
+    }
+
+    pub(in crate::declared::random::model) fn abandon(&mut self, key: Key) -> Outcome {
+        self.newest(key.machine)?;
+        self.fire_timers(key);
+        let mut child = self.instances.get(&key).ok_or(RejectionCode::InstanceNotFound)?.clone();
+        child.parent.ok_or(RejectionCode::Conflict)?;
+        self.count(CHILD_ABANDONED, child.awaited_by().is_some());
+        self.detach(&mut child, text::ABANDONED);
+        self.instances.insert(key, child);
+        Ok(text::ABANDONED.to_owned())
+    }
+
+    /// The children that run for their parents, or with `has_failed` those that are incidents.
+    pub(in crate::declared::random) fn children(&self, has_failed: bool) -> Vec<Key> {
+        let items = self.runs.values().flat_map(|run| &run.items);
+        items
+            .filter(|item| !item.has_ended && item.has_failed == has_failed)
+            .filter_map(|item| item.child)
+            .filter(|key| self.instances.contains_key(key))
+            .collect()
+    }
+
+    /// The reports and the cancellations that nothing holds up.
+    pub(in crate::declared::random::model) fn ready_children(
+        &self,
+    ) -> impl Iterator<Item = (&'static str, Work)> {
+        let reports = self.reports.iter().filter(|(_, it)| !self.is_held_up(it.child, it.parent));
+        let cancellations = self.runs.iter().flat_map(|(number, run)| {
+            let owed = self.open_items(*number).filter(|(_, item)| item.must_ask_child);
+            owed.map(|(id, _)| (run.parent.key.machine, Work::Item(id)))
+        });
+        reports
+            .map(|(number, it)| (it.child.key.machine, Work::Report(*number)))
+            .chain(cancellations)
+    }
+
+    pub(in crate::declared::random::model) fn find_report(&self, item: ItemId) -> Option<Work> {
+        self.reports.iter().find(|(_, it)| it.item == item).map(|(number, _)| Work::Report(*number))
+    }
+
+    pub(in crate::declared::random::model) fn take_report(&mut self, number: u64) {
+        let Report { child, parent, item, ending } =
+            self.reports.remove(&number).expect("it was found");
+        self.check_order(number, child, parent);
+        self.fire_timers(parent);
+        if self.open_item(item).is_none() {
+            return;
+        }
+        if let Some(ending) = ending {
+            self.count(CHILD_REPORTED, ending.result.is_ok());
+            self.settle_item(item, ending);
+            self.conclude(item.run);
+        } else {
+            self.count(CHILD_REVIVED, true);
+            self.unblock_item(item);
+        }
+    }
+
+    /// The child of an item, unless it was deleted. Its id may belong to another instance by now.
+    fn child_of(&self, id: ItemId) -> Option<&Instance> {
+        let child = self.instances.get(&self.open_item(id)?.child?)?;
+        child.parent.is_some_and(|link| link.item == id).then_some(child)
+    }
+
+    pub(super) fn cancel_child(&mut self, id: ItemId) {
+        let Some(key) =
+            self.open_item(id).filter(|item| item.must_ask_child).and_then(|item| item.child)
+        else {
+            return self.require(false, ONLY_ACCEPTED_WORK, id);
+        };
+        self.fire_timers(key);
+        match self.child_of(id).filter(|child| child.awaited_by().is_some()) {
+            None => {}
+            Some(_) if self.runs[&id.run].original.invoke().abandon => {
+                self.abandon(key).expect("it is a child");
+            }
+            Some(child) => match self.select(child, CANCEL, None) {
+                Ok(Selected::Take(step)) => {
+                    self.count(CHILD_CANCELLED, true);
+                    self.commit(*step);
+                }
+                Err(RejectionCode::LimitReached) => {
+                    return self.block_item(id, Cause::Waiting(WaitReason::Limit));
+                }
+                Ok(_) | Err(_) => {
+                    return self.block_item(id, Cause::Waiting(WaitReason::CancelRejected));
+                }
+            },
+        }
+        self.item_mut(id).must_ask_child = false;
+        self.blocked.remove(&Work::Item(id));
+    }
+
+    /// Takes the present result of a child. Only `rerun` replaces a child that was deleted.
+    pub(super) fn retry_child(&mut self, id: ItemId, template: &Template, rerun: bool) {
+        let Some(child) = self.child_of(id) else {
+            let may_create = rerun || self.item_mut(id).child.is_none();
+            if may_create && self.claim_place(id) && !self.start_child(id, template) {
+                self.block_item(id, Cause::Waiting(WaitReason::Limit));
+            }
+            return;
+        };
+        if let Some(ending) = child.ending() {
+            self.settle_item(id, ending);
+        } else {
+            let link = child.parent.map(|link| ParentLink { status: Status::Awaited, ..link });
+            self.instance_mut(child.key).parent = link;
+            self.unblock_item(id);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! What follows when an item ends, fails or is cancelled. Tasks and children have the same rules.
+
+use quorate_api::task::error_code;
+
+use super::{ChosenError, Ending, ItemId};
+use crate::declared::random::data::Effect;
+use crate::declared::random::model::Model;
+use crate::declared::random::model::blocked::Work;
+use crate::declared::random::model::coverage::{FAILED_AGAIN, FAILURE_WAS_OUTCOME, OUTPUT_INVALID};
+use crate::declared::random::observe::{Cause, Subject};
+
+impl Model {
+    /// Returns false if the item becomes an incident instead of ending.
+    pub(in crate::declared::random::model) fn settle_item(
+        &mut self,
+        id: ItemId,
+        ending: Ending,
+    ) -> bool {
+        let Ending { effect, result } = ending;
+        let run = &self.runs[&id.run];
+        let Some(code) = result.as_ref().err().filter(|_| !run.is_cancelled) else {
+            self.end_item(id, effect, result.ok());
+            return true;
+        };
+        if code == error_code::INPUT_INVALID || code == error_code::OUTPUT_INVALID {
+            self.count(OUTPUT_INVALID, effect == Effect::Completed);
+            self.raise_on_item(id, effect, code);
+        } else if run.original.invoke().fail_fast {
+            match self.choose_on_error(id.run, code) {
+                Ok(transition) => {
+                    self.end_item(id, effect, None);
+                    self.run_mut(id.run).error =
+                        Some(ChosenError { code: code.clone(), guard: transition.guard });
+                    self.cancel_run(id.run);
+                    self.cancel_neighbors(id.run, &transition);
+                }
+                Err(code) => self.raise_on_item(id, effect, code),
+            }
+        } else {
+            self.count(FAILURE_WAS_OUTCOME, true);
+            self.end_item(id, effect, None);
+        }
+        self.open_item(id).is_none()
+    }
+
+    pub(in crate::declared::random::model) fn end_item(
+        &mut self,
+        id: ItemId,
+        effect: Effect,
+        output: Option<u64>,
+    ) {
+        let item = self.item_mut(id);
+        item.effect = effect;
+        item.output = output;
+        item.has_ended = true;
+        if let Some(task) = item.task {
+            self.tasks.remove(task.number);
+        }
+        self.progress += 1;
+        self.unblock_item(id);
+    }
+
+    pub(super) fn raise_on_item(&mut self, id: ItemId, effect: Effect, code: &str) {
+        self.count(FAILED_AGAIN, self.incident_ids.contains_key(&Work::Item(id)));
+        self.item_mut(id).effect = effect;
+        if let Some(task) = self.item_mut(id).task {
+            self.tasks.mark_failed(task.number, code);
+        }
+        self.unblock_item(id);
+        self.item_mut(id).has_failed = true;
+        self.block_item(id, Cause::incident(code));
+    }
+
+    pub(super) fn block_item(&mut self, id: ItemId, cause: Cause) {
+        let run = &self.runs[&id.run];
+        let item = &run.items[id.index as usize];
+        let target =
+            item.task.map(|task| task.to_string()).or(item.child.map(|key| key.to_string()));
+        self.block(Work::Item(id), run.parent, Subject { target, ..run.subject() }, cause);
+    }
+
+    /// A run that waits tries again after each change to one of its items.
+    pub(super) fn unblock_item(&mut self, id: ItemId) {
+        self.item_mut(id).has_failed = false;
+        self.blocked.remove(&Work::Item(id));
+        if self.is_waiting(&Work::Run(id.run)) {
+            self.blocked.remove(&Work::Run(id.run));
+        }
+    }
+
+    /// The first task is cancelled at once, and the other items when the registry gets to them.
+    pub(super) fn cancel_run(&mut self, number: u64) {
+        self.run_mut(number).is_cancelled = true;
+        self.blocked.remove(&Work::Run(number));
+        let first = ItemId { run: number, index: 0 };
+        if self.open_item(first).is_some_and(|item| item.task.is_some()) {
+            self.cancel_item(first);
+        }
+    }
+
+    pub(in crate::declared::random::model) fn cancel_item(&mut self, id: ItemId) {
+        let Some(item) = self.open_item(id).cloned() else { return };
+        self.item_mut(id).is_cancelled = true;
+        if let Some(task) = item.task {
+            self.cancel_task(task.number);
+        } else if item.has_failed {
+            self.end_item(id, item.effect, None);
+        } else {
+            self.item_mut(id).must_ask_child = true;
+        }
+    }
+}

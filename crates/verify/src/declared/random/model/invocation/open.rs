@@ -1,0 +1,201 @@
+//! How runs follow the states of their instance.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Declaration, EarlierRun, Run, Template};
+use crate::declared::random::chart::{Chart, ForEach, Invoke, Invoked, ROOT};
+use crate::declared::random::model::blocked::Work;
+use crate::declared::random::model::coverage::RUN_MIGRATED;
+use crate::declared::random::model::{Instance, Model};
+
+impl Instance {
+    /// The invocations of its active states, outermost first.
+    fn declarations(&self) -> Vec<Declaration> {
+        let paths: Vec<&str> = self.chart.active(&self.leaf).collect();
+        let mut all = Vec::new();
+        for path in paths.into_iter().rev() {
+            for position in 0..self.chart.states[path].invoke.len() {
+                all.push(Declaration {
+                    chart: Arc::clone(&self.chart),
+                    state: path.to_owned(),
+                    position,
+                });
+            }
+        }
+        all
+    }
+}
+
+/// Whether the latest run of an invocation outlives its state.
+fn is_kept(chart: &Chart, invoke: &Invoke) -> bool {
+    invoke.for_each.is_some()
+        || matches!(invoke.work, Invoked::Machine(_))
+        || chart.outcomes_read().any(|name| name == invoke.name)
+}
+
+fn keeps_name(chart: &Chart, name: &str) -> bool {
+    chart.invocations().any(|invoke| invoke.name == name && is_kept(chart, invoke))
+}
+
+fn is_same_work(old: &Invoke, new: &Invoke) -> bool {
+    let counts = |invoke: &Invoke| matches!(invoke.for_each, Some(ForEach::Count(_)));
+    old.name == new.name
+        && old.work == new.work
+        && old.fail_fast == new.fail_fast
+        && (old.for_each == new.for_each || (counts(old) && counts(new)))
+}
+
+impl Model {
+    /// Returns the runs that go on after a macrostep that has `entered` these states, and the
+    /// invocations that need a new run. Only a migration can move a run to another path.
+    fn match_runs(
+        &self,
+        instance: &Instance,
+        entered: &BTreeSet<String>,
+    ) -> (Vec<(u64, Declaration)>, Vec<Declaration>) {
+        let mut kept: Vec<(u64, Declaration)> = Vec::new();
+        let mut unmatched = instance.declarations();
+        for may_move in [false, true] {
+            for new in std::mem::take(&mut unmatched) {
+                let mut free = instance
+                    .invocations
+                    .open
+                    .iter()
+                    .filter(|number| kept.iter().all(|(other, _)| other != *number));
+                let number = free.find(|number| {
+                    let old = &self.runs[number].current;
+                    is_same_work(old.invoke(), new.invoke())
+                        && (old.state == new.state
+                            || (may_move && old.chart.version != new.chart.version))
+                });
+                match number.filter(|_| !entered.contains(&new.state)) {
+                    Some(number) => kept.push((*number, new)),
+                    None => unmatched.push(new),
+                }
+            }
+        }
+        (kept, unmatched)
+    }
+
+    /// Whether a migration leaves an instance in a leaf whose invocations have all ended.
+    pub(in crate::declared::random::model) fn is_done_after_migration(
+        &self,
+        instance: &Instance,
+    ) -> bool {
+        let (kept, _) = self.match_runs(instance, &BTreeSet::new());
+        let ended = kept
+            .iter()
+            .filter(|(number, it)| it.state == instance.leaf && self.runs[number].has_ended)
+            .count();
+        ended > 0 && ended == instance.chart.states[&instance.leaf].invoke.len()
+    }
+
+    /// Closes and opens runs after a macrostep that has `entered` these states.
+    pub(in crate::declared::random::model) fn update_runs(
+        &mut self,
+        old: Option<&Instance>,
+        new: &mut Instance,
+        entered: &BTreeSet<String>,
+    ) {
+        let (kept, unmatched) = self.match_runs(new, entered);
+        let open = kept.iter().map(|(number, _)| *number).collect();
+        let mut closed = std::mem::replace(&mut new.invocations.open, open);
+        closed.retain(|number| !new.invocations.open.contains(number));
+        if closed.iter().any(|number| !self.runs[number].has_ended)
+            || new.begins_to_await_stopped(old, entered)
+        {
+            new.invocations.awaits_stopped = true;
+            new.invocations.stopped.extend(&closed);
+        }
+        for number in closed {
+            self.close_run(new, number);
+        }
+        match old {
+            Some(old) if old.chart.version != new.chart.version => {
+                self.migrate_runs(&old.chart, new, kept)
+            }
+            None if new.is_imported && new.leaf != new.chart.initial_leaf(ROOT) => {
+                new.invocations.latest.extend(new.chart.outcomes_read().map(|name| (name, None)));
+            }
+            Some(_) | None => {}
+        }
+        for declaration in unmatched {
+            self.open_run(new, declaration);
+        }
+        self.plan_stopped(new);
+    }
+
+    pub(in crate::declared::random::model) fn close_all_runs(&mut self, instance: &mut Instance) {
+        self.blocked.remove(&Work::Stopped(instance.address()));
+        for number in instance.invocations.open.clone() {
+            self.close_run(instance, number);
+        }
+    }
+
+    fn close_run(&mut self, parent: &mut Instance, number: u64) {
+        self.run_mut(number).is_closed = true;
+        if self.runs[&number].has_ended {
+            return;
+        }
+        self.cancel_run(number);
+        if self.runs[&number].is_complete() {
+            parent.is_imported &= !self.runs[&number].has_had_effect();
+            self.end_run(number);
+        }
+    }
+
+    fn migrate_runs(&mut self, old: &Chart, new: &mut Instance, kept: Vec<(u64, Declaration)>) {
+        let latest = &mut new.invocations.latest;
+        latest.retain(|name, _| keeps_name(&new.chart, name));
+        for (number, declaration) in kept {
+            if is_kept(&new.chart, declaration.invoke()) {
+                latest.entry(declaration.invoke().name).or_insert(Some(number));
+            }
+            self.count(RUN_MIGRATED, !self.runs[&number].has_ended);
+            if self.runs[&number].is_single() {
+                self.tasks.move_to_state(number, &declaration.state);
+            }
+            self.run_mut(number).current = declaration;
+        }
+        for name in new.chart.outcomes_read().filter(|name| !keeps_name(old, name)) {
+            latest.entry(name).or_insert(None);
+        }
+    }
+
+    fn open_run(&mut self, parent: &mut Instance, declaration: Declaration) {
+        let invoke = declaration.invoke();
+        let Some(number) = self.run_numbers.pop_front() else {
+            return self.require(
+                false,
+                "entering a state opens its invocations",
+                (parent.key, invoke.name),
+            );
+        };
+        let source = match invoke.reads().and_then(|name| parent.invocations.latest.get(name)) {
+            None => EarlierRun::None,
+            Some(None) => EarlierRun::Lost,
+            Some(Some(number)) => EarlierRun::Number(*number),
+        };
+        parent.invocations.open.push(number);
+        if is_kept(&parent.chart, invoke) {
+            parent.invocations.latest.insert(invoke.name, Some(number));
+        }
+        let run = Run {
+            parent: parent.address(),
+            depth: parent.parent.map_or(0, |link| link.depth),
+            original: declaration.clone(),
+            current: declaration.clone(),
+            template: Template { declaration, context: parent.context },
+            source,
+            values: None,
+            items: Vec::new(),
+            is_cancelled: false,
+            is_closed: false,
+            has_ended: false,
+            error: None,
+        };
+        self.runs.insert(number, run);
+        self.start_first_task(number);
+    }
+}

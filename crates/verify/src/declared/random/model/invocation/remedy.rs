@@ -1,0 +1,112 @@
+//! What an operator can do about an item or a run that is an incident.
+
+use quorate_api::incident::WaitReason;
+use quorate_api::task::error_code;
+use quorate_machine::Remedy;
+
+use super::{EarlierRun, ItemId, Template};
+use crate::declared::random::data::Effect;
+use crate::declared::random::model::Model;
+use crate::declared::random::model::blocked::Work;
+use crate::declared::random::model::task::value_of;
+use crate::declared::random::observe::Cause;
+
+impl Model {
+    /// A retry reads the parent as it is now, unless that has left the state.
+    fn present_template(&self, number: u64) -> Template {
+        let run = &self.runs[&number];
+        if run.is_closed {
+            return run.template.clone();
+        }
+        Template {
+            declaration: run.current.clone(),
+            context: self.instances[&run.parent.key].context,
+        }
+    }
+
+    pub(in crate::declared::random::model) fn remedy_item(&mut self, id: ItemId, remedy: &Remedy) {
+        let item = self.item_mut(id).clone();
+        let run = &self.runs[&id.run];
+        let template = &self.present_template(id.run);
+        let is_wanted = !run.is_cancelled || (run.is_abandoning() && item.child.is_none());
+        match (remedy, item.task) {
+            _ if !is_wanted => self.cancel_item(id),
+            // Without this item, the parent would wait for ever.
+            (Remedy::Discard, _) if run.original.invoke().fail_fast && !run.is_cancelled => {}
+            (Remedy::Discard, _) => self.cancel_item(id),
+            (Remedy::Resolve(output), _) => {
+                if let Some(value) = value_of(output) {
+                    self.end_item(id, Effect::Completed, Some(value));
+                }
+            }
+            // All versions declare the same output, so the one that was kept still does not fit.
+            (Remedy::Retry { rerun: false }, Some(_)) if item.effect == Effect::Completed => {}
+            (Remedy::Retry { .. }, Some(task)) => {
+                let arguments = self.arguments(id, template);
+                if arguments.input.is_none() && !self.tasks.has_input(task.number) {
+                    self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
+                } else if self.claim_place(id) {
+                    self.retry_task(task.number, arguments);
+                    self.unblock_item(id);
+                }
+            }
+            (Remedy::Retry { rerun }, None) => self.retry_child(id, template, *rerun),
+        }
+        self.conclude(id.run);
+    }
+
+    /// Makes a retried item wait unless `maxConcurrency` has room for it.
+    pub(super) fn claim_place(&mut self, id: ItemId) -> bool {
+        let has_place = self.has_place(id.run);
+        if !has_place {
+            self.block_item(id, Cause::Waiting(WaitReason::Invocation));
+        }
+        has_place
+    }
+
+    /// Goes on with a retry that has waited, or else with a cancellation.
+    pub(in crate::declared::random::model) fn continue_item(&mut self, id: ItemId) {
+        if self.is_waiting(&Work::Item(id)) && self.item_mut(id).has_failed {
+            self.remedy_item(id, &Remedy::Retry { rerun: true });
+        } else {
+            self.cancel_child(id);
+        }
+    }
+
+    pub(in crate::declared::random::model) fn remedy_run(&mut self, number: u64, remedy: &Remedy) {
+        let template = self.present_template(number);
+        let run = self.run_mut(number);
+        match remedy {
+            Remedy::Retry { .. } if run.values.is_none() => run.template = template,
+            Remedy::Retry { .. } => {}
+            Remedy::Resolve(output) => match (&mut run.items[..], value_of(output)) {
+                ([item], Some(value)) if item.output.is_some() => item.output = Some(value),
+                _ => return,
+            },
+            Remedy::Discard
+                if run.values.is_none() && (run.is_closed || run.source == EarlierRun::Lost) =>
+            {
+                run.values = Some(Vec::new())
+            }
+            Remedy::Discard => return,
+        }
+        self.advance_run(number);
+    }
+
+    /// Gives up the incident of a purged instance.
+    pub(in crate::declared::random::model) fn erase_incident(
+        &mut self,
+        run: u64,
+        index: Option<u32>,
+    ) {
+        let item = index.map(|index| ItemId { run, index });
+        let work = item.map_or(Work::Run(run), Work::Item);
+        if !self.blocked.get(&work).is_some_and(|it| self.is_purged(it.owner)) {
+            return self.require(false, "only a purge erases an incident", work);
+        }
+        match item {
+            Some(item) => self.remedy_item(item, &Remedy::Discard),
+            None => self.remedy_run(run, &Remedy::Discard),
+        }
+    }
+}

@@ -26,11 +26,13 @@ test("one click leads from a hanging parent to the failed task of its grandchild
     Setting: { invoke: { machine: "page", id: "'p/1'", onDone: "Done" } },
   });
   await define(cluster, "book", {
-    Reading: { invoke: { task: "read", forEach: "30", onDone: "Binding" } },
+    Reading: {
+      invoke: { task: "read", forEach: "250", input: { line: "item" }, onDone: "Binding" },
+    },
     Binding: { invoke: { machine: "chapter", id: "'c'", onDone: "Done" } },
   });
   await client.create("book", { id: "b" });
-  const reader = client.worker("book").task("read", () => {});
+  const reader = client.worker("book", { concurrency: 250 }).task("read", () => {});
   const reading = reader.run();
   await client.wait("book", "b", { states: ["Binding"] });
   await Promise.all([reader.stop(), reading]);
@@ -42,7 +44,7 @@ test("one click leads from a hanging parent to the failed task of its grandchild
   await Promise.all([printer.stop(), printing]);
 
   await page.goto(cluster.url(routes.instance("book", "b")));
-  // The invocation that has ended neither comes first, nor hides the child behind its 30 items.
+  // The invocation that has ended neither comes first, nor hides the child behind its many items.
   const invocations = page.getByRole("region", { name: "Invocations" });
   await expect(invocations).toContainText(/chapter in Binding.*chapter\/c.*read in Reading/);
   await expectAccessible(page);

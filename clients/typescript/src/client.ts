@@ -462,6 +462,16 @@ export class Client {
     for await (const page of this.#api.pages<Schemas["ChildList"]>(url, options)) yield* page.items;
   }
 
+  /** Reads one page of `children`. Pass its `cursor` to read the next one. */
+  async childrenPage(
+    machine: MachineRef,
+    id: string,
+    options: ReadOptions & { cursor?: string | undefined } = {},
+  ): Promise<Schemas["ChildList"]> {
+    const url = path`/v1/machines/${machine}/instances/${id}/children`;
+    return this.#api.get<Schemas["ChildList"]>(url, options);
+  }
+
   /** Lets a child run on without its parent, which takes it as failed. Needs an operator. */
   async abandon(machine: MachineRef, id: string, options: WriteOptions = {}) {
     return this.#api.send<Schemas["Abandonment"]>(

@@ -1,6 +1,6 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import type { Schemas } from "quorate";
-import { useState } from "react";
+import { useRef, useState } from "react";
 import { readOptions } from "../../api/health";
 import { REFRESH_MS } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
@@ -109,18 +109,23 @@ function Items({
 }) {
   const client = useClient();
   const [limit, setLimit] = useState(ITEMS);
+  // Earlier invocations can have thousands of items, so only the first read pages through them.
+  const firstCursor = useRef<string>(undefined);
   const query = useQuery({
     // The counts are part of the key, so that the list is read again as soon as they change.
     queryKey: ["children", machine, id, limit, invocation],
     async queryFn(context) {
-      // This cursor skips the items of earlier invocations, of which there can be many thousands.
-      const options = { ...readOptions(context), cursor: `${invocation.number}.0` };
+      const { number } = invocation;
       const items: Item[] = [];
-      for await (const item of client.children(machine, id, options)) {
-        if (item.invocation !== invocation.number || items.length > limit) break;
-        items.push(item);
+      for (let cursor = firstCursor.current; ; ) {
+        const page = await client.childrenPage(machine, id, { ...readOptions(context), cursor });
+        items.push(...page.items.filter((item) => item.invocation === number));
+        const isPast = page.items.some((item) => item.invocation > number);
+        if (!page.cursor || isPast || items.length > limit) return items;
+        // The next cursor may lie beyond this invocation, if none of its items has started yet.
+        if (items.length === 0) firstCursor.current = cursor;
+        cursor = page.cursor;
       }
-      return items;
     },
     refetchInterval: REFRESH_MS,
     placeholderData: keepPreviousData,

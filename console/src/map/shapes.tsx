@@ -102,7 +102,11 @@ export function StateBox(props: StateProps) {
           </span>
         )}
         {state.task && <Invocation name={state.task} tasks={tasks} />}
-        {incidents > 0 && <span className="map-incidents">{plural(incidents, "incident")}</span>}
+        {incidents > 0 && (
+          <span className="map-incidents" title={plural(incidents, "incident")}>
+            {shortCount(incidents)}
+          </span>
+        )}
       </Tag>
     </div>
   );

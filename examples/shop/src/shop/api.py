@@ -105,7 +105,8 @@ async def get_order(id: str, client: Client) -> Order:
     steps = [
         Step.model_validate({"state": record.get("to"), "time_ms": record["time_ms"]})
         async for record in client.history("checkout", id)
-        if record["outcome"] != "rejected" and record["revision"] <= order["revision"]
+        if record["outcome"] not in ("rejected", "incident")
+        and record["revision"] <= order["revision"]
     ]
     return Order(
         id=id,

@@ -151,6 +151,9 @@ impl Checked {
     }
 
     pub(crate) fn wake(&mut self, entry: Context) -> Result<(), Violation> {
+        if let Some(ledger) = &mut self.ledger {
+            ledger.before_wake(&self.registry, &entry);
+        }
         self.registry.wake(&entry);
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;

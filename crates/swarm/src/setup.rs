@@ -38,6 +38,14 @@ pub(crate) enum Feature {
     Timers,
 }
 
+/// The features of which a run can have much more than usual. With an even mix, few commands cause work,
+/// and two pieces of work hardly ever meet.
+const FOCUSES: [&[Feature]; 3] = [
+    &[Feature::Messages, Feature::Deferral, Feature::StateLimits],
+    &[Feature::Tasks, Feature::FanOuts],
+    &[Feature::Children, Feature::FanOuts, Feature::Messages],
+];
+
 /// The size of the definitions and the data of a run.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum Scale {
@@ -58,6 +66,8 @@ pub struct Setup {
     pub(crate) mix: Vec<Kind>,
     /// Whether the run accounts for all work. It then needs a journal and the whole feed.
     pub(crate) has_ledger: bool,
+    /// Whether the run has a focus. Its clients then look for work to do.
+    pub(crate) is_focused: bool,
     /// How a second registry differs that must have the same results.
     pub(crate) twin: Option<Variant>,
 }
@@ -68,18 +78,22 @@ impl Setup {
         let rng = &mut Rng::stream(seed, "setup");
         // Costs multiply where features meet, so a large run has most of them.
         let per_mille = if scale == Scale::Large { 850 } else { pick(rng, &[400, 600, 850]) };
-        let features: BTreeSet<Feature> =
+        let mut features: BTreeSet<Feature> =
             Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
         let has_ledger = scale == Scale::Small && rng.chance(800);
+        let focus = if has_ledger && rng.chance(600) { pick(rng, &FOCUSES) } else { &[] };
+        features.extend(focus);
+        let is_focused = !focus.is_empty();
         let twin = (scale == Scale::Small && rng.chance(250)).then(|| pick(rng, Variant::VARIANTS));
-        let machines =
-            MACHINES.map(|name| (name, definitions::draw(name, &features, scale, has_ledger, rng)));
+        let machines = MACHINES
+            .map(|name| (name, definitions::draw(name, &features, focus, scale, has_ledger, rng)));
         let limits = if scale == Scale::Small { draw_limits(rng) } else { Limits::default() };
         let mut setup = Setup {
             machines: machines.into(),
             scale,
             limits,
-            mix: draw_mix(rng),
+            mix: draw_mix(rng, is_focused),
+            is_focused,
             has_ledger,
             twin,
         };
@@ -90,10 +104,15 @@ impl Setup {
     }
 }
 
-fn draw_mix(rng: &mut Rng) -> Vec<Kind> {
+fn draw_mix(rng: &mut Rng, is_focused: bool) -> Vec<Kind> {
     // Without these, nothing would happen.
     let mut mix =
         [vec![Kind::Create; 4], vec![Kind::ProposeEvent; 30], vec![Kind::Poll; 10]].concat();
+    if is_focused {
+        mix.extend([Kind::ReportComplete, Kind::ReportFail, Kind::Retry].repeat(3));
+        mix.extend([Kind::Rerun, Kind::Resolve, Kind::Discard]);
+        mix = mix.repeat(3);
+    }
     let per_mille = pick(rng, &[200, 500, 900]);
     for kind in Kind::VARIANTS {
         if rng.chance(per_mille) {

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
-use quorate_api::task::{Lease, Task};
+use quorate_api::task::{Lease, Task, TaskStatus};
 use quorate_machine::task::{Operation, TaskReply};
 use quorate_machine::{BulkAction, Command, Filter, Remedy, Reply, Trigger, View, WebhookChange};
 use quorate_sim::rng::Rng;
@@ -41,6 +41,37 @@ pub(crate) struct Intent {
     pub(crate) id: String,
     /// Decides all other fields of the command.
     pub(crate) seed: u64,
+}
+
+impl Intent {
+    /// Changes an intent that would find nothing to do.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands cause little work")]
+    fn aim_at_work(&mut self, view: &View, rng: &mut Rng) {
+        match self.kind {
+            Kind::Poll | Kind::ReportComplete | Kind::ReportFail => {
+                let tasks = |status| {
+                    view.list_tasks(self.machine, None, Some(status), 3, None)
+                        .map(|page| page.tasks)
+                        .unwrap_or_default()
+                };
+                if let Some(task) = rng.pick(&tasks(TaskStatus::Running)) {
+                    self.id.clone_from(&task.instance);
+                    self.kind = pick(rng, &[self.kind, Kind::ReportComplete, Kind::ReportFail]);
+                } else if let Some(task) = rng.pick(&tasks(TaskStatus::Ready)) {
+                    self.id.clone_from(&task.instance);
+                    self.kind = Kind::Poll;
+                } else {
+                    self.kind = Kind::ProposeEvent;
+                }
+            }
+            Kind::ProposeEvent => match view.instance(self.machine, &self.id) {
+                Err(_) => self.kind = Kind::Create,
+                Ok(instance) if instance.is_final => self.kind = Kind::Delete,
+                Ok(_) => {}
+            },
+            _ => {}
+        }
+    }
 }
 
 /// The instance of an [`Intent`], as it is before the command.
@@ -116,6 +147,9 @@ impl Clients {
             if let Some(found) = rng.pick(&page.unwrap_or_default().0) {
                 intent.id.clone_from(&found.id);
             }
+        }
+        if setup.is_focused && rng.chance(800) {
+            intent.aim_at_work(view, rng);
         }
         if view.definition(intent.machine, None).is_err() && rng.chance(500) {
             intent.kind = Kind::Define;

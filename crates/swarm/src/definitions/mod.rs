@@ -63,6 +63,7 @@ impl Version {
 pub(crate) fn draw(
     machine: &'static str,
     features: &BTreeSet<Feature>,
+    focus: &[Feature],
     scale: Scale,
     has_journal: bool,
     rng: &mut Rng,
@@ -70,6 +71,7 @@ pub(crate) fn draw(
     let mut author = Author {
         machine,
         features,
+        focus,
         scale,
         has_journal,
         rng,
@@ -103,6 +105,8 @@ pub(crate) fn draw(
 struct Author<'a> {
     machine: &'static str,
     features: &'a BTreeSet<Feature>,
+    /// The features that are drawn twice as often.
+    focus: &'a [Feature],
     scale: Scale,
     has_journal: bool,
     rng: &'a mut Rng,
@@ -189,6 +193,7 @@ impl Author<'_> {
         per_mille: u64,
         draw: impl FnOnce(&mut Self) -> Value,
     ) -> Value {
+        let per_mille = if self.focus.contains(&feature) { 2 * per_mille } else { per_mille };
         if self.has(feature) { self.maybe(per_mille, draw) } else { Value::Null }
     }
 

@@ -120,6 +120,11 @@ impl Author<'_> {
         if self.has(Feature::Tasks) || self.has(Feature::Children) {
             on["invoke.stopped"] =
                 self.maybe(per_mille / 3, |it| it.transitions(Some("size(event.tasks)")));
+            // Most loops through this event would only take time.
+            let is_loop = on["invoke.stopped"].to_string().contains(&format!("#{path}"));
+            if is_loop && self.rng.chance(800) {
+                on["invoke.stopped"] = json!({ "assign": { "n": "size(event.tasks) % 5" } });
+            }
         }
         on["send.rejected"] = self
             .with(Feature::Messages, per_mille / 3, |it| it.transitions(Some("size(event.id)")));

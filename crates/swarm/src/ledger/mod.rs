@@ -40,7 +40,7 @@ use std::sync::Arc;
 use quorate_api::incident::{Incident, IncidentFilter, WaitingWork, WorkKind};
 use quorate_api::instance::Instance;
 use quorate_definition::Handler;
-use quorate_machine::{Command, Definition, LogPosition, Remedy, Reply, StateId, View};
+use quorate_machine::{Command, Definition, LogPosition, Registry, Remedy, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
 use strum::{IntoStaticStr, VariantArray};
@@ -239,10 +239,14 @@ impl Ledger {
         self.check_touched(view)
     }
 
+    pub(crate) fn before_wake(&mut self, registry: &Registry, entry: &Context) {
+        self.turns.before_wake(registry, entry);
+    }
+
     pub(crate) fn after_wake(&mut self, view: &View, entry: &Context) -> Check {
         self.begin(entry);
         self.follow_feed(view, None)?;
-        self.turns.check(view)?;
+        self.turns.after_wake(view)?;
         self.check_touched(view)
     }
 

@@ -17,8 +17,12 @@ use crate::definitions::MACHINES;
 
 const TRUE_REASON: &str = "at rest, each reason for waiting is true";
 
-/// A job can take this many timer entries without a trace, for example to remove items one at a time.
-const MAX_SILENT_ENTRIES_PER_JOB: u64 = 40;
+/// A job can take many timer entries without a trace, for example to remove items one at a time. After
+/// this many, a copy of the registry shows what a turn would do.
+const SILENT_ENTRIES_BEFORE_PROBE: u64 = 3;
+
+/// With three machines, this is enough for several turns, even if they share a budget.
+const MAX_MISSED_TURNS: u64 = 12;
 
 impl Ledger {
     /// Call this when the registry has no work that is due, and plans no retry of waiting work.
@@ -133,49 +137,54 @@ fn has_unfinished_items(described: &Described, backlog: &Backlog, owner: &Addres
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns(BTreeMap<&'static str, Queue>);
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Queue {
+    /// Its length before the current timer entry.
     jobs: u64,
-    incidents: u64,
-    /// The timer entries within which the queue must show some progress.
-    entries_left: u64,
+    /// The timer entries in a row that have neither shortened it nor left an event.
+    silent_entries: u64,
+    /// How many of the last ones would have shortened it, had the machine been alone.
+    missed_turns: u64,
+}
+
+fn jobs_of(view: &View, machine: &str) -> u64 {
+    view.queued_jobs().iter().find(|(name, _)| name == machine).map_or(0, |(_, jobs)| *jobs)
 }
 
 impl Turns {
-    /// Takes an event of a timer entry for the progress of the machine that has caused it.
-    pub(super) fn note_event(&mut self, address: &Address, record: &Record) {
-        self.0.remove(
-            record
-                .cause
-                .as_ref()
-                .filter(|_| record.deferred_ms.is_none())
-                .map_or(address.0, |cause| machine_named(&cause.machine)),
-        );
-    }
-
-    /// Call this after each timer entry.
-    pub(super) fn check(&mut self, view: &View) -> Check {
-        let before = std::mem::take(&mut self.0);
-        for (machine, jobs) in view.queued_jobs() {
-            if view.suspended_machines().contains(&machine) {
+    pub(super) fn before_wake(&mut self, registry: &Registry, entry: &Context) {
+        for (machine, jobs) in registry.queued_jobs() {
+            if registry.suspended_machines().contains(&machine) {
                 continue;
             }
-            let incidents = view
-                .blocked_counts()
-                .iter()
-                .find(|it| it.machine == machine)
-                .map_or(0, |it| it.incidents);
-            let stuck =
-                before.get(&*machine).filter(|it| it.jobs <= jobs && it.incidents <= incidents);
-            let entries_left =
-                stuck.map_or((jobs + 2) * MAX_SILENT_ENTRIES_PER_JOB, |it| it.entries_left - 1);
-            ensure!(
-                entries_left > 0,
-                "machines take turns",
-                "jobs do not run: {jobs} of {machine}"
-            );
-            self.0.insert(machine_named(&machine), Queue { jobs, incidents, entries_left });
+            let queue = self.0.entry(machine_named(&machine)).or_default();
+            queue.jobs = jobs;
+            queue.silent_entries += 1;
+            if queue.silent_entries > SILENT_ENTRIES_BEFORE_PROBE {
+                let mut alone = registry.clone();
+                MACHINES.iter().filter(|it| **it != machine).for_each(|it| alone.suspend(it));
+                alone.wake(entry);
+                queue.missed_turns =
+                    if jobs_of(&alone, &machine) < jobs { queue.missed_turns + 1 } else { 0 };
+            }
         }
+    }
+
+    /// Takes an event of a timer entry for the progress of its machine, and of the one that has caused it.
+    pub(super) fn note_event(&mut self, address: &Address, record: &Record) {
+        self.0.remove(address.0);
+        if let Some(cause) = &record.cause {
+            self.0.remove(&*cause.machine);
+        }
+    }
+
+    pub(super) fn after_wake(&mut self, view: &View) -> Check {
+        self.0.retain(|machine, queue| jobs_of(view, machine) >= queue.jobs);
+        ensure!(
+            self.0.values().all(|it| it.missed_turns < MAX_MISSED_TURNS),
+            "machines take turns",
+            "jobs do not run: {self:?}"
+        );
         Ok(())
     }
 }

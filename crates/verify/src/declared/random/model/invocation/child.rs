@@ -223,6 +223,9 @@ impl Model {
             let may_create = rerun || self.item_mut(id).child.is_none();
             if may_create && self.claim_place(id) && !self.start_child(id, template) {
                 self.block_item(id, Cause::Waiting(WaitReason::Limit));
+            } else if !may_create && self.item_mut(id).effect == Effect::Completed {
+                // The output that the child has left still does not fit.
+                self.raise_on_item(id, Effect::Completed, error_code::OUTPUT_INVALID);
             }
             return;
         };

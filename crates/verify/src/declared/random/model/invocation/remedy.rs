@@ -28,7 +28,8 @@ impl Model {
         let item = self.item_mut(id).clone();
         let run = &self.runs[&id.run];
         let template = &self.present_template(id.run);
-        let is_wanted = !run.is_cancelled || (run.is_abandoning() && item.child.is_none());
+        let is_wanted = !run.is_cancelled
+            || (run.is_abandoning() && item.child.is_none() && !self.is_purged(run.parent));
         match (remedy, item.task) {
             _ if !is_wanted => self.cancel_item(id),
             // Without this item, the parent would wait for ever.

@@ -48,12 +48,15 @@ impl DeferredEvents {
                     .len += 1
             }
             (
-                Command::Bulk(BulkCommand { machine, action, dry_run: false, .. }),
+                Command::Bulk(BulkCommand {
+                    machine,
+                    action: BulkAction::Propose { trigger: Trigger::Event(event), .. },
+                    dry_run: false,
+                    ..
+                }),
                 Reply::Bulk(it),
             ) => {
-                if let BulkAction::Propose { trigger: Trigger::Event(event), .. } = action {
-                    self.count(machine, event).len += it.counts.deferred;
-                }
+                self.count(machine, event).len += it.counts.deferred;
             }
             _ => {}
         }

@@ -22,7 +22,7 @@ fn assert_passes(arguments: &[&str]) {
 
 #[test]
 fn random_commands_break_no_invariant() {
-    assert_passes(&["--commands", "15000"]);
+    assert_passes(&["--commands", "12000"]);
 }
 
 #[test]

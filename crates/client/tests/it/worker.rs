@@ -125,7 +125,8 @@ async fn a_bad_handler_fails_only_its_own_task_even_if_the_hook_panics() {
     }
     let errors = std::iter::from_fn(|| errors.try_recv().ok());
     let failures = errors.filter(|error| matches!(error, WorkerError::Failed { .. }));
-    assert_eq!(failures.count(), expected.len());
+    // The task of `guarded` has completed. Its incident is that of the transition.
+    assert_eq!(failures.count(), expected.len() - 1);
 }
 
 #[tokio::test]

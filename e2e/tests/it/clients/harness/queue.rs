@@ -21,6 +21,7 @@ version = 1
 initial = "Working"
 context.script = { type = "string", default = "[[]]" }
 context.tenant = { type = "string", default = "acme" }
+context.by = { type = "list", items = "string", default = [] }
 
 [tasks.work]
 output.by = { type = "string", default = "" }
@@ -36,7 +37,9 @@ invoke.onError = [{ guard = "event.error.code == 'declined'", target = "Undoing"
 
 [states]
 Undoing.invoke = { task = "undo", input.script = "'[[]]'", onDone = "Undone" }
-Cancelling.on."invoke.stopped" = "Cancelled"
+# The tests look at the event in the history, which has only what an expression reads.
+Cancelling.on."invoke.stopped".target = "Cancelled"
+Cancelling.on."invoke.stopped".assign.by = "event.tasks.map(t, t.outcome == 'completed', t.output.by)"
 Done.type = "final"
 Undone.type = "final"
 Cancelled.type = "final"

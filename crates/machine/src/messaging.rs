@@ -52,7 +52,7 @@ impl Apply<'_> {
         let source = match &message.sender {
             Sender::Instance { origin, creating_runs } => {
                 if !creating_runs.is_empty() && self.load_current(machine, id).is_none() {
-                    self.check_children_created(origin.instance.created, creating_runs)?;
+                    self.check_children_created(origin.instance.created, creating_runs, machine)?;
                 }
                 Source::Instance(origin)
             }

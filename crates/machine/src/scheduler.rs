@@ -15,7 +15,7 @@ use crate::choice::{Choice, RunChoice};
 use crate::instance::{Apply, Database};
 use crate::invocation::Remedy;
 use crate::job::{Channel, Job};
-use crate::storage::broken_invariant;
+
 use crate::task::QueueId;
 
 /// The most machines that get a turn in one entry. Each has enough budget for a useful step.

@@ -9,7 +9,7 @@ use quorate_definition::invocation::{
 use quorate_definition::task::InputError;
 use quorate_definition::{Definition, MAX_ID_BYTES};
 
-use super::record::{Item, ItemStatus, Phase, Run, Source, Target};
+use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
 use crate::choice::{Choice, RunChoice};
 use crate::cost::WRITE_COST;
 use crate::error::{Failure, Reason, truncated};
@@ -355,15 +355,19 @@ impl Apply<'_> {
         Ok(id)
     }
 
-    /// Fails while one of these runs of `owner` has yet to create some of its children.
+    /// Fails while one of these runs of `owner` has yet to create some children of `machine`.
     pub(crate) fn check_children_created(
         &self,
         owner: EventId,
         runs: &[u64],
+        machine: &str,
     ) -> Result<(), Reason> {
         let mut runs = runs.iter().filter_map(|&number| {
             Run::read(&self.db.storage, RunKey { owner, number }, self.meter)
         });
-        runs.find(Run::has_unstarted_items).map_or(Ok(()), |run| Err(run.awaited()))
+        // The runs were chosen by name, and another state may use the same name for other work.
+        let creates = |run: &Run| matches!(&run.work, RunWork::Children { machine: own, .. } if **own == *machine);
+        runs.find(|run| creates(run) && run.has_unstarted_items())
+            .map_or(Ok(()), |run| Err(run.awaited()))
     }
 }

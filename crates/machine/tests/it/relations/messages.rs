@@ -143,3 +143,17 @@ fn a_loop_of_messages_delays_no_other_machine() {
     machines.delete("echo/e");
     assert_eq!(machines.driver.registry.wake_at_ms(), None);
 }
+
+#[test]
+fn a_message_does_not_wait_for_tasks_that_share_their_name_with_children() {
+    let parent = r#"
+        states.A.invoke = { task = "work", name = "child", forEach = "2", maxConcurrency = 1 }
+        states.A.on.tell.send = { machine = "child", id = "id", event = "finish", create = true }
+        states.A.on.next = "B"
+        states.B.invoke = { machine = "child", id = "id" }
+    "#;
+    let mut machines = Machines::new(&[("child", super::CHILD), ("parent", parent)]);
+    machines.create("parent/p", json!({}));
+    machines.propose("parent/p tell");
+    assert_eq!(machines.count("child"), 1);
+}

@@ -170,13 +170,13 @@ pub struct ReportResult {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ReportStatus {
-    /// The task has ended, and `onDone` was taken if there is one.
+    /// The task has ended, and its invocation has the output.
     Completed,
     /// The task will get another attempt.
     Retrying,
     /// The task was given back.
     Released,
-    /// That was the last attempt, and `onError` was taken.
+    /// That was the last attempt, and the definition handles the failure.
     Handled,
     /// The task waits for an operator.
     Failed,

@@ -147,7 +147,7 @@ fn a_loop_of_messages_delays_no_other_machine() {
 #[test]
 fn a_message_does_not_wait_for_tasks_that_share_their_name_with_children() {
     let parent = r#"
-        states.A.invoke = { task = "work", name = "child", forEach = "2", maxConcurrency = 1 }
+        states.A.invoke = { task = "work", name = "child", forEach = "2", input.n = "item", maxConcurrency = 1 }
         states.A.on.tell.send = { machine = "child", id = "id", event = "finish", create = true }
         states.A.on.next = "B"
         states.B.invoke = { machine = "child", id = "id" }

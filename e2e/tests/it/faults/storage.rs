@@ -240,7 +240,7 @@ fn expect(cluster: &Cluster, node: usize, path: &str, expected: u16) -> String {
     response
 }
 
-/// Every record still has two good copies. A read, the scrub and `storage verify` each find one bit.
+/// Every record still has two good copies.
 #[test]
 fn a_cluster_with_a_flipped_bit_on_each_node_repairs_itself() {
     let mut cluster = start(3);
@@ -256,23 +256,15 @@ fn a_cluster_with_a_flipped_bit_on_each_node_repairs_itself() {
     assert!(!output.status.success() && text(&output).contains(&names[0]), "{}", text(&output));
     (0..3).for_each(|node| cluster.start_node(node).unwrap());
     (0..3).for_each(|node| cluster.wait_ready(node).unwrap());
-    let wait_for_repair = |cluster: &Cluster, node: usize| {
-        cluster.wait_log(node, &format!("{} is damaged", names[node])).unwrap();
-        cluster.wait_log(node, "repaired the store").unwrap();
-        expect(cluster, node, &history(node), 200);
-    };
 
     let response = expect(&cluster, 0, &history(0), 503);
     assert!(response.contains("not_ready") && response.contains("storage"), "{response}");
-    wait_for_repair(&cluster, 0);
-
-    let scrubbing = SETTINGS.replace(r#"scrub_rate = "1""#, r#"scrub_rate = "64MiB""#);
-    cluster.reconfigure(1, scrubbing.leak()).unwrap();
-    wait_for_repair(&cluster, 1);
-
-    let output = cluster.cli(&["storage", "verify"]).unwrap();
-    assert!(!output.status.success() && text(&output).contains(&names[2]), "{}", text(&output));
-    wait_for_repair(&cluster, 2);
+    // The other nodes may already have met their own damage, while reading for the first one.
+    for (node, name) in names.iter().enumerate() {
+        expect(&cluster, node, &history(node), 200);
+        cluster.wait_log(node, &format!("{name} is damaged")).unwrap();
+        cluster.wait_log(node, "repaired the store").unwrap();
+    }
 
     run(&cluster.endpoints(), &["storage", "verify"]);
     for node in 0..3 {
@@ -281,6 +273,27 @@ fn a_cluster_with_a_flipped_bit_on_each_node_repairs_itself() {
     }
     cluster.stop(0).unwrap();
     assert!(verify_directory(&cluster).status.success());
+}
+
+#[test]
+fn verification_and_the_scrub_each_find_a_bit_that_nobody_reads() {
+    for is_scrubbing in [false, true] {
+        let mut cluster = start(1);
+        fill(&cluster);
+        cluster.stop(0).unwrap();
+        let name = flip_bit(&cluster, 0, 9, true);
+        cluster.start_node(0).unwrap();
+        cluster.wait_ready(0).unwrap();
+        assert_eq!(count_in_log(&cluster, 0, "is damaged"), 0);
+        if is_scrubbing {
+            let settings = SETTINGS.replace(r#"scrub_rate = "1""#, r#"scrub_rate = "64MiB""#);
+            cluster.reconfigure(0, settings.leak()).unwrap();
+        } else {
+            let output = cluster.cli(&["storage", "verify"]).unwrap();
+            assert!(!output.status.success() && text(&output).contains(&name), "{}", text(&output));
+        }
+        cluster.wait_log(0, &format!("{name} is damaged")).unwrap();
+    }
 }
 
 #[test]

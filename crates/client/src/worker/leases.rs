@@ -98,10 +98,10 @@ pub(super) struct HeldLease {
     next_renewal: Alarm,
 }
 
-/// The server's last word on a lease, by the local clock. It includes the attempt's timeout.
+/// What the last response says about a lease, by the local clock. It includes the attempt's timeout.
 #[derive(Clone, Copy, Debug)]
 struct Validity {
-    /// Until then, the lease certainly has not run out, and the word is recent.
+    /// Until then, the lease certainly has not run out, and a handler may start without a renewal.
     fresh_until: Instant,
     /// By then, the lease has certainly run out.
     expires_at: Instant,

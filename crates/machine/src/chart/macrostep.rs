@@ -116,10 +116,9 @@ impl<'a> Macrostep<'a> {
         self.finish()
     }
 
-    /// Goes on as if the leaf had just been entered, for an instance that has migrated into it.
-    pub(crate) fn resume(mut self) -> Result<StateChange, Reason> {
-        let leaf = self.definition.node(self.change.to);
-        self.done.extend(leaf.parent.filter(|_| leaf.is_final));
+    /// Takes the transitions that a migration has enabled. `done` is the state that it has finished.
+    pub(crate) fn resume(mut self, done: Option<StateId>) -> Result<StateChange, Reason> {
+        self.done.extend(done);
         self.finish()
     }
 

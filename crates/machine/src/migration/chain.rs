@@ -12,7 +12,7 @@ use crate::catalog::Machine;
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
-use crate::instance::{Instance, Leaf, MigratingInstance};
+use crate::instance::{ActiveRun, Instance, Leaf, MigratingInstance};
 use crate::invocation::RunChanges;
 use crate::time_zone::TimeZones;
 
@@ -199,17 +199,16 @@ impl Circumstances<'_> {
         // The new version may lack the last of the invocations that the state was waiting for.
         let runs = RunChanges::in_migration(instance, definition, migrated.state, None);
         runs.check_outputs(instance, definition)?;
-        let is_done = runs.is_done(definition, migrated.state);
-        if !is_done && !definition.may_continue(migrated.state) {
+        let leaf = definition.node(migrated.state);
+        let done = (runs.is_done(definition, migrated.state).then_some(migrated.state))
+            .or(leaf.parent.filter(|_| leaf.is_final))
+            .filter(|_| !has_handled_done(instance));
+        if done.is_none() && !definition.may_continue(migrated.state) {
             return Ok(migrated);
         }
         self.meter.start_instance();
         let eval = self.eval_context(migrated.state, &migrated.context);
-        let mut step = Macrostep::new(definition, &eval, Mode::Proposed);
-        if is_done {
-            step.raise_done();
-        }
-        let change = step.resume()?;
+        let change = Macrostep::new(definition, &eval, Mode::Proposed).resume(done)?;
         change.update_timers(definition, &mut migrated.timers);
         migrated.state = change.to;
         migrated.exited = change.exited;
@@ -222,6 +221,19 @@ impl Circumstances<'_> {
         }
         Ok(migrated)
     }
+}
+
+/// Whether an instance rests in a finished state whose `onDone` has had its chance. Another done event
+/// would repeat the assignments and the messages of an `onDone` without a target.
+fn has_handled_done(Instance { record, definition, .. }: &Instance<'_>) -> bool {
+    let leaf = definition.node(record.state);
+    if let Some(parent) = leaf.parent.filter(|_| leaf.is_final) {
+        return !definition.node(parent).on_done.is_empty();
+    }
+    let is_pending = |run: &ActiveRun| {
+        !run.is_finished && definition.invocation(run.id).state == Some(record.state)
+    };
+    !leaf.on_done.is_empty() && !record.runs.active.iter().any(is_pending)
 }
 
 /// The `migrate` rules of `new`, if they apply to the version `old`.

@@ -250,3 +250,21 @@ fn an_imported_cancellation_sends_a_message_only_about_work_that_has_run_here() 
         assert_eq!(machines.count("child"), u64::from(has_run));
     }
 }
+
+#[test]
+fn a_migration_does_not_repeat_the_on_done_of_a_state() {
+    for keys in [
+        "invoke = [{ task = 'work' }]",
+        "initial = 'B'\nstates.B.invoke = { task = 'work', onDone = 'C' }\nstates.C.type = 'final'",
+    ] {
+        let chart = format!(
+            "context.n = {{ type = 'int', default = 0 }}\n[states.A]\nonDone.assign.n = 'ctx.n + 1'\n{keys}"
+        );
+        let mut machines = Machines::new(&[("m", &chart)]);
+        machines.create("m/p", json!({}));
+        let task = machines.poll("m/work").remove(0);
+        machines.report("m", &task, json!({ "action": "complete" }));
+        machines.upgrade("m", &chart);
+        assert_eq!(machines.field("m/p", "n"), 1, "{keys}");
+    }
+}

@@ -107,9 +107,11 @@ impl Macrostep {
     }
 
     /// Goes on as if the leaf had just been entered, after a migration.
-    pub(super) fn resume(mut self) -> Result<Macrostep, RejectionCode> {
+    pub(super) fn resume(mut self, has_handled_done: bool) -> Result<Macrostep, RejectionCode> {
         let Instance { chart, leaf, .. } = &self.instance;
-        if chart.states[leaf].is_final {
+        if has_handled_done {
+            self.done.clear();
+        } else if chart.states[leaf].is_final {
             self.done.push_back(parent(leaf).to_owned());
         }
         self.settle()

@@ -10,7 +10,7 @@ use super::coverage::{
 };
 use super::macrostep::Macrostep;
 use super::{Instance, Model, Outcome, RunningTimer, text};
-use crate::declared::random::chart::{Chart, RETAIN, Schedule, Timer, lineage};
+use crate::declared::random::chart::{Chart, RETAIN, Schedule, Timer, lineage, parent};
 
 /// Where a migration continues: after the instance of this version with this `entered`.
 pub(super) type MigrationCursor = (u64, u64);
@@ -53,6 +53,12 @@ impl Model {
     }
 
     fn migrate_to_newest(&mut self, mut instance: Instance) -> Result<Macrostep, RejectionCode> {
+        let has_on_done = |path: &str| !instance.chart.states[path].on_done.is_empty();
+        let has_handled_done = if instance.chart.states[&instance.leaf].is_final {
+            has_on_done(parent(&instance.leaf))
+        } else {
+            has_on_done(&instance.leaf) && self.is_leaf_done(&instance)
+        };
         // The new version may have corrected a blocked timer, so that timer is due again.
         for timer in self.blocked_timers(instance.address()) {
             instance.revive(timer);
@@ -63,8 +69,8 @@ impl Model {
             }
         }
         Macrostep::new(&instance, self.now_ms)
-            .with_leaf_done(self.is_done_after_migration(&instance))
-            .resume()
+            .with_leaf_done(self.is_leaf_done(&instance))
+            .resume(has_handled_done)
     }
 
     fn migrate_once(

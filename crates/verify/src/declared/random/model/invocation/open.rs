@@ -78,11 +78,8 @@ impl Model {
         (kept, unmatched)
     }
 
-    /// Whether a migration leaves an instance in a leaf whose invocations have all ended.
-    pub(in crate::declared::random::model) fn is_done_after_migration(
-        &self,
-        instance: &Instance,
-    ) -> bool {
+    /// Whether an instance, which may be migrating, is in a leaf whose invocations have all ended.
+    pub(in crate::declared::random::model) fn is_leaf_done(&self, instance: &Instance) -> bool {
         let (kept, _) = self.match_runs(instance, &BTreeSet::new());
         let ended = kept
             .iter()

@@ -200,7 +200,7 @@ impl Apply<'_> {
             (_, Remedy::Resolve(_)) => return Err(Reason::NeedsNoOutput.into()),
             (Some(job), Remedy::Retry { .. }) => self.run_job(&owner.machine, job, Some(hold)),
             (None, Remedy::Retry { .. }) => return Err(Reason::CannotRetry.into()),
-            (Some(Job::RetryStep(_, step)), Remedy::Discard) => self.discard_step(owner, step),
+            (Some(Job::RetryStep(_)), Remedy::Discard) => self.discard_step(owner, hold)?,
             (_, Remedy::Discard) => self.blocked_mut().lift(&owner.machine, Some(hold)),
         }
         if let Some(again) = self.read_incident(&owner.machine, number) {

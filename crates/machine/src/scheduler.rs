@@ -181,7 +181,7 @@ impl Apply<'_> {
             Job::AdvanceRun(key) => self.advance_run(key, hold),
             Job::CancelChild(key) => self.cancel_child(key),
             Job::RepairItem(key) => self.continue_retry(key),
-            Job::RetryStep(address, step) => self.retry_step(&address, step),
+            Job::RetryStep(address) => self.retry_step(&address, hold.expect("it is never queued")),
             Job::DropDeferred(address) => self.drop_deferred(&address),
             Job::Drain(channel) => self.drain(machine, channel),
             Job::EraseIncidents { id, last } => self.erase_incidents(machine, id, last),

@@ -56,6 +56,7 @@ pub(crate) use self::record::{ActiveRun, Instance, Runs};
 pub(crate) use self::relations::{LinkStatus, ParentLink};
 pub(crate) use self::reply::Accepted;
 pub use self::reply::{Committed, Created, Deferred, Deleted, Ignored};
+pub(crate) use self::stalled::Stalled;
 pub(crate) use self::write::{MigratingInstance, NewInstance};
 use crate::blocked::BlockedWork;
 use crate::catalog::{Catalog, Machine, MachineId};

@@ -26,6 +26,10 @@ impl Instance<'_> {
         self.stalled_steps().iter().find(|stalled| stalled.step == step).copied()
     }
 
+    pub(crate) fn stalled_by(&self, hold: Hold) -> Option<Stalled> {
+        self.stalled_steps().iter().find(|stalled| stalled.hold.number == hold.number).copied()
+    }
+
     pub(crate) fn stalled_steps(&self) -> &[Stalled] {
         &self.record.relations().stalled
     }
@@ -54,7 +58,7 @@ impl Apply<'_> {
         reason: Reason,
     ) {
         let previous = instance.stalled(step).map(|stalled| stalled.hold);
-        let job = Job::RetryStep(instance.address(), step);
+        let job = Job::RetryStep(instance.address());
         let hold = self.blocked_mut().set_aside(
             subject,
             Some(job),

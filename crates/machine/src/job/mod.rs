@@ -34,8 +34,8 @@ pub(crate) enum Job {
     CancelChild(ItemKey),
     /// Repairs an item that has failed. An operator starts this job, which may then wait for a place.
     RepairItem(ItemKey),
-    /// Tries a step of an instance again.
-    RetryStep(Address, Step),
+    /// Tries a step of an instance again. It is always blocked, and its hold identifies the step.
+    RetryStep(Address),
     /// Removes the deferred events of a deleted instance.
     DropDeferred(Address),
     /// Runs the jobs that a waiting job has held up.

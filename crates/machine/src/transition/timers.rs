@@ -5,12 +5,13 @@ use std::sync::Arc;
 use quorate_api::incident::WorkKind;
 use quorate_definition::TimerKind;
 
+use crate::blocked::Hold;
 use crate::chart::{Cause, Expiry, RunningTimer, Trigger, timers};
 use crate::choice::{Choice, InstanceChoice, InstanceName};
 use crate::cost::{MACROSTEP_BUDGET, SEEK_COST, WRITE_COST};
 use crate::error::{Failure, Reason};
 use crate::events::{Address, Details};
-use crate::instance::{Apply, Instance};
+use crate::instance::{Apply, Instance, Stalled};
 use crate::job::Step;
 use crate::storage::key::text_of;
 
@@ -230,7 +231,7 @@ impl Apply<'_> {
     }
 
     /// Does [`Job::RetryStep`].
-    pub(crate) fn retry_step(&mut self, address: &Address, step: Step) {
+    pub(crate) fn retry_step(&mut self, address: &Address, hold: Hold) {
         (self.on_step)(Choice::Instance(address.name(), InstanceChoice::CatchUp));
         let now_ms = self.entry.timestamp_ms;
         let Some(instance) =
@@ -239,12 +240,10 @@ impl Apply<'_> {
             return;
         };
         // An overdue timer may just have left the state.
-        let Some(stalled) = instance.stalled(step) else { return };
+        let Some(Stalled { step, timer, .. }) = instance.stalled_by(hold) else { return };
         (self.on_step)(Choice::Instance(address.name(), instance.retry_of(step)));
         match step {
-            Step::Timer(_) => {
-                self.fire_timer(instance, stalled.timer.expect("the step is a timer"), false)
-            }
+            Step::Timer(_) => self.fire_timer(instance, timer.expect("the step is a timer"), false),
             Step::Stopped => self.with_entry(&self.anonymous_entry()).deliver_stopped(instance),
             Step::Deferred => {
                 instance.set_deferred_due_ms(Some(now_ms));
@@ -254,12 +253,15 @@ impl Apply<'_> {
     }
 
     /// Gives up a step that is an incident.
-    pub(crate) fn discard_step(&mut self, address: &Address, step: Step) {
-        let Some(instance) = &mut self.load_at(address) else { return };
-        self.lift_stalled(instance, |other| other == step);
+    pub(crate) fn discard_step(&mut self, address: &Address, hold: Hold) -> Result<(), Reason> {
+        let instance =
+            &mut self.db.load_at(address, self.meter).expect("its deletion lifts the hold");
+        let step = instance.stalled_by(hold).expect("the instance keeps the hold").step;
         if step == Step::Stopped {
-            self.consume_stopped(instance);
+            return Err(Reason::CannotDiscard);
         }
+        self.lift_stalled(instance, |other| other == step);
         self.save_without_revision(instance);
+        Ok(())
     }
 }

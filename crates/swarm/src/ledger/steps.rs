@@ -44,9 +44,6 @@ struct Stopped {
 
 impl Steps {
     pub(super) fn discard(&mut self, name: &str) {
-        if name == STOPPED_EVENT {
-            self.excuse_stopped();
-        }
         if let Some(timer) = self.timers.get_mut(name) {
             timer.is_excused = true;
         }

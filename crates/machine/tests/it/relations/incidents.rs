@@ -155,7 +155,8 @@ fn only_an_item_can_be_resolved() {
 
 #[test]
 fn discarded_work_is_never_done() {
-    for kind in ["timer", "transition", "message", "deferred_event"] {
+    assert_eq!(with_incident("transition").discard("m"), "0 repaired, conflict");
+    for kind in ["timer", "message", "deferred_event"] {
         let mut machines = with_incident(kind);
         machines.propose("m/p fix");
         assert_eq!(machines.discard("m"), "1 repaired", "{kind}");

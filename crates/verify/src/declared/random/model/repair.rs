@@ -78,7 +78,9 @@ impl Model {
         match (work, remedy) {
             (Work::Item(item), _) => self.remedy_item(*item, remedy),
             (Work::Run(number), _) => self.remedy_run(*number, remedy),
-            (_, Remedy::Resolve(_)) | (Work::Timeout(_), Remedy::Retry { .. }) => {}
+            (_, Remedy::Resolve(_))
+            | (Work::Timeout(_), Remedy::Retry { .. })
+            | (Work::Stopped(_), Remedy::Discard) => {}
             (Work::Message(number), Remedy::Retry { .. }) => self.resend(*number),
             (_, Remedy::Retry { .. }) => {
                 // The model has caught up already, and needs no choice to know what to retry.
@@ -94,8 +96,6 @@ impl Model {
         self.blocked.remove(work);
         if let Work::Message(number) = work {
             self.messages.remove(number);
-        } else if let Work::Stopped(owner) = work {
-            self.instance_mut(owner.key).invocations.forget_stopped();
         }
     }
 }

@@ -138,9 +138,7 @@ impl Model {
                         .find(|it| it.state == *state && it.name == name)?
                         .work(owner),
                 };
-                // Overdue timers come first, and may just have made the step an incident.
-                let blocked = self.blocked.get(&work)?;
-                (blocked.cause.passes() || blocked.tried_ms == self.now_ms).then_some(work)
+                self.is_waiting(&work).then_some(work)
             }
             Step::Deliver(ref chosen) => self.find_message(chosen, false),
             Step::Return(ref chosen) => self.find_message(chosen, true),

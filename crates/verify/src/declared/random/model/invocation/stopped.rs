@@ -13,7 +13,7 @@ use crate::declared::random::model::{Instance, Model};
 use crate::declared::random::observe::{Cause, Subject};
 
 impl Invocations {
-    pub(in crate::declared::random::model) fn forget_stopped(&mut self) {
+    fn forget_stopped(&mut self) {
         self.stopped.clear();
         self.awaits_stopped = false;
     }

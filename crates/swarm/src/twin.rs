@@ -159,7 +159,7 @@ impl Twin {
                     && instance.changed_ms + LOOP_PAUSE_MS >= entry.timestamp_ms)
                 || (instance.is_final && !instance.timers.is_empty())
                 || instance.incidents.len() >= 20
-                || kinds.any(|kind| matches!(kind, WorkKind::Timer | WorkKind::Transition))
+                || kinds.any(|kind| kind == WorkKind::Transition)
                 || instance
                     .deferred
                     .iter()

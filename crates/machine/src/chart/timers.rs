@@ -166,42 +166,52 @@ pub(crate) struct Migrating<'a> {
     pub(crate) assigns: bool,
 }
 
-/// Returns the timers of an instance that migrates to `eval.state` of `new`. `rename` translates
-/// the path of an old state.
-///
-/// A timer continues the old one with the same name in the corresponding state: it keeps its start,
-/// or stays spent, but the new version decides how long it lasts. Other timers start now, and so
-/// does a repeating one whose schedule has changed. Fails if such a schedule is invalid.
-pub(crate) fn migrate<'a>(
-    old: &Migrating<'a>,
-    new: &Definition,
-    eval: &EvalContext<'_>,
-    rename: impl Fn(&'a str) -> Cow<'a, str>,
-) -> Result<Timers, Reason> {
-    let corresponds = |before: &Timer, after: &Timer| {
-        before.name == after.name
-            && match (before.state, after.state) {
-                (Some(from), Some(to)) => {
-                    let from = old.definition.state_name(from);
-                    let to = new.state_name(to);
-                    from == to || rename(from) == to
+impl<'a> Migrating<'a> {
+    /// Finds the old timer that the timer `id` continues in `leaf` of `new`: the one with the same name in
+    /// the corresponding state. `rename` translates the path of an old state.
+    pub(crate) fn predecessor(
+        &self,
+        new: &Definition,
+        leaf: StateId,
+        id: TimerId,
+        rename: impl Fn(&'a str) -> Cow<'a, str>,
+    ) -> Option<TimerId> {
+        let corresponds = |before: &Timer, after: &Timer| {
+            before.name == after.name
+                && match (before.state, after.state) {
+                    (Some(from), Some(to)) => {
+                        let from = self.definition.state_name(from);
+                        let to = new.state_name(to);
+                        from == to || rename(from) == to
+                    }
+                    (from, to) => from == to,
                 }
-                (from, to) => from == to,
-            }
-    };
-    // The leaves correspond whatever their paths, unless the old timer has moved to a parent.
-    let moves_with_leaf = |before: &Timer, after: &Timer| {
-        before.name == after.name
-            && (before.state, after.state) == (Some(old.state), Some(eval.state))
-            && !new.timers(eval.state).any(|other| corresponds(before, new.timer(other)))
-    };
-    let predecessor = |id: TimerId| {
+        };
+        // The leaves correspond whatever their paths, unless the old timer has moved to a parent.
+        let moves_with_leaf = |before: &Timer, after: &Timer| {
+            before.name == after.name
+                && (before.state, after.state) == (Some(self.state), Some(leaf))
+                && !new.timers(leaf).any(|other| corresponds(before, new.timer(other)))
+        };
         let find = |is_match: &dyn Fn(&Timer, &Timer) -> bool| {
-            let mut timers = old.definition.timers(old.state);
-            timers.find(|it| is_match(old.definition.timer(*it), new.timer(id)))
+            let mut timers = self.definition.timers(self.state);
+            timers.find(|it| is_match(self.definition.timer(*it), new.timer(id)))
         };
         find(&corresponds).or_else(|| find(&moves_with_leaf))
-    };
+    }
+}
+
+/// Returns the timers of an instance that migrates to `eval.state` of `new`.
+///
+/// A timer that has a [`predecessor`](Migrating::predecessor) continues it: it keeps its start,
+/// or stays spent, but the new version decides how long it lasts. Other timers start now, and so
+/// does a repeating one whose schedule has changed. Fails if such a schedule is invalid.
+pub(crate) fn migrate(
+    old: &Migrating<'_>,
+    new: &Definition,
+    eval: &EvalContext<'_>,
+    predecessor: impl Fn(TimerId) -> Option<TimerId>,
+) -> Result<Timers, Reason> {
     let start_at = |now_ms, id| start(new, &EvalContext { now_ms, ..*eval }, id);
     let not_past =
         |timer: RunningTimer| RunningTimer { at_ms: timer.at_ms.max(eval.now_ms), ..timer };

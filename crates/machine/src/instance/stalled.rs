@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_api::incident::{IncidentAction, WorkKind};
+use quorate_definition::TimerId;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Apply;
@@ -19,6 +20,18 @@ pub(crate) struct Stalled {
     pub(crate) hold: Hold,
     /// If the step is a timer, that timer as it was when it expired.
     pub(crate) timer: Option<RunningTimer>,
+}
+
+impl Stalled {
+    /// Translates the step for another version. Returns `None` if it is a timer that has no `successor`.
+    pub(crate) fn migrated(
+        self,
+        successor: impl Fn(TimerId) -> Option<TimerId>,
+    ) -> Option<Stalled> {
+        let Some(timer) = self.timer else { return Some(self) };
+        let id = successor(timer.id)?;
+        Some(Stalled { step: Step::Timer(id), timer: Some(RunningTimer { id, ..timer }), ..self })
+    }
 }
 
 impl Instance<'_> {
@@ -79,6 +92,16 @@ impl Apply<'_> {
         let Some(relations) = &mut instance.record.relations else { return };
         for stalled in relations.stalled.extract_if(.., |stalled| is_over(stalled.step)) {
             self.blocked_mut().lift(instance.definition.name(), Some(stalled.hold));
+        }
+    }
+
+    /// Gives a migrating instance the steps that its new version has kept, and cancels the others.
+    pub(super) fn replace_stalled(&mut self, instance: &mut Instance<'_>, kept: Vec<Stalled>) {
+        let Some(relations) = &mut instance.record.relations else { return };
+        for old in std::mem::replace(&mut relations.stalled, kept) {
+            if instance.stalled_by(old.hold).is_none() {
+                self.blocked_mut().lift(instance.definition.name(), Some(old.hold));
+            }
         }
     }
 

@@ -12,6 +12,7 @@ use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 use super::apply::Apply;
 use super::record::{Instance, InstanceRecord, Runs, instance_key};
 use super::relations::ParentLink;
+use super::stalled::Stalled;
 use crate::catalog::MachineId;
 use crate::chart::{Cause, Outgoing, StateChange, Timers, Trigger};
 use crate::cost::WRITE_COST;
@@ -43,6 +44,7 @@ pub(crate) struct MigratingInstance {
     pub(crate) context: Box<[Data]>,
     pub(crate) ended_ms: u64,
     pub(crate) timers: Timers,
+    pub(crate) stalled: Vec<Stalled>,
     /// The outermost of the states to which the migration led that an eventless transition has
     /// left.
     pub(crate) exited: Option<StateId>,
@@ -165,6 +167,7 @@ impl Apply<'_> {
 
         instance.set_version(self.db.catalog.known(instance.definition.name()).latest_version());
         instance.set_context(to.context);
+        self.replace_stalled(instance, to.stalled);
 
         let record = &mut instance.record;
         record.state = to.state;

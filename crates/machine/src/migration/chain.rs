@@ -98,14 +98,13 @@ impl<'a> Chain<'a> {
             zones,
             meter: &own,
         };
-        // The new version may have corrected a timer that has failed, so that timer is due again.
-        let mut timers = record.timers.clone();
-        timers.extend(instance.stalled_steps().iter().filter_map(|stalled| stalled.timer));
+
         let start = MigratingInstance {
             state: record.state,
             context: record.context.clone(),
             ended_ms: record.ended_ms,
-            timers,
+            timers: record.timers.clone(),
+            stalled: instance.stalled_steps().to_vec(),
             exited: None,
             messages: Vec::new(),
         };
@@ -172,7 +171,12 @@ impl Circumstances<'_> {
             assigns: rules.is_some_and(|rules| !rules.assign.is_empty()),
         };
         let eval = self.eval_context(state, &context);
-        let timers = timers::migrate(&before, new, &eval, |path| renamed_state(old, new, path))?;
+        let predecessor =
+            |id| before.predecessor(new, state, id, |path| renamed_state(old, new, path));
+        let timers = timers::migrate(&before, new, &eval, predecessor)?;
+        let successor = |id| new.timers(state).find(|later| predecessor(*later) == Some(id));
+        let stalled = from.stalled.iter().filter_map(|it| it.migrated(successor)).collect();
+        self.meter.charge(from.stalled.len() * new.timers(state).count());
         let ended_ms = match (old.is_final(from.state), new.is_final(state)) {
             (_, false) => 0,
             (false, true) => self.now_ms,
@@ -183,6 +187,7 @@ impl Circumstances<'_> {
             context,
             ended_ms,
             timers,
+            stalled,
             exited: None,
             messages: Vec::new(),
         })

@@ -138,13 +138,13 @@ impl Apply<'_> {
         self.save_revision(instance, kind, details);
     }
 
-    /// Forgets the blocked timers whose state was left. A migration has made all of them due again.
+    /// Forgets the blocked timers whose state was left.
     fn lift_stopped_timers(&mut self, instance: &mut Instance<'_>, revision: RevisionKind<'_>) {
         if instance.stalled_steps().is_empty() {
             return;
         }
         let definition = Arc::clone(&instance.definition);
-        let stops_all = instance.is_final() || matches!(revision, RevisionKind::Migration { .. });
+        let stops_all = instance.is_final();
         self.lift_stalled(instance, |step| {
             let Step::Timer(id) = step else { return false };
             stops_all

@@ -348,20 +348,39 @@ fn all_ancestors_show_an_incident_until_they_stop_waiting() {
 }
 
 #[test]
-fn a_migration_makes_a_failed_timer_and_invoke_stopped_due_again() {
-    for kind in ["timer", "transition"] {
-        let mut machines = with_incident(kind);
-        machines.upgrade("m", FAULTY);
-        assert_eq!(machines.get("m/p").incidents.len(), 1, "{kind}");
-        machines.upgrade("m", &FAULTY.replace("1 / ctx.n", "1"));
-        assert_eq!(machines.state("m/p"), "Done", "{kind}");
-        assert_eq!(machines.incidents("m"), "");
+fn a_migration_delivers_a_failed_invoke_stopped_again() {
+    let mut machines = with_incident("transition");
+    machines.upgrade("m", FAULTY);
+    assert_eq!(machines.get("m/p").incidents.len(), 1);
+    machines.upgrade("m", &FAULTY.replace("1 / ctx.n", "1"));
+    assert_eq!(machines.state("m/p"), "Done");
+    assert_eq!(machines.incidents("m"), "");
+}
+
+#[test]
+fn a_timer_keeps_its_incident_in_each_version_that_has_the_timer() {
+    for (key, name, fired) in [("delay", "tick", 1), ("every", "tick", 1), ("every", "other", 0)] {
+        let mut machines =
+            timed(&format!("after.tick = {{ {key} = '1s', assign.fired = '1 / ctx.n' }}"));
+        machines.wait(1_000);
+        let corrected = format!(
+            "after.1h = 'Late'\nafter.{name} = {{ {key} = '9s', assign.fired = 'ctx.fired + 1' }}"
+        );
+        machines.upgrade("m", &timed_chart(&corrected));
+        assert_eq!(machines.retry("m"), format!("{fired} repaired"), "{key} {name}");
+        assert_eq!(machines.field("m/p", "fired"), fired);
     }
 }
 
 /// Has the instance `m/p`, whose state `A` has these keys.
 fn timed(keys: &str) -> Machines {
-    let chart = format!(
+    let mut machines = Machines::new(&[("m", &timed_chart(keys))]);
+    machines.create("m/p", json!({}));
+    machines
+}
+
+fn timed_chart(keys: &str) -> String {
+    format!(
         r#"
         context.n = {{ type = "int", default = 0 }}
         context.fired = {{ type = "int", default = 0 }}
@@ -370,10 +389,7 @@ fn timed(keys: &str) -> Machines {
         [states.A]
         {keys}
         "#
-    );
-    let mut machines = Machines::new(&[("m", &chart)]);
-    machines.create("m/p", json!({}));
-    machines
+    )
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_machine::{RejectionCode, Reply};
 
+use super::blocked::Work;
 use super::coverage::{
     MIGRATED_AND_SETTLED, MIGRATED_SPENT_TIMER, MIGRATED_TIMER, MIGRATED_TWICE, MIGRATION_FAILED,
     MIGRATION_RESUMED,
@@ -59,18 +60,41 @@ impl Model {
         } else {
             has_on_done(&instance.leaf) && self.is_leaf_done(&instance)
         };
-        // The new version may have corrected a blocked timer, so that timer is due again.
-        for timer in self.blocked_timers(instance.address()) {
-            instance.revive(timer);
-        }
+        let owner = instance.address();
+        let mut blocked: Vec<_> =
+            self.blocked_timers(owner).map(|it| (it.work(owner), Some(it.clone()))).collect();
         for chart in self.versions(instance.key.machine).to_vec() {
             if chart.version > instance.chart.version {
-                instance = self.migrate_once(&instance, chart)?;
+                let new = self.migrate_once(&instance, chart)?;
+                for (_, timer) in &mut blocked {
+                    *timer = timer.take().and_then(|timer| successor(&instance, &new, timer));
+                }
+                instance = new;
             }
         }
-        Macrostep::new(&instance, self.now_ms)
+        let step = Macrostep::new(&instance, self.now_ms)
             .with_leaf_done(self.is_leaf_done(&instance))
-            .resume(has_handled_done)
+            .resume(has_handled_done)?;
+        self.move_blocked_timers(blocked);
+        Ok(step)
+    }
+
+    /// Gives each blocked timer its place in the new version, or cancels it if it has none.
+    fn move_blocked_timers(&mut self, timers: Vec<(Work, Option<RunningTimer>)>) {
+        // One timer can take the place of another, so all are removed first.
+        let mut kept = Vec::new();
+        for (work, timer) in timers {
+            let blocked = self.blocked.remove(&work).expect("it is blocked");
+            let id = self.incident_ids.remove(&work);
+            kept.extend(timer.map(|timer| (timer, blocked, id)));
+        }
+        for (timer, blocked, id) in kept {
+            let work = timer.work(blocked.owner);
+            self.incident_ids.remove(&work);
+            self.incident_ids.extend(id.map(|id| (work.clone(), id)));
+            self.expired_timers.insert(work.clone(), timer);
+            self.blocked.insert(work, blocked);
+        }
     }
 
     fn migrate_once(
@@ -154,4 +178,12 @@ fn predecessor<'a>(old: &'a Instance, new: &Instance, path: &str, name: &str) ->
             && !new.chart.active(&new.leaf).any(|to| corresponds(&old.leaf, to));
         moves_with_leaf.then_some(old.leaf.as_str())
     })
+}
+
+fn successor(old: &Instance, new: &Instance, timer: RunningTimer) -> Option<RunningTimer> {
+    let state = new.chart.active(&new.leaf).find(|path| {
+        schedule_of(new, path, timer.name).is_some()
+            && predecessor(old, new, path, timer.name) == Some(&timer.state)
+    })?;
+    Some(RunningTimer { state: state.to_owned(), ..timer })
 }

@@ -520,9 +520,7 @@ impl Model {
             self.blocked.remove(&Work::Stopped(new.address()));
         }
         self.cancel_blocked_timers(new.address(), |state| {
-            has_migrated
-                || step.entered.contains(state)
-                || new.chart.active(&new.leaf).all(|path| path != state)
+            step.entered.contains(state) || new.chart.active(&new.leaf).all(|path| path != state)
         });
         self.release_deferred(&mut new, has_moved);
         let messages = if new.is_imported { Vec::new() } else { step.messages };

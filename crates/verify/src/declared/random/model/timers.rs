@@ -85,13 +85,6 @@ impl Instance {
         self.timers.retain(|other| other.state != timer.state || other.name != timer.name);
     }
 
-    /// Makes an expired timer due again.
-    pub(super) fn revive(&mut self, timer: &RunningTimer) {
-        let schedule_ms =
-            RunningTimer::start(self, &timer.state, self.declaration(timer), 0).schedule_ms;
-        self.set_timer(RunningTimer { schedule_ms, ..timer.clone() });
-    }
-
     /// Restarts the repeating timers whose period has changed.
     pub(super) fn follow_schedules(&mut self, now_ms: u64) {
         let follow = |running: &RunningTimer| {
@@ -164,12 +157,8 @@ impl Model {
         if schedule.repeats() {
             let start_at =
                 |start_ms| RunningTimer::start(instance, &timer.state, declaration, start_ms);
-            // The schedule of a revived timer may have changed since it first expired.
-            let current = start_at(timer.start_ms);
-            if current.deadline_ms > Some(now_ms) {
-                return instance.set_timer(current);
-            }
-            let period_ms = current.schedule_ms.filter(|_| schedule != Schedule::Cron);
+
+            let period_ms = timer.schedule_ms.filter(|_| schedule != Schedule::Cron);
             let elapsed_ms = now_ms - timer.start_ms;
             let next = start_at(now_ms - period_ms.map_or(0, |period_ms| elapsed_ms % period_ms));
             instance.set_timer(next);

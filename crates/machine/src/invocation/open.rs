@@ -125,6 +125,7 @@ impl Apply<'_> {
             fail_fast: declared.fail_fast,
             slowed_ms: (instance.loop_pause_ms() > 0).then_some(self.entry.timestamp_ms),
             source: self.refer_to_source(instance, declared),
+            is_imported: instance.record.is_imported,
             phase: Phase::Running,
             is_closed: false,
             error: None,

@@ -55,6 +55,8 @@ pub(crate) struct Run {
     /// If the parent was in a loop above the quota, the log time at which the run was opened.
     pub(super) slowed_ms: Option<u64>,
     pub(super) source: Source,
+    /// Whether an import has opened it. Its work may then have been done in another system.
+    pub(super) is_imported: bool,
 
     pub(super) phase: Phase,
     /// Whether the parent has left the state.
@@ -265,6 +267,13 @@ impl Run {
         self.phase == Phase::Stopping
             && self.error.is_none()
             && matches!(self.work, RunWork::Children { cancel_event: None, .. })
+    }
+
+    /// Whether it was imported, and then cancelled before any of its items began here.
+    pub(super) fn may_have_run_elsewhere(&self) -> bool {
+        self.is_imported
+            && self.started > 0
+            && self.total == Some(self.ended_as(OutcomeKind::NotStarted))
     }
 
     pub(super) fn can_start(&self) -> bool {

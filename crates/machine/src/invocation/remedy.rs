@@ -251,8 +251,9 @@ impl Apply<'_> {
                 self.save_item(run, Item { status: ItemStatus::Ended(outcome), ..item });
             }
             Remedy::Resolve(_) => return Err(Reason::NeedsNoOutput.into()),
+            // A `forEach` over outcomes fails only if these are unknown, which no retry can change.
             Remedy::Discard
-                if run.total.is_none() && (run.is_closed || run.source == Source::Lost) =>
+                if run.total.is_none() && (run.is_closed || run.source != Source::None) =>
             {
                 run.total = Some(0)
             }

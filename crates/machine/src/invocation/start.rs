@@ -163,10 +163,10 @@ impl Apply<'_> {
             run.total = Some(items.count());
             return Ok(Supply::Values(items));
         };
+        let lost =
+            || Failure::Input(Reason::OutcomesLost { invocation: invocation.to_string() }.into());
         match run.source {
-            Source::Lost => Err(Failure::Input(
-                Reason::OutcomesLost { invocation: invocation.to_string() }.into(),
-            )),
+            Source::Lost => Err(lost()),
             Source::None => {
                 run.total = Some(0);
                 Ok(Supply::Nothing)
@@ -184,6 +184,9 @@ impl Apply<'_> {
                 }
                 if !source.have_all_items_ended() {
                     return Err(source.awaited().into());
+                }
+                if source.may_have_run_elsewhere() {
+                    return Err(lost());
                 }
                 run.total = Some(outcomes.iter().map(|kind| source.ended_as(*kind)).sum());
                 Ok(Supply::Outcomes(source.into(), outcomes))

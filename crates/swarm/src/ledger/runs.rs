@@ -44,6 +44,8 @@ pub(super) struct Run {
     /// Whether it has been seen to stop.
     pub(super) is_stopping: bool,
     pub(super) is_migrated: bool,
+    /// Whether an import may have opened it.
+    is_imported: bool,
     pub(super) is_repaired: bool,
     pub(super) may_be_resolved: bool,
     /// Whether an operator may have ended items that were never created.
@@ -125,6 +127,7 @@ impl Ledger {
                 closed_at: None,
                 is_stopping: false,
                 is_migrated: false,
+                is_imported: account.is_imported,
                 is_repaired: false,
                 may_be_resolved: false,
                 may_lack_items: false,
@@ -279,6 +282,12 @@ impl Ledger {
             return;
         };
         let Run { values: Some(values), items, .. } = &self.runs[source] else { return };
+        // The work may have been done in another system, so the outcomes are unknown.
+        if self.runs[source].is_imported
+            && items.values().all(|it| it.status == Some(ItemStatus::NotStarted))
+        {
+            return;
+        }
         let mut selected = Vec::new();
         for (index, value) in (0..).zip(values) {
             let Some(outcome) = items.get(&index).and_then(|it| outcome_of(it.status?)) else {

@@ -162,3 +162,15 @@ fn it_goes_through_more_outcomes_than_an_event_can_list() {
     assert_eq!(machines.used_bytes(), empty);
     assert_eq!(machines.driver.registry.wake_at_ms(), None);
 }
+
+#[test]
+fn an_imported_cancellation_does_not_skip_the_undoing() {
+    for shape in Shape::of(&[Form::Single, Form::ForEach]) {
+        let machines = &mut Invoker::define(shape, &shape.chart("'Held'", &[], REFUNDING)).machines;
+        machines.apply(&crate::support::propose("m/p stop create={}").imported_if(true));
+        machines.retry_waiting();
+        assert_eq!(machines.incidents("m"), "p task refund: input_invalid");
+        assert_eq!(machines.discard("m"), "1 repaired");
+        assert_eq!(machines.state("m/p"), "Done");
+    }
+}

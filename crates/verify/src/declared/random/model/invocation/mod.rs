@@ -56,6 +56,7 @@ pub(super) struct Run {
     template: Template,
     /// What [`Invocations::latest`] had for the invocation whose outcomes it reads.
     source: EarlierRun,
+    is_imported: bool,
     /// For each item, what its input adds. `None` until `forEach` has been evaluated.
     values: Option<Vec<u64>>,
     /// Those that have started.

@@ -185,6 +185,7 @@ impl Model {
             current: declaration.clone(),
             template: Template { declaration, context: parent.context },
             source,
+            is_imported: parent.is_imported,
             values: None,
             items: Vec::new(),
             is_cancelled: false,

@@ -85,7 +85,7 @@ impl Model {
                 _ => return,
             },
             Remedy::Discard
-                if run.values.is_none() && (run.is_closed || run.source == EarlierRun::Lost) =>
+                if run.values.is_none() && (run.is_closed || run.source != EarlierRun::None) =>
             {
                 run.values = Some(Vec::new())
             }

@@ -231,10 +231,9 @@ impl Invocation {
     /// Whether `other` runs the same work in the same way, so that it can take over a running
     /// invocation in a migration.
     pub fn is_continued_by(&self, other: &Invocation) -> bool {
-        let has_same_items = match (&self.for_each, &other.for_each) {
-            (Some(ForEach::Expression(_)), Some(ForEach::Expression(_))) => true,
-            (own, others) => own == others,
-        };
+        // A run keeps its items, so a change to their selection is no reason to repeat finished ones.
+        let has_same_items =
+            self.for_each.is_some() == other.for_each.is_some() && self.source() == other.source();
         self.name == other.name
             && self.work.name() == other.work.name()
             && self.work.task().is_some() == other.work.task().is_some()

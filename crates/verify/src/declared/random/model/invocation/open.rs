@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Declaration, EarlierRun, Run, Template};
-use crate::declared::random::chart::{Chart, ForEach, Invoke, Invoked, ROOT};
+use crate::declared::random::chart::{Chart, Invoke, Invoked, ROOT};
 use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::coverage::RUN_MIGRATED;
 use crate::declared::random::model::{Instance, Model};
@@ -39,11 +39,11 @@ fn keeps_name(chart: &Chart, name: &str) -> bool {
 }
 
 fn is_same_work(old: &Invoke, new: &Invoke) -> bool {
-    let counts = |invoke: &Invoke| matches!(invoke.for_each, Some(ForEach::Count(_)));
     old.name == new.name
         && old.work == new.work
         && old.fail_fast == new.fail_fast
-        && (old.for_each == new.for_each || (counts(old) && counts(new)))
+        && old.for_each.is_some() == new.for_each.is_some()
+        && old.reads() == new.reads()
 }
 
 impl Model {

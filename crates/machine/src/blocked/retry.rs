@@ -3,7 +3,8 @@
 //! No record says which change would end its wait, so no wake-up can be missed. Instead, each machine
 //! goes through its waiting work in *rounds*, oldest first. It pauses after a batch in which nothing
 //! could go on, which bounds the cost of any backlog. It rests after a whole round during which
-//! nothing has changed in the cluster.
+//! nothing has changed in the cluster. A guard can read the time, so even a rest ends, but each is
+//! twice as long as the one before.
 
 use std::sync::Arc;
 
@@ -14,6 +15,8 @@ use super::{Backlog, BlockedWork, BlockedWriter};
 use crate::cost::{SEEK_COST, record_cost};
 use crate::storage::key::last_number;
 use crate::storage::record::decode;
+
+const FIRST_REST_MS: u64 = 60_000;
 
 /// How far a machine has got in trying its waiting work again.
 #[derive(Copy, Clone, Debug, Default, Serialize, Deserialize)]
@@ -27,6 +30,8 @@ pub(super) struct Round {
     changes: Option<u64>,
     /// The log time at which the last pause began.
     paused_ms: u64,
+    /// The length of the rest that follows if nothing changes.
+    rest_ms: u64,
 }
 
 impl BlockedWork {
@@ -39,7 +44,7 @@ impl BlockedWork {
     }
 
     /// Returns each machine that will try its waiting work again, with the log time for that.
-    /// `max_rest_ms` is set if the mere passing of time can end a wait.
+    /// `max_rest_ms` is set while work is known to wait for the passing of time.
     pub(crate) fn retries(
         &self,
         now_ms: u64,
@@ -49,12 +54,13 @@ impl BlockedWork {
         self.machines.iter().filter(|(_, backlog)| backlog.waiting > 0).filter_map(
             move |(name, Backlog { round, .. })| {
                 let is_resting = round.next == 0 && round.changes == Some(self.changes);
-                let delay_ms = if is_resting { max_rest_ms? } else { pause_ms };
+                let delay_ms =
+                    if is_resting { max_rest_ms.unwrap_or(round.rest_ms) } else { pause_ms };
                 // After a restore, the pause may seem to begin in the future.
                 let at_ms = if round.paused_ms > now_ms {
                     now_ms
                 } else {
-                    round.paused_ms.saturating_add(delay_ms)
+                    round.paused_ms.checked_add(delay_ms)?
                 };
                 Some((name, at_ms.max(now_ms)))
             },
@@ -67,7 +73,9 @@ impl BlockedWriter<'_> {
     pub(crate) fn next_waiting(&mut self, machine: &str) -> Option<Blocked> {
         let round = &mut self.work.machines.get_mut(machine)?.round;
         if round.next == 0 {
-            round.changes = Some(self.work.changes);
+            let has_rested = round.changes.replace(self.work.changes) == Some(self.work.changes);
+            round.rest_ms =
+                if has_rested { round.rest_ms.saturating_mul(2) } else { FIRST_REST_MS };
             round.last = self.work.last_number;
         }
         let key = |number| records_of(machine, Status::Waiting).number(number);

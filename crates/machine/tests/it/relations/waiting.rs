@@ -35,7 +35,7 @@ fn full_room(limits: Limits) -> Machines {
 }
 
 #[test]
-fn work_waits_for_a_place_and_takes_no_entries_while_nothing_changes() {
+fn work_waits_for_a_place_and_rests_while_nothing_changes() {
     for (target, events, expected) in [
         ("guest/g", "enter", "g message enter: limit"),
         ("room/r", "sleep", "r timer 1s: limit"),
@@ -50,7 +50,8 @@ fn work_waits_for_a_place_and_takes_no_entries_while_nothing_changes() {
         assert_eq!(machines.waiting("guest") + &machines.waiting("room"), expected);
         assert_eq!(machines.get(target).waiting.len(), 1, "{events}");
         assert_eq!(machines.history("room/r"), history);
-        assert_eq!(machines.driver.registry.wake_at_ms(), None, "{events}");
+        let entries_in_an_hour: u64 = (0..60).map(|_| machines.wait(60_000)).sum();
+        assert_eq!(entries_in_an_hour, 5, "{events}");
 
         machines.restart();
         machines.delete("room/other");
@@ -256,4 +257,16 @@ fn a_large_invocation_does_not_delay_the_timers_and_messages_of_its_own_machine(
     machines.driver.clock_offset_ms += 1_000;
     (0..3).for_each(|_| machines.driver.wake());
     assert_eq!(machines.events("room/r"), "note");
+}
+
+#[test]
+fn the_passing_of_time_ends_a_wait_in_an_idle_cluster() {
+    let child = "states.A.on.cancel = { guard = 'now > 2000000', target = 'B' }\nstates.B.type = 'final'\ncontext.n.type = 'int'";
+    let mut machines = Machines::new(&[("child", child), ("parent", &super::parent(""))]);
+    machines.create("parent/p", json!({}));
+    machines.propose("parent/p stop");
+    machines.retry_waiting();
+    assert_eq!(machines.state("parent/p"), "Stopping");
+    machines.wait(2_000_000);
+    assert_eq!(machines.state("parent/p"), "Stopped");
 }

@@ -122,7 +122,7 @@ fn the_event_waits_for_a_place_but_not_for_a_guard() {
     }
     assert_eq!(json!(jobs.get("b").waiting[0].reason), "limit");
     assert_eq!(json!(jobs.history("c+").pop())["code"], "guard_failed");
-    assert_eq!((0..100).map(|_| jobs.wait(1_000)).sum::<u64>(), 1);
+    assert_eq!((0..100).map(|_| jobs.wait(1_000)).sum::<u64>(), 2, "one try, and one after a rest");
     jobs.delete("a");
     jobs.wait(100);
     assert_eq!(jobs.status("b"), "Refunding ready");

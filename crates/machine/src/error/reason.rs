@@ -359,6 +359,23 @@ impl Reason {
         }
     }
 
+    /// Removes the values of the rejecting instance, for a reason that another instance keeps. That one
+    /// may have other readers, and outlives a purge of the first.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other reasons quote only what was sent")]
+    pub(crate) fn without_context(mut self) -> Reason {
+        match &mut self {
+            Reason::StateLimit { .. }
+            | Reason::InvalidSchedule { .. }
+            | Reason::UnknownTimeZone { .. } => self.redact(),
+            Reason::InvalidField {
+                source: FieldSource::Assignment | FieldSource::Message,
+                error: FieldError { field, .. },
+            } => field.truncate(field.find(['.', '[']).unwrap_or(field.len())),
+            _ => {}
+        }
+        self
+    }
+
     /// Returns the rejection code that clients see.
     pub fn code(&self) -> RejectionCode {
         match self {

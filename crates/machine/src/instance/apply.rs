@@ -76,7 +76,7 @@ impl Apply<'_> {
         let outer = self.db.suspensions.begin_work(machine);
         let result = work(self);
         self.db.suspensions.end_work(outer);
-        result
+        result.map_err(Reason::without_context)
     }
 
     /// Call this after removing data of a deleted instance. The removal may have had to wait, so the

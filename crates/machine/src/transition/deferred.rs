@@ -98,6 +98,6 @@ impl Apply<'_> {
 
     fn return_later(&mut self, message: Message, reason: Reason) {
         let machine = Arc::clone(&message.owner().machine);
-        self.jobs_mut().push(&machine, &Job::Return(message.into(), reason));
+        self.jobs_mut().push(&machine, &Job::Return(message.into(), reason.without_context()));
     }
 }

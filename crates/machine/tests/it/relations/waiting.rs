@@ -270,3 +270,16 @@ fn the_passing_of_time_ends_a_wait_in_an_idle_cluster() {
     machines.wait(2_000_000);
     assert_eq!(machines.state("parent/p"), "Stopped");
 }
+
+#[test]
+fn a_sender_does_not_learn_the_context_of_its_receiver() {
+    let room = ROOM.replace("limit.max = 1", "limit = { max = 1, per = 'ctx.notes' }");
+    let mut machines = Machines::new(&[("room", &room), ("guest", GUEST)]);
+    ["room/other", "room/r"].iter().for_each(|it| _ = machines.create(it, json!({ "notes": 77 })));
+    machines.propose("room/other enter");
+    machines.propose("guest/g enter create={}");
+    assert_eq!(
+        machines.get("guest/g").waiting[0].message,
+        r#"state "Narrow" has reached its limit of 1 instance"#
+    );
+}

@@ -136,7 +136,10 @@ impl Apply<'_> {
             })
         });
         arguments.iter().try_for_each(Arguments::check)?;
-        run.check_free_place()?;
+        // The tasks that take the places may be waiting for this one.
+        if !self.tasks().holds_up_key(&task) {
+            run.check_free_place()?;
+        }
         self.tasks_mut().retry(&task, arguments)?;
         self.resume_item(run, item);
         Ok(())

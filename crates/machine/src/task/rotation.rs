@@ -125,6 +125,12 @@ impl TaskReader<'_> {
         Some(Candidate { number: oldest.number, position })
     }
 
+    /// Whether other tasks may have to wait for this one, because they share an `ordered` key.
+    pub(crate) fn holds_up_key(&self, task: &Task) -> bool {
+        self.tasks.queue(task.queue).settings.ordered
+            && self.key_state(task.queue, &task.key).is_some_and(|state| state.open > 1)
+    }
+
     fn oldest_task(&self, queue: QueueId, key: &str, from: u64) -> Task {
         if let Some(task) = self.read_task(from).filter(|task| *task.key == *key) {
             return task;

@@ -266,7 +266,9 @@ impl Ledger {
                 ONE_RUN,
                 "a run has the wrong number of items: {listed:?} for {run:?}"
             );
+            // A retried task needs no place if it holds up an ordered key.
             let is_within_limit = listed.machine.is_some()
+                || (run.is_repaired && has_ordered_tasks(view, address.0))
                 || run.declared().max_concurrency.is_none_or(|max| listed.running <= max);
             ensure!(is_within_limit, ONE_RUN, "more than `maxConcurrency` tasks run: {listed:?}");
         }
@@ -387,4 +389,10 @@ impl Ledger {
         }
         self.check_tasks_are_wanted(view)
     }
+}
+
+fn has_ordered_tasks(view: &View, machine: &str) -> bool {
+    let mut versions = (1..).map_while(|version| view.definition(machine, Some(version)).ok());
+    versions
+        .any(|it| it.invocations().iter().filter_map(|it| it.work.task()).any(|task| task.ordered))
 }

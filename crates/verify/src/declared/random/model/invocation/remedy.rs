@@ -46,7 +46,7 @@ impl Model {
                 let arguments = self.arguments(id, template);
                 if arguments.input.is_none() && !self.tasks.has_input(task.number) {
                     self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
-                } else if self.claim_place(id) {
+                } else if self.tasks.holds_up_key(task.number) || self.claim_place(id) {
                     self.retry_task(task.number, arguments);
                     self.unblock_item(id);
                 }

@@ -68,10 +68,11 @@ impl Database {
         let is_allowed = match demand {
             Demand::NewData => false,
             // Otherwise a backlog of messages could wait for the room that only its delivery frees.
+            // Messages can cause more messages, so the backlog is excused only up to the size of the quota.
             Demand::Receiver => {
-                !self.quota.is_watermark_reached
-                    && self.used_bytes() - self.quota.job_bytes()
-                        < self.quota.settings().quota_bytes
+                let quota_bytes = self.quota.settings().quota_bytes;
+                let excused_bytes = self.quota.job_bytes().min(quota_bytes);
+                !self.quota.is_watermark_reached && self.used_bytes() - excused_bytes < quota_bytes
             }
             Demand::Item { running, slowed_ms } => running == 0 && slowed_ms.is_none_or(has_paused),
             Demand::Step(instance, to) => {

@@ -283,3 +283,24 @@ fn a_sender_does_not_learn_the_context_of_its_receiver() {
         r#"state "Narrow" has reached its limit of 1 instance"#
     );
 }
+
+#[test]
+fn messages_that_breed_stop_at_twice_the_quota() {
+    let chart = r#"
+        states.A.on.go.target = "B"
+        states.A.on.go.send = [
+            { machine = "m", id = "id + 'a'", event = "go", create = true },
+            { machine = "m", id = "id + 'b'", event = "go", create = true },
+        ]
+        states.B = { type = "final", retain = "1ms" }
+    "#;
+    let mut machines = Machines::new(&[("m", chart)]);
+    let quota = machines.used_bytes() + 5_000;
+    machines.driver.set_quota(quota);
+    machines.propose("m/p go create={}");
+    (0..10).for_each(|_| machines.retry_waiting());
+    let transitions = machines.driver.registry.activity().transitions;
+    machines.retry_waiting();
+    assert_eq!(machines.driver.registry.activity().transitions, transitions);
+    assert!(machines.used_bytes() >= 2 * quota);
+}

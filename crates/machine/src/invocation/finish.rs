@@ -164,14 +164,8 @@ impl Apply<'_> {
         if run.ended_as(OutcomeKind::NotStarted) == run.ended() {
             self.db.admit(Demand::Item { running: 0, slowed_ms: run.slowed_ms })?;
         }
-        if let Some(HandledError { failure, guard }) = &run.error {
-            let chosen = declared
-                .on_error
-                .iter()
-                .find(|it| it.guard.as_ref().map(|guard| guard.text()) == guard.as_deref());
-            // If a migration has removed the chosen transition, the new version chooses again.
-            let chosen = chosen.or_else(|| self.choose_on_error(parent, id, failure).ok());
-            let chosen = chosen.ok_or_else(|| Reason::NotHandled {
+        if let Some(HandledError { failure, .. }) = &run.error {
+            let chosen = self.chosen_on_error(run, parent).ok_or_else(|| Reason::NotHandled {
                 state: parent.state_name().to_owned(),
                 event: declared.error_name().to_owned(),
             })?;
@@ -201,6 +195,19 @@ impl Apply<'_> {
         // Without `onDone` it takes an empty transition, so that the history has the outcome.
         let empty = declared.on_done.is_empty().then(Transition::default);
         self.decide(parent, Cause::Done(id), declared.on_done.iter().chain(&empty), &event)
+    }
+
+    /// The transition that a run will take because one of its items has failed.
+    pub(super) fn chosen_on_error<'a>(
+        &self,
+        run: &Run,
+        parent: &'a Instance<'_>,
+    ) -> Option<&'a Transition> {
+        let HandledError { failure, guard } = run.error.as_ref()?;
+        let mut all = parent.definition.invocation(run.declaration.id).on_error.iter();
+        let chosen = all.find(|it| it.guard.as_ref().map(|guard| guard.text()) == guard.as_deref());
+        // If a migration has removed the chosen transition, the new version chooses again.
+        chosen.or_else(|| self.choose_on_error(parent, run.declaration.id, failure).ok())
     }
 
     /// Cancels the other runs within the state of `run` that its `onError` will close, so that undoing

@@ -68,7 +68,8 @@ impl Apply<'_> {
         }
         let max_spent = self.meter.spent().saturating_add(MACROSTEP_BUDGET);
         let mut capture = None;
-        for id in changes.opened {
+        let kept = instance.record.runs.active.len();
+        for &id in &changes.opened {
             let mut run = self.open_run(instance, id);
             (self.on_step)(Choice::Run(run.key.number, RunChoice::Open));
             let scope =
@@ -81,11 +82,25 @@ impl Apply<'_> {
             }
             self.save_run(run);
         }
+        if !changes.opened.is_empty() {
+            self.stop_runs_after_errors(instance, &instance.record.runs.active[..kept]);
+        }
         if revision.may_change_state() || awaits_stopped {
             self.lift_stalled(instance, |step| step == Step::Stopped);
         }
         self.plan_stopped(instance, awaits_stopped);
         cancelled
+    }
+
+    /// An instance can move among nested states while one of its `kept` runs waits to take `onError`.
+    /// The work of those states is cancelled too, before anybody can begin it.
+    fn stop_runs_after_errors(&mut self, instance: &Instance<'_>, kept: &[ActiveRun]) {
+        for active in kept.iter().filter(|it| !it.is_finished) {
+            let run = self.known_run(instance.run_key(active.number));
+            if let Some(on_error) = self.chosen_on_error(&run, instance) {
+                self.stop_overtaken_runs(&run, instance, on_error);
+            }
+        }
     }
 
     /// Closes the runs of an instance that is being deleted, and returns its cancelled tasks.

@@ -540,3 +540,23 @@ fn a_final_state_cancels_a_top_level_invocation() {
         assert_eq!(invoker.cancelling(), shape.items());
     }
 }
+
+#[test]
+fn a_nested_state_starts_no_work_once_on_error_is_chosen() {
+    let rest = r#"
+        states.A.initial = "Waiting"
+        states.A.states.Waiting.on.go = "Shipping"
+        states.A.states.Shipping.invoke = { task = "ship", onDone = "Done" }
+        states.Failed.type = "final"
+    "#;
+    for shape in Shape::of(&[Form::ForEach]) {
+        let mut invoker =
+            Invoker::start(shape, &shape.chart("'Done'", &["onError = 'Failed'"], rest));
+        invoker.fail(0, "declined");
+        invoker.machines.propose("m/p go");
+        assert_eq!(invoker.state(), "A.Shipping");
+        assert!(invoker.machines.poll("m/ship").is_empty());
+        invoker.complete(&[1, 2]);
+        assert_eq!(invoker.state(), "Failed");
+    }
+}

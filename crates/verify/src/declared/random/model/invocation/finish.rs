@@ -73,12 +73,8 @@ impl Model {
     fn decide_outcome(&mut self, number: u64, run: &Run) -> Result<Macrostep, Refusal> {
         let invoke = run.current.invoke();
         let mut transitions = invoke.on_done.clone();
-        if let Some(ChosenError { code, guard }) = &run.error {
-            // A version that lacks the chosen transition chooses again.
-            let chosen = invoke.on_error.iter().find(|it| it.guard == *guard).cloned();
-            let chosen = chosen
-                .or_else(|| self.choose_on_error(number, code).ok())
-                .ok_or(RejectionCode::NoTransition)?;
+        if run.error.is_some() {
+            let chosen = self.chosen_on_error(number).ok_or(RejectionCode::NoTransition)?;
             if !self.cancel_neighbors(number, &chosen) {
                 return Err(Refusal::Neighbor);
             }
@@ -104,6 +100,14 @@ impl Model {
         let step = self.decide(parent, &[(state, &transitions)], payload, is_last)?;
         self.count(LIST_DONE, is_last && run.current.chart.states[state].invoke.len() > 1);
         Ok(step.ok_or(RejectionCode::GuardFailed)?)
+    }
+
+    pub(super) fn chosen_on_error(&self, number: u64) -> Option<Transition> {
+        let run = &self.runs[&number];
+        let ChosenError { code, guard } = run.error.as_ref().filter(|_| !run.has_ended)?;
+        let chosen = run.current.invoke().on_error.iter().find(|it| it.guard == *guard);
+        // A version that lacks the chosen transition chooses again.
+        chosen.cloned().or_else(|| self.choose_on_error(number, code).ok())
     }
 
     /// Returns the first transition of `onError` whose guard holds, or else the code of the incident.

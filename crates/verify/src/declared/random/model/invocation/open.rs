@@ -117,10 +117,25 @@ impl Model {
             }
             Some(_) | None => {}
         }
+        let has_opened = !unmatched.is_empty();
         for declaration in unmatched {
             self.open_run(new, declaration);
         }
+        if has_opened {
+            self.cancel_new_neighbors(new);
+        }
         self.plan_stopped(new);
+    }
+
+    /// A chosen `onError` also cancels the runs that are opened later. `parent` is not stored yet.
+    fn cancel_new_neighbors(&mut self, parent: &Instance) {
+        self.instances.insert(parent.key, parent.clone());
+        for &number in &parent.invocations.open {
+            if let Some(on_error) = self.chosen_on_error(number) {
+                self.cancel_neighbors(number, &on_error);
+            }
+        }
+        self.instances.remove(&parent.key);
     }
 
     pub(in crate::declared::random::model) fn close_all_runs(&mut self, instance: &mut Instance) {

@@ -262,6 +262,8 @@ pub enum Reason {
     CannotRetry,
     /// Without the work of the incident, its instance would wait for ever.
     CannotDiscard,
+    /// A child has ended, but some items that it has cancelled have not.
+    ChildStopping,
 }
 
 /// Where an invalid field value came from.
@@ -291,7 +293,7 @@ impl Reason {
             Reason::StateLimit { .. } => Some(WaitReason::Limit),
             Reason::MachineSuspended => Some(WaitReason::Suspended),
             Reason::CatchingUp => Some(WaitReason::Busy),
-            Reason::AwaitsInvocation { .. } => Some(WaitReason::Invocation),
+            Reason::AwaitsInvocation { .. } | Reason::ChildStopping => Some(WaitReason::Invocation),
             Reason::CancelRejected(_) => Some(WaitReason::CancelRejected),
             _ => None,
         }
@@ -406,6 +408,7 @@ impl Reason {
             | Reason::NeedsRerun
             | Reason::CannotRetry
             | Reason::CannotDiscard
+            | Reason::ChildStopping
             | Reason::CancelIgnored
             | Reason::OutputChanged { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
@@ -535,6 +538,7 @@ impl std::fmt::Display for Reason {
             Reason::CannotDiscard => f.write_str(
                 "the instance would wait for ever; retry or resolve the incident, or move the instance on",
             ),
+            Reason::ChildStopping => f.write_str("the items that the child has cancelled must end first"),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::OutputChanged { work, field } => write!(
                 f,

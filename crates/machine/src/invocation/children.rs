@@ -68,6 +68,7 @@ impl Apply<'_> {
         outcome: Option<Outcome>,
     ) {
         let address = child.address();
+        let awaits_items = status == LinkStatus::Reported && child.record.runs.stopping > 0;
         let link = child.record.relations_mut().parent.as_mut().expect("it is a child");
         link.status = status;
         let report = ChildReport {
@@ -75,6 +76,7 @@ impl Apply<'_> {
             parent: link.address.clone(),
             item: link.item,
             outcome,
+            awaits_items,
         };
         self.jobs_mut().push(&address.machine, &Job::ReportChild(report.into()));
     }

@@ -52,6 +52,9 @@ pub(crate) struct ChildReport {
     pub(crate) item: ItemKey,
     /// `None` if an operator has taken the child out of its final state.
     pub(crate) outcome: Option<Outcome>,
+    /// Whether the child has ended while its cancelled items were still at work. The report waits for
+    /// them, so that the undoing of the parent does not overtake them.
+    pub(crate) awaits_items: bool,
 }
 
 /// A transition that an instance takes by itself.

@@ -188,3 +188,22 @@ fn invoke_stopped_has_no_actor() {
     let actors: Vec<_> = machines.history("m/p").into_iter().map(|it| it.actor).collect();
     assert_eq!(json!(actors), json!(["ann", "ann", null]));
 }
+
+#[test]
+fn a_parent_does_not_overtake_the_task_that_its_child_has_cancelled() {
+    let child = r#"
+        context.n.type = "int"
+        states.A = { invoke.task = "charge", on.cancel = "Cancelled" }
+        states.Cancelled.type = "final"
+    "#;
+    let mut machines = Machines::new(&[("child", child), ("parent", &parent("id = 'id'"))]);
+    machines.create("parent/p", json!({ "n": 1 }));
+    let task = machines.poll("child/charge").remove(0);
+    machines.propose("parent/p stop");
+    machines.retry_waiting();
+    assert_eq!(machines.waiting("child"), "p message (outcome): invocation");
+    assert_eq!(machines.state("parent/p"), "Stopping");
+    machines.report("child", &task, json!({ "action": "complete" }));
+    machines.retry_waiting();
+    assert_eq!(machines.state("parent/p"), "Stopped");
+}

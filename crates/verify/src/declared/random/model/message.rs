@@ -80,11 +80,14 @@ impl Model {
         self.messages.insert(number, Message { rejection: Some(code), ..message });
     }
 
-    /// Whether a message between these two instances waits.
+    /// Whether a message or a report between these two instances waits.
     pub(super) fn is_held_up(&self, from: Address, to: Key) -> bool {
         self.messages
             .iter()
             .any(|(number, it)| it.travels(from, to) && self.is_waiting(&Work::Message(*number)))
+            || self.reports.iter().any(|(number, it)| {
+                it.child == from && it.parent == to && self.is_waiting(&Work::Report(*number))
+            })
     }
 
     /// Checks that the message or report with this sequence number overtakes no other.

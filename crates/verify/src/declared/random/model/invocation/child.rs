@@ -1,6 +1,6 @@
 //! How children are created, cancelled and abandoned, and how they report to their parents.
 
-use quorate_api::incident::WaitReason;
+use quorate_api::incident::{WaitReason, WorkKind};
 use quorate_api::task::error_code;
 use quorate_machine::RejectionCode;
 
@@ -14,7 +14,7 @@ use crate::declared::random::model::coverage::{
 };
 use crate::declared::random::model::scheduler::ONLY_ACCEPTED_WORK;
 use crate::declared::random::model::{Address, Instance, Model, Origin, Outcome, Selected, text};
-use crate::declared::random::observe::Cause;
+use crate::declared::random::observe::{Cause, Subject};
 
 /// The most ancestors of an instance.
 const MAX_DEPTH: u8 = 16;
@@ -43,6 +43,8 @@ pub(in crate::declared::random::model) struct Report {
     item: ItemId,
     /// `None` if the child runs again.
     ending: Option<Ending>,
+    /// Whether it must wait for the items that the child has cancelled.
+    awaits_items: bool,
 }
 
 impl Instance {
@@ -119,9 +121,16 @@ impl Model {
         let link = child.parent.expect("it is a child");
         child.parent = Some(ParentLink { status, ..link });
         let number = self.next_sequence();
+        let awaits_items = status == Status::Reported && self.is_stopping(child.address());
         self.reports.insert(
             number,
-            Report { child: child.address(), parent: link.parent, item: link.item, ending },
+            Report {
+                child: child.address(),
+                parent: link.parent,
+                item: link.item,
+                ending,
+                awaits_items,
+            },
         );
     }
 
@@ -165,9 +174,22 @@ impl Model {
     }
 
     pub(in crate::declared::random::model) fn take_report(&mut self, number: u64) {
-        let Report { child, parent, item, ending } =
-            self.reports.remove(&number).expect("it was found");
+        let Report { child, parent, item, ending, awaits_items } = self.reports[&number].clone();
         self.check_order(number, child, parent);
+        if awaits_items && self.instance_at(child).is_some() && self.is_stopping(child) {
+            let subject = Subject {
+                target: Some(parent.to_string()),
+                ..Subject::new(WorkKind::Message, "(outcome)")
+            };
+            return self.block(
+                Work::Report(number),
+                child,
+                subject,
+                Cause::Waiting(WaitReason::Invocation),
+            );
+        }
+        self.reports.remove(&number);
+        self.blocked.remove(&Work::Report(number));
         self.fire_timers(parent);
         if self.open_item(item).is_none() {
             return;

@@ -12,7 +12,7 @@ use quorate_definition::{Definition, MAX_ID_BYTES};
 use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
 use crate::choice::{Choice, RunChoice};
 use crate::cost::WRITE_COST;
-use crate::error::{Failure, Reason, truncated};
+use crate::error::{Failure, FieldSource, Reason, truncated};
 use crate::events::EventId;
 use crate::instance::{Apply, Demand, LinkStatus, NewInstance, ParentLink};
 use crate::job::{Outcome, RunKey};
@@ -354,8 +354,14 @@ impl Apply<'_> {
             parent: Some(&parent),
         };
         let entry = self.anonymous_entry().with_actor(Some(run.parent.actor()));
-        self.with_entry(&entry).in_machine(&child.machine, |apply| create(apply, new))?;
-        Ok(id)
+        match self.with_entry(&entry).in_machine(&child.machine, |apply| create(apply, new)) {
+            Ok(()) => Ok(id),
+            // The input of a child is its context, so only its own machine can check it.
+            Err(reason @ Reason::InvalidField { source: FieldSource::Context, .. }) => {
+                Err(Failure::Input(reason.into()))
+            }
+            Err(reason) => Err(reason.into()),
+        }
     }
 
     /// Fails while one of these runs of `owner` has yet to create some children of `machine`.

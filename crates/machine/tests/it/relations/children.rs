@@ -207,3 +207,11 @@ fn a_parent_does_not_overtake_the_task_that_its_child_has_cancelled() {
     machines.retry_waiting();
     assert_eq!(machines.state("parent/p"), "Stopped");
 }
+
+#[test]
+fn an_input_that_the_child_refuses_is_an_incident_despite_on_error() {
+    let child = CHILD.replace("default = 0", "max = 0");
+    let mut machines = Machines::new(&[("child", &child), ("parent", &parent(""))]);
+    machines.create("parent/p", json!({}));
+    assert_eq!(machines.incidents("parent"), "p child child: input_invalid");
+}

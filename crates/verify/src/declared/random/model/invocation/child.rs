@@ -87,7 +87,13 @@ impl Model {
         let status = if run.is_abandoning() { Status::Abandoned } else { Status::Awaited };
         let link = ParentLink { parent: run.parent.key, item, depth: run.depth + 1, status };
         let context = Context::inherited(&template.context).text();
-        self.create(key, Some(&context), Origin::Parent(link)).map_err(RejectionCode::as_str)?;
+        self.create(key, Some(&context), Origin::Parent(link)).map_err(|code| {
+            if code == RejectionCode::PayloadInvalid {
+                error_code::INPUT_INVALID
+            } else {
+                code.as_str()
+            }
+        })?;
         self.item_mut(item).child = Some(key);
         Ok(())
     }

@@ -100,6 +100,14 @@ impl RepairCommand {
         })
     }
 
+    fn selects(&self, incident: &Blocked) -> bool {
+        // Resolving a failed `onDone` replaces a real output, so a filter must ask for that kind.
+        let replaces_output = matches!(self.remedy, Remedy::Resolve(_))
+            && incident.subject.kind == WorkKind::Transition;
+        let is_explicit = !self.ids.is_empty() || self.filter.kind.is_some();
+        incident.matches(&self.filter) && (is_explicit || !replaces_output)
+    }
+
     pub(crate) fn check(&self) -> Result<(), CheckError> {
         check_machine(&self.machine)?;
         if self.ids.len() > api::MAX_REPAIR_IDS {
@@ -163,7 +171,7 @@ impl Apply<'_> {
                 break;
             }
             let result = match self.read_incident(machine, number) {
-                Some(incident) if incident.matches(filter) => {
+                Some(incident) if command.selects(&incident) => {
                     Some(self.repair_incident(&incident, remedy))
                 }
                 Some(_) => None,

@@ -148,7 +148,8 @@ fn only_an_item_can_be_resolved() {
         let mut machines = with_incident(kind);
         let is_item = matches!(kind, "task" | "child");
         let expected = if is_item { "1 repaired" } else { "0 repaired, conflict" };
-        assert_eq!(machines.resolve("m", &json!({})), expected, "{kind}");
+        let request = json!({ "action": "resolve", "filter": { "kind": kind } });
+        assert_eq!(machines.repair("m", request), expected, "{kind}");
         assert_eq!(machines.state("m/p") == "Done", is_item, "{kind}");
     }
 }
@@ -525,4 +526,15 @@ fn a_retry_does_not_wait_for_the_place_of_a_task_that_it_holds_up() {
         assert_eq!(task.input["n"], n);
         machines.report("m", task, json!({ "action": "complete" }));
     }
+}
+
+#[test]
+fn a_filter_replaces_a_real_output_only_if_it_asks_for_transitions() {
+    let mut machines = timed("invoke = { task = 'work', onDone.assign.n = '1 / ctx.n' }");
+    let task = machines.poll("m/work").remove(0);
+    machines.report("m", &task, json!({ "action": "complete" }));
+    machines.propose("m/p fix");
+    assert_eq!(machines.resolve("m", &json!({})), "0 repaired");
+    let request = json!({ "action": "resolve", "filter": { "kind": "transition" } });
+    assert_eq!(machines.repair("m", request), "1 repaired");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_api::incident::IncidentFilter;
+use quorate_api::incident::{IncidentFilter, WorkKind};
 use quorate_machine::{Remedy, RepairCommand, Reply};
 
 use super::blocked::Work;
@@ -59,7 +59,10 @@ impl Model {
     /// The incidents that a command is about, with their ids.
     fn selection(&self, command: &RepairCommand) -> impl Iterator<Item = (Work, u64)> {
         let RepairCommand { machine, ids, filter, cursor, .. } = command;
+        let spares_transitions =
+            matches!(command.remedy, Remedy::Resolve(_)) && ids.is_empty() && filter.kind.is_none();
         (self.listed().into_iter())
+            .filter(move |(_, it)| !spares_transitions || it.subject.kind != WorkKind::Transition)
             .filter(move |(_, it)| it.instance.machine == machine && matches(it, filter))
             .filter_map(|(work, it)| Some((work, it.id?)))
             .filter(|(_, id)| ids.is_empty() || ids.contains(id))

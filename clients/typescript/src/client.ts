@@ -456,20 +456,13 @@ export class Client {
   async *children(
     machine: MachineRef,
     id: string,
-    options: ReadOptions = {},
+    options: ReadOptions & {
+      /** Only the items of the invocation with this `number`. */
+      invocation?: Schemas["Invocation"]["number"];
+    } = {},
   ): AsyncGenerator<Schemas["InvocationItem"], void> {
     const url = path`/v1/machines/${machine}/instances/${id}/children`;
     for await (const page of this.#api.pages<Schemas["ChildList"]>(url, options)) yield* page.items;
-  }
-
-  /** Reads one page of `children`. Pass its `cursor` to read the next one. */
-  async childrenPage(
-    machine: MachineRef,
-    id: string,
-    options: ReadOptions & { cursor?: string | undefined } = {},
-  ): Promise<Schemas["ChildList"]> {
-    const url = path`/v1/machines/${machine}/instances/${id}/children`;
-    return this.#api.get<Schemas["ChildList"]>(url, options);
   }
 
   /** Lets a child run on without its parent, which takes it as failed. Needs an operator. */

@@ -1,6 +1,6 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import type { Schemas } from "quorate";
-import { useRef, useState } from "react";
+import { useState } from "react";
 import { readOptions } from "../../api/health";
 import { REFRESH_MS } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
@@ -109,23 +109,17 @@ function Items({
 }) {
   const client = useClient();
   const [limit, setLimit] = useState(ITEMS);
-  // Earlier invocations can have thousands of items, so only the first read pages through them.
-  const firstCursor = useRef<string>(undefined);
   const query = useQuery({
     // The counts are part of the key, so that the list is read again as soon as they change.
     queryKey: ["children", machine, id, limit, invocation],
     async queryFn(context) {
-      const { number } = invocation;
+      const options = { ...readOptions(context), invocation: invocation.number };
       const items: Item[] = [];
-      for (let cursor = firstCursor.current; ; ) {
-        const page = await client.childrenPage(machine, id, { ...readOptions(context), cursor });
-        items.push(...page.items.filter((item) => item.invocation === number));
-        const isPast = page.items.some((item) => item.invocation > number);
-        if (!page.cursor || isPast || items.length > limit) return items;
-        // The next cursor may lie beyond this invocation, if none of its items has started yet.
-        if (items.length === 0) firstCursor.current = cursor;
-        cursor = page.cursor;
+      for await (const item of client.children(machine, id, options)) {
+        // One more than is shown tells whether there are more.
+        if (items.push(item) > limit) break;
       }
+      return items;
     },
     refetchInterval: REFRESH_MS,
     placeholderData: keepPreviousData,

@@ -200,6 +200,13 @@ impl<S: Serialize, C> Instances<S, C> {
     }
 }
 
+impl List<ChildList> {
+    /// Selects the items of the invocation with this [number](quorate_api::relations::Invocation::number).
+    pub fn invocation(self, number: u64) -> Self {
+        self.set("invocation", number)
+    }
+}
+
 impl<P> List<P> {
     pub(super) fn new(draft: Draft, operation: Operation) -> Self {
         List { draft, operation, pages: PhantomData }

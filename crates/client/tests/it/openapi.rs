@@ -56,7 +56,7 @@ async fn call_hand_written_methods(client: &Client) {
         client.list("m").all(),
         client.list("m").histories().all(),
         client.history("m", "1").all(),
-        client.children("m", "1").all(),
+        client.children("m", "1").invocation(1).all(),
         client.abandon("m", "1"),
         client.wait("m", "1"),
         client.watch_all(),

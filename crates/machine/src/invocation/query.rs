@@ -131,12 +131,14 @@ pub(crate) fn describe_runs(
 pub(crate) fn list_items(
     db: &Database,
     instance: &Instance<'_>,
+    only: Option<u64>,
     from: (u64, u32),
     limit: usize,
 ) -> api::ChildList {
     let meter = &Meter::default();
     let mut page = api::ChildList { items: Vec::new(), cursor: None };
-    for run in runs_from(db, instance, from.0, meter) {
+    let runs = runs_from(db, instance, only.unwrap_or(from.0), meter);
+    for run in runs.take_while(|run| only.is_none_or(|number| number == run.key.number)) {
         let number = run.key.number;
         let first = if number == from.0 { from.1 } else { 0 };
         for index in first..run.started {

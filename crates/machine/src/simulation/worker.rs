@@ -93,7 +93,8 @@ impl Simulation {
         let Instance { machine, id, tasks, invocations, .. } = &mut instance;
         let mut cursor = None;
         while invocations.iter().any(|it| it.total > 1)
-            && let Ok(page) = self.registry.children(machine, id, usize::MAX, cursor.as_deref())
+            && let Ok(page) =
+                self.registry.children(machine, id, None, usize::MAX, cursor.as_deref())
         {
             let items = page.items.into_iter().filter(|item| item.task.is_some());
             let items = items.filter(|item| {

@@ -248,11 +248,13 @@ impl Quorate for GrpcApi {
     }
 
     async fn list_children(&self, request: Request<pb::ChildrenRequest>) -> Reply<pb::ChildList> {
-        let (context, pb::ChildrenRequest { machine, id, cursor, limit, consistency, timeout }) =
-            split(request)?;
+        let (
+            context,
+            pb::ChildrenRequest { machine, id, invocation, cursor, limit, consistency, timeout },
+        ) = split(request)?;
         let context = context.with_options(timeout, consistency)?;
         let page = Page { limit: limit.map(i64::from), cursor };
-        read_reply(self.0.list_children(&context, machine, id, page).await?)
+        read_reply(self.0.list_children(&context, machine, id, invocation, page).await?)
     }
 
     type WatchStream = Stream<pb::WatchResponse>;

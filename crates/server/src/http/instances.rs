@@ -244,12 +244,19 @@ async fn list_histories(
     service.list_histories(&context, path.machine, prefix, state, condition, page.into()).await
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct ChildrenParams {
+    /// Only the items of the invocation with this `number`.
+    invocation: Option<u64>,
+}
+
 /// List the children of an instance
 ///
 /// Lists the children and tasks that its invocations have started, with their outcomes.
 #[utoipa::path(
     get, path = "/v1/machines/{machine}/instances/{id}/children", tag = "instances",
-    params(InstancePath, PageParams, ReadParams),
+    params(InstancePath, ChildrenParams, PageParams, ReadParams),
     responses((status = 200, description = "One page of children and tasks.", body = ChildList)),
     extensions(("x-role" = json!("reader")), ("x-grpc" = json!(["ListChildren"]))),
 )]
@@ -257,9 +264,10 @@ async fn list_children(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<InstancePath>,
+    Query(filter): Query<ChildrenParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<ChildList>> {
-    service.list_children(&context, path.machine, path.id, page.into()).await
+    service.list_children(&context, path.machine, path.id, filter.invocation, page.into()).await
 }
 
 /// Abandon a child

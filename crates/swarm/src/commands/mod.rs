@@ -92,7 +92,7 @@ impl Subject {
         if let Some(open) = runs
             .find(|it| it.task.is_some() && it.total > 1 && it.status != InvocationStatus::Ended)
         {
-            let page = view.children(machine, id, 4, Some(&format!("{}.0", open.number)));
+            let page = view.children(machine, id, Some(open.number), 4, None);
             let ids = page.expect("the instance exists").items.into_iter().filter_map(|it| it.id);
             items.extend(ids.filter_map(|id| view.task(machine, id.parse().ok()?).ok()));
         }

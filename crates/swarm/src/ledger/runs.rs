@@ -233,7 +233,7 @@ impl Ledger {
         let active = self.instances[address].active.clone();
         let start = format!("{first}.0");
         for item in all_pages(|cursor| {
-            view.children(address.0, &address.1, 1_000, cursor.or(Some(&start)))
+            view.children(address.0, &address.1, None, 1_000, cursor.or(Some(&start)))
                 .ok()
                 .map(|it| (it.items, it.cursor))
         }) {

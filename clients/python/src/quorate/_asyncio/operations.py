@@ -309,9 +309,15 @@ class AsyncOperations(AsyncGenerated):
             cursor="next",
         )
 
-    def children(self, machine: AnyMachine, id: str) -> AsyncIterator[types.InvocationItem]:
-        """Yields the children and tasks that an instance has started, with their outcomes."""
-        return self._pages(_machine(machine, "instances", id, "children"), "items")
+    def children(
+        self, machine: AnyMachine, id: str, *, invocation: int | None = None
+    ) -> AsyncIterator[types.InvocationItem]:
+        """Yields the children and tasks that an instance has started, with their outcomes.
+
+        With `invocation`, it yields only those of the invocation with this `number`.
+        """
+        route = _machine(machine, "instances", id, "children")
+        return self._pages(route, "items", invocation=invocation)
 
     async def abandon(
         self, machine: AnyMachine, id: str, *, key: str | None = None

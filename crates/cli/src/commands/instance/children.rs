@@ -30,7 +30,7 @@ pub(crate) struct ChildrenArgs {
     /// Draw the instance with its children and their children
     #[arg(long, conflicts_with = "limit")]
     tree: bool,
-    /// Show at most this many children of each instance
+    /// Show at most this many children of each invocation
     #[arg(long, requires = "tree", value_name = "N", default_value_t = 10)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1000))]
     width: u32,
@@ -122,12 +122,17 @@ impl Tree {
         depth: u32,
     ) -> Result<Tree, CliError> {
         let mut children = Vec::new();
-        if depth == 0 || instance.invocations.is_empty() {
+        if depth == 0 {
             return Ok(Tree { instance, children });
         }
-        let list = context.client.children(&instance.machine, &instance.id).page_size(width);
-        let page = list.page(None).await;
-        for item in page.map_err(|error| CliError::from_read(error, &instance.machine))?.items {
+        let mut items = Vec::new();
+        for invocation in &instance.invocations {
+            let list = context.client.children(&instance.machine, &instance.id);
+            let page = list.invocation(invocation.number).page_size(width).page(None).await;
+            items
+                .extend(page.map_err(|error| CliError::from_read(error, &instance.machine))?.items);
+        }
+        for item in items {
             let mut tree = None;
             if let (Some(machine), Some(id)) = (&item.machine, &item.id) {
                 match context.client.get(machine, id).await {

@@ -18,7 +18,7 @@ impl View {
     }
 
     /// Returns at most `limit` of the children and tasks that the invocations of an instance have
-    /// started. `cursor` is that of the previous page.
+    /// started, or only of the one with the number `invocation`. `cursor` is that of the previous page.
     ///
     /// # Errors
     /// If the machine or the instance does not exist, the cursor is not valid, or the store fails.
@@ -26,6 +26,7 @@ impl View {
         &self,
         machine: &str,
         id: &str,
+        invocation: Option<u64>,
         limit: usize,
         cursor: Option<&str>,
     ) -> Result<ChildList, QueryError> {
@@ -34,7 +35,7 @@ impl View {
             Some((number.parse().ok()?, index.parse().ok()?))
         };
         let from = cursor.map_or(Some((0, 0)), parse).ok_or(QueryError::InvalidCursor)?;
-        reading(|| Ok(list_items(&self.db, &self.db.find(machine, id)?, from, limit)))
+        reading(|| Ok(list_items(&self.db, &self.db.find(machine, id)?, invocation, from, limit)))
     }
 
     /// Returns each machine that has queued jobs, with their number. Jobs deliver messages, and start, cancel

@@ -560,3 +560,13 @@ fn a_nested_state_starts_no_work_once_on_error_is_chosen() {
         assert_eq!(invoker.state(), "Failed");
     }
 }
+
+#[test]
+fn the_items_of_one_invocation_can_be_listed_alone() {
+    for shape in Shape::of(&[Form::List]) {
+        let machines = &Invoker::start(shape, &shape.chart("'Done'", &[], "")).machines;
+        let second = machines.children("m/p").remove(1);
+        let page = machines.driver.registry.children("m", "p", Some(second.invocation), 9, None);
+        assert_eq!(page.unwrap().items, [second]);
+    }
+}

@@ -248,7 +248,7 @@ impl Machines {
 
     fn children(&self, target: &str) -> Vec<InvocationItem> {
         let (machine, id) = split(target);
-        self.driver.registry.children(&machine, &id, 1_000, None).unwrap().items
+        self.driver.registry.children(&machine, &id, None, 1_000, None).unwrap().items
     }
 
     fn history(&self, target: &str) -> Vec<HistoryRecord<String>> {

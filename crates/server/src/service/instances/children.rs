@@ -15,13 +15,15 @@ impl Service {
         context: &RequestContext,
         machine: String,
         id: String,
+        invocation: Option<u64>,
         page: Page,
     ) -> Result<Read<ChildList>> {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
         let from = decode_cursor(page.cursor)?;
-        let read =
-            self.scan(context, move |view, _| view.children(&machine, &id, limit, from.as_deref()));
+        let read = self.scan(context, move |view, _| {
+            view.children(&machine, &id, invocation, limit, from.as_deref())
+        });
         Ok(read.await?.map(|list| ChildList { cursor: encode_cursor(list.cursor), ..list }))
     }
 

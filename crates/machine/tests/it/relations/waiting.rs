@@ -1,7 +1,6 @@
 //! Work that waits for a cause to pass, and the turns that machines get (ADR 99).
 
 use quorate_machine::{Command, Limits};
-use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
 
 use super::{Machines, creation};

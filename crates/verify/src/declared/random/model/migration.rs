@@ -67,7 +67,7 @@ impl Model {
             if chart.version > instance.chart.version {
                 let new = self.migrate_once(&instance, chart)?;
                 for (_, timer) in &mut blocked {
-                    *timer = timer.take().and_then(|timer| successor(&instance, &new, timer));
+                    *timer = timer.as_ref().and_then(|timer| successor(&instance, &new, timer));
                 }
                 instance = new;
             }
@@ -180,10 +180,10 @@ fn predecessor<'a>(old: &'a Instance, new: &Instance, path: &str, name: &str) ->
     })
 }
 
-fn successor(old: &Instance, new: &Instance, timer: RunningTimer) -> Option<RunningTimer> {
+fn successor(old: &Instance, new: &Instance, timer: &RunningTimer) -> Option<RunningTimer> {
     let state = new.chart.active(&new.leaf).find(|path| {
         schedule_of(new, path, timer.name).is_some()
             && predecessor(old, new, path, timer.name) == Some(&timer.state)
     })?;
-    Some(RunningTimer { state: state.to_owned(), ..timer })
+    Some(RunningTimer { state: state.to_owned(), ..timer.clone() })
 }

@@ -857,6 +857,9 @@ pub struct ChildrenRequest {
     pub consistency: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "6")]
     pub timeout: ::core::option::Option<::prost::alloc::string::String>,
+    /// Only the items of the invocation with this number.
+    #[prost(uint64, optional, tag = "7")]
+    pub invocation: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChildList {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Finding, FindingCode, finding};
 use crate::incident::{CauseExample, IncidentCause, LongWait, WaitReason, WorkKind, WorkProblems};
+use crate::task::error_code;
 use crate::text::escape;
 
 pub(super) fn of_machine(problems: &WorkProblems) -> Vec<Finding> {
@@ -38,8 +39,12 @@ fn of_cause(machine: &str, CauseExample { cause, instance }: &CauseExample) -> F
     words.extend([option("name", name), option("code", code)]);
     let selection = words.join(" ");
     let alternative = match kind {
+        WorkKind::Task if code == error_code::OUTPUT_INVALID => {
+            "the task has run, so either add `--rerun`, or use `resolve` to supply an output"
+        }
+        WorkKind::Transition => "an event that leaves the state also ends the incident",
         WorkKind::Task | WorkKind::Child => "`resolve` instead of `retry` supplies an output",
-        WorkKind::Timer | WorkKind::Message | WorkKind::DeferredEvent | WorkKind::Transition => {
+        WorkKind::Timer | WorkKind::Message | WorkKind::DeferredEvent => {
             "`discard` instead of `retry` gives the work up"
         }
     };

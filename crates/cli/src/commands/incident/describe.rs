@@ -8,12 +8,22 @@ use crate::output::{pluralize, timestamp};
 
 /// Describes an incident, as in `7 of order/1: task charge: declined: no funds`.
 pub(crate) fn describe_incident(incident: &Incident) -> String {
-    let Incident { id, machine, instance, kind, name, target, error, .. } = incident;
+    let Incident { id, machine, instance, kind, name, target, .. } = incident;
     if instance.is_empty() {
         return format!("{id} in {machine}, which you may not read");
     }
     let work = describe_work(*kind, name, target.as_deref());
-    format!("{id} of {machine}/{instance}: {work}: {}", escape(&describe_error(error)))
+    format!("{id} of {machine}/{instance}: {work}: {}", escape(&describe_failure(incident)))
+}
+
+/// The latest error. The count matters most for a repeating timer, which a retry fires only once.
+pub(super) fn describe_failure(incident: &Incident) -> String {
+    let error = describe_error(&incident.error);
+    if incident.failures > 1 {
+        format!("{error} (failed {} times)", incident.failures)
+    } else {
+        error
+    }
 }
 
 /// Describes waiting work, as in `message pay to order/1 since TIME: REASON`.

@@ -7,8 +7,8 @@ use quorate_api::status_codes::Exit;
 use quorate_machine::is_within_path;
 
 use super::FilterArgs;
-use super::describe::{describe_reason, describe_work};
-use crate::commands::task::show::describe_error;
+use super::describe::{describe_failure, describe_reason, describe_work};
+
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::note;
@@ -114,7 +114,7 @@ async fn list_incidents(
             incident.instance.clone(),
             describe_work(incident.kind, &incident.name, incident.target.as_deref()),
             timestamp(incident.created_ms),
-            describe_error(&incident.error),
+            describe_failure(incident),
         ]
     };
     let next = pages::show(context, limit, None, &head, row, request).await?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_api::incident::{FailedRepair, IncidentFilter, RepairAction};
 use quorate_api::status_codes::Exit;
+use quorate_api::task::error_code;
 use quorate_api::text::escape;
 use quorate_client::IncidentSelection;
 use quorate_client::request::Repair;
@@ -129,6 +130,9 @@ impl RepairArgs {
             let next =
                 incidents.try_next().await.map_err(|error| CliError::from_read(error, machine))?;
             let Some(incident) = next else {
+                if let Some(instance) = &filter.instance {
+                    note_descendants(context, machine, instance).await;
+                }
                 let message = format!("{} has no incident {id}; nothing was changed", self.target);
                 return Err(CliError::new(Exit::NotFound, message));
             };
@@ -161,6 +165,14 @@ async fn run(
     if summary.failed > 0 {
         for FailedRepair { id, error } in &summary.errors {
             note(&format!("incident {id}: {}", escape(&describe_error(error))));
+        }
+        if summary.failed > summary.errors.len() as u64 {
+            note(&format!("only the first {MAX_SHOWN_ERRORS} failures are shown"));
+        }
+        if summary.errors.iter().any(|it| it.error.code == error_code::OUTPUT_INVALID) {
+            note(
+                "the work was done: `resolve` it with a valid output, or repeat it with `retry --rerun`",
+            );
         }
         let failed = pluralize(summary.failed, "incident", "incidents");
         return Err(CliError::new(Exit::Conflict, format!("{failed} could not be {done}")));

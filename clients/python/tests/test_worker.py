@@ -60,7 +60,7 @@ def test_any_exception_fails_only_its_task(
         "UnprintableError": lambda: raise_(UnprintableError()),
         "Abort": lambda: raise_(Abort()),
         "CancelledError": lambda: raise_(asyncio.CancelledError()),
-        "KeyError: 'smtp'": lambda: raise_(KeyError("smtp")),
+        "'smtp'": lambda: raise_(KeyError("smtp")),
         "StopIteration": lambda: next(iter(())),
         "exit": lambda: sys.exit("exit"),
         "surrogate ?": lambda: raise_(OSError("surrogate \udc80")),

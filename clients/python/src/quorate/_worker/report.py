@@ -62,8 +62,6 @@ def message(error: BaseException) -> str:
     text = ""
     with contextlib.suppress(Exception):  # `__str__` can fail.
         text = str(error)
-    if text and isinstance(error, KeyError):  # Its text is only the key.
-        text = f"KeyError: {text}"
     return _clean(text or type(error).__name__)
 
 

@@ -151,6 +151,9 @@ impl Checked {
     }
 
     pub(crate) fn wake(&mut self, entry: Context) -> Result<(), Violation> {
+        if let Some(twin) = self.twin.take_if(|twin| twin.has_other_jobs(&self.registry)) {
+            twin.compare(&self.registry)?;
+        }
         if let Some(ledger) = &mut self.ledger {
             ledger.before_wake(&self.registry, &entry);
         }

@@ -121,7 +121,14 @@ impl Twin {
         self.compare(first)
     }
 
-    fn compare(&self, first: &View) -> Result<(), Violation> {
+    /// Whether the two schedulers will go different ways, so that the comparison must end here. An instance
+    /// keeps the run of a `forEach` in place of an older namesake, and a job removes that one.
+    pub(crate) fn has_other_jobs(&self, first: &View) -> bool {
+        self.variant == Variant::ForEach
+            && self.checked.registry.queued_jobs() != first.queued_jobs()
+    }
+
+    pub(crate) fn compare(&self, first: &View) -> Result<(), Violation> {
         for machine in MACHINES {
             let mut expected = instances(first, machine).map(essence);
             let mut found = instances(&self.checked.registry, machine).map(essence);

@@ -151,6 +151,10 @@ fn jobs_of(view: &View, machine: &str) -> u64 {
     view.queued_jobs().iter().find(|(name, _)| name == machine).map_or(0, |(_, jobs)| *jobs)
 }
 
+fn waiting_in(view: &View, machine: &str) -> u64 {
+    view.blocked_counts().iter().find(|it| it.machine == machine).map_or(0, |it| it.waiting)
+}
+
 impl Turns {
     pub(super) fn before_wake(&mut self, registry: &Registry, entry: &Context) {
         for (machine, jobs) in registry.queued_jobs() {
@@ -164,8 +168,10 @@ impl Turns {
                 let mut alone = registry.clone();
                 MACHINES.iter().filter(|it| **it != machine).for_each(|it| alone.suspend(it));
                 alone.wake(entry);
-                queue.missed_turns =
-                    if jobs_of(&alone, &machine) < jobs { queue.missed_turns + 1 } else { 0 };
+                // A long job also leaves the queue if it now waits for one of the suspended machines.
+                let has_progressed = jobs_of(&alone, &machine) < jobs
+                    && waiting_in(&alone, &machine) <= waiting_in(registry, &machine);
+                queue.missed_turns = if has_progressed { queue.missed_turns + 1 } else { 0 };
             }
         }
     }

@@ -85,7 +85,7 @@ impl Ledger {
                         self.follow_deletion(address, record, *purged)
                     }
                     HistoryKind::Incident { action, incident, work, name, .. } => {
-                        self.follow_incident(address, *action, *incident, *work, name)
+                        self.follow_incident(view, address, *action, *incident, *work, name)
                     }
                     HistoryKind::Forced { .. }
                     | HistoryKind::Migrated { .. }
@@ -278,6 +278,7 @@ impl Ledger {
 
     fn follow_incident(
         &mut self,
+        view: &View,
         address: &Address,
         action: IncidentAction,
         id: u64,
@@ -285,6 +286,15 @@ impl Ledger {
         name: &str,
     ) {
         self.touched.insert(address.clone());
+        if kind == WorkKind::Timer
+            && let Some(account) = self.instances.get_mut(address)
+        {
+            // The same entry may have left the state after the failure.
+            let is_open = view
+                .instance(address.0, &address.1)
+                .is_ok_and(|it| it.incidents.iter().any(|it| it.id == id));
+            account.steps.set_incident(name, is_open.then_some(id));
+        }
         if action != IncidentAction::Raised {
             self.count(Counter::IncidentRepaired);
         }

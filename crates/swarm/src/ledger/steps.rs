@@ -30,6 +30,8 @@ struct Armed {
     repeats: bool,
     /// Whether it may be off, discarded, or spent on a false guard.
     is_excused: bool,
+    /// The incident of an occurrence that has failed, until an operator repairs it.
+    incident: Option<u64>,
 }
 
 /// An `invoke.stopped` that an instance waits for.
@@ -49,6 +51,12 @@ impl Steps {
         }
     }
 
+    pub(super) fn set_incident(&mut self, name: &str, incident: Option<u64>) {
+        if let Some(timer) = self.timers.get_mut(name).filter(|it| it.repeats) {
+            timer.incident = incident;
+        }
+    }
+
     pub(super) fn excuse_stopped(&mut self) {
         if let Some(stopped) = &mut self.stopped {
             *stopped = Stopped::default();
@@ -64,7 +72,7 @@ fn arm(timer: &Timer) -> Armed {
             timer.transitions.iter().all(|it| it.guard.is_some())
         }
     };
-    Armed { repeats: matches!(timer.schedule, Schedule::Repeat(_)), is_excused }
+    Armed { repeats: matches!(timer.schedule, Schedule::Repeat(_)), is_excused, incident: None }
 }
 
 impl Account {
@@ -87,9 +95,11 @@ impl Account {
             .filter(|it| it.kind != TimerKind::Retain)
         {
             let new = arm(timer);
-            let kept = before
-                .get(&timer.name)
-                .map(|it| Armed { is_excused: it.is_excused || new.is_excused, ..new });
+            let kept = before.get(&timer.name).map(|it| Armed {
+                is_excused: it.is_excused || new.is_excused,
+                incident: it.incident,
+                ..new
+            });
             // A migration through several versions can lose a timer, and start it again.
             let is_continued = || {
                 definition.version() == old.version() + 1
@@ -128,6 +138,11 @@ impl Account {
                 ensure!(!is_running, FIRES_ONCE, "a spent timer runs: {name} of {instance:?}");
                 continue;
             };
+            ensure!(
+                armed.incident.is_none_or(|id| backlog.incidents.iter().any(|it| it.id == id)),
+                FIRES_ONCE,
+                "a failed occurrence has vanished: {name} of {instance:?}"
+            );
             let always_runs =
                 matches!(&timer.schedule, Schedule::Repeat(Repeat::Every(Setting::Literal(_))));
             ensure!(

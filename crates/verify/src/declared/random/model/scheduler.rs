@@ -48,6 +48,9 @@ impl Model {
                 Chore::Timers(_) => (passes <= 1 || !has_room || !fires_all, "no timer is starved"),
                 Chore::Work(work) => {
                     let is_excused = !has_room || (self.is_waiting(work) && !retries_all);
+                    if is_excused {
+                        self.passes.remove(&chore);
+                    }
                     (passes <= MAX_PASSES || is_excused, "no accepted work is starved")
                 }
             };

@@ -348,6 +348,12 @@ impl Checked {
         }
     }
 
+    /// Sets log time as `quorate backup restore --reset-time` does.
+    pub(crate) fn reset_time(&mut self, time_ms: u64) -> Result<(), Violation> {
+        self.last.timestamp_ms = time_ms;
+        self.send(&Command::Configure(StorageChange::default())).map(drop)
+    }
+
     /// Deletes everything, lets the background work end, and checks that nothing has stayed behind.
     pub(crate) fn delete_everything(&mut self) -> Result<(), Violation> {
         // The feed is deleted too.

@@ -222,7 +222,7 @@ impl Runner {
             Action::Restart => checked.restart()?,
             Action::Restore => {
                 checked.restore();
-                checked.last.timestamp_ms = step.time_ms;
+                checked.reset_time(step.time_ms)?;
                 run.clients.cluster += 1;
             }
             Action::Suspend(work) => checked.suspend(work),

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_e2e::dev::Dev;
 use quorate_e2e::fault::clock::Clocks;
-use quorate_e2e::{Cluster, ClusterOptions, cli, http, wait_until};
+use quorate_e2e::{Cluster, ClusterOptions, Server, cli, http, wait_until};
 use serde_json::Value;
 
 /// The tolerated difference between log timestamps and the system time. It covers the clock skew
@@ -72,6 +72,12 @@ fn wrong_log_time_is_prevented_reported_and_reset() {
 
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    // This instance always has a message on its way, which must not wait for the wrong time.
+    let echo = "format = 1\nmachine = 'echo'\nversion = 1\ninitial = 'A'\n\
+        states.A.on.go.send = { machine = 'echo', id = 'id', event = 'go' }";
+    std::fs::write(path("echo.toml"), echo).unwrap();
+    run(&endpoints, &["apply", &path("echo.toml")], 0);
+    run(&endpoints, &["propose", "echo/1", "go", "--create"], 0);
     let backup = path("backup");
     run(&endpoints, &["backup", "create", "--file", &backup], 0);
     let kept = run(&endpoints, &["backup", "restore", &backup, "--data-dir", &path("kept")], 0);
@@ -81,6 +87,10 @@ fn wrong_log_time_is_prevented_reported_and_reset() {
     for topic in ["was set back", "Deadlines", "Idempotency keys", "signatures"] {
         assert!(reset.contains(topic), "{reset}");
     }
+    let restored = Server::restore(&[], &backup, &["--reset-time"]).unwrap();
+    let read = || http::get(&restored.api, "/v1/machines/echo/instances/1").unwrap();
+    let before = read();
+    wait_until("messages are delivered without a write", || read() != before).unwrap();
 }
 
 /// In a virtual machine on a laptop that has slept, only the wall clock shows the time that passed.

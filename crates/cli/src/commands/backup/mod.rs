@@ -14,7 +14,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate::recovery::RecoveryError;
 use quorate::{Files, Level, read_verified};
 use quorate_api::status_codes::Exit;
-use quorate_machine::{MAX_FEATURE_LEVEL, snapshot_totals};
+use quorate_machine::{Command, MAX_FEATURE_LEVEL, StorageChange, snapshot_totals};
 use quorate_server::RestorePoint;
 use quorate_wal::{LogError, RealDisk, SnapshotFile};
 use serde::Serialize;
@@ -190,8 +190,13 @@ async fn restore(
             let error = CliError::usage("--to needs a continuous backup; a file holds one moment");
             return Err(error.hint("pass the backup.url of the cluster, or omit --to"));
         }
-        (None, None) => quorate::recovery::restore(path, data_dir, &options)
-            .map_err(|error| not_restored(&error))?,
+        (None, None) => {
+            // The machines learn of a reset from the first command, so this one changes nothing. Without it,
+            // their pending work would wait for the wrong time.
+            let first = reset_time.then(|| Command::Configure(StorageChange::default()));
+            quorate::recovery::restore_with(path, first.as_slice(), data_dir, &options)
+                .map_err(|error| not_restored(&error))?
+        }
     };
     match (time_ahead(&restored), reset_time) {
         (Some(ahead), true) => note(&format!(

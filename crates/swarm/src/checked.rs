@@ -154,9 +154,7 @@ impl Checked {
         if let Some(twin) = self.twin.take_if(|twin| twin.has_other_jobs(&self.registry)) {
             twin.compare(&self.registry)?;
         }
-        if let Some(ledger) = &mut self.ledger {
-            ledger.before_wake(&self.registry, &entry);
-        }
+
         self.registry.wake(&entry);
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;

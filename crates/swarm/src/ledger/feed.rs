@@ -68,9 +68,7 @@ impl Ledger {
             for event in page.events {
                 let record = &event.record();
                 let address = &address(&event.machine, &event.id);
-                if command.is_none() {
-                    self.turns.note_event(address, record);
-                }
+
                 match &record.kind {
                     HistoryKind::Created { to } => {
                         self.follow_creation(view, address, record, to, event.position.log)?

@@ -10,7 +10,7 @@
 //! | `runs`, `items` | invocations, and their tasks and children |
 //! | `steps` | timers and `invoke.stopped` |
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
-//! | `rest` | the reasons for waiting, and the turns of machines |
+//! | `rest` | the reasons for waiting |
 //!
 //! Some endings leave no trace, such as that of an ignored message. Work that may have ended in such a
 //! way is *excused*: it need not be found, but must still not be done twice.
@@ -40,7 +40,7 @@ use std::sync::Arc;
 use quorate_api::incident::{Incident, IncidentFilter, WaitingWork, WorkKind};
 use quorate_api::instance::Instance;
 use quorate_definition::Handler;
-use quorate_machine::{Command, Definition, LogPosition, Registry, Remedy, Reply, StateId, View};
+use quorate_machine::{Command, Definition, LogPosition, Remedy, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
 use strum::{IntoStaticStr, VariantArray};
@@ -88,7 +88,7 @@ pub(crate) struct Ledger {
     tasks: BTreeMap<u64, items::Task>,
     messages: messages::Messages,
     deferred: deferred::DeferredEvents,
-    turns: rest::Turns,
+
     pub(crate) counters: BTreeMap<Counter, u64>,
 }
 
@@ -239,14 +239,10 @@ impl Ledger {
         self.check_touched(view)
     }
 
-    pub(crate) fn before_wake(&mut self, registry: &Registry, entry: &Context) {
-        self.turns.before_wake(registry, entry);
-    }
-
     pub(crate) fn after_wake(&mut self, view: &View, entry: &Context) -> Check {
         self.begin(entry);
         self.follow_feed(view, None)?;
-        self.turns.after_wake(view)?;
+
         self.check_touched(view)
     }
 

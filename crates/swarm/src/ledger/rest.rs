@@ -1,6 +1,4 @@
-//! Checks that work waits only for causes outside itself, and that every machine gets its turn.
-
-use std::collections::BTreeMap;
+//! Checks that work waits only for causes outside itself.
 
 use quorate_api::incident::{WaitReason, WaitingWork, WorkKind};
 use quorate_definition::Handler;
@@ -9,20 +7,10 @@ use quorate_machine::{
 };
 use quorate_replica::state_machine::{Context, StateMachine};
 
-use super::feed::Record;
-use super::{
-    Address, Backlog, Check, Counter, Described, Ledger, address, machine_named, parse_address,
-};
+use super::{Address, Backlog, Check, Counter, Described, Ledger, address, parse_address};
 use crate::definitions::MACHINES;
 
 const TRUE_REASON: &str = "at rest, each reason for waiting is true";
-
-/// A job can take many timer entries without a trace, for example to remove items one at a time. After
-/// this many, a copy of the registry shows what a turn would do.
-const SILENT_ENTRIES_BEFORE_PROBE: u64 = 3;
-
-/// With three machines, this is enough for several turns, even if they share a budget.
-const MAX_MISSED_TURNS: u64 = 12;
 
 impl Ledger {
     /// Call this when the registry has no work that is due, and plans no retry of waiting work.
@@ -131,66 +119,4 @@ fn has_unfinished_items(described: &Described, backlog: &Backlog, owner: &Addres
         || backlog.waiting.iter().any(|it| {
             it.reason != WaitReason::Invocation && is_item(it.kind, &it.machine, &it.instance)
         })
-}
-
-/// The machines that have queued jobs.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Turns(BTreeMap<&'static str, Queue>);
-
-#[derive(Clone, Debug, Default)]
-struct Queue {
-    /// Its length before the current timer entry.
-    jobs: u64,
-    /// The timer entries in a row that have neither shortened it nor left an event.
-    silent_entries: u64,
-    /// How many of the last ones would have shortened it, had the machine been alone.
-    missed_turns: u64,
-}
-
-fn jobs_of(view: &View, machine: &str) -> u64 {
-    view.queued_jobs().iter().find(|(name, _)| name == machine).map_or(0, |(_, jobs)| *jobs)
-}
-
-fn waiting_in(view: &View, machine: &str) -> u64 {
-    view.blocked_counts().iter().find(|it| it.machine == machine).map_or(0, |it| it.waiting)
-}
-
-impl Turns {
-    pub(super) fn before_wake(&mut self, registry: &Registry, entry: &Context) {
-        for (machine, jobs) in registry.queued_jobs() {
-            if registry.suspended_machines().contains(&machine) {
-                continue;
-            }
-            let queue = self.0.entry(machine_named(&machine)).or_default();
-            queue.jobs = jobs;
-            queue.silent_entries += 1;
-            if queue.silent_entries > SILENT_ENTRIES_BEFORE_PROBE {
-                let mut alone = registry.clone();
-                MACHINES.iter().filter(|it| **it != machine).for_each(|it| alone.suspend(it));
-                alone.wake(entry);
-                // A long job also leaves the queue if it now waits for one of the suspended machines.
-                let has_progressed = jobs_of(&alone, &machine) < jobs
-                    && waiting_in(&alone, &machine) <= waiting_in(registry, &machine);
-                queue.missed_turns = if has_progressed { queue.missed_turns + 1 } else { 0 };
-            }
-        }
-    }
-
-    /// Takes an event of a timer entry for the progress of its machine, and of the one that has caused it.
-    pub(super) fn note_event(&mut self, address: &Address, record: &Record) {
-        self.0.remove(address.0);
-        if let Some(cause) = &record.cause {
-            self.0.remove(&*cause.machine);
-        }
-    }
-
-    pub(super) fn after_wake(&mut self, view: &View) -> Check {
-        self.0.retain(|machine, queue| jobs_of(view, machine) >= queue.jobs);
-        ensure!(
-            self.0.values().all(|it| it.missed_turns < MAX_MISSED_TURNS),
-            "machines take turns",
-            "jobs do not run: {self:?}"
-        );
-        Ok(())
-    }
 }

@@ -2,7 +2,6 @@
 //!
 //! This is a program of its own because it counts allocations, which would slow the simulator down.
 
-use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -27,7 +26,7 @@ struct Args {
     /// Use large definitions and data for all seeds, not only for every hundredth
     #[arg(long)]
     large: bool,
-    /// List the first seed of each different failure, instead of shrinking the first one
+    /// List all seeds that fail, instead of shrinking the first one
     #[arg(long)]
     keep_going: bool,
     /// Fail unless each kind of command has met each situation, and has been accepted
@@ -45,14 +44,13 @@ fn main() -> ExitCode {
     #[expect(clippy::disallowed_methods, reason = "the time is only reported")]
     let started = Instant::now();
     let mut runner = Runner::new(measure);
-    let mut signatures = BTreeSet::new();
+    let mut has_failed = false;
     let mut seed = args.from;
     while runner.coverage.commands < args.commands {
         let is_large = args.large || seed.is_multiple_of(LARGE_SEED_INTERVAL);
         let result = runner.run(seed, if is_large { Scale::Large } else { Scale::Small });
-        if let Err(failure) = result
-            && signatures.insert(failure.signature())
-        {
+        if let Err(failure) = result {
+            has_failed = true;
             println!("seed {seed} failed after {:.1?}: {}", started.elapsed(), failure.signature());
             println!("    at {}", failure.last_step());
             if !args.keep_going {
@@ -77,7 +75,7 @@ fn main() -> ExitCode {
     println!("the ledger has checked {}", coverage.describe_ledger());
     let gaps = if args.require_coverage { coverage.gaps() } else { Vec::new() };
     gaps.iter().for_each(|gap| println!("{gap}"));
-    if !signatures.is_empty() || !gaps.is_empty() {
+    if has_failed || !gaps.is_empty() {
         return ExitCode::FAILURE;
     }
     println!("all checks passed");

@@ -183,7 +183,16 @@ impl Twin {
         let next = Version::compile(source, false).expect("only the version has changed");
         self.checked.apply(entry.clone(), &next.define)?;
         let migrate = Command::Migrate { machine: machine.to_owned(), after: None, version: None };
-        self.checked.apply(entry, &migrate).map(drop)
+        self.checked.apply(entry.clone(), &migrate)?;
+        // The deferred events are due again. A refused command offers them without a turn of the scheduler.
+        let deferring: Vec<_> = instances(&self.checked.registry, machine)
+            .filter(|it| !it.deferred.is_empty())
+            .collect();
+        for Instance { machine, id, .. } in deferring {
+            self.checked
+                .apply(entry.clone(), &Command::Delete { machine, id, force: false, etag: None })?;
+        }
+        Ok(())
     }
 }
 

@@ -7,11 +7,14 @@ use serde::{Deserialize, Serialize};
 
 use super::blocks::EventId;
 use crate::choice::InstanceName;
+use crate::storage::record::shared_text;
 
 /// Identifies an instance, even after it was deleted and its id was used again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Address {
+    #[serde(deserialize_with = "shared_text")]
     pub(crate) machine: Arc<str>,
+    #[serde(deserialize_with = "shared_text")]
     pub(crate) id: Arc<str>,
     /// The event that created it.
     pub(crate) created: EventId,

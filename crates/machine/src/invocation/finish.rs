@@ -10,7 +10,7 @@ use super::decide::Decided;
 use super::record::{HandledError, Item, ItemStatus, Phase, Run, RunWork, Source};
 use super::start::CreateChild;
 use crate::blocked::Hold;
-use crate::chart::{Cause, Trigger, effective_source};
+use crate::chart::{Cause, Trigger, effective_source, is_above};
 use crate::choice::{Choice, RunChoice};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::error::{Failure, Reason};
@@ -33,6 +33,29 @@ impl Run {
     pub(crate) fn begin_job(&mut self, hold: Option<Hold>) -> bool {
         self.is_queued &= hold.is_some();
         self.needs_job() || self.hold.is_some_and(Hold::is_waiting)
+    }
+}
+
+impl Instance<'_> {
+    /// Notes that the instance takes the transition that ends one of its runs.
+    fn finish(&mut self, run: &mut Run, decided: &Decided) {
+        let active = &mut self.record.runs.active;
+        let index = active
+            .iter()
+            .position(|it| it.number == run.key.number)
+            .unwrap_or_else(|| broken_invariant("a parent has lost a run"));
+        let state = self.definition.invocation(run.declaration.id).state;
+        let is_left =
+            state.is_some_and(|state| !is_above(&self.definition, state, decided.change.exited));
+        if is_left && !self.definition.has_stopped_event() {
+            // The transition would close the run, and nothing would list it. Closing it now saves a
+            // write and a read for each plain job.
+            active.remove(index);
+            run.is_closed = true;
+            run.references -= 1;
+        } else {
+            active[index].is_finished = true;
+        }
     }
 }
 
@@ -93,10 +116,7 @@ impl Apply<'_> {
         match self.decide_outcome(&run, &parent) {
             Ok(mut decided) => {
                 decided.task = run.ended_task.take();
-                let mut active = parent.record.runs.active.iter_mut();
-                let own = active.find(|it| it.number == run.key.number);
-                own.unwrap_or_else(|| broken_invariant("a parent has lost a run")).is_finished =
-                    true;
+                parent.finish(&mut run, &decided);
                 self.end_run(&mut run);
                 self.save_run(run);
                 Ok(Some((parent, decided)))

@@ -3,7 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `RUN` parent, number | a [`Run`] |
-//! | `ITEM` parent, number, index | an [`Item`] that has started, unless it is the only one |
+//! | `ITEM` number of the run, index | an [`Item`] that has started, unless it is the only one |
 //!
 //! A parent is given by the event that created it.
 
@@ -20,13 +20,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::blocked::{Hold, Subject};
 use crate::catalog::MachineId;
-use crate::cost::record_cost;
+use crate::cost::{LOOKUP_COST, record_cost};
 use crate::error::Failure;
 use crate::events::{Address, EndedTask, EventId, Origin};
 use crate::instance::{Apply, Instance};
 use crate::job::{ItemKey, Job, Outcome, RunKey};
 use crate::storage::key::{Key, kind};
-use crate::storage::record::{decode, to_slice};
+use crate::storage::record::{decode, shared_text, to_slice};
 use crate::storage::{Storage, broken_invariant};
 
 /// The logical size of the key of a run or an item.
@@ -38,6 +38,8 @@ pub(super) const KEY_BYTES: u64 = 32;
 /// parent's machine.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
+    /// This comes first, so that each task of a large run can check it without decoding the rest.
+    pub(super) phase: Phase,
     pub(super) key: RunKey,
     pub(super) parent: Origin,
     pub(super) ancestors: Vec<EventId>,
@@ -46,8 +48,10 @@ pub(crate) struct Run {
     pub(super) declaration: Declaration,
     /// The number of the capture from which items start, and the declaration that fits the capture.
     pub(super) capture: Option<(u64, Declaration)>,
+    #[serde(deserialize_with = "shared_text")]
     pub(super) name: Arc<str>,
     /// The path of the invoking state, or empty at the top level.
+    #[serde(deserialize_with = "shared_text")]
     pub(super) state: Arc<str>,
     pub(super) work: RunWork,
     pub(super) max_running: u32,
@@ -58,7 +62,6 @@ pub(crate) struct Run {
     /// Whether an import has opened it. Its work may then have been done in another system.
     pub(super) is_imported: bool,
 
-    pub(super) phase: Phase,
     /// Whether the parent has left the state.
     pub(super) is_closed: bool,
     /// The failure that has stopped the run.
@@ -103,10 +106,12 @@ pub(super) struct Declaration {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RunWork {
     Tasks {
+        #[serde(deserialize_with = "shared_text")]
         name: Arc<str>,
     },
     /// Without a `cancel_event`, they are abandoned. `roles` are the `sendRoles` for that event.
     Children {
+        #[serde(deserialize_with = "shared_text")]
         machine: Arc<str>,
         cancel_event: Option<Arc<str>>,
         roles: Vec<String>,
@@ -199,8 +204,9 @@ pub(super) fn run_key(key: RunKey) -> Key {
     Key::new(kind::RUN).number(key.owner.0).number(key.number)
 }
 
+/// The table compares keys fastest if they differ within 16 bytes, so this leaves out the parent.
 pub(super) fn item_key(key: ItemKey) -> Key {
-    Key::new(kind::ITEM).number(key.run.owner.0).number(key.run.number).number(key.index.into())
+    Key::new(kind::ITEM).number(key.run.number).bytes(&key.index.to_be_bytes())
 }
 
 impl Run {
@@ -327,6 +333,17 @@ impl Apply<'_> {
     pub(crate) fn known_run(&self, key: RunKey) -> Run {
         Run::read(&self.db.storage, key, self.meter)
             .unwrap_or_else(|| broken_invariant("a run is missing"))
+    }
+
+    pub(super) fn phase_of(&self, key: RunKey) -> Phase {
+        self.meter.charge(LOOKUP_COST);
+        decode(
+            &self
+                .db
+                .storage
+                .get(&run_key(key))
+                .unwrap_or_else(|| broken_invariant("a run is missing")),
+        )
     }
 
     pub(super) fn item_of(&self, run: &Run, index: u32) -> Item {

@@ -73,13 +73,14 @@ impl Apply<'_> {
     /// takes many entries to get to all tasks, but none of them may start or complete meanwhile.
     pub(crate) fn cancel_if_stopping(&mut self, task: Task) -> Option<Task> {
         // The first task is cancelled together with its run.
-        if task.item.index == 0 || task.is_cancelling() {
+        if task.item.index == 0
+            || task.is_cancelling()
+            || self.phase_of(task.item.run) == Phase::Running
+        {
             return Some(task);
         }
         let mut run = self.known_run(task.item.run);
-        if run.phase == Phase::Running {
-            return Some(task);
-        }
+
         let item = self.item_of(&run, task.item.index);
         self.cancel_task(&mut run, item, &task);
         self.save_run(run);

@@ -5,9 +5,11 @@
 //! which postcard takes for 0, `false`, `None`, an empty text or list, or the first variant of an
 //! enum. Choose the type of a new field so that this is the right value for old records.
 
+use std::sync::Arc;
+
 use postcard::{de_flavors, ser_flavors};
 use quorate_store::Slice;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::broken_invariant;
 
@@ -45,6 +47,11 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> T {
 pub(crate) fn try_decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> postcard::Result<T> {
     let source = ZeroPadded { rest: bytes, padding: MAX_MISSING_BYTES };
     T::deserialize(&mut postcard::Deserializer::from_flavor(source))
+}
+
+/// Decodes a text with one allocation. serde's own implementation goes through a `Box`, and takes two.
+pub(crate) fn shared_text<'a, D: Deserializer<'a>>(source: D) -> Result<Arc<str>, D::Error> {
+    <&str>::deserialize(source).map(Arc::from)
 }
 
 /// Writes the varints of one byte, which most fields are, without a call to `memcpy` for each.

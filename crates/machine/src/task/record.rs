@@ -16,7 +16,7 @@ use crate::events::{Attempt, EndedTask};
 use crate::job::ItemKey;
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, text_of};
-use crate::storage::record::decode;
+use crate::storage::record::{decode, shared_text};
 
 /// The logical size of a task with its index entries, without its texts and parts.
 const TASK_BYTES: usize = 128;
@@ -28,10 +28,13 @@ pub(crate) struct Task {
     /// The epoch of the entry that created it.
     pub(super) epoch: u64,
     pub(super) queue: QueueId,
+    #[serde(deserialize_with = "shared_text")]
     pub(crate) instance: Arc<str>,
 
     /// The path of the invoking state.
+    #[serde(deserialize_with = "shared_text")]
     pub(super) state: Arc<str>,
+    #[serde(deserialize_with = "shared_text")]
     pub(super) key: Arc<str>,
     pub(super) priority: i64,
     pub(super) created_ms: u64,

@@ -46,9 +46,12 @@ impl Scheduler {
             db.jobs.machines().chain(db.index_builds()).map(|machine| (machine, db.now_ms()));
         let running =
             backlogs.chain(retries(db)).filter(|(machine, _)| !db.suspensions.contains(machine));
+        // Released events are indexed under the time 0, which a node would report as decades of lag.
+        let deadline_ms =
+            db.next_deadline_ms().map(|at_ms| if at_ms == 0 { db.now_ms() } else { at_ms });
         running
             .map(|(_, at_ms)| at_ms)
-            .chain(db.next_deadline_ms())
+            .chain(deadline_ms)
             .chain(db.tasks.wake_at_ms(&db.suspensions))
             .min()
     }

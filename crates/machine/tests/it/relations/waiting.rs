@@ -1,6 +1,7 @@
 //! Work that waits for a cause to pass, and the turns that machines get (ADR 99).
 
 use quorate_machine::{Command, Limits};
+use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
 
 use super::{Machines, creation};
@@ -302,4 +303,13 @@ fn messages_that_breed_stop_at_twice_the_quota() {
     machines.retry_waiting();
     assert_eq!(machines.driver.registry.activity().transitions, transitions);
     assert!(machines.used_bytes() >= 2 * quota);
+}
+
+#[test]
+fn a_released_event_is_due_but_not_overdue() {
+    let mut machines = full_room(Limits::default());
+    machines.propose("room/r close");
+    machines.propose("room/r enter");
+    machines.driver.apply(&propose("room/r open"));
+    assert_eq!(machines.driver.registry.wake_at_ms(), Some(machines.driver.now_ms()));
 }

@@ -103,7 +103,8 @@ impl Instance {
 impl Model {
     /// When the next timer of any instance is due.
     pub(in crate::declared::random) fn due_ms(&self) -> Option<u64> {
-        self.instances.values().filter_map(Instance::due_ms).min()
+        let due_ms = self.instances.values().filter_map(Instance::due_ms).min()?;
+        Some(if due_ms == 0 { self.now_ms } else { due_ms })
     }
 
     pub(super) fn blocked_timers(&self, owner: Address) -> impl Iterator<Item = &RunningTimer> {

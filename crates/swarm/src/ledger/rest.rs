@@ -37,7 +37,7 @@ impl Ledger {
                 }),
                 WaitReason::Suspended => false,
                 WaitReason::Busy => waits_to_release(backlog, &target),
-                WaitReason::Invocation => has_unfinished_items(described, backlog, &owner),
+                WaitReason::Invocation => has_unfinished_items(described, backlog, &owner, work),
                 WaitReason::CancelRejected => self.rejects_cancellation(registry, entry, &target),
             };
             ensure!(is_true, TRUE_REASON, "{:?} is false: {work:?}", work.reason);
@@ -108,13 +108,20 @@ fn waits_to_release(backlog: &Backlog, (machine, id): &Address) -> bool {
 
 /// Whether an instance has items that wait for anything but another of its invocations. If it has none,
 /// its invocations wait for each other.
-fn has_unfinished_items(described: &Described, backlog: &Backlog, owner: &Address) -> bool {
+fn has_unfinished_items(
+    described: &Described,
+    backlog: &Backlog,
+    owner: &Address,
+    work: &WaitingWork,
+) -> bool {
     let is_item = |kind, machine: &str, id: &str| {
         matches!(kind, WorkKind::Task | WorkKind::Child | WorkKind::Transition)
             && machine == owner.0
             && id == owner.1
     };
-    described.get(owner).is_none_or(|it| it.invocations.iter().any(|run| run.running > 0))
+    // The work may belong to a deleted instance with the same id, whose items no query shows.
+    let instance = described.get(owner).filter(|it| it.waiting.contains(work));
+    instance.is_none_or(|it| it.invocations.iter().any(|run| run.running > 0))
         || backlog.incidents.iter().any(|it| is_item(it.kind, &it.machine, &it.instance))
         || backlog.waiting.iter().any(|it| {
             it.reason != WaitReason::Invocation && is_item(it.kind, &it.machine, &it.instance)

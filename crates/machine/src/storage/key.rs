@@ -102,6 +102,13 @@ impl Key {
         self.bytes(&number.to_be_bytes())
     }
 
+    /// Appends a number that is usually small: its length, and then its significant bytes. This keeps the
+    /// order. A key of up to 20 bytes needs no allocation, and is much faster to compare.
+    pub(crate) fn short_number(self, number: u64) -> Key {
+        let zeros = u8::try_from(number.leading_zeros() / 8).expect("it is at most 8");
+        self.bytes(&[8 - zeros]).bytes(&number.to_be_bytes()[zeros.into()..])
+    }
+
     /// Appends a text, such that no other text has it as a prefix.
     pub(crate) fn text(self, text: &str) -> Key {
         self.bytes(text.as_bytes()).bytes(&[END_OF_TEXT])
@@ -143,4 +150,16 @@ pub(crate) fn second_last_number(key: &[u8]) -> u64 {
 pub(crate) fn text_of(bytes: &[u8]) -> &str {
     let bytes = bytes.strip_suffix(&[END_OF_TEXT]).unwrap_or(bytes);
     str::from_utf8(bytes).unwrap_or_else(|_| broken_invariant("a stored text is not UTF-8"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_under_a_short_number_come_before_those_of_a_greater_one() {
+        let keys =
+            [0, 1, 254, 255, 256, 65_535, 65_536, u64::MAX].map(|n| Key::new(1).short_number(n));
+        assert!(keys.is_sorted_by(|a, b| *a.end() <= **b));
+    }
 }

@@ -83,31 +83,31 @@ pub(super) fn part(part: Part, number: u64) -> Key {
 }
 
 pub(super) fn status(queue: QueueId, status: TaskStatus) -> Key {
-    Key::new(STATUS).number(queue).bytes(&[status as u8])
+    Key::new(STATUS).short_number(queue).bytes(&[status as u8])
 }
 
 pub(super) fn key_states(queue: QueueId) -> Key {
-    Key::new(KEY).number(queue)
+    Key::new(KEY).short_number(queue)
 }
 
 pub(super) fn open(queue: QueueId, key: &str) -> Key {
-    Key::new(OPEN).number(queue).text(key)
+    Key::new(OPEN).short_number(queue).text(key)
 }
 
 pub(super) fn ready(queue: QueueId, key: &str) -> Key {
-    Key::new(READY).number(queue).text(key)
+    Key::new(READY).short_number(queue).text(key)
 }
 
 pub(super) fn rotation(queue: QueueId) -> Key {
-    Key::new(ROTATION).number(queue)
+    Key::new(ROTATION).short_number(queue)
 }
 
 pub(super) fn starts(queue: QueueId) -> Key {
-    Key::new(START).number(queue)
+    Key::new(START).short_number(queue)
 }
 
 pub(super) fn by_worker(queue: QueueId, worker: &str) -> Key {
-    Key::new(BY_WORKER).number(queue).text(worker)
+    Key::new(BY_WORKER).short_number(queue).text(worker)
 }
 
 /// The position that a key ends with.

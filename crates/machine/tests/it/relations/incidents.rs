@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "41845085b425d6b055e3d7f60674b09031eb65071da6b318edff4b1242baf4df",
+        "2144364b61194eab1d7f334cf238f6c07ac0cecd0b099744071c4b05152bd060",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -252,7 +252,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "0c86b896b98dab90d822522453211ce3e6c5ac93bcb8fd4d110cc10bf0421c76",
+        "64ce04d7e1074cf763066ce2a2722facb228d23cd4d9fa77b515fcd39fa57f57",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -9567,6 +9567,8 @@ export interface operations {
     list_children: {
         parameters: {
             query?: {
+                /** @description Only the items of the invocation with this `number`. */
+                invocation?: number;
                 /** @description The maximum number of items on the page. */
                 limit?: number;
                 /** @description The `cursor` of the previous page. */

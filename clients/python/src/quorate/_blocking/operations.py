@@ -310,9 +310,15 @@ class Operations(Generated):
             cursor="next",
         )
 
-    def children(self, machine: AnyMachine, id: str) -> Iterator[types.InvocationItem]:
-        """Yields the children and tasks that an instance has started, with their outcomes."""
-        return self._pages(_machine(machine, "instances", id, "children"), "items")
+    def children(
+        self, machine: AnyMachine, id: str, *, invocation: int | None = None
+    ) -> Iterator[types.InvocationItem]:
+        """Yields the children and tasks that an instance has started, with their outcomes.
+
+        With `invocation`, it yields only those of the invocation with this `number`.
+        """
+        route = _machine(machine, "instances", id, "children")
+        return self._pages(route, "items", invocation=invocation)
 
     def abandon(
         self, machine: AnyMachine, id: str, *, key: str | None = None

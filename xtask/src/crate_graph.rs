@@ -24,7 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("cli", &["api", "client", "machine", "quorate", "server", "tls", "wal"]),
     ("postgres", &["api", "client", "tls"]),
     ("sim", &["raft", "wal", "replica", "store"]),
-    ("swarm", &["api", "machine", "raft", "replica", "sim"]),
+    ("swarm", &["api", "definition", "machine", "raft", "replica", "sim"]),
     ("verify", &["api", "machine", "raft", "replica", "sim", "store", "swarm", "wal"]),
     ("bench", &["api", "client", "e2e", "quorate", "tls"]),
     ("e2e", &["api", "client"]),

@@ -78,6 +78,8 @@ impl Apply<'_> {
         }
         if run.can_start() {
             self.start_items(run, create)?;
+            // The run may now wait for something else, and leave no event. Those that wait for it must go on.
+            self.db.blocked.note_change();
         }
         if !run.can_finish() {
             let hold = run.hold.take();

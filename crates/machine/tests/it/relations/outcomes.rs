@@ -189,3 +189,23 @@ fn a_version_that_selects_other_outcomes_repeats_no_item() {
     machines.upgrade("m", &chart.replace("unknown", "failed"));
     assert_eq!(refund(machines, "item"), ["c"]);
 }
+
+#[test]
+fn on_error_follows_at_once_when_the_last_cancelled_run_has_no_items() {
+    let chart = r#"
+        states.Failed.type = "final"
+        states.A.initial = "Charging"
+        states.A.invoke = { task = "watch", onError = "Failed" }
+        states.A.states.Charging = { invoke.task = "charge", on.stop = "Refunding" }
+        states.A.states.Refunding.invoke = { task = "refund", forEach = { invocation = "charge", outcomes = ["completed"] } }
+    "#;
+    let mut machines = Machines::new(&[("m", chart)]);
+    machines.create("m/p", json!({}));
+    let [watch, charge] = ["m/watch", "m/charge"].map(|queue| machines.poll(queue).remove(0));
+    machines.propose("m/p stop");
+    machines.fail("m", &watch, "offline");
+    machines.retry_waiting();
+    machines.fail("m", &charge, "offline");
+    machines.retry_waiting();
+    assert_eq!(machines.state("m/p"), "Failed");
+}

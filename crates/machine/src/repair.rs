@@ -170,7 +170,7 @@ impl Apply<'_> {
                 step.cursor = Some(rest);
                 break;
             }
-            let result = match self.read_incident(machine, number) {
+            let result = match self.read_incident(machine, number).filter(|_| number < rest.end) {
                 Some(incident) if command.selects(&incident) => {
                     Some(self.repair_incident(&incident, remedy))
                 }

@@ -538,3 +538,13 @@ fn a_filter_replaces_a_real_output_only_if_it_asks_for_transitions() {
     let request = json!({ "action": "resolve", "filter": { "kind": "transition" } });
     assert_eq!(machines.repair("m", request), "1 repaired");
 }
+
+#[test]
+fn an_id_does_not_select_an_incident_that_the_same_repair_raises() {
+    let mut machines = timed(
+        "invoke = { task = 'work', input.n = '1 / ctx.n', onDone = { target = 'A', reenter = true } }",
+    );
+    let request = json!({ "action": "resolve", "ids": [1, 2] });
+    assert_eq!(machines.repair("m", request), "1 repaired, conflict");
+    assert_eq!(machines.get("m/p").incidents[0].id, 2);
+}

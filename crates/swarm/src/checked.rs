@@ -151,10 +151,6 @@ impl Checked {
     }
 
     pub(crate) fn wake(&mut self, entry: Context) -> Result<(), Violation> {
-        if let Some(twin) = self.twin.take_if(|twin| twin.has_other_jobs(&self.registry)) {
-            twin.compare(&self.registry)?;
-        }
-
         self.registry.wake(&entry);
         assert_eq!(self.registry.interrupted_work(), None, "all work that begins also ends");
         self.last = entry;

@@ -13,7 +13,7 @@ use strum::VariantArray;
 use crate::checked::Checked;
 use crate::commands::Kind;
 use crate::definitions::journal::for_each_table;
-use crate::definitions::{MACHINES, Version};
+use crate::definitions::{MACHINES, Version, is_expected};
 use crate::setup::Setup;
 
 const EQUAL: &str = "equivalent runs have equal results";
@@ -54,19 +54,56 @@ impl Variant {
         // A migration continues only those invocations whose form is unchanged.
         setup.machines.values_mut().for_each(|versions| versions.truncate(1));
         setup.mix.retain(|kind| *kind != Kind::Migrate);
+        if self == Variant::ForEach {
+            setup.machines.values_mut().flatten().for_each(|it| add_readers(it, setup.has_ledger));
+        }
     }
 
-    fn rewrite(self, table: &mut Value) {
+    fn rewrite(self, table: &mut Value, source: &Value) {
         let Some(invoke) = table.get_mut("invoke").filter(|it| it.is_object()) else { return };
-        let has = |key| invoke.get(key).is_some();
+
         if self == Variant::List {
             *invoke = json!([invoke.take()]);
-        } else if self == Variant::ForEach && has("task") && has("input") && !has("forEach") {
+        } else if self == Variant::ForEach
+            && single_task_name(invoke)
+                .is_some_and(|name| source["states"].get(reader_of(name)).is_some())
+        {
             let text = invoke.to_string().replace("event.output.", "event.outputs[0].");
             *invoke = text.parse().expect("it is still JSON");
             invoke["forEach"] = json!(1);
         }
     }
+}
+
+/// The name of an invocation that can be written as a `forEach` of one.
+fn single_task_name(invoke: &Value) -> Option<&str> {
+    let task = invoke
+        .get("task")
+        .filter(|_| invoke.get("input").is_some() && invoke.get("forEach").is_none())?;
+    invoke.get("name").unwrap_or(task).as_str()
+}
+
+fn reader_of(name: &str) -> String {
+    format!("Reading_{name}")
+}
+
+/// Adds a state that reads the outcome of each single task. An instance then keeps its run, as it does
+/// that of a `forEach`. Otherwise the jobs that remove old runs would differ, and with them the order of
+/// all background work.
+fn add_readers(version: &mut Version, has_journal: bool) {
+    for_each_table(&mut version.source.clone(), &mut |table| {
+        let Some(invoke) = table.get("invoke") else { return };
+        let Some(name) = single_task_name(invoke) else { return };
+        let mut source = version.source.clone();
+        let for_each = json!({ "invocation": name, "outcomes": ["completed"] });
+        source["states"][reader_of(name)]["invoke"] =
+            json!({ "task": invoke["task"], "name": "reader", "forEach": for_each, "input": {} });
+        source["on"][format!("read_{name}")] = json!(format!("#{}", reader_of(name)));
+        match Version::compile(source, has_journal) {
+            Ok(extended) => *version = extended,
+            Err(errors) => assert!(errors.iter().all(is_expected), "{errors:?}"),
+        }
+    });
 }
 
 #[derive(Debug)]
@@ -81,7 +118,7 @@ impl Twin {
     pub(crate) fn new(variant: Variant, setup: &Setup) -> Twin {
         let translate = |version: &Version| {
             let mut source = version.source.clone();
-            for_each_table(&mut source, &mut |table| variant.rewrite(table));
+            for_each_table(&mut source, &mut |table| variant.rewrite(table, &version.source));
             let rewritten = Version::compile(source, setup.has_ledger)
                 .expect("an equivalent definition is valid");
             (version.define.clone(), rewritten.define)
@@ -121,14 +158,7 @@ impl Twin {
         self.compare(first)
     }
 
-    /// Whether the two schedulers will go different ways, so that the comparison must end here. An instance
-    /// keeps the run of a `forEach` in place of an older namesake, and a job removes that one.
-    pub(crate) fn has_other_jobs(&self, first: &View) -> bool {
-        self.variant == Variant::ForEach
-            && self.checked.registry.queued_jobs() != first.queued_jobs()
-    }
-
-    pub(crate) fn compare(&self, first: &View) -> Result<(), Violation> {
+    fn compare(&self, first: &View) -> Result<(), Violation> {
         for machine in MACHINES {
             let mut expected = instances(first, machine).map(essence);
             let mut found = instances(&self.checked.registry, machine).map(essence);

@@ -37,6 +37,10 @@ const EXPECTED_ERRORS: [&str; 5] = [
     "cannot target a state with a `limit`",
 ];
 
+pub(crate) fn is_expected(error: &Diagnostic) -> bool {
+    EXPECTED_ERRORS.iter().any(|part| error.message.contains(part))
+}
+
 /// A valid version of a machine.
 #[derive(Clone, Debug)]
 pub struct Version {
@@ -92,8 +96,10 @@ pub(crate) fn draw(
                 Err(errors) => errors,
             };
             for error in errors {
-                let is_expected = EXPECTED_ERRORS.iter().any(|part| error.message.contains(part));
-                assert!(is_expected, "a generated definition is invalid: {error:?} in {source}");
+                assert!(
+                    is_expected(&error),
+                    "a generated definition is invalid: {error:?} in {source}"
+                );
             }
         };
         versions.push(version);

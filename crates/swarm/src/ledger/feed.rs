@@ -288,9 +288,8 @@ impl Ledger {
             && let Some(account) = self.instances.get_mut(address)
         {
             // The same entry may have left the state after the failure.
-            let is_open = view
-                .instance(address.0, &address.1)
-                .is_ok_and(|it| it.incidents.iter().any(|it| it.id == id));
+            let page = view.incidents(address.0, &Default::default(), 1, Some(&id.to_string()));
+            let is_open = page.is_ok_and(|page| page.incidents.iter().any(|it| it.id == id));
             account.steps.set_incident(name, is_open.then_some(id));
         }
         if action != IncidentAction::Raised {

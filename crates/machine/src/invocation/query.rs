@@ -111,7 +111,8 @@ pub(crate) fn describe_runs(
         .collect();
     // Only this needs a seek, which a read of a recent instance must avoid to stay in memory.
     if own.stopping > 0 {
-        let stopping = runs_from(db, instance, 0, meter).filter(|run| run.phase == Phase::Stopping);
+        let stopping = runs_from(db, instance, 0, meter)
+            .filter(|run| run.is_closed && run.phase == Phase::Stopping);
         runs.extend(stopping.take(own.stopping.min(MAX_DESCRIBED)));
     }
     runs.sort_by_key(|run| (run.phase as u8, run.key.number));

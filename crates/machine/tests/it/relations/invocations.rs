@@ -570,3 +570,18 @@ fn the_items_of_one_invocation_can_be_listed_alone() {
         assert_eq!(page.unwrap().items, [second]);
     }
 }
+
+#[test]
+fn a_pending_on_error_does_not_hide_the_task_of_a_state_that_was_left() {
+    let chart = r#"
+        states.A.invoke = { task = "pay", forEach = 2, input = {}, onError = {} }
+        states.A.initial = "B"
+        states.A.states = { B = { invoke.task = "ship", on.stop = "C" }, C = {} }
+    "#;
+    let mut machines = Machines::new(&[("m", chart)]);
+    machines.create("m/p", json!({}));
+    let [pay, ship] = ["m/pay", "m/ship"].map(|queue| machines.poll(queue).remove(0));
+    machines.propose("m/p stop");
+    machines.fail("m", &pay, "offline");
+    assert_eq!(machines.get("m/p").tasks[0].id, ship.id);
+}

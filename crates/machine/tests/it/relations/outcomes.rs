@@ -205,6 +205,7 @@ fn on_error_follows_at_once_when_the_last_cancelled_run_has_no_items() {
     machines.propose("m/p stop");
     machines.fail("m", &watch, "offline");
     machines.retry_waiting();
+    assert_eq!(machines.get("m/p").tasks[0].id, charge.id);
     machines.fail("m", &charge, "offline");
     machines.retry_waiting();
     assert_eq!(machines.state("m/p"), "Failed");

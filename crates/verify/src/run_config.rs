@@ -85,11 +85,7 @@ impl RunConfig {
 
     /// Builds the simulation, ready to run.
     pub fn world(&self, trace: TraceMode) -> World {
-        let build = if self.swarm {
-            quorate_swarm::cluster::world
-        } else {
-            crate::declared::world
-        };
+        let build = if self.swarm { quorate_swarm::cluster::world } else { crate::declared::world };
         let world = build(self.seed, self.profile(), trace).with_self_test(self.self_test);
         match &self.only {
             Some(only) => world.with_faults(self.seed, only.clone()),

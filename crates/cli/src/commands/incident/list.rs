@@ -8,7 +8,6 @@ use quorate_machine::is_within_path;
 
 use super::FilterArgs;
 use super::describe::{describe_failure, describe_reason, describe_work};
-
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::note;

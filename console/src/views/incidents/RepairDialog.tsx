@@ -64,7 +64,9 @@ export function RepairButtons(props: {
   const { subject, onChoose } = props;
   // An `onDone` that fails on an output can be resolved with another output.
   const hasOutput = isItem(subject) || (subject.kind === "transition" && subject.name !== STOPPED);
-  const actions: Action[] = hasOutput ? ["retry", "resolve", "discard"] : ["retry", "discard"];
+  const actions: Action[] = hasOutput ? ["retry", "resolve"] : ["retry"];
+  // Without its transition, an instance would wait for ever.
+  if (subject.kind !== "transition") actions.push("discard");
   return (
     <div className="row">
       {actions.map((action) => (

@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "2144364b61194eab1d7f334cf238f6c07ac0cecd0b099744071c4b05152bd060",
+        "58179e3683d7d669edd17673ecba8c160db69afddafb5453ed43f004ffadddd9",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -197,7 +197,7 @@ fn on_error_follows_at_once_when_the_last_cancelled_run_has_no_items() {
         states.A.initial = "Charging"
         states.A.invoke = { task = "watch", onError = "Failed" }
         states.A.states.Charging = { invoke.task = "charge", on.stop = "Refunding" }
-        states.A.states.Refunding.invoke = { task = "refund", forEach = { invocation = "charge", outcomes = ["completed"] } }
+        states.A.states.Refunding.invoke = { task = "refund", input = {}, forEach = { invocation = "charge", outcomes = ["completed"] } }
     "#;
     let mut machines = Machines::new(&[("m", chart)]);
     machines.create("m/p", json!({}));

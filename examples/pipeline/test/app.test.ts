@@ -111,10 +111,11 @@ describe("the application", () => {
 
     assert.equal((await shown("cancelled"))?.state, "Cancelled");
     assert.deepEqual([filesIn("uploads"), filesIn("work"), filesIn("media")], [[], [], ["first"]]);
-    const history = shell("quorate history episode/cancelled", directory, addresses.cluster);
-    const stopped = /^.*invoke\.stopped.*$/m.exec(history)?.[0] ?? "";
-    assert.match(stopped, /"outcome":"failed"/);
-    assert.doesNotMatch(stopped, /"outcome":"completed"/);
+    const outcomes = new Set<string>();
+    for await (const { task, status } of client.children(episode, "cancelled")) {
+      if (task === "encode") outcomes.add(status);
+    }
+    assert.ok(outcomes.has("failed") && !outcomes.has("completed"), [...outcomes].join());
   });
 
   test("uses a running cluster, and reports a port that is taken", async () => {

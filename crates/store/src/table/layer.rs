@@ -240,11 +240,41 @@ impl Sorted {
     }
 }
 
-/// The other entries, in sorted chunks.
+/// The other entries, grouped by the first byte of their keys.
+///
+/// That byte usually names a kind of record. A short, busy queue is then searched without the many chunks
+/// of other kinds, and its two ends are the ends of chunks, where a search is fastest.
 #[derive(Clone, Default)]
 pub(super) struct Ordered {
-    chunks: Vec<Chunk>,
+    groups: Vec<Group>,
     bytes: u64,
+}
+
+fn group_of(key: &[u8]) -> usize {
+    key.first().copied().unwrap_or(0).into()
+}
+
+impl Ordered {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        let group = self.groups.get(group_of(key))?;
+        let (chunk, at) = group.find(key);
+        at.ok().map(|at| &group.chunks[chunk].entries[at].entry)
+    }
+
+    /// Returns the entry that it replaces.
+    pub(super) fn write(&mut self, write: Write, max_chunk_len: usize) -> Option<Entry> {
+        let group = group_of(write.key());
+        if group >= self.groups.len() {
+            self.groups.resize_with(group + 1, Group::default);
+        }
+        self.groups[group].write(write, max_chunk_len, &mut self.bytes)
+    }
+}
+
+/// Entries in sorted chunks.
+#[derive(Clone, Default)]
+struct Group {
+    chunks: Vec<Chunk>,
 }
 
 #[derive(Clone, Default)]
@@ -255,7 +285,7 @@ struct Chunk {
     entries: Arc<VecDeque<Sorted>>,
 }
 
-impl Ordered {
+impl Group {
     /// Returns the chunk for `key`, and where in it the key is or belongs.
     fn find(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
         let Some(later) = self.chunks.get(1..) else { return (0, Err(0)) };
@@ -272,24 +302,18 @@ impl Ordered {
         (chunk, at)
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
-        let (chunk, at) = self.find(key);
-        at.ok().map(|at| &self.chunks[chunk].entries[at].entry)
-    }
-
-    /// Returns the entry that it replaces.
-    pub(super) fn write(&mut self, write: Write, max_chunk_len: usize) -> Option<Entry> {
+    fn write(&mut self, write: Write, max_chunk_len: usize, bytes: &mut u64) -> Option<Entry> {
         let (chunk, at) = self.find(write.key());
         let at = match at {
             Ok(at) => at,
             Err(at) => {
-                let new = write.resolve(None, &mut self.bytes)?;
+                let new = write.resolve(None, bytes)?;
                 self.insert(chunk, at, Sorted::new(new), max_chunk_len);
                 return None;
             }
         };
         let entries = Arc::make_mut(&mut self.chunks[chunk].entries);
-        if let Some(new) = write.resolve(Some(&entries[at].entry), &mut self.bytes) {
+        if let Some(new) = write.resolve(Some(&entries[at].entry), bytes) {
             return Some(std::mem::replace(&mut entries[at].entry, new));
         }
         let old = entries.remove(at);
@@ -323,10 +347,18 @@ impl Ordered {
 
 /// Iterates over the ordered entries of `layer`, starting at `from`.
 pub(super) fn ordered_from(layer: Arc<Layer>, from: &[u8]) -> impl Iterator<Item = Entry> + use<> {
-    let (mut chunk, Ok(mut at) | Err(mut at)) = layer.ordered.find(from);
+    let mut group = group_of(from);
+    let start = layer.ordered.groups.get(group).map(|group| group.find(from));
+    let (mut chunk, Ok(mut at) | Err(mut at)) = start.unwrap_or((0, Err(0)));
     std::iter::from_fn(move || {
         loop {
-            if let Some(sorted) = layer.ordered.chunks.get(chunk)?.entries.get(at) {
+            let Some(Chunk { entries, .. }) = layer.ordered.groups.get(group)?.chunks.get(chunk)
+            else {
+                group += 1;
+                chunk = 0;
+                continue;
+            };
+            if let Some(sorted) = entries.get(at) {
                 at += 1;
                 return Some(sorted.entry.clone());
             }

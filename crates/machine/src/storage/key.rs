@@ -93,7 +93,8 @@ impl Key {
 
     #[inline]
     pub(crate) fn bytes(mut self, bytes: &[u8]) -> Key {
-        self.0.extend_from_slice(bytes);
+        // For a few bytes this beats `extend_from_slice`, which calls `memmove` twice.
+        self.0.extend(bytes.iter().copied());
         self
     }
 
@@ -104,14 +105,22 @@ impl Key {
 
     /// Appends a number that is usually small: its length, and then its significant bytes. This keeps the
     /// order. A key of up to 20 bytes needs no allocation, and is much faster to compare.
-    pub(crate) fn short_number(self, number: u64) -> Key {
+    #[inline]
+    pub(crate) fn short_number(mut self, number: u64) -> Key {
         let zeros = u8::try_from(number.leading_zeros() / 8).expect("it is at most 8");
-        self.bytes(&[8 - zeros]).bytes(&number.to_be_bytes()[zeros.into()..])
+        self.0.push(8 - zeros);
+        for byte in &number.to_be_bytes()[zeros.into()..] {
+            self.0.push(*byte);
+        }
+        self
     }
 
     /// Appends a text, such that no other text has it as a prefix.
-    pub(crate) fn text(self, text: &str) -> Key {
-        self.bytes(text.as_bytes()).bytes(&[END_OF_TEXT])
+    #[inline]
+    pub(crate) fn text(mut self, text: &str) -> Key {
+        self.0.extend(text.bytes());
+        self.0.push(END_OF_TEXT);
+        self
     }
 
     /// The least key after all that start with this one.

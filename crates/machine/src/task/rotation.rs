@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_store::Slice;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::keys::{Position, QueueId};
 use super::queue::{Queue, room};
@@ -39,6 +39,7 @@ pub(super) struct KeyState {
     /// never crosses the tombstones that finished tasks have left in the store.
     oldest: u64,
     /// The first of its ready tasks, in order. It is empty only if there are none.
+    #[serde(serialize_with = "write_front", deserialize_with = "read_front")]
     front: VecDeque<ReadyTask>,
     /// Its entry in the rotation.
     position: Option<Position>,
@@ -53,6 +54,27 @@ struct ReadyTask {
     /// It belongs to the task, so that a key has a turn in each priority: its urgent tasks must not
     /// send its other tasks to the back for ever.
     turn: u64,
+}
+
+/// Every change to a task rewrites the front of its key. Numbers of a fixed width are only copied, whereas
+/// varints would be encoded byte by byte.
+fn write_front<S: Serializer>(front: &VecDeque<ReadyTask>, out: S) -> Result<S::Ok, S::Error> {
+    let encode = |&ReadyTask { number, position, turn }| {
+        [number, position.priority.0.cast_unsigned(), position.sequence, turn].map(u64::to_le_bytes)
+    };
+    let tasks: Vec<_> = front.iter().map(encode).collect();
+    out.serialize_bytes(tasks.as_flattened().as_flattened())
+}
+
+fn read_front<'a, D: Deserializer<'a>>(source: D) -> Result<VecDeque<ReadyTask>, D::Error> {
+    let (numbers, _) = <&[u8]>::deserialize(source)?.as_chunks();
+    let (tasks, _) = numbers.as_chunks::<4>();
+    let tasks = tasks.iter().map(|task| {
+        let [number, priority, sequence, turn] = task.map(u64::from_le_bytes);
+        let position = Position { priority: Reverse(priority.cast_signed()), sequence };
+        ReadyTask { number, position, turn }
+    });
+    Ok(tasks.collect())
 }
 
 /// The task that a key may start, and the position in the rotation that follows from it.

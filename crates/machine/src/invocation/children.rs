@@ -100,8 +100,14 @@ impl Apply<'_> {
         });
         self.meter.charge(message.len() / COPY_BYTES_PER_UNIT);
         message.truncate(truncated(&message, MAX_ERROR_MESSAGE_BYTES).len());
+        // A cancelled task can still succeed, and the child is no longer there to undo it.
+        let kind = if child.record.runs.has_ended_early {
+            OutcomeKind::Unknown
+        } else {
+            OutcomeKind::Failed
+        };
         Outcome::without_output(
-            OutcomeKind::Failed,
+            kind,
             Failure::Handler(HandlerError { code: code.to_string(), message, stack: None }),
         )
     }

@@ -50,7 +50,10 @@ impl Apply<'_> {
             && (definition.collects_stopped() || definition.handles_stopped(leaf))
             && !instance.is_final();
 
-        instance.record.runs.active = changes.kept;
+        let is_final = instance.is_final();
+        let runs = &mut instance.record.runs;
+        runs.has_ended_early = is_final && (runs.has_ended_early || runs.stopping > 0);
+        runs.active = changes.kept;
         let cancelled = changes
             .closed
             .iter()
@@ -201,8 +204,11 @@ impl Apply<'_> {
         run.is_closed = true;
         if run.phase != Phase::Ended {
             self.stop_run(&mut run);
+            let may_have_begun =
+                !run.can_finish() || run.ended_as(OutcomeKind::NotStarted) < run.ended();
+            instance.record.runs.has_ended_early |= may_have_begun && instance.is_final();
             if run.can_finish() {
-                instance.record.is_imported &= run.ended_as(OutcomeKind::NotStarted) == run.ended();
+                instance.record.is_imported &= !may_have_begun;
                 self.end_run(&mut run);
             } else {
                 instance.record.runs.stopping += 1;

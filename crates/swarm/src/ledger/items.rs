@@ -137,7 +137,10 @@ impl Ledger {
             (None, None, _) => outcome == OutcomeKind::NotStarted,
             (None, Some(child), OutcomeKind::Completed) => child.has_completed,
             (None, Some(child), OutcomeKind::Failed) => child.has_failed,
-            (None, Some(child), OutcomeKind::Unknown) => child.is_detached || run.abandons(),
+            // The reference model checks whether a failed child had work under way.
+            (None, Some(child), OutcomeKind::Unknown) => {
+                child.has_failed || child.is_detached || run.abandons()
+            }
             (None, Some(_), OutcomeKind::NotStarted) => false,
         };
         ensure!(is_true, TRUE_OUTCOME, "an outcome is false: {listed:?} in {run:?}");

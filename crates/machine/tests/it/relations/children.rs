@@ -215,3 +215,32 @@ fn an_input_that_the_child_refuses_is_an_incident_despite_on_error() {
     machines.create("parent/p", json!({}));
     assert_eq!(machines.incidents("parent"), "p child child: input_invalid");
 }
+
+#[test]
+fn a_child_that_fails_while_its_task_runs_is_undone() {
+    let child = r#"
+        states.A = { invoke.task = "charge", on.cancel = "Cancelled" }
+        states.Cancelled = { type = "final", error = "cancelled" }
+    "#;
+    let parent = r#"
+        states.A = { invoke = { machine = "child", forEach = 2 }, on.stop = "Undoing" }
+        [states.Undoing.invoke]
+        task = "refund"
+        forEach = { invocation = "child", outcomes = ["completed", "unknown"] }
+        input.n = "item"
+    "#;
+    for (action, refunds) in [("release", 1), ("fail", 2)] {
+        let mut machines = Machines::new(&[("child", child), ("parent", parent)]);
+        machines.create("parent/p", json!({}));
+        let charges = machines.poll("child/charge");
+        let mut report = json!({ "action": action });
+        if action == "fail" {
+            report["error"] = json!({ "code": "timeout", "message": "no answer" });
+        }
+        machines.report("child", &charges[1], report);
+        machines.propose("parent/p stop");
+        machines.report("child", &charges[0], json!({ "action": "complete" }));
+        machines.retry_waiting();
+        assert_eq!(machines.poll("parent/refund").len(), refunds, "{action}");
+    }
+}

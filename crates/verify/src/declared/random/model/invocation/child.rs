@@ -55,6 +55,9 @@ impl Instance {
 
     fn ending(&self) -> Option<Ending> {
         self.has_ended().then(|| match self.chart.states[&self.leaf].result {
+            Some(FinalResult::Error(code)) if self.invocations.has_ended_early => {
+                Ending::failure(Effect::Unknown, code)
+            }
             Some(FinalResult::Error(code)) => Ending::failure(Effect::Failed, code),
             Some(FinalResult::Output(field)) => Ending::completion(self.context[field]),
             None => Ending::completion(None),

@@ -33,6 +33,8 @@ pub(super) struct Invocations {
     /// Those that the next `invoke.stopped` reports.
     stopped: Vec<u64>,
     awaits_stopped: bool,
+    /// Whether it has ended while some of its work was under way.
+    has_ended_early: bool,
     pub(super) stopped_due_ms: Option<u64>,
 }
 

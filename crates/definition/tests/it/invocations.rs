@@ -261,3 +261,33 @@ fn invoke_stopped_has_what_the_active_handlers_read() {
     assert!(definition.collects_stopped() && !definition.reads_stopped(definition.initial()));
     assert!(!valid("states.B.on.'invoke.stopped' = 'End'").collects_stopped());
 }
+
+#[test]
+fn work_that_can_restart_before_it_is_undone_gets_a_warning() {
+    for (lines, is_warned) in [
+        ("states.B.on.resume = 'A'", true),
+        ("states.A.invoke.onError = { target = 'A', reenter = true }", true),
+        ("states.A.after.1h = 'D'; states.D.always = 'A'", true),
+        ("states.A.on.touch = 'A'", false),
+        ("states.C.on.again = 'A'", false),
+        ("states.B.on.'invoke.stopped' = 'A'", true),
+        (
+            "states.B.on.'invoke.stopped' = { guard = 'size(event.tasks) == 0', target = 'A' }",
+            false,
+        ),
+        (
+            "states.B.invoke = { task = 'charge', forEach = 'ctx.people', input.person = 'item' }",
+            true,
+        ),
+        (
+            "on.pause = 'D'; states.D.on.resume = 'A'; states.A.on.pause = 'ignore'; states.B.on.pause = 'ignore'",
+            false,
+        ),
+        ("states.A.invoke.onDone = 'D'; states.D.after.30d = 'A'", false),
+    ] {
+        let checked = checked(&format!("states.C.invoke = {}; {lines}", over("undo", "charge")));
+        assert_eq!(checked.errors, [], "{lines}");
+        let mut messages = checked.warnings.iter().map(|it| &it.message);
+        assert_eq!(messages.any(|it| it.contains("start again")), is_warned, "{lines}");
+    }
+}

@@ -3,6 +3,7 @@
 
 mod deferrals;
 mod outcomes;
+mod restarts;
 
 use std::collections::BTreeSet;
 
@@ -71,6 +72,7 @@ pub(crate) fn lint(definition: &Definition, draft: &Draft, root: &Item, report: 
     }
     deferrals::rejected_deferrals(definition, draft, &exits, report);
     outcomes::impossible_sources(definition, draft, report);
+    restarts::restarts_before_undo(definition, draft, &exits, report);
     endless_chains(definition, draft, report);
     skipped_tasks(definition, draft, report);
     stranding_timeouts(definition, draft, report);

@@ -220,6 +220,15 @@ groups:
           cause: "A task, child, timer, message, deferred event or transition has failed in a way that its definition does not handle."
           action: "Run `quorate incident list MACHINE` to see the causes. Fix them, then run `quorate incident retry`, `resolve` or `discard`."
 
+      - alert: QuorateWorkWaiting
+        expr: "max by (job, machine) (quorate_waiting_work) > 0"
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "A machine has had waiting work for half an hour."
+          cause: "Its work waits for the quota, a state at its `limit`, a suspended machine, or a task or child that does not end."
+          action: "Run `quorate incident list MACHINE --waiting` to see the reasons. If a backlog behind a `limit` is normal for this machine, exclude it from the rule."
+
       - alert: QuorateTasksUnpolled
         expr: "max by (job, machine, task) (quorate_tasks{status=\"ready\"}) > 0 and max by (job, machine, task) (quorate_task_workers) == 0 and max by (job, machine, task) (quorate_tasks{status=\"running\"}) == 0 unless max by (job, machine, task) (quorate_task_queue_paused) == 1"
         for: 5m

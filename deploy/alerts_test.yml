@@ -44,6 +44,7 @@ tests:
       - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="send", reason="operator"}', values: "0x60" }
       - { series: 'quorate_incidents{job="a", instance="1", machine="mail"}', values: "2x60" }
       - { series: 'quorate_incidents{job="a", instance="2", machine="mail"}', values: "2x60" }
+      - { series: 'quorate_waiting_work{job="a", instance="2", machine="mail"}', values: "2x60" }
       - { series: 'quorate_task_queue_paused{job="a", instance="1", machine="mail", task="bill", reason="restore"}', values: "1x60" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -75,6 +76,7 @@ tests:
           - { labels: '{alertname="QuorateWebhookFailing"}', value: 1 }
           - { labels: '{alertname="QuorateWebhookParked"}', value: 1 }
           - { labels: '{alertname="QuorateIncidents"}', value: 1 }
+          - { labels: '{alertname="QuorateWorkWaiting"}', value: 1 }
           - { labels: '{alertname="QuorateTasksUnpolled"}', value: 1 }
           - { labels: '{alertname="QuorateTasksPausedByRestore"}', value: 1 }
           - { labels: '{alertname="QuorateBacklogGrowing"}', value: 1 }

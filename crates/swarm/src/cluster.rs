@@ -51,10 +51,19 @@ const DEFINITION_BYTES: usize = 32 << 10;
 /// would otherwise fill the log as fast as the cluster commits.
 const WAKE_PERIOD_MS: u64 = 200;
 
+/// A node asks for no timer entries while its state is larger than this. Generated machines can breed, and
+/// would otherwise fill the memory of the host.
+const MAX_STATE_BYTES: u64 = 1 << 20;
+
+/// How much longer than usual a cluster may take to heal. With tiny chunks or a tiny queue of requests, the
+/// snapshot of such a state takes minutes to arrive.
+const HEALING_FACTOR: u64 = 10;
+
 const ENTRIES_PER_AUDIT: usize = 100;
 
 /// Builds a simulation whose clients send the commands of the generator.
-pub fn world(seed: u64, profile: Profile, trace: TraceMode) -> World {
+pub fn world(seed: u64, mut profile: Profile, trace: TraceMode) -> World {
+    profile.max_healing_us *= HEALING_FACTOR;
     // The nodes are the twins here.
     let setup = Setup { twin: None, ..Setup::draw(seed, Scale::Small) };
     let swarm = Swarm {
@@ -322,7 +331,9 @@ impl ExtensionMachine for Node {
     }
 
     fn wake_at_ms(&self) -> Option<u64> {
-        self.registry.wake_at_ms().map(|at_ms| (at_ms + 1).next_multiple_of(WAKE_PERIOD_MS))
+        let has_room = self.registry.storage_usage().used_bytes <= MAX_STATE_BYTES;
+        let at_ms = self.registry.wake_at_ms().filter(|_| has_room)?;
+        Some((at_ms + 1).next_multiple_of(WAKE_PERIOD_MS))
     }
 
     fn wake(&mut self, entry: &Context) -> Vec<u64> {

@@ -185,7 +185,11 @@ impl Checked {
                 break;
             }
         }
-        self.twin.as_mut().map_or(Ok(()), |twin| twin.disturb(&self.registry))
+        let Some(twin) = &mut self.twin else { return Ok(()) };
+        twin.disturb(&self.registry)?;
+        // Any command makes waiting work try again, which takes a turn of the scheduler. The twin may have had
+        // commands of its own, so both get an invalid one to keep their turns in step.
+        self.apply(self.last.clone(), &Command::Transact(Vec::new())).map(drop)
     }
 
     /// Machines can breed or loop without end. More of the same would only take time.

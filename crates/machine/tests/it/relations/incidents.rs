@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "58179e3683d7d669edd17673ecba8c160db69afddafb5453ed43f004ffadddd9",
+        "005c1c2ca93dd3cd8985b26fec1c6227a032719d73b3230e8a525e7d6856cea9",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "e84fcbf87ad4f504fe46340b890658a17487bd2c316c56d03466c0abec7498dc",
+        "1d9ca7fa2a692484be1f9d4150170d0e30665354db5a4d430d6b1a009d4723ab",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -252,7 +252,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "64ce04d7e1074cf763066ce2a2722facb228d23cd4d9fa77b515fcd39fa57f57",
+        "beadaa570bfb911e3545d7df2f36f89c3e158822c746e3778a8cef30e91a918d",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -15,7 +15,6 @@ use crate::choice::{Choice, RunChoice};
 use crate::instance::{Apply, Database};
 use crate::invocation::Remedy;
 use crate::job::{Channel, Job};
-
 use crate::task::QueueId;
 
 /// The most machines that get a turn in one entry. Each has enough budget for a useful step.
@@ -114,13 +113,14 @@ impl Apply<'_> {
         match due {
             Due::Waiting => return self.retry_waiting(machine),
             Due::Jobs(len) => {
-                for _ in 0..len {
-                    let Some(job) = self.jobs_mut().pop(machine) else { break };
+                self.db.jobs.allow(len);
+                while let Some(job) = self.jobs_mut().pop(machine) {
                     self.run_job(machine, job, None);
                     if self.meter.is_exhausted() {
                         break;
                     }
                 }
+                self.db.jobs.allow(0);
             }
             Due::Timers => self.fire_due_timers(machine),
             Due::TaskQueues(ids) => self.catch_up_queues(ids),

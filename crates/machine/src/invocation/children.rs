@@ -11,6 +11,7 @@ use quorate_definition::meter::COPY_BYTES_PER_UNIT;
 
 use super::RevisionKind;
 use super::record::{Item, ItemStatus, Phase, Run, RunWork, Target};
+use crate::choice::{Choice, RunChoice};
 use crate::error::{Failure, HandlerError, Reason, truncated};
 use crate::events::Origin;
 use crate::instance::{Apply, Instance, LinkStatus, Runs};
@@ -121,15 +122,29 @@ impl Apply<'_> {
     }
 
     /// Takes the report of a child, and returns the run if that has changed. The caller must save it.
-    pub(crate) fn settle_child(&mut self, key: ItemKey, outcome: Option<Outcome>) -> Option<Run> {
-        let (mut run, mut item) = self.open_item(key)?;
-        let Some(outcome) = outcome else {
-            self.resume_item(&mut run, item);
-            return Some(run);
-        };
-        item.reported = outcome.result.as_ref().ok().cloned();
-        self.settle_item(&mut run, item, outcome);
+    ///
+    /// The children of a large run end in bursts. The reports that come next in the queue are taken too, so that
+    /// the run is read and written once for all of them.
+    pub(crate) fn settle_children(&mut self, first: &ChildReport) -> Option<Run> {
+        let (mut run, item) = self.open_item(first.item)?;
+        self.settle_child(&mut run, item, first.outcome.clone());
+        while run.running() > 0
+            && !self.meter.is_exhausted()
+            && let Some(report) = self.jobs_mut().pop_report(&first.child.machine, run.key)
+        {
+            (self.on_step)(Choice::Run(run.key.number, RunChoice::TakeReport(report.item.index)));
+            let item = self.item_of(&run, report.item.index);
+            if !matches!(item.status, ItemStatus::Ended(_)) {
+                self.settle_child(&mut run, item, report.outcome);
+            }
+        }
         Some(run)
+    }
+
+    fn settle_child(&mut self, run: &mut Run, mut item: Item, outcome: Option<Outcome>) {
+        let Some(outcome) = outcome else { return self.resume_item(run, item) };
+        item.reported = outcome.result.as_ref().ok().cloned();
+        self.settle_item(run, item, outcome);
     }
 
     /// Returns `None` if the item has ended meanwhile.

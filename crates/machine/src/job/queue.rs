@@ -12,7 +12,7 @@ use std::sync::Arc;
 use quorate_definition::meter::Meter;
 use serde::{Deserialize, Serialize};
 
-use super::{Channel, Job};
+use super::{Channel, ChildReport, Job, RunKey};
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::quota::Quota;
 use crate::storage::audit::Audit;
@@ -28,6 +28,9 @@ pub(crate) struct Jobs {
     queues: SharedMap<Arc<str>, Range<u64>>,
     /// While this is 0, a job need not look for its channel.
     blocked_channels: u64,
+    /// How many more jobs the current turn of the scheduler may take. It is 0 between turns.
+    #[serde(skip)]
+    allowance: u64,
 }
 
 /// Changes the queues.
@@ -70,6 +73,11 @@ impl Jobs {
     /// The machines that have jobs, sorted by name.
     pub(crate) fn machines(&self) -> impl Iterator<Item = &Arc<str>> {
         self.queues.keys()
+    }
+
+    /// Sets how many jobs can be taken from the queues from now on.
+    pub(crate) fn allow(&mut self, len: u64) {
+        self.allowance = len;
     }
 
     pub(crate) fn len_of(&self, machine: &str) -> u64 {
@@ -121,12 +129,42 @@ impl JobWriter<'_> {
     }
 
     pub(crate) fn pop(&mut self, machine: &str) -> Option<Job> {
-        let queue = self.jobs.queues.get_mut(machine)?;
-        let key = job_key(machine, queue.next()?);
+        self.pop_if(machine, |_, _| true)
+    }
+
+    /// Takes the next job of a machine if it is a report to `run` that need not wait.
+    pub(crate) fn pop_report(&mut self, machine: &str, run: RunKey) -> Option<Box<ChildReport>> {
+        let job = self.pop_if(machine, |jobs, job| {
+        matches!(job, Job::ReportChild(report) if report.item.run == run && !report.awaits_items)
+            && job.channel().is_some_and(|channel| jobs.held_in(&channel).is_none())
+    });
+        if let Some(Job::ReportChild(report)) = job { Some(report) } else { None }
+    }
+
+    fn pop_if(
+        &mut self,
+        machine: &str,
+        is_wanted: impl FnOnce(&Self, &Job) -> bool,
+    ) -> Option<Job> {
+        let rest = self.jobs.allowance.checked_sub(1)?;
+        let key = job_key(machine, self.jobs.queues.get(machine)?.start);
+        let job = self.take_if(key, is_wanted)?;
+        self.jobs.allowance = rest;
+        let queue = self.jobs.queues.get_mut(machine).expect("it was just read");
+        queue.start += 1;
         if queue.is_empty() {
             self.jobs.queues.remove_mut(machine);
         }
-        Some(self.take(key))
+        Some(job)
+    }
+
+    /// The sequence numbers of the jobs that a channel holds, if it is blocked.
+    fn held_in(&self, channel: &Channel) -> Option<Range<u64>> {
+        if self.jobs.blocked_channels == 0 {
+            return None;
+        }
+        self.meter.charge(LOOKUP_COST);
+        channel.held(self.storage)
     }
 
     /// Holds up the later jobs of a channel, because one of its jobs has begun to wait.
@@ -137,11 +175,7 @@ impl JobWriter<'_> {
 
     /// Appends a job to its channel if that is blocked, and returns whether it has done so.
     pub(crate) fn hold_if_blocked(&mut self, channel: &Channel, job: &Job) -> bool {
-        if self.jobs.blocked_channels == 0 {
-            return false;
-        }
-        self.meter.charge(LOOKUP_COST);
-        let Some(held) = channel.held(self.storage) else { return false };
+        let Some(held) = self.held_in(channel) else { return false };
         self.insert(channel.key(kind::HELD_JOB).number(held.end), job);
         self.storage.put(channel.key(kind::CHANNEL), to_slice(&(held.start..held.end + 1)));
         true
@@ -158,7 +192,7 @@ impl JobWriter<'_> {
             return None;
         };
         self.storage.put(channel.key(kind::CHANNEL), to_slice(&held));
-        Some(self.take(channel.key(kind::HELD_JOB).number(sequence)))
+        self.take_if(channel.key(kind::HELD_JOB).number(sequence), |_, _| true)
     }
 
     fn insert(&mut self, key: Key, job: &Job) {
@@ -168,11 +202,15 @@ impl JobWriter<'_> {
         self.storage.insert(key, record);
     }
 
-    fn take(&mut self, key: Key) -> Job {
+    fn take_if(&mut self, key: Key, is_wanted: impl FnOnce(&Self, &Job) -> bool) -> Option<Job> {
         let record = self.storage.get(&key).unwrap_or_else(|| broken_invariant("a job is missing"));
         self.meter.charge(record_cost(record.len()));
+        let job = decode(&record);
+        if !is_wanted(self, &job) {
+            return None;
+        }
         self.quota.resize_job(record.len() as u64, 0);
         self.storage.delete(key);
-        decode(&record)
+        Some(job)
     }
 }

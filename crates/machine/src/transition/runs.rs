@@ -56,7 +56,7 @@ impl Apply<'_> {
 
     /// Does [`Job::ReportChild`], and returns whether the report must wait.
     pub(crate) fn report_child(&mut self, report: Box<ChildReport>, hold: Option<Hold>) -> bool {
-        let ChildReport { child, parent, item, outcome, awaits_items } = &*report;
+        let ChildReport { child, parent, item, awaits_items, .. } = &*report;
         (self.on_step)(Choice::Run(item.run.number, RunChoice::TakeReport(item.index)));
         let result = self.in_machine(&parent.machine, |apply| {
             if *awaits_items
@@ -68,7 +68,7 @@ impl Apply<'_> {
                 return Err(Reason::ChildStopping);
             }
             apply.catch_up(&parent.machine, &parent.id)?;
-            if let Some(run) = apply.settle_child(*item, outcome.clone()) {
+            if let Some(run) = apply.settle_children(&report) {
                 apply.conclude_run(run);
             }
             Ok(())

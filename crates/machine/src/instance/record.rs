@@ -97,8 +97,8 @@ pub(crate) struct Runs {
     pub(crate) awaits_stopped: bool,
     /// The log time at which that event is to be delivered.
     pub(crate) stopped_due_ms: Option<u64>,
-    /// Whether the instance is in a final state, and entered it while some of its work was under way.
-    pub(crate) has_ended_early: bool,
+    /// Whether the instance has ended without a chance to undo items that were or may have been done.
+    pub(crate) has_left_effects: bool,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

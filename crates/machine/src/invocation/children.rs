@@ -62,7 +62,7 @@ impl Apply<'_> {
         }
     }
 
-    fn report_to_parent(
+    pub(super) fn report_to_parent(
         &mut self,
         child: &mut Instance<'_>,
         status: LinkStatus,
@@ -101,8 +101,7 @@ impl Apply<'_> {
         });
         self.meter.charge(message.len() / COPY_BYTES_PER_UNIT);
         message.truncate(truncated(&message, MAX_ERROR_MESSAGE_BYTES).len());
-        // A cancelled task can still succeed, and the child is no longer there to undo it.
-        let kind = if child.record.runs.has_ended_early {
+        let kind = if child.record.runs.has_left_effects {
             OutcomeKind::Unknown
         } else {
             OutcomeKind::Failed
@@ -121,13 +120,36 @@ impl Apply<'_> {
         (!matches!(item.status, ItemStatus::Ended(_))).then_some((run, item))
     }
 
+    /// Returns the outcome in a report. Fails while the items that the child has cancelled are at work.
+    pub(crate) fn reported_outcome(&self, report: &ChildReport) -> Result<Option<Outcome>, Reason> {
+        let mut outcome = report.outcome.clone();
+        if !report.awaits_items {
+            return Ok(outcome);
+        }
+        let runs = self.db.load_at(&report.child, self.meter).map(|child| child.record.runs);
+        if runs.as_ref().is_some_and(|runs| runs.stopping > 0) {
+            return Err(Reason::ChildStopping);
+        }
+        // Those items may have succeeded since the child has ended. If it was deleted, nobody knows.
+        if let Some(outcome) = &mut outcome
+            && runs.is_none_or(|runs| runs.has_left_effects)
+        {
+            outcome.kind = outcome.kind.max(OutcomeKind::Unknown);
+        }
+        Ok(outcome)
+    }
+
     /// Takes the report of a child, and returns the run if that has changed. The caller must save it.
     ///
     /// The children of a large run end in bursts. The reports that come next in the queue are taken too, so that
     /// the run is read and written once for all of them.
-    pub(crate) fn settle_children(&mut self, first: &ChildReport) -> Option<Run> {
+    pub(crate) fn settle_children(
+        &mut self,
+        first: &ChildReport,
+        outcome: Option<Outcome>,
+    ) -> Option<Run> {
         let (mut run, item) = self.open_item(first.item)?;
-        self.settle_child(&mut run, item, first.outcome.clone());
+        self.settle_child(&mut run, item, outcome);
         while run.running() > 0
             && !self.meter.is_exhausted()
             && let Some(report) = self.jobs_mut().pop_report(&first.child.machine, run.key)

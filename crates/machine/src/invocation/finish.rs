@@ -37,8 +37,16 @@ impl Run {
 }
 
 impl Instance<'_> {
+    /// Notes what has become of a cancelled run, once all its items have ended.
+    pub(super) fn note_closed_run(&mut self, run: &Run) {
+        self.record.is_imported &= run.ended_as(OutcomeKind::NotStarted) == run.ended();
+        self.record.runs.has_left_effects |= run.needs_undo() && self.is_final();
+    }
+
     /// Notes that the instance takes the transition that ends one of its runs.
     fn finish(&mut self, run: &mut Run, decided: &Decided) {
+        self.record.runs.has_left_effects |=
+            run.needs_undo() && self.definition.is_final(decided.change.to);
         let active = &mut self.record.runs.active;
         let index = active
             .iter()
@@ -144,7 +152,7 @@ impl Apply<'_> {
         let mut parent = self.db.load_at(address, self.meter);
         if let Some(parent) = &mut parent {
             parent.record.runs.stopping -= 1;
-            parent.record.is_imported &= run.ended_as(OutcomeKind::NotStarted) == run.ended();
+            parent.note_closed_run(&run);
             self.record_late_outcome(&mut run, parent);
         }
         self.end_run(&mut run);

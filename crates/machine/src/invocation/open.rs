@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_api::relations::EventCauseKind;
 use quorate_definition::Definition;
-use quorate_definition::invocation::{ForEach, Invocation, InvocationId, OutcomeKind, Work};
+use quorate_definition::invocation::{ForEach, Invocation, InvocationId, Work};
 
 use super::RevisionKind;
 use super::changes::{RunChanges, path_of};
@@ -50,10 +50,7 @@ impl Apply<'_> {
             && (definition.collects_stopped() || definition.handles_stopped(leaf))
             && !instance.is_final();
 
-        let is_final = instance.is_final();
-        let runs = &mut instance.record.runs;
-        runs.has_ended_early = is_final && (runs.has_ended_early || runs.stopping > 0);
-        runs.active = changes.kept;
+        instance.record.runs.active = changes.kept;
         let cancelled = changes
             .closed
             .iter()
@@ -204,11 +201,8 @@ impl Apply<'_> {
         run.is_closed = true;
         if run.phase != Phase::Ended {
             self.stop_run(&mut run);
-            let may_have_begun =
-                !run.can_finish() || run.ended_as(OutcomeKind::NotStarted) < run.ended();
-            instance.record.runs.has_ended_early |= may_have_begun && instance.is_final();
             if run.can_finish() {
-                instance.record.is_imported &= !may_have_begun;
+                instance.note_closed_run(&run);
                 self.end_run(&mut run);
             } else {
                 instance.record.runs.stopping += 1;

@@ -275,6 +275,12 @@ impl Run {
             && matches!(self.work, RunWork::Children { cancel_event: None, .. })
     }
 
+    /// Whether it was cancelled or has failed, although some items were or may have been done.
+    pub(super) fn needs_undo(&self) -> bool {
+        self.phase == Phase::Stopping
+            && self.ended_as(OutcomeKind::Completed) + self.ended_as(OutcomeKind::Unknown) > 0
+    }
+
     /// Whether it was imported, and then cancelled before any of its items began here.
     pub(super) fn may_have_run_elsewhere(&self) -> bool {
         self.is_imported

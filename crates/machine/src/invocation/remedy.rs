@@ -161,9 +161,16 @@ impl Apply<'_> {
             child.parent().is_some_and(|link| link.item == run.item_key(item.index))
         };
         match (child.filter(is_own), recreate) {
-            (Some(child), _) if child.is_final() => {
+            (Some(mut child), _) if child.is_final() => {
                 let outcome = self.final_outcome(&child, self.entry.actor.as_deref());
-                self.settle_item(run, item, outcome);
+                if child.record.runs.stopping == 0 {
+                    self.settle_item(run, item, outcome);
+                } else {
+                    // A report waits for the items that the child has cancelled.
+                    self.report_to_parent(&mut child, LinkStatus::Reported, Some(outcome));
+                    self.save_without_revision(&mut child);
+                    self.resume_item(run, item);
+                }
             }
             (Some(mut child), _) => {
                 child

@@ -56,19 +56,12 @@ impl Apply<'_> {
 
     /// Does [`Job::ReportChild`], and returns whether the report must wait.
     pub(crate) fn report_child(&mut self, report: Box<ChildReport>, hold: Option<Hold>) -> bool {
-        let ChildReport { child, parent, item, awaits_items, .. } = &*report;
+        let ChildReport { child, parent, item, .. } = &*report;
         (self.on_step)(Choice::Run(item.run.number, RunChoice::TakeReport(item.index)));
         let result = self.in_machine(&parent.machine, |apply| {
-            if *awaits_items
-                && apply
-                    .db
-                    .load_at(child, apply.meter)
-                    .is_some_and(|it| it.record.runs.stopping > 0)
-            {
-                return Err(Reason::ChildStopping);
-            }
+            let outcome = apply.reported_outcome(&report)?;
             apply.catch_up(&parent.machine, &parent.id)?;
-            if let Some(run) = apply.settle_children(&report) {
+            if let Some(run) = apply.settle_children(&report, outcome) {
                 apply.conclude_run(run);
             }
             Ok(())

@@ -137,7 +137,7 @@ impl Ledger {
             (None, None, _) => outcome == OutcomeKind::NotStarted,
             (None, Some(child), OutcomeKind::Completed) => child.has_completed,
             (None, Some(child), OutcomeKind::Failed) => child.has_failed,
-            // The reference model checks whether a failed child had work under way.
+            // The reference model checks whether a failed child has left work behind.
             (None, Some(child), OutcomeKind::Unknown) => {
                 child.has_failed || child.is_detached || run.abandons()
             }

@@ -1,4 +1,5 @@
 use quorate_api::relations::{EventCauseKind, InvocationStatus, ItemStatus};
+use quorate_api::task::LeasedTask;
 use quorate_machine::Limits;
 use serde_json::json;
 
@@ -216,31 +217,59 @@ fn an_input_that_the_child_refuses_is_an_incident_despite_on_error() {
     assert_eq!(machines.incidents("parent"), "p child child: input_invalid");
 }
 
-#[test]
-fn a_child_that_fails_while_its_task_runs_is_undone() {
+/// A parent that undoes its child, and that child with two running charges. It never undoes them itself.
+fn family_with_charges() -> (Machines, Vec<LeasedTask>) {
     let child = r#"
-        states.A = { invoke.task = "charge", on.cancel = "Cancelled" }
-        states.Cancelled = { type = "final", error = "cancelled" }
+        states.A.invoke = { task = "charge", forEach = 2, input = {}, onError = "Failed" }
+        states.A.on.cancel = "Failed"
+        states.Failed = { type = "final", error = "broken" }
     "#;
     let parent = r#"
-        states.A = { invoke = { machine = "child", forEach = 2 }, on.stop = "Undoing" }
+        states.A.on.stop = "Undoing"
+
+        [states.A.invoke]
+        machine = "child"
+        id = "id"
+        onError = { guard = "event.error.code == 'broken'", target = "Undoing" }
+
         [states.Undoing.invoke]
         task = "refund"
         forEach = { invocation = "child", outcomes = ["completed", "unknown"] }
-        input.n = "item"
+        input.n = "index"
     "#;
-    for (action, refunds) in [("release", 1), ("fail", 2)] {
-        let mut machines = Machines::new(&[("child", child), ("parent", parent)]);
-        machines.create("parent/p", json!({}));
-        let charges = machines.poll("child/charge");
-        let mut report = json!({ "action": action });
-        if action == "fail" {
-            report["error"] = json!({ "code": "timeout", "message": "no answer" });
+    let mut machines = Machines::new(&[("child", child), ("parent", parent)]);
+    machines.create("parent/p", json!({}));
+    let charges = machines.poll("child/charge");
+    (machines, charges)
+}
+
+#[test]
+fn a_failed_child_is_undone_if_it_leaves_completed_work_behind() {
+    for is_cancelled in [true, false] {
+        for (action, refunds) in [("complete", 1), ("release", 0)] {
+            let (mut machines, charges) = family_with_charges();
+            if is_cancelled {
+                machines.propose("parent/p stop");
+            }
+            machines.fail("child", &charges[0], "declined");
+            machines.report("child", &charges[1], json!({ "action": action }));
+            machines.retry_waiting();
+            assert_eq!(machines.state("parent/p"), "Undoing");
+            assert_eq!(machines.poll("parent/refund").len(), refunds, "{action} {is_cancelled}");
         }
-        machines.report("child", &charges[1], report);
-        machines.propose("parent/p stop");
-        machines.report("child", &charges[0], json!({ "action": "complete" }));
-        machines.retry_waiting();
-        assert_eq!(machines.poll("parent/refund").len(), refunds, "{action}");
     }
+}
+
+#[test]
+fn a_retry_does_not_overtake_the_tasks_that_a_child_has_cancelled() {
+    let (mut machines, charges) = family_with_charges();
+    machines.abandon("child/p");
+    machines.propose("child/p cancel");
+    machines.retry("parent");
+    assert_eq!(machines.state("parent/p"), "A");
+    for charge in &charges {
+        machines.report("child", charge, json!({ "action": "complete" }));
+    }
+    machines.retry_waiting();
+    assert_eq!(machines.poll("parent/refund").len(), 1);
 }

@@ -55,7 +55,7 @@ impl Instance {
 
     fn ending(&self) -> Option<Ending> {
         self.has_ended().then(|| match self.chart.states[&self.leaf].result {
-            Some(FinalResult::Error(code)) if self.invocations.has_ended_early => {
+            Some(FinalResult::Error(code)) if self.invocations.has_left_effects => {
                 Ending::failure(Effect::Unknown, code)
             }
             Some(FinalResult::Error(code)) => Ending::failure(Effect::Failed, code),
@@ -199,11 +199,16 @@ impl Model {
         }
         self.reports.remove(&number);
         self.blocked.remove(&Work::Report(number));
+        let is_unknown = awaits_items
+            && self.instance_at(child).is_none_or(|it| it.invocations.has_left_effects);
         self.fire_timers(parent);
         if self.open_item(item).is_none() {
             return;
         }
-        if let Some(ending) = ending {
+        if let Some(mut ending) = ending {
+            if is_unknown && ending.effect == Effect::Failed {
+                ending.effect = Effect::Unknown;
+            }
             self.count(CHILD_REPORTED, ending.result.is_ok());
             self.settle_item(item, ending);
             self.conclude(item.run);
@@ -260,7 +265,13 @@ impl Model {
             }
             return;
         };
-        if let Some(ending) = child.ending() {
+        if child.has_ended() && self.is_stopping(child.address()) {
+            let mut child = child.clone();
+            let ending = child.ending();
+            self.report_to_parent(&mut child, Status::Reported, ending);
+            self.instances.insert(child.key, child);
+            self.unblock_item(id);
+        } else if let Some(ending) = child.ending() {
             self.settle_item(id, ending);
         } else {
             let link = child.parent.map(|link| ParentLink { status: Status::Awaited, ..link });

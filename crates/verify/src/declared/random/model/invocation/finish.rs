@@ -42,13 +42,16 @@ impl Model {
             self.end_run(number);
             let mut parent = self.instance_at(run.parent)?.clone();
             parent.is_imported &= !run.has_had_effect();
+            parent.invocations.has_left_effects |= run.needs_undo() && parent.has_ended();
             self.plan_stopped(&mut parent);
             self.count(STOPPED_WAITED, parent.invocations.stopped_due_ms.is_some());
             self.instances.insert(parent.key, parent);
             return None;
         }
         match self.decide_outcome(number, &run) {
-            Ok(step) => {
+            Ok(mut step) => {
+                step.instance.invocations.has_left_effects |=
+                    run.needs_undo() && step.instance.has_ended();
                 self.count(ON_ERROR_TAKEN, run.error.is_some());
                 self.end_run(number);
                 self.commit(step);

@@ -33,8 +33,8 @@ pub(super) struct Invocations {
     /// Those that the next `invoke.stopped` reports.
     stopped: Vec<u64>,
     awaits_stopped: bool,
-    /// Whether it has ended while some of its work was under way.
-    has_ended_early: bool,
+    /// Whether it has ended without a chance to undo a run that needed it.
+    has_left_effects: bool,
     pub(super) stopped_due_ms: Option<u64>,
 }
 
@@ -154,6 +154,14 @@ impl Run {
 
     fn has_had_effect(&self) -> bool {
         self.items.iter().any(|item| item.effect != Effect::NotStarted)
+    }
+
+    fn needs_undo(&self) -> bool {
+        self.is_cancelled
+            && self
+                .items
+                .iter()
+                .any(|item| matches!(item.effect, Effect::Completed | Effect::Unknown))
     }
 
     /// Whether it was cancelled, but must still create all its children.

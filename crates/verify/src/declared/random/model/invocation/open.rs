@@ -108,8 +108,6 @@ impl Model {
         for number in closed {
             self.close_run(new, number);
         }
-        new.invocations.has_ended_early |= self.is_stopping(new.address());
-        new.invocations.has_ended_early &= new.has_ended();
         match old {
             Some(old) if old.chart.version != new.chart.version => {
                 self.migrate_runs(&old.chart, new, kept)
@@ -155,7 +153,8 @@ impl Model {
         self.cancel_run(number);
         if self.runs[&number].is_complete() {
             parent.is_imported &= !self.runs[&number].has_had_effect();
-            parent.invocations.has_ended_early |= self.runs[&number].has_had_effect();
+            parent.invocations.has_left_effects |=
+                self.runs[&number].needs_undo() && parent.has_ended();
             self.end_run(number);
         }
     }

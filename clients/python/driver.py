@@ -26,6 +26,10 @@ def write(**message: object) -> None:
         print(json.dumps(message), flush=True)
 
 
+def warn(error: BaseException, _task: quorate.Task | None) -> None:
+    write(event="warning", message=str(error))
+
+
 def seconds(milliseconds: int | None) -> float | None:
     return None if milliseconds is None else milliseconds / 1000
 
@@ -94,9 +98,10 @@ class Driver:
                 options = {name: a.get(name) for name in ("name", "concurrency", "key")}
                 if a.get("stop_timeout_ms") is not None:
                     options["stop_timeout"] = seconds(a["stop_timeout_ms"])
-                self.worker = client.worker(machine, **options)
-                for name in a["tasks"]:
-                    self.worker.task(name, self.handle(a))
+                self.worker = client.worker(a["machines"][0], on_error=warn, **options)
+                for machine in a["machines"]:
+                    for name in a["tasks"]:
+                        self.worker.machine(machine).task(name, self.handle(a))
                 return self.worker
             case "stop":
                 self.worker.stop()
@@ -110,7 +115,8 @@ class Driver:
         """Yields the seconds for which the handler should sleep, and returns its output."""
         resumed = self.resumed.get(task.instance)
         names = ("instance", "id", "name", "key", "attempt", "max_attempts", "last_progress")
-        write(event="started", **{name: getattr(task, name) for name in names})
+        fields = {name: getattr(task, name) for name in names}
+        write(event="started", machine=task.machine, version=task.version, **fields)
         for step in json.loads(task.input.script)[: task.attempt][-1]:
             delay = seconds(step.get("delay_ms"))
             match step["do"]:
@@ -126,6 +132,13 @@ class Driver:
                             write(event="cancelled", instance=task.instance)
                             break
                         yield 0.02
+                case "complete":
+                    steps = [{"machine": task.machine, "complete": {"lease": task.lease}}]
+                    if inspect.isawaitable(result := self.client.transact(steps)):
+                        transaction = asyncio.ensure_future(result)
+                        while not transaction.done():
+                            yield 0.02
+                        transaction.result()
                 case "return":
                     return step["value"]
                 case "return_large":

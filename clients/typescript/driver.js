@@ -34,6 +34,8 @@ async function handle(task, workerName) {
     instance,
     id,
     name,
+    machine: task.machine,
+    version: task.version,
     key: task.key ?? null,
     attempt,
     max_attempts: task.maxAttempts,
@@ -67,6 +69,9 @@ async function followScript(task, resumed, workerName) {
         break;
       case "ignore":
         await resumed;
+        break;
+      case "complete":
+        await client.transact([{ machine: task.machine, complete: { lease: task.lease } }]);
         break;
       case "return":
         return step.value;
@@ -129,10 +134,13 @@ const calls = {
     return all;
   },
   cancel: ({ target }) => running.get(target)?.abort(),
-  work({ name, machine, tasks, stop_timeout_ms: stopTimeoutMs, ...rest }) {
-    const onError = (error) => console.error(`${name}: ${error}`);
-    worker = client.worker(machine, { ...rest, name, stopTimeoutMs, onError });
-    for (const taskName of tasks) worker.task(taskName, (task) => handle(task, name));
+  work({ name, machines, tasks, stop_timeout_ms: stopTimeoutMs, ...rest }) {
+    const onError = (error) => write({ event: "warning", message: error.message });
+    worker = client.worker(machines[0], { ...rest, name, stopTimeoutMs, onError });
+    const handler = (task) => handle(task, name);
+    for (const machine of machines) {
+      for (const taskName of tasks) worker.machine(machine).task(taskName, handler);
+    }
     return worker.run();
   },
   stop: () => void worker.stop(),

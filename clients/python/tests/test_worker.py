@@ -132,8 +132,9 @@ def test_no_return_value_makes_a_handler_run_again(client: Client, jobs: str) ->
     deep: Any = {}
     for _ in range(200):
         deep = {"text": deep}
-    fitting = {"undeclared": {"id": 1}, "string": "m-1", "none": None, "long": {"text": "x" * 5000}}
+    fitting = {"undeclared": {"id": 1}, "none": None, "long": {"text": "x" * 5000}}
     unfit = {
+        "string": "m-1",
         "set": {"text": {1}},
         "nan": {"text": float("nan")},
         "surrogate": {"text": "\udc80"},
@@ -251,6 +252,7 @@ def test_mistakes_in_the_setup_are_refused(client: Client) -> None:
     assert worker.task("work")(repr) is repr
     with pytest.raises(ValueError, match="already"):
         worker.task("work", print)
+    worker.machine("other").task("work", print)
     with pytest.raises(ValueError, match="concurrency"):
         client.worker("jobs", concurrency=0)
     with pytest.raises(TypeError, match="on_error"):

@@ -31,7 +31,7 @@ export type JobsEvents = {
 /** The tasks, each with what its handler reads and returns. */
 export type JobsTasks = {
   /** The task `process`. */
-  process: { input: JobsProcessInput; output: Record<string, unknown> };
+  process: { input: JobsProcessInput; output: unknown };
 };
 
 /** Pass this to a client in place of the machine's name. */

@@ -43,6 +43,7 @@ import {
   type WriteOptions,
 } from "./types.js";
 import { checkDuration, type Reviver, randomId, refuseUnknown, sleep } from "./util.js";
+import { Dispatcher } from "./worker/dispatcher.js";
 import { Worker, type WorkerOptions } from "./worker/worker.js";
 
 /** The longest request of `wait`. Short ones notice a dead node quickly. */
@@ -237,6 +238,26 @@ export class Client {
       { method: "PUT", path: path`/v1/machines/${machine}`, ...content },
       keyed(options),
     );
+  }
+
+  /**
+   * Applies definitions as one step: all of them, or none. Each is TOML or JSON text, or an object.
+   * Throws an error with the code `refused` if they would break a version in use.
+   */
+  async applyAll(
+    definitions: readonly (string | JsonObject)[],
+    options: WriteOptions & {
+      /** Applies them in spite of `breaks`. What then does not fit becomes an incident. */
+      force?: boolean | undefined;
+      /** Only returns the plan. Its `breaks` are then no error. */
+      dry_run?: boolean | undefined;
+      /** Adds each superseded definition again, as the next version of its machine. */
+      rollback?: boolean | undefined;
+    } = {},
+  ) {
+    return this.#api.write<Schemas["Deployment"]>("POST", "/v1/deployments", options, {
+      definitions: definitions.map((it) => (typeof it === "string" ? it : JSON.stringify(it))),
+    });
   }
 
   /** Creates an instance, or enqueues a job. Throws `AlreadyExistsError` if the id exists. */
@@ -534,7 +555,7 @@ export class Client {
     options: WorkerOptions = {},
   ): Worker<T> {
     const name = options.name ?? this.#hostname;
-    return new Worker(this.#api.transport, nameOf(machine), { ...options, name });
+    return new Worker(new Dispatcher(this.#api.transport, { ...options, name }), nameOf(machine));
   }
 
   /**

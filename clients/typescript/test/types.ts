@@ -95,6 +95,10 @@ client.worker(jobs).task("process", async (task) => void (task.input.payload sat
 const worker = client.worker(order);
 worker.task("charge", async (task) => ({ id: task.input.cents.toFixed() }));
 worker.task("notify", async (task: Task) => console.log(task.id));
+// A task without an output may return anything.
+worker.machine(jobs).task("process", (task) => fetch(task.input.payload));
+// @ts-expect-error: the task of another machine
+worker.machine(jobs).task("charge", () => ({ id: "1" }));
 // @ts-expect-error: misspelt task
 worker.task("chrage", () => ({ id: "1" }));
 // @ts-expect-error: the input of another task

@@ -7,7 +7,6 @@ import {
   Client,
   type ClientOptions,
   type Handler,
-  NotFoundError,
   PermanentError,
   Release,
   TaskError,
@@ -96,8 +95,13 @@ test("a handler that has computed is reported before the next one starts", async
 test("no return value makes a handler run again, or affects another task", async (t) => {
   const circular: Record<string, unknown> = {};
   circular.self = circular;
-  const good = [{ text: "x".repeat(5000) }, { undeclared: 1 }, "id", [1], null];
+  const good = [{ text: "x".repeat(5000) }, { undeclared: 1 }, null];
   const bad = [
+    "id",
+    [1],
+    Number.NaN,
+    () => {},
+    new Response("text"),
     circular,
     { n: 1n },
     new Map(),
@@ -114,10 +118,7 @@ test("no return value makes a handler run again, or affects another task", async
   const handler = t.mock.fn<Handler>((task) => values[Number(task.instance)]);
   start(handler, { concurrency: values.length });
   const failed = (await drained()).map(({ instance, error }) => `${instance} ${error?.code}`);
-  assert.deepEqual(
-    failed.sort(),
-    bad.map((_, index) => `${index} output_invalid`),
-  );
+  assert.deepEqual(failed.sort(), bad.map((_, index) => `${index} output_invalid`).sort());
   assert.equal(handler.mock.callCount(), values.length);
   await until(() => errors.some((error) => /output_invalid.*BigInt/.test(error)));
 });
@@ -217,20 +218,6 @@ test("the stop timeout does not make a cancelled task look as if it never starte
   assert.deepEqual([...actions].sort(), ["fail", "release"]);
 });
 
-test("a handler can complete its task in a transaction", async (t) => {
-  const { machine, start, drained, errors } = await queue(t, 1);
-  const worker = start(({ lease }) =>
-    client.transact([
-      { machine, complete: { lease } },
-      { machine: "lifecycle", id: machine },
-    ]),
-  );
-  assert.deepEqual(await drained(), []);
-  await worker.stop();
-  assert.equal((await client.get("lifecycle", machine)).revision, 1);
-  assert.deepEqual(errors, []);
-});
-
 test("an error hook that rejects is logged", async (t) => {
   const { start, drained } = await queue(t, 1);
   const log = t.mock.method(console, "error", () => {});
@@ -247,11 +234,8 @@ test("mistakes in the setup are errors", async (t) => {
   assert.throws(() => new Release({ delayMs: Number.NaN }), TypeError);
   const worker = client.worker(machine);
   await assert.rejects(worker.run(), /add a handler/);
-  worker.task("wrok", () => {});
-  assert.throws(() => worker.task("wrok", () => {}), /already/);
-  await assert.rejects(
-    worker.run(),
-    (error) => error instanceof NotFoundError && /wrok/.test(error.detail),
-  );
+  worker.task("work", () => {});
+  assert.throws(() => worker.task("work", () => {}), /already/);
+  await worker.machine("other").run({ signal: AbortSignal.abort() });
   await assert.rejects(worker.run(), /only once/);
 });

@@ -49,6 +49,8 @@ pub struct Client {
     shared: Arc<Shared>,
     /// The timeout of a call, including all retries.
     call_timeout: Option<Duration>,
+    /// See [`Client::urgent`].
+    is_urgent: bool,
 }
 
 #[derive(Debug)]
@@ -140,7 +142,7 @@ impl Client {
             started: Instant::now(),
             state: Mutex::new(state),
         };
-        Ok(Client { shared: Arc::new(shared), call_timeout: config.call_timeout })
+        Ok(Client { shared: Arc::new(shared), call_timeout: config.call_timeout, is_urgent: false })
     }
 
     /// Creates a client with [the settings in the environment](ClientConfig::from_env).
@@ -155,7 +157,13 @@ impl Client {
     /// Returns a clone with a different [call timeout](ClientConfig::call_timeout).
     #[must_use]
     pub fn with_timeout(&self, call_timeout: Duration) -> Client {
-        Client { shared: Arc::clone(&self.shared), call_timeout: Some(call_timeout) }
+        Client { call_timeout: Some(call_timeout), ..self.clone() }
+    }
+
+    /// Returns a clone that follows [`RetryPolicy::URGENT`], and also tries endpoints whose circuit
+    /// breakers are open, because a breaker can stay open for longer than a lease lasts.
+    pub(crate) fn urgent(&self) -> Client {
+        Client { is_urgent: true, ..self.clone() }
     }
 
     /// The configured endpoints.
@@ -231,7 +239,7 @@ impl Client {
     }
 
     pub(crate) fn retry_policy(&self) -> &RetryPolicy {
-        &self.shared.retry
+        if self.is_urgent { &RetryPolicy::URGENT } else { &self.shared.retry }
     }
 
     /// See [`ClientConfig::generate_keys`].
@@ -404,12 +412,12 @@ impl Client {
         {
             let is_open = in_flight.contains(position);
             *failed = failed.saturating_add(u32::from(!is_open));
-            *tried = is_open || *failed >= self.shared.retry.max_attempts;
+            *tried = is_open || *failed >= self.retry_policy().max_attempts;
         }
         let next_round =
             attempts.failed_rounds.iter().zip(&attempts.tried).filter(|(_, tried)| !**tried);
         let failed_rounds = next_round.map(|(failed, _)| *failed).min()?;
-        let delay = state.jitter.up_to(self.shared.retry.delay_bound(failed_rounds));
+        let delay = state.jitter.up_to(self.retry_policy().delay_bound(failed_rounds));
         attempts.time_left().is_none_or(|left| delay < left).then_some(delay)
     }
 
@@ -445,7 +453,8 @@ impl Client {
     fn choose(&self, tried: &mut [bool]) -> Option<(usize, Endpoint)> {
         let now = self.shared.started.elapsed();
         let mut state = self.state();
-        let position = state.balancer.choose(now, tried)?;
+        let any_untried = || tried.iter().position(|tried| !tried).filter(|_| self.is_urgent);
+        let position = state.balancer.choose(now, tried).or_else(any_untried)?;
         tried[position] = true;
         Some((position, state.balancer.get(position).clone()))
     }

@@ -53,7 +53,7 @@ pub trait Machine {
 pub trait TaskType {
     /// What a handler gets, from a JSON object.
     type Input: DeserializeOwned + Send + 'static;
-    /// What a handler returns, as a JSON object. Any other value counts as an empty object.
+    /// What a handler returns, as a JSON object. It is ignored if the task declares no output.
     type Output: Serialize + 'static;
 
     /// The name of the task.

@@ -8,21 +8,19 @@ import { discard, encode, level, split, tidy } from "./handlers.js";
 
 const client = new Client();
 
-const episodes = client.worker(episode, { stopTimeoutMs: 1000 });
-episodes.task("split", split);
-episodes.task("level", level);
-episodes.task("encode", encode);
-episodes.task("tidy", tidy);
-episodes.task("discard", discard);
-
-const podcasts = client.worker(podcast);
-podcasts.task("build_feed", () => buildFeed(client));
+const worker = client.worker(episode, { stopTimeoutMs: 1000 });
+worker.task("split", split);
+worker.task("level", level);
+worker.task("encode", encode);
+worker.task("tidy", tidy);
+worker.task("discard", discard);
+worker.machine(podcast).task("build_feed", () => buildFeed(client));
 
 // Unfinished tasks are given back, so the next worker need not wait for their leases to expire.
-const stop = () => Promise.all([episodes.stop(), podcasts.stop()]);
+const stop = () => worker.stop();
 process.on("SIGINT", stop).on("SIGTERM", stop);
 // The process that has started this one has died.
 process.on("disconnect", () => process.exit(1));
 
-await Promise.all([episodes.run(), podcasts.run()]);
+await worker.run();
 process.exit(0);

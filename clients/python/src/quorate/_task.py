@@ -76,8 +76,12 @@ class Task(Generic[TaskInputT]):
     id: str = ""
     #: The name of the task in the definition.
     name: str = ""
+    #: The name of its machine.
+    machine: str = ""
     #: The id of the instance that has invoked it.
     instance: str = ""
+    #: The version of the machine to which the input belongs.
+    version: int = 1
     #: The value of the task's `key` expression, if it has one.
     key: str | None = None
     #: Counts from 1.
@@ -95,8 +99,9 @@ class Task(Generic[TaskInputT]):
     def cancelled(self) -> bool:
         """Whether the handler should give up, by raising an exception.
 
-        The instance has left the state, the lease or the attempt's time has run out, or the worker
-        cannot wait any longer to stop. A handler that returns still counts as a success.
+        The instance has left the state, the attempt has timed out, the cluster says that the lease
+        is lost, or the worker cannot wait any longer to stop. A handler that returns still counts
+        as a success, unless its lease is lost.
         """
         return self.cancellation.is_set()
 

@@ -10,15 +10,17 @@ export class Execution {
   readonly leaseMs: number;
   /**
    * The server says how much of a lease remains, at some moment between the request and the
-   * response. So the lease certainly holds until `heldUntil`, and is over by `expiresAt`. It
-   * never lasts beyond the timeout of the attempt, which therefore needs no timer of its own.
+   * response. So the lease certainly holds until `heldUntil`. Only the cluster can say that it has
+   * ended, because it grants all leases their time again after an outage.
    */
   heldUntil = 0;
-  expiresAt = 0;
+  readonly timeoutAt: number;
   /** When the next renewal is due. */
   renewAt = 0;
-  /** When the worker noticed that the lease had ended. */
-  lostAt: number | undefined;
+  /** When a renewal said that the lease had ended. */
+  endedAt: number | undefined;
+  /** When the handler was told to give up. */
+  cancelledAt = Number.POSITIVE_INFINITY;
   /** The JSON of progress that the server has not confirmed. */
   unsentProgress: string | undefined;
   /** Why the handler should give up. */
@@ -27,9 +29,22 @@ export class Execution {
   isInterrupted = false;
   #controller: AbortController | undefined;
 
-  constructor(leased: Schemas["LeasedTask"], onProgress: (execution: Execution) => void) {
-    this.task = new HandlerTask(leased, this, onProgress);
+  constructor(
+    machine: string,
+    leased: Schemas["LeasedTask"],
+    onProgress: (execution: Execution) => void,
+  ) {
+    this.task = new HandlerTask(machine, leased, this, onProgress);
     this.leaseMs = leased.lease_ms;
+    this.timeoutAt = performance.now() + leased.timeout_ms;
+  }
+
+  /**
+   * Whether a lease that the cluster no longer knows has ended before it could run out. Then the
+   * handler has used it, as in a transaction.
+   */
+  get hasEndedEarly(): boolean {
+    return (this.endedAt ?? performance.now()) < this.heldUntil;
   }
 
   /** It is created on demand, because a signal costs more than all the rest of a task. */
@@ -41,6 +56,7 @@ export class Execution {
 
   /** Tells the handler to give up. The first reason stays. */
   cancel(reason: string): void {
+    this.cancelledAt = Math.min(this.cancelledAt, performance.now());
     this.cancellation ??= new DOMException(reason, "AbortError");
     this.#controller?.abort(this.cancellation);
   }
@@ -50,6 +66,8 @@ export class Execution {
 class HandlerTask implements Task {
   readonly id: string;
   readonly name: string;
+  readonly machine: string;
+  readonly version: number;
   readonly instance: string;
   readonly key: string | undefined;
   readonly input: JsonObject;
@@ -61,12 +79,15 @@ class HandlerTask implements Task {
   readonly #execution: Execution;
 
   constructor(
+    machine: string,
     leased: Schemas["LeasedTask"],
     execution: Execution,
     onProgress: (execution: Execution) => void,
   ) {
     this.id = leased.id;
     this.name = leased.task;
+    this.machine = machine;
+    this.version = leased.version;
     this.instance = leased.instance;
     this.key = leased.key ?? undefined;
     this.input = leased.input;

@@ -1,10 +1,10 @@
-// Keeps the leases of a worker: renews them, and notices when one is cancelled or lost.
+// Keeps the leases of one machine: renews them, and notices when one is cancelled or lost.
 
 import { fitting } from "../operations/batch.js";
 import type { Schemas } from "../types.js";
 import { after, byteLength, onAbort, type Timer } from "../util.js";
 import { Execution } from "./execution.js";
-import { isRefusedBody, type Requests, WorkerRequest } from "./requests.js";
+import { hasCode, isRefusedBody, type Requests, WorkerRequest } from "./requests.js";
 
 /** New progress waits this long, so that a handler can report it as often as it likes. */
 const PROGRESS_DELAY_MS = 500;
@@ -18,14 +18,13 @@ const STATE_EXITED = "the task is cancelled, because its instance has left the s
 /** What the leases need from their worker. */
 export interface LeaseHolder {
   id: string;
-  requests: Requests;
   /** Is aborted when the worker has stopped. */
   ended: AbortSignal;
   /** Is called when leases have been renewed or lost. */
   onChange(): void;
   /** Is called if a task is still not reported one lease length after it was lost. */
   onOverdue(execution: Execution): void;
-  warn(error: unknown, execution: Execution): void;
+  warn(error: unknown, execution?: Execution): void;
   /** Is called with an error that waiting cannot fix. */
   fail(error: unknown): void;
 }
@@ -39,6 +38,8 @@ interface Renewal {
 
 /** All leases share one timer, so that a short task costs only an entry in a map. */
 export class Leases {
+  readonly #machine: string;
+  readonly #requests: Requests;
   readonly #holder: LeaseHolder;
   /** By lease, from the poll until the server has the outcome. */
   readonly #executions = new Map<string, Execution>();
@@ -49,21 +50,22 @@ export class Leases {
   #timer: Timer | undefined;
   #timerAt = Number.POSITIVE_INFINITY;
 
-  constructor(holder: LeaseHolder) {
+  constructor(machine: string, requests: Requests, holder: LeaseHolder) {
+    this.#machine = machine;
+    this.#requests = requests;
     this.#holder = holder;
     onAbort(holder.ended, () => clearTimeout(this.#timer));
   }
 
   /** Starts to keep the lease of a task, from a poll that was first sent at `sentAt`. */
   add(leased: Schemas["LeasedTask"], sentAt: number): Execution {
-    const execution = new Execution(leased, this.#onProgress);
+    const execution = new Execution(this.#machine, leased, this.#onProgress);
     execution.heldUntil = sentAt + leased.expires_in_ms;
-    execution.expiresAt = performance.now() + leased.expires_in_ms;
     execution.renewAt = sentAt + Math.min(leased.lease_ms, leased.expires_in_ms) / 3;
     // A cancellation can overtake the response to the poll.
     if (this.#cancelled.has(leased.lease)) execution.cancel(STATE_EXITED);
     this.#executions.set(leased.lease, execution);
-    this.#checkBy(execution.renewAt);
+    this.#checkBy(Math.min(execution.renewAt, execution.timeoutAt));
     if (!this.#isWatchingCancellations) void this.#watchCancellations();
     return execution;
   }
@@ -79,12 +81,15 @@ export class Leases {
     let next = Number.POSITIVE_INFINITY;
     let renewAt = Number.POSITIVE_INFINITY;
     for (const execution of this.#executions.values()) {
-      if (now >= execution.expiresAt) this.#lose(execution);
-      if (execution.lostAt === undefined) {
-        next = Math.min(next, execution.expiresAt);
+      if (now >= execution.timeoutAt) execution.cancel("the attempt has timed out");
+      else next = Math.min(next, execution.timeoutAt);
+      if (execution.endedAt === undefined) {
         renewAt = Math.min(renewAt, execution.renewAt);
-      } else if (now < execution.lostAt + execution.leaseMs) {
-        next = Math.min(next, execution.lostAt + execution.leaseMs);
+        continue;
+      }
+      const overdueAt = Math.max(execution.endedAt, execution.cancelledAt) + execution.leaseMs;
+      if (now < overdueAt) {
+        next = Math.min(next, overdueAt);
       } else {
         this.delete(execution);
         this.#holder.onOverdue(execution);
@@ -105,13 +110,13 @@ export class Leases {
 
   /** Keeps one request for cancellations open while there are leases. Never rejects. */
   async #watchCancellations(): Promise<void> {
-    const { id, requests, ended } = this.#holder;
+    const { id, ended } = this.#holder;
     this.#isWatchingCancellations = true;
     try {
       while (this.#executions.size > 0) {
         const body = JSON.stringify({ worker: id, known: [...this.#cancelled] });
         const request = new WorkerRequest("cancellations", body);
-        const { leases } = await requests.send<Schemas["Cancellations"]>(
+        const { leases } = await this.#requests.send<Schemas["Cancellations"]>(
           request,
           ended,
           CANCELLATIONS_WAIT_MS,
@@ -120,7 +125,8 @@ export class Leases {
         for (const lease of leases) this.#executions.get(lease)?.cancel(STATE_EXITED);
       }
     } catch (error) {
-      this.#holder.fail(error);
+      // Without the machine, the next renewal ends the leases, and the next poll warns.
+      if (!hasCode(error, "machine_not_found")) this.#holder.fail(error);
     }
     this.#isWatchingCancellations = false;
   }
@@ -145,11 +151,9 @@ export class Leases {
     });
   }
 
-  #lose(execution: Execution): void {
-    if (execution.lostAt !== undefined) return;
-    execution.lostAt = performance.now();
-    execution.cancel("the lease has ended, or the attempt has timed out");
-    this.#holder.onChange();
+  #onEnd(execution: Execution): void {
+    execution.endedAt ??= performance.now();
+    if (!execution.hasEndedEarly) execution.cancel("the lease has ended");
   }
 
   /** Renews all leases, unless a renewal is under way. Never rejects. */
@@ -158,7 +162,7 @@ export class Leases {
     const now = performance.now();
     const renewals: Renewal[] = [];
     for (const execution of this.#executions.values()) {
-      if (execution.lostAt !== undefined) continue;
+      if (execution.endedAt !== undefined) continue;
       execution.renewAt = now + execution.leaseMs / 3;
       renewals.push(renewalOf(execution, execution.unsentProgress));
     }
@@ -173,27 +177,34 @@ export class Leases {
   }
 
   async #renew(renewals: Renewal[]): Promise<void> {
-    const { requests, ended } = this.#holder;
+    const { ended } = this.#holder;
     const body = `{"leases":[${renewals.map(({ json }) => json).join()}]}`;
     const request = new WorkerRequest("renew", body);
     try {
-      const { leases } = await requests.send<Schemas["Renewed"]>(request, ended);
-      const now = performance.now();
+      const { leases } = await this.#requests.send<Schemas["Renewed"]>(request, ended);
       for (const [index, { execution, progress }] of renewals.entries()) {
         const lease = leases[index];
         if (execution.unsentProgress === progress) execution.unsentProgress = undefined;
         if (!lease || lease.status === "lost") {
-          this.#lose(execution);
+          this.#onEnd(execution);
           continue;
         }
         execution.heldUntil = request.sentAt + lease.expires_in_ms;
-        execution.expiresAt = now + lease.expires_in_ms;
-        if (lease.status === "cancelled") execution.cancel(STATE_EXITED);
+        if (lease.status === "cancelled")
+          execution.cancel("the task is cancelled or has timed out");
         if (lease.error) this.#onProgressDropped(execution, lease.error);
       }
     } catch (error) {
       const withProgress = renewals.filter(({ progress }) => progress !== undefined);
-      if (!isRefusedBody(error) || withProgress.length === 0) return this.#holder.fail(error);
+      if (!isRefusedBody(error) || withProgress.length === 0) {
+        // The cluster will never renew these leases.
+        for (const { execution } of renewals) {
+          execution.heldUntil = 0;
+          this.#onEnd(execution);
+        }
+        if (!hasCode(error, "machine_not_found")) this.#holder.fail(error);
+        return;
+      }
       // Progress that the server cannot read, such as half a surrogate pair, must cost no lease.
       for (const { execution } of withProgress) {
         execution.unsentProgress = undefined;

@@ -2,7 +2,7 @@
 
 import { messageOf } from "../errors.js";
 import type { Schemas } from "../types.js";
-import { byteLength, isObject, toJson } from "../util.js";
+import { byteLength, toJson } from "../util.js";
 import type { Execution } from "./execution.js";
 import { PermanentError, TaskError } from "./task.js";
 
@@ -12,6 +12,8 @@ const MAX_REPORT_BYTES = 1 << 20;
 const MAX_TEXT_CHARS = 16_384;
 /** A chain of causes can be a cycle. */
 const MAX_CAUSES = 5;
+/** What JSON shows faithfully. The server decides whether it is a valid output. */
+const JSON_TYPES = ["Object", "Undefined", "Null", "Array", "String", "Boolean"];
 
 /** The outcome of an attempt. Each is serialized by itself, so a bad one cannot affect others. */
 export class Report {
@@ -34,9 +36,13 @@ export class Report {
 export function completion(execution: Execution, value: unknown): Report {
   const { lease } = execution.task;
   try {
-    // The server would ignore anything but an object.
-    const output = isObject(value) ? value : undefined;
-    const report = new Report(execution, { lease, action: "complete", output });
+    // A function or a `Response` would look like an empty output in JSON, and get the defaults.
+    const type = Object.prototype.toString.call(value).slice("[object ".length, -1);
+    const isJson = JSON_TYPES.includes(type) || Number.isFinite(value);
+    if (!isJson && !(value as { toJSON?: unknown }).toJSON) {
+      return invalidOutput(execution, `expected an object, found ${type}`);
+    }
+    const report = new Report(execution, { lease, action: "complete", output: value });
     if (report.bytes <= MAX_REPORT_BYTES) return report;
     const advice = "store the data elsewhere, and return a reference";
     return invalidOutput(execution, `it has ${report.bytes} bytes; ${advice}`);
@@ -45,7 +51,10 @@ export function completion(execution: Execution, value: unknown): Report {
   }
 }
 
-/** The work is done, so the server never retries a task with this code. It waits for an operator. */
+/**
+ * The work is done, so the server never retries a task with this code. It waits for an operator, or
+ * completes if it declares no output.
+ */
 export function invalidOutput(execution: Execution, reason: string): Report {
   const error = { code: "output_invalid", message: clip(`the output cannot be sent: ${reason}`) };
   return new Report(execution, { lease: execution.task.lease, action: "fail", error });

@@ -31,7 +31,11 @@ export function isRefusedBody(error: unknown): error is QuorateError {
   return error instanceof QuorateError && ["invalid_argument", "too_large"].includes(error.code);
 }
 
-/** Sends the requests of one worker. */
+export function hasCode(error: unknown, code: string): boolean {
+  return error instanceof QuorateError && error.code === code;
+}
+
+/** Sends the requests of a worker for one machine. */
 export class Requests {
   readonly #transport: Transport;
   readonly #path: string;

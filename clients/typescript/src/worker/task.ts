@@ -9,6 +9,10 @@ export interface Task<Input = JsonObject> {
   readonly id: string;
   /** The task's name in the definition. */
   readonly name: string;
+  /** The name of its machine. */
+  readonly machine: string;
+  /** The version of the machine to which the input belongs. */
+  readonly version: number;
   /** The id of the instance that has invoked the task. */
   readonly instance: string;
   /** The value of the task's `key` expression, if it has one. */

@@ -28,10 +28,11 @@ pub struct Poll {
     /// Identifies this run of the worker, as in `HOST:PID:RANDOM`: 1 to 128 bytes, without control
     /// characters.
     pub worker: String,
-    /// The names of the tasks that the worker handles, 1 to 256. They take turns.
+    /// The names of the tasks that the worker handles, 1 to 256. They take turns. The machine must
+    /// have at least one of them.
     pub tasks: Vec<String>,
     /// The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-    /// more are ready.
+    /// more are ready. A poll without reports can also ask for 0, to wait until a task is `ready`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max: Option<u32>,
     /// Leases only tasks with this key.
@@ -50,6 +51,12 @@ pub struct Polled {
     /// The tasks to run. It can be empty before `wait` has passed: poll again, with a new
     /// idempotency key.
     pub tasks: Vec<LeasedTask>,
+    /// Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ready: bool,
+    /// The names in the poll that the machine does not have. Only a poll without reports lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unknown_tasks: Vec<String>,
     /// One result for each report, in the same order.
     pub results: Vec<ReportResult>,
 }
@@ -65,6 +72,9 @@ pub struct LeasedTask {
     pub task: String,
     /// The id of the instance that invoked it.
     pub instance: String,
+    /// The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
+    /// its version and its input in a migration, until an operator retries its incident.
+    pub version: u64,
     /// The value of the task's `key`, if it declares one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -80,7 +90,8 @@ pub struct LeasedTask {
     pub lease_ms: u64,
     /// The milliseconds from this response until the lease ends, unless it is renewed.
     pub expires_in_ms: u64,
-    /// The milliseconds from this response until the attempt times out. Renewals do not extend it.
+    /// The milliseconds from this response until the attempt times out. Then stop the handler, and
+    /// report within `lease_ms`.
     pub timeout_ms: u64,
     /// The last progress that an earlier attempt recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,8 +125,8 @@ pub enum Report {
     Complete {
         /// The lease of the attempt.
         lease: Lease,
-        /// What the handler returned. Undeclared fields are ignored, and anything but an object
-        /// counts as `{}`.
+        /// What the handler returned. Undeclared fields are ignored. If the task declares an
+        /// output, this must be an object or `null`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         output: Option<Value>,
     },
@@ -256,7 +267,8 @@ pub struct RenewalResult {
 pub enum LeaseStatus {
     /// The lease was renewed.
     Held,
-    /// The lease was renewed, but the task is cancelled: stop the handler, and report its outcome.
+    /// The lease holds, but the task is cancelled or the attempt has timed out: stop the handler,
+    /// and report its outcome.
     Cancelled,
     /// The lease has ended, and another worker may be running the task.
     Lost,

@@ -117,7 +117,7 @@ fn tasks(out: &mut String, prefix: &str, all: &[Task]) {
     for task in all {
         let output = match &task.output {
             Some(name) => format!("{prefix}{name}"),
-            None => "Record<string, unknown>".to_owned(),
+            None => "unknown".to_owned(),
         };
         comment(out, "  ", &task.doc);
         emit!(out, "  {}: {{ input: {prefix}{}; output: {output} }};", key(&task.name), task.input);

@@ -127,6 +127,7 @@ fn a_program_gets_its_task_and_its_success_is_never_repeated() {
         &id,
         "NAME=work",
         "MACHINE=job",
+        "VERSION=1",
         "INSTANCE=a",
         "KEY=x\u{fffd}y",
         "ATTEMPT=1",
@@ -136,17 +137,17 @@ fn a_program_gets_its_task_and_its_success_is_never_repeated() {
         assert!(job.read("env").contains(&format!("QUORATE_TASK_{variable}")), "{variable}");
     }
 
-    let without_output = ["true", "echo '[1]'", r"printf '\377{'", "yes | head -c 1100000"];
-    for (id, script) in without_output.iter().enumerate() {
-        job.create(&id.to_string());
-        job.work(script);
-        assert_eq!(job.instance(&id.to_string())["context"]["result"], "none", "{script}");
-    }
-    job.create("4");
-    assert!(job.work("echo sent").contains("sent\njob/4: attempt 1 succeeded without an output"));
+    job.create("silent");
+    job.work("echo");
+    assert_eq!(job.instance("silent")["context"]["result"], "none");
 
     let too_large = r#"printf '{"text":"'; head -c 1100000 /dev/zero | tr '\0' x; echo '"}'"#;
-    for (id, script) in [("large", too_large), ("wrong", r#"echo '{"text":5}'"#)] {
+    for (id, script) in [
+        ("large", too_large),
+        ("logged", r#"echo sent; echo '{"text":"a"}'"#),
+        ("binary", r"printf '\377{'"),
+        ("wrong", r#"echo '{"text":5}'"#),
+    ] {
         job.create(id);
         let log = job.work(script);
         assert!(log.contains("output_invalid"), "{log}");
@@ -159,6 +160,32 @@ fn a_program_gets_its_task_and_its_success_is_never_repeated() {
     job.work(r#"sleep 600 & echo $! > pid; echo '{"text":"ok"}'"#);
     assert_eq!(job.instance("daemon")["context"]["result"], "ok");
     wait_until_dead(&job.wait_for_file("pid"));
+}
+
+#[test]
+fn a_worker_serves_several_machines_and_waits_for_a_new_one() {
+    let job = Fixture::start();
+    let worker =
+        job.worker("mail/send --max-tasks 2", "[ $QUORATE_TASK_MACHINE = job ] || echo sent");
+    worker.wait_for_line("does not exist; waiting").unwrap();
+    job.create("a");
+    job.apply(
+        r#"
+        format = 1
+        machine = "mail"
+        version = 1
+        initial = "Sending"
+        states.Sending.invoke = { task = "send", onDone = "Sent" }
+        states.Sent.type = "final"
+        "#,
+    );
+    job.sh("quorate create mail/b").check(0, &[]);
+    assert_eq!(exit_code(&worker), Some(0));
+    assert_eq!(job.instance("a")["state"], "Done");
+    // This task declares no output, so its program may print anything.
+    assert_eq!(job.sh("quorate get mail/b -o json").json()["state"], "Sent");
+    let log = worker.output().unwrap();
+    assert!(log.contains("sent\nmail/b: attempt 1 succeeded") && !log.contains("invalid"), "{log}");
 }
 
 #[test]
@@ -204,8 +231,6 @@ fn the_exit_code_chooses_between_a_retry_a_permanent_error_and_a_release() {
 fn a_worker_that_cannot_work_exits_and_uses_no_attempts() {
     let job = Fixture::start();
     job.sh("quorate task run job/work -- missing").check(1, &["err:cannot start `missing`"]);
-    job.sh("quorate task run job/wrok -- true").check(5, &["err:wrok"]);
-    job.sh("quorate task run jbo/work -- true").check(5, &["err:jbo"]);
     job.sh("quorate task run job -- true").check(2, &["err:MACHINE/TASK"]);
     for id in ["a", "b", "c"] {
         job.create(id);
@@ -348,7 +373,8 @@ fn queues_can_be_limited_and_no_command_starts_tasks_by_surprise() {
     }
     job.sh("quorate task limit job/work --reset").check(0, &[]);
     assert_eq!(queue()["limits"], json!({}));
-    for command in ["pause job/wrok", "pause lifecycle", "queues jbo", "list job/wrok"] {
+    job.sh("quorate task pause lifecycle").check(0, &["err:has no tasks"]);
+    for command in ["pause job/wrok", "pause jbo", "queues jbo", "list job/wrok"] {
         job.sh(&format!("quorate task {command}")).check(5, &[]);
     }
 
@@ -368,8 +394,19 @@ fn queues_can_be_limited_and_no_command_starts_tasks_by_surprise() {
         .check(0, &["err:started the task work"]);
     job.sh("quorate bulk propose job --state Held --to Pending --force --reason test --dry-run")
         .check(0, &["err:starts the task work"]);
+}
 
-    let renamed = JOB.replace("version = 1", "version = 2").replace("work", "toil");
-    job.apply(&format!("{renamed}[migrate]\nfrom = 1\nstates = {{ Held = \"Pending\" }}\n"));
-    job.sh("quorate migrate job --dry-run").check(0, &["out:would cancel 2 tasks and start 3"]);
+#[test]
+fn a_waiting_retry_runs_now_and_a_failed_task_is_left_to_its_incident() {
+    let fixture = Fixture::start();
+    fixture.apply(&JOB.replace("version = 1", "version = 2").replace("1ms", "1h"));
+    fixture.create("a");
+    let retry = format!("quorate task retry job/work {}", fixture.task_id("a"));
+    let fail = "quorate task run job/work --max-tasks 1 -- false";
+    fixture.sh(fail);
+    fixture.sh(&retry).check(0, &["out:1 task is ready"]);
+    fixture.sh(fail);
+    fixture.sh(&retry).check(3, &["err:quorate incident retry job"]);
+    fixture.sh("quorate task retry job --all").check(0, &["err:quorate incident retry job"]);
+    fixture.sh("quorate task retry job/wrok --all").check(5, &["err:did you mean"]);
 }

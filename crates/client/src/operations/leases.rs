@@ -21,8 +21,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Rejected with `machine_not_found` or `task_not_found`. See also the
-    /// [common errors](Client#errors).
+    /// Rejected with `machine_not_found`, or with `task_not_found` if the machine has none of the
+    /// tasks. See also the [common errors](Client#errors).
     ///
     /// # Examples
     ///
@@ -120,7 +120,8 @@ pub struct PollTasks {
 }
 
 impl PollTasks {
-    /// Sets the most tasks to lease, from 1 (the default) to 1,000.
+    /// Sets the most tasks to lease, from 1 (the default) to 1,000. With 0, the poll only tells
+    /// whether a task is [ready](Polled::ready).
     pub fn max(mut self, max: u32) -> Self {
         self.body.max = Some(max);
         self

@@ -26,6 +26,13 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
+    /// The policy of workers, which have only the length of a lease to notice that an outage is over.
+    pub(crate) const URGENT: RetryPolicy = RetryPolicy {
+        max_attempts: 20,
+        base_delay: Duration::from_millis(50),
+        max_delay: Duration::from_millis(500),
+    };
+
     /// The default policy: 6 attempts per endpoint, with backoff from 50 ms to 2 s.
     pub const fn new() -> RetryPolicy {
         RetryPolicy {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use quorate_api::task::{LeasedTask, Report};
 use serde_json::Value;
 use tokio::task::JoinError;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::leases::HeldLease;
-use super::{Run, TaskError, WorkerError, json_bytes};
+use super::{MachineRun, TaskError, WorkerError, json_bytes};
 
 /// The largest report that is worth sending. A server may hang up on a much larger request before
 /// it has read all of it, which would look like an outage.
@@ -39,7 +39,7 @@ impl Outcome {
 
 /// Runs the handler of a task. Returns `None` if it has to be abandoned.
 pub(super) async fn attempt(
-    run: Arc<Run>,
+    run: Arc<MachineRun>,
     task: LeasedTask,
     held: Arc<HeldLease>,
 ) -> Option<Outcome> {
@@ -49,8 +49,9 @@ pub(super) async fn attempt(
     // The handler has a Tokio task of its own, so that it is watched even if it blocks its thread.
     let handler = tokio::spawn(call_handler(Arc::clone(&run), task, Arc::clone(&held)));
     let abandon = async {
-        held.lost().await;
+        let _ = timeout_at(held.timeout_at, held.cancellation.cancelled()).await;
         held.cancellation.cancel();
+        held.ended().await;
         sleep(held.length).await;
     };
     let mut is_interrupted = false;
@@ -66,13 +67,16 @@ pub(super) async fn attempt(
         never = interrupt => never,
         () = abandon => {
             run.leases.remove(lease);
-            run.warn(WorkerError::Abandoned { id: held.id, instance: held.instance.clone() });
+            run.worker.warn(WorkerError::Abandoned { id: held.id, machine: run.machine.clone(), instance: held.instance.clone() });
             return None;
         }
     };
     let report = match result {
         Ok(output) => Report::Complete { lease, output: Some(output) },
-        Err(error) => {
+        Err(mut error) => {
+            if Instant::now() >= held.timeout_at {
+                error = error.after_timeout();
+            }
             run.flush_progress(&held).await;
             error.into_report(lease)
         }
@@ -86,7 +90,7 @@ pub(super) async fn attempt(
 }
 
 async fn call_handler(
-    run: Arc<Run>,
+    run: Arc<MachineRun>,
     task: LeasedTask,
     held: Arc<HeldLease>,
 ) -> Result<Value, TaskError> {
@@ -96,13 +100,13 @@ async fn call_handler(
         biased;
         () = run.stopping.cancelled() => false,
         () = held.cancellation.cancelled() => false,
-        () = held.fresh() => true,
+        is_held = held.confirmed() => is_held && Instant::now() < held.timeout_at,
     };
     if !may_start {
         return Err(TaskError::release(Duration::ZERO));
     }
-    match run.worker.handlers.get(&task.task) {
-        Some(handler) => handler(task, held).await,
+    match run.handlers.get(&task.task) {
+        Some(handler) => handler(&run.machine, task, held).await,
         None => Err(TaskError::unexpected(
             "no_handler",
             format!("the worker has no handler for {}", task.task),

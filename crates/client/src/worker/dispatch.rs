@@ -3,51 +3,73 @@
 //! A slot is free, set aside for a request that may bring a task, or used by an attempt. Outcomes
 //! go out in a poll for the slots that they have freed, so a busy worker needs one round trip for
 //! each task at most. Slots that stay free go to a long poll.
+//!
+//! With several machines, a long poll for one would keep those slots from the others. So it has no
+//! slots then, and only tells when its machine has a task ready.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use quorate_api::task::{self, MAX_POLL_TASKS, MAX_REPORTS, Report, ReportResult, ReportStatus};
+use quorate_api::task::{
+    self, MAX_POLL_TASKS, MAX_REPORTS, Polled, Report, ReportResult, ReportStatus,
+};
 use tokio::task::{JoinError, JoinSet};
+use tokio::time::sleep;
 
 use super::attempt::{Outcome, attempt};
-use super::exchange::{Answered, Exchange};
-use super::{Run, TaskError, WorkerError};
+use super::exchange::{Answered, Exchange, POLL_WAIT, is_unknown_machine, is_unknown_task};
+use super::leases::{HeldLease, LeaseEnd};
+use super::{MachineRun, TaskError, WorkerError};
 use crate::{ClientError, ErrorKind, MAX_BATCH_BYTES};
 
-/// While this many requests with reports are open, further outcomes collect into a batch.
+/// While this many requests with reports are open for a machine, further outcomes form a batch.
 const MAX_OPEN_REPORTS: usize = 4;
 
-type Requests<'a> = FuturesUnordered<BoxFuture<'a, Answered>>;
-
 pub(super) struct Dispatcher<'a> {
-    run: &'a Arc<Run>,
-    free_slots: usize,
-    attempts: JoinSet<Option<Outcome>>,
-    outcomes: VecDeque<Outcome>,
-    /// The outcomes of requests that were refused as a whole. Each is sent again by itself, so that
-    /// whatever was wrong with the request does not affect the others.
-    refused: VecDeque<Outcome>,
-    reports: Requests<'a>,
-    /// Has at most one request.
-    long_poll: Requests<'a>,
+    machines: Vec<MachineState<'a>>,
+    concurrency: usize,
+    /// How often a machine has been given slots.
+    turns: u64,
+    /// Each ends with the position of its machine.
+    attempts: JoinSet<(usize, Option<Outcome>)>,
+    requests: FuturesUnordered<BoxFuture<'a, Answered>>,
     /// The error that has stopped the worker.
     error: Option<ClientError>,
 }
 
+struct MachineState<'a> {
+    run: &'a Arc<MachineRun>,
+    /// The slots of its attempts and requests.
+    used_slots: usize,
+    /// The value of `turns` when it was last given slots.
+    last_turn: u64,
+    /// Whether a poll for it is worth slots. That is always so for a worker's only machine.
+    is_ready: bool,
+    /// Whether a poll without reports is open.
+    is_polling: bool,
+    open_reports: usize,
+    outcomes: VecDeque<Outcome>,
+    /// The outcomes of requests that were refused as a whole. Each is sent again by itself, so that
+    /// whatever was wrong with the request does not affect the others.
+    refused: VecDeque<Outcome>,
+    /// Whether the last poll did not find the machine.
+    is_unknown: bool,
+    /// The tasks that the last poll did not find.
+    unknown_tasks: Vec<String>,
+}
+
 impl<'a> Dispatcher<'a> {
-    pub(super) fn new(run: &'a Arc<Run>) -> Dispatcher<'a> {
+    pub(super) fn new(runs: &'a [Arc<MachineRun>], concurrency: usize) -> Dispatcher<'a> {
         Dispatcher {
-            run,
-            free_slots: run.worker.concurrency,
+            machines: runs.iter().map(MachineState::new).collect(),
+            concurrency,
+            turns: 0,
             attempts: JoinSet::new(),
-            outcomes: VecDeque::new(),
-            refused: VecDeque::new(),
-            reports: Requests::new(),
-            long_poll: Requests::new(),
+            requests: FuturesUnordered::new(),
             error: None,
         }
     }
@@ -58,15 +80,16 @@ impl<'a> Dispatcher<'a> {
             while let Some(ended) = self.attempts.try_join_next() {
                 self.on_attempt_end(ended);
             }
-            self.send_requests();
+            for (position, slots) in self.share_slots().into_iter().enumerate() {
+                self.send_requests(position, slots);
+            }
             tokio::select! {
                 Some(ended) = self.attempts.join_next() => {
                     self.on_attempt_end(ended);
                     // Short handlers of the same poll end now too, and can share the request.
                     tokio::task::yield_now().await;
                 }
-                Some(answered) = self.reports.next() => self.on_answer(answered),
-                Some(answered) = self.long_poll.next() => self.on_answer(answered),
+                Some(answered) = self.requests.next() => self.on_answer(answered),
                 else => return,
             }
         }
@@ -76,30 +99,149 @@ impl<'a> Dispatcher<'a> {
         self.error.map_or(Ok(()), Err)
     }
 
-    fn send_requests(&mut self) {
-        while self.reports.len() < MAX_OPEN_REPORTS {
-            let exchange = match self.refused.pop_front() {
-                Some(outcome) => Exchange::new(vec![outcome], 0),
-                None if self.outcomes.is_empty() => break,
-                None => Exchange::new(self.next_batch(), self.reserve_slots()),
-            };
-            self.reports.push(Box::pin(exchange.report(self.run)));
-        }
-        if self.long_poll.is_empty() && self.outcomes.is_empty() {
-            let slots = self.reserve_slots();
-            if slots > 0 {
-                let poll = Exchange::new(Vec::new(), slots).long_poll(self.run);
-                self.long_poll.push(Box::pin(poll));
+    /// Divides the free slots so that the machines which want some get closer to equal shares.
+    fn share_slots(&mut self) -> Vec<usize> {
+        let mut shares = vec![0; self.machines.len()];
+        let mut free =
+            self.concurrency - self.machines.iter().map(|it| it.used_slots).sum::<usize>();
+        let mut takers: Vec<_> =
+            self.machines.iter_mut().zip(&mut shares).filter(|(it, _)| it.wants_slots()).collect();
+        takers.sort_by_key(|(it, _)| (it.used_slots, it.last_turn));
+        let total = free + takers.iter().map(|(it, _)| it.used_slots).sum::<usize>();
+        let equal_share = total.div_ceil(takers.len().max(1));
+        for (machine, share) in takers {
+            *share = equal_share.saturating_sub(machine.used_slots).min(free);
+            free -= *share;
+            if *share > 0 {
+                self.turns += 1;
+                machine.last_turn = self.turns;
             }
+        }
+        shares
+    }
+
+    /// Sends the requests of a machine that are due. Together they ask for up to `share` tasks.
+    fn send_requests(&mut self, position: usize, mut share: usize) {
+        let is_alone = self.machines.len() == 1;
+        let machine = &mut self.machines[position];
+        let run = machine.run;
+        while machine.open_reports < MAX_OPEN_REPORTS {
+            let exchange = match machine.refused.pop_front() {
+                Some(outcome) => Exchange::new(position, vec![outcome], 0),
+                None if machine.outcomes.is_empty() => break,
+                None => Exchange::new(position, machine.next_batch(), machine.reserve(&mut share)),
+            };
+            machine.open_reports += 1;
+            self.requests.push(Box::pin(exchange.report(run)));
+        }
+        if machine.is_polling || !machine.outcomes.is_empty() || run.stopping.is_cancelled() {
+            return;
+        }
+        let slots = machine.reserve(&mut share);
+        if slots == 0 && machine.is_ready {
+            return;
+        }
+        let wait = if is_alone || slots == 0 { POLL_WAIT } else { Duration::ZERO };
+        // The cluster rejects such a poll without waiting.
+        let must_pause = machine.is_unknown || machine.unknown_tasks.len() == run.handlers.len();
+        machine.is_polling = true;
+        self.requests.push(Box::pin(async move {
+            if must_pause {
+                run.stopping.run_until_cancelled(sleep(wait)).await;
+            }
+            Exchange::new(position, Vec::new(), slots).poll(run, wait).await
+        }));
+    }
+
+    fn on_attempt_end(&mut self, ended: Result<(usize, Option<Outcome>), JoinError>) {
+        // An attempt catches its handler's panics, so it fails only if the runtime shuts down.
+        let Ok((position, outcome)) = ended else { return };
+        let machine = &mut self.machines[position];
+        machine.used_slots -= 1;
+        machine.outcomes.extend(outcome);
+    }
+
+    fn on_answer(&mut self, answered: Answered) {
+        let Answered { exchange, response } = answered;
+        let is_alone = self.machines.len() == 1;
+        let position = exchange.machine;
+        let machine = &mut self.machines[position];
+        let is_poll = exchange.outcomes.is_empty();
+        machine.used_slots -= exchange.slots;
+        if is_poll {
+            machine.is_polling = false;
+        } else {
+            machine.open_reports -= 1;
+        }
+        if is_poll || exchange.slots > 0 {
+            let has_more = |it: &Polled| it.ready || it.tasks.len() >= exchange.slots.max(1);
+            machine.is_ready = is_alone || response.as_ref().is_ok_and(has_more);
+        }
+        let polled = match response {
+            Ok(polled) => polled,
+            Err(error) => {
+                if let Err(error) = machine.on_refusal(exchange, error) {
+                    self.error.get_or_insert(error);
+                    machine.run.stopping.cancel();
+                }
+                return;
+            }
+        };
+        if is_poll {
+            machine.set_unknown_tasks(polled.unknown_tasks);
+        }
+        for task in polled.tasks.into_iter().take(exchange.slots) {
+            machine.used_slots += 1;
+            let held = machine.run.leases.insert(&task, exchange.first_sent);
+            let run = Arc::clone(machine.run);
+            self.attempts.spawn(async move { (position, attempt(run, task, held).await) });
+        }
+        let mut results = polled.results.into_iter();
+        let mut unprocessed = Vec::new();
+        for outcome in exchange.outcomes {
+            match results.next().filter(|it| it.result != ReportStatus::Unprocessed) {
+                Some(result) => machine.on_result(outcome, result),
+                None => unprocessed.push(outcome),
+            }
+        }
+        for outcome in unprocessed.into_iter().rev() {
+            machine.outcomes.push_front(outcome);
+        }
+    }
+}
+
+impl<'a> MachineState<'a> {
+    fn new(run: &'a Arc<MachineRun>) -> MachineState<'a> {
+        MachineState {
+            run,
+            used_slots: 0,
+            last_turn: 0,
+            is_ready: true,
+            is_polling: false,
+            open_reports: 0,
+            outcomes: VecDeque::new(),
+            refused: VecDeque::new(),
+            is_unknown: false,
+            unknown_tasks: Vec::new(),
         }
     }
 
-    fn reserve_slots(&mut self) -> usize {
+    /// Whether it can send a request now that may bring tasks. An outcome often leads to one.
+    fn wants_slots(&self) -> bool {
         if self.run.stopping.is_cancelled() {
-            return 0;
+            false
+        } else if self.outcomes.is_empty() {
+            self.is_ready && !self.is_polling
+        } else {
+            self.open_reports < MAX_OPEN_REPORTS
         }
-        let slots = self.free_slots.min(MAX_POLL_TASKS as usize);
-        self.free_slots -= slots;
+    }
+
+    /// Takes the slots for one request out of `share`.
+    fn reserve(&mut self, share: &mut usize) -> usize {
+        let slots = (*share).min(MAX_POLL_TASKS as usize);
+        *share -= slots;
+        self.used_slots += slots;
         slots
     }
 
@@ -114,54 +256,40 @@ impl<'a> Dispatcher<'a> {
         self.outcomes.drain(..len).collect()
     }
 
-    fn on_attempt_end(&mut self, ended: Result<Option<Outcome>, JoinError>) {
-        self.free_slots += 1;
-        // An attempt catches its handler's panics, so it fails only if the runtime shuts down.
-        if let Ok(Some(outcome)) = ended {
-            self.outcomes.push_back(outcome);
+    fn set_unknown_tasks(&mut self, tasks: Vec<String>) {
+        for task in tasks.iter().filter(|task| !self.unknown_tasks.contains(task)) {
+            let machine = self.run.machine.clone();
+            self.run.worker.warn(WorkerError::UnknownTask { machine, task: task.clone() });
         }
+        self.is_unknown = false;
+        self.unknown_tasks = tasks;
     }
 
-    fn on_answer(&mut self, answered: Answered) {
-        let Answered { exchange, response } = answered;
-        self.free_slots += exchange.slots;
-        let polled = match response {
-            Ok(polled) => polled,
-            Err(error) => return self.on_refusal(exchange, error),
-        };
-        for task in polled.tasks.into_iter().take(exchange.slots) {
-            self.free_slots -= 1;
-            let held = self.run.leases.insert(&task, exchange.first_sent);
-            self.attempts.spawn(attempt(Arc::clone(self.run), task, held));
-        }
-        let mut results = polled.results.into_iter();
-        let mut unprocessed = Vec::new();
-        for outcome in exchange.outcomes {
-            match results.next().filter(|it| it.result != ReportStatus::Unprocessed) {
-                Some(result) => self.on_result(outcome, result),
-                None => unprocessed.push(outcome),
-            }
-        }
-        for outcome in unprocessed.into_iter().rev() {
-            self.outcomes.push_front(outcome);
-        }
+    fn warn_of_loss(&self, held: &HeldLease) {
+        self.run.worker.warn(WorkerError::LeaseLost {
+            lease: held.lease,
+            machine: self.run.machine.clone(),
+            instance: held.instance.clone(),
+        });
     }
 
     fn on_result(&self, outcome: Outcome, result: ReportResult) {
         let Outcome { held, report, .. } = outcome;
         self.run.leases.remove(held.lease);
-        let instance = held.instance.clone();
-        if result.result == ReportStatus::LeaseLost {
-            // A lease that ends before its time was ended on purpose, as by the handler's
-            // transaction.
-            if !held.is_fresh() {
-                self.run.warn(WorkerError::LeaseLost { lease: held.lease, instance });
-            }
-            return;
+        if result.result == ReportStatus::LeaseLost && held.cause_of_end() == LeaseEnd::Lost {
+            return self.warn_of_loss(&held);
         }
         let error = match report {
             // An error is how a handler usually obeys a cancellation.
             _ if result.result == ReportStatus::Cancelled => None,
+            // The output could not be sent, but the task declares none or is already complete.
+            _ if result.result == ReportStatus::Completed => None,
+            Report::Fail { error, .. }
+                if result.result == ReportStatus::LeaseLost
+                    && error.code == task::error_code::OUTPUT_INVALID =>
+            {
+                None
+            }
             Report::Fail { error, .. } => Some(result.error.unwrap_or(error)),
             // The result has no reason if the node could not even parse the output.
             Report::Complete { .. } if result.result == ReportStatus::Failed => {
@@ -174,20 +302,38 @@ impl<'a> Dispatcher<'a> {
             Report::Complete { .. } | Report::Release { .. } => None,
         };
         if let Some(error) = error {
-            self.run.warn(WorkerError::Failed {
+            self.run.worker.warn(WorkerError::Failed {
                 id: held.id,
-                instance,
+                machine: self.run.machine.clone(),
+                instance: held.instance.clone(),
                 code: error.code,
                 message: error.message,
             });
         }
     }
 
-    fn on_refusal(&mut self, mut exchange: Exchange, error: ClientError) {
+    /// Returns the error if it ends the worker.
+    fn on_refusal(
+        &mut self,
+        mut exchange: Exchange,
+        error: ClientError,
+    ) -> Result<(), ClientError> {
+        if is_unknown_machine(&error) {
+            if !std::mem::replace(&mut self.is_unknown, true) {
+                self.run
+                    .worker
+                    .warn(WorkerError::UnknownMachine { machine: self.run.machine.clone() });
+            }
+            for Outcome { held, .. } in exchange.outcomes {
+                self.run.leases.remove(held.lease);
+                self.warn_of_loss(&held);
+            }
+            return Ok(());
+        }
         let parts = exchange.outcomes.len() + usize::from(exchange.slots > 0);
         if parts > 1 {
             self.refused.extend(exchange.outcomes);
-            return;
+            return Ok(());
         }
         if let Some(Outcome { held, report, .. }) = exchange.outcomes.pop() {
             if error.kind() == ErrorKind::InvalidArgument
@@ -195,11 +341,13 @@ impl<'a> Dispatcher<'a> {
             {
                 let report = TaskError::output_invalid(error).into_report(held.lease);
                 self.outcomes.push_back(Outcome::new(held, report));
-                return;
+                return Ok(());
             }
             self.run.leases.remove(held.lease);
+        } else if is_unknown_task(&error) {
+            self.set_unknown_tasks(self.run.handlers.keys().cloned().collect());
+            return Ok(());
         }
-        self.error.get_or_insert(error);
-        self.run.stopping.cancel();
+        Err(error)
     }
 }

@@ -2,19 +2,23 @@
 
 use std::time::Duration;
 
+use quorate_api::outcome::RejectionCode;
 use quorate_api::problem::ProblemCode;
 use quorate_api::task::{MAX_POLL_TASKS, Polled};
 use tokio::time::{Instant, timeout};
 
 use super::attempt::Outcome;
-use super::{LAST_CALL_TIMEOUT, Run, Worker, WorkerError, back_off};
+use super::{LAST_CALL_TIMEOUT, MachineRun, Worker, WorkerError, back_off};
 use crate::ClientError;
 use crate::operations::draft::random_key;
 
 /// The wait of a long poll. It is short, because a paused node looks like one that has no task.
-const POLL_WAIT: Duration = Duration::from_secs(1);
+pub(super) const POLL_WAIT: Duration = Duration::from_secs(1);
 
+/// With neither outcomes nor slots, it only asks whether a task is ready.
 pub(super) struct Exchange {
+    /// The position of the machine among those of the worker.
+    pub(super) machine: usize,
     pub(super) outcomes: Vec<Outcome>,
     /// The slots that are set aside for the tasks of the response.
     pub(super) slots: usize,
@@ -30,20 +34,23 @@ pub(super) struct Answered {
 }
 
 impl Exchange {
-    pub(super) fn new(outcomes: Vec<Outcome>, slots: usize) -> Exchange {
-        Exchange { outcomes, slots, key: random_key(), first_sent: Instant::now() }
+    pub(super) fn new(machine: usize, outcomes: Vec<Outcome>, slots: usize) -> Exchange {
+        Exchange { machine, outcomes, slots, key: random_key(), first_sent: Instant::now() }
     }
 
-    pub(super) async fn report(mut self, run: &Run) -> Answered {
+    pub(super) async fn report(mut self, run: &MachineRun) -> Answered {
         let response = self.send_until_answered(run, Duration::ZERO).await;
         Answered { exchange: self, response }
     }
 
-    /// Waits for tasks, until [`POLL_WAIT`] has passed or the worker stops.
-    pub(super) async fn long_poll(mut self, run: &Run) -> Answered {
-        let poll = self.send_until_answered(run, POLL_WAIT);
+    /// Waits for tasks, until `wait` has passed or the worker stops.
+    pub(super) async fn poll(mut self, run: &MachineRun, wait: Duration) -> Answered {
+        let poll = self.send_until_answered(run, wait);
         if let Some(response) = run.stopping.run_until_cancelled(poll).await {
             return Answered { exchange: self, response };
+        }
+        if self.slots == 0 {
+            return Answered { exchange: self, response: Ok(Polled::default()) };
         }
         // The poll that was cut off may have leased tasks. Repeating it returns them, so that they
         // can be released. If that fails too, their leases expire.
@@ -54,7 +61,7 @@ impl Exchange {
 
     async fn send_until_answered(
         &mut self,
-        run: &Run,
+        run: &MachineRun,
         wait: Duration,
     ) -> Result<Polled, ClientError> {
         let mut failures = 0;
@@ -68,16 +75,17 @@ impl Exchange {
                 self.key = random_key();
                 self.first_sent = Instant::now();
             }
-            run.warn(WorkerError::Request(error));
+            run.worker.warn(WorkerError::Request(error));
             back_off(&mut failures).await;
         }
     }
 
-    async fn send(&self, run: &Run, wait: Duration) -> Result<Polled, ClientError> {
-        let Worker { client, machine, handlers, key: task_key, .. } = &run.worker;
+    async fn send(&self, run: &MachineRun, wait: Duration) -> Result<Polled, ClientError> {
+        let MachineRun { machine, handlers, .. } = run;
+        let Worker { client, key: task_key, .. } = &*run.worker;
         let reports = self.outcomes.iter().map(|outcome| outcome.report.clone()).collect();
         let age = self.first_sent.elapsed();
-        if self.slots == 0 {
+        if self.slots == 0 && !self.outcomes.is_empty() {
             let results = client.report_tasks(machine, reports).key(&self.key).age(age).await?;
             // A response is non-exhaustive, so another crate cannot write it as a literal.
             let mut polled = Polled::default();
@@ -91,6 +99,15 @@ impl Exchange {
         }
         poll.reports(reports).wait(wait).key(&self.key).age(age).await
     }
+}
+
+pub(super) fn is_unknown_machine(error: &ClientError) -> bool {
+    error.rejection().is_some_and(|it| it.code == RejectionCode::MachineNotFound)
+}
+
+/// Whether the machine has none of the tasks of a poll.
+pub(super) fn is_unknown_task(error: &ClientError) -> bool {
+    error.rejection().is_some_and(|it| it.code == RejectionCode::TaskNotFound)
 }
 
 /// Whether the same request may succeed later.

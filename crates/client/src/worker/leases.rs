@@ -1,5 +1,8 @@
 //! The leases of a worker, from the poll that grants them until their reports are answered, and
 //! the two loops that keep them up to date.
+//!
+//! Only the cluster can say that a lease has ended, because it grants all leases their time again
+//! after an outage. The local clock only tells how long a lease lasts at least.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -12,7 +15,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::{Run, Worker, WorkerError, back_off, json_bytes};
+use super::exchange::is_unknown_machine;
+use super::{MachineRun, WorkerError, back_off, json_bytes};
 use crate::http::lock;
 use crate::{ClientError, ErrorKind, MAX_BATCH_BYTES};
 
@@ -46,10 +50,11 @@ impl Leases {
         // The response may have been on its way for long, as when this process was paused. The
         // renewal is then due at once, and the handler does not start before its result.
         let renew_at = sent + length.min(left) / 3;
-        let validity = Validity { fresh_until: renew_at, expires_at: Instant::now() + left };
+        let validity = Validity { fresh_until: renew_at, held_until: sent + left, end: None };
         let held = Arc::new(HeldLease {
             lease: task.lease,
             length,
+            timeout_at: Instant::now() + Duration::from_millis(task.timeout_ms),
             id: task.id,
             instance: task.instance.clone(),
             cancellation: CancellationToken::new(),
@@ -90,6 +95,7 @@ pub(super) struct HeldLease {
     pub(super) lease: Lease,
     /// How long the lease lasts after a renewal, unless the attempt times out.
     pub(super) length: Duration,
+    pub(super) timeout_at: Instant,
     pub(super) id: TaskId,
     pub(super) instance: String,
     pub(super) cancellation: CancellationToken,
@@ -98,13 +104,22 @@ pub(super) struct HeldLease {
     next_renewal: Alarm,
 }
 
-/// What the last response says about a lease, by the local clock. It includes the attempt's timeout.
+/// What the last response says about a lease, by the local clock.
 #[derive(Clone, Copy, Debug)]
 struct Validity {
-    /// Until then, the lease certainly has not run out, and a handler may start without a renewal.
+    /// Until then, a handler may start without a renewal.
     fresh_until: Instant,
-    /// By then, the lease has certainly run out.
-    expires_at: Instant,
+    /// Until then, the lease certainly has not run out.
+    held_until: Instant,
+    end: Option<LeaseEnd>,
+}
+
+/// Why the cluster no longer knows a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LeaseEnd {
+    /// It has ended before it could run out, so the handler has used it, as in a transaction.
+    Used,
+    Lost,
 }
 
 impl Validity {
@@ -126,6 +141,9 @@ impl HeldLease {
     /// Takes the result of a renewal that was first sent at `sent_at`.
     fn on_renewal(&self, sent: &Renewal, sent_at: Instant, result: &RenewalResult) {
         lock(&self.unsent_progress).take_if(|newest| sent.progress.as_ref() == Some(newest));
+        if result.status == LeaseStatus::Lost {
+            return self.end(self.cause_of_end());
+        }
         if result.status != LeaseStatus::Held {
             self.cancellation.cancel();
         }
@@ -134,33 +152,36 @@ impl HeldLease {
         // The server measured `left` at some time since `sent_at`, which is long ago if this process
         // was paused. The next renewal is then due at once, and tells whether the lease still holds.
         let renew_at = sent_at + self.length / 3;
-        let fresh_until = (sent_at + left).min(now + self.length / 3);
-        self.validity.send_replace(Validity { fresh_until, expires_at: now + left });
-        if result.status != LeaseStatus::Lost {
-            self.next_renewal.ring_by(renew_at);
+        let held_until = sent_at + left;
+        let fresh_until = held_until.min(now + self.length / 3);
+        self.validity.send_replace(Validity { fresh_until, held_until, end: None });
+        self.next_renewal.ring_by(renew_at);
+    }
+
+    /// Why the lease has ended, given that the cluster has just said so.
+    pub(super) fn cause_of_end(&self) -> LeaseEnd {
+        let Validity { held_until, end, .. } = *self.validity.borrow();
+        end.unwrap_or(if Instant::now() < held_until { LeaseEnd::Used } else { LeaseEnd::Lost })
+    }
+
+    fn end(&self, cause: LeaseEnd) {
+        self.validity.send_modify(|validity| validity.end = Some(cause));
+        if cause == LeaseEnd::Lost {
+            self.cancellation.cancel();
         }
     }
 
-    /// Whether the lease was confirmed recently, and cannot have run out.
-    pub(super) fn is_fresh(&self) -> bool {
-        self.validity.borrow().is_fresh()
-    }
-
-    /// Waits until the lease [is fresh](Self::is_fresh).
-    pub(super) async fn fresh(&self) {
-        // This cannot fail, because `self` has the sender.
-        let _ = self.validity.subscribe().wait_for(Validity::is_fresh).await;
-    }
-
-    /// Waits until the lease has ended.
-    pub(super) async fn lost(&self) {
+    /// Waits for a recent response about the lease, and returns whether it holds.
+    pub(super) async fn confirmed(&self) -> bool {
         let mut validity = self.validity.subscribe();
-        loop {
-            let expires_at = validity.borrow_and_update().expires_at;
-            if timeout_at(expires_at, validity.changed()).await.is_err() {
-                return;
-            }
-        }
+        let settled = validity.wait_for(|it| it.is_fresh() || it.end.is_some()).await;
+        settled.is_ok_and(|it| it.end.is_none())
+    }
+
+    /// Waits until the cluster has said that the lease has ended.
+    pub(super) async fn ended(&self) {
+        // This cannot fail, because `self` has the sender.
+        let _ = self.validity.subscribe().wait_for(|it| it.end.is_some()).await;
     }
 }
 
@@ -194,8 +215,15 @@ impl Alarm {
     }
 }
 
-impl Run {
-    pub(super) async fn keep_renewing(&self) -> Infallible {
+impl MachineRun {
+    pub(super) async fn keep_leases(&self) -> Infallible {
+        tokio::select! {
+            never = self.keep_renewing() => never,
+            never = self.watch_cancellations() => never,
+        }
+    }
+
+    async fn keep_renewing(&self) -> Infallible {
         loop {
             self.leases.next_renewal.wait().await;
             let _renewing = self.leases.renewing.lock().await;
@@ -217,7 +245,7 @@ impl Run {
     async fn renew_until_answered(&self) {
         let mut failures = 0;
         while let Err(error) = self.renew_all().await {
-            self.warn(WorkerError::Request(error));
+            self.worker.warn(WorkerError::Request(error));
             back_off(&mut failures).await;
         }
     }
@@ -225,18 +253,25 @@ impl Run {
     /// Renews all leases, in as few requests as their progress allows.
     async fn renew_all(&self) -> Result<(), ClientError> {
         let mut leases: Vec<_> = lock(&self.leases.table).held.values().cloned().collect();
-        leases.retain(|held| Instant::now() < held.validity.borrow().expires_at);
+        leases.retain(|held| held.validity.borrow().end.is_none());
         let mut rest = leases.as_slice();
         while !rest.is_empty() {
             let renewals = first_renewals(rest);
             let (batch, later) = rest.split_at(renewals.len());
             rest = later;
             let sent_at = Instant::now();
-            let results = self.renew(&renewals).await?;
+            let results = match self.renew(&renewals).await {
+                Err(error) if is_unknown_machine(&error) => {
+                    batch.iter().for_each(|held| held.end(LeaseEnd::Lost));
+                    continue;
+                }
+                results => results?,
+            };
             for ((held, sent), result) in batch.iter().zip(&renewals).zip(results) {
                 held.on_renewal(sent, sent_at, &result);
                 if let Some(error) = result.error {
-                    self.warn(WorkerError::ProgressDropped { id: held.id, message: error.message });
+                    self.worker
+                        .warn(WorkerError::ProgressDropped { id: held.id, message: error.message });
                 }
             }
         }
@@ -245,35 +280,39 @@ impl Run {
 
     /// Progress that the server cannot read is dropped, because it must cost no task its lease.
     async fn renew(&self, renewals: &[Renewal]) -> Result<Vec<RenewalResult>, ClientError> {
-        let Worker { client, machine, .. } = &self.worker;
-        match client.renew_leases(machine, renewals.to_vec()).await {
+        let client = &self.worker.client;
+        match client.renew_leases(&self.machine, renewals.to_vec()).await {
             Err(error) if error.kind() == ErrorKind::InvalidArgument => {
-                self.warn(WorkerError::Request(error));
+                self.worker.warn(WorkerError::Request(error));
                 let bare = renewals.iter().map(|it| Renewal { lease: it.lease, progress: None });
-                client.renew_leases(machine, bare.collect()).await
+                client.renew_leases(&self.machine, bare.collect()).await
             }
             response => response,
         }
     }
 
     /// Keeps one request for cancellations open while there are leases.
-    pub(super) async fn watch_cancellations(&self) -> Infallible {
-        let Worker { client, machine, .. } = &self.worker;
+    async fn watch_cancellations(&self) -> Infallible {
+        let client = &self.worker.client;
         let mut known = Vec::new();
         let mut failures = 0;
         loop {
             while self.leases.count() == 0 {
                 self.leases.inserted.notified().await;
             }
-            match client.wait_for_cancellations(machine, &self.id, &known, CANCELLATION_WAIT).await
+            match client
+                .wait_for_cancellations(&self.machine, &self.id, &known, CANCELLATION_WAIT)
+                .await
             {
                 Ok(leases) => {
                     self.leases.set_cancelled(&leases);
                     known = leases;
                     failures = 0;
                 }
+                // The next renewal ends the leases, and the next poll warns.
+                Err(error) if is_unknown_machine(&error) => back_off(&mut failures).await,
                 Err(error) => {
-                    self.warn(WorkerError::Request(error));
+                    self.worker.warn(WorkerError::Request(error));
                     back_off(&mut failures).await;
                 }
             }
@@ -311,12 +350,14 @@ mod tests {
             let held = HeldLease {
                 lease: Lease { number: 1, serial: 1, epoch: 1 },
                 length,
+                timeout_at: sent_at + length,
                 id: TaskId { number: 1, epoch: 1 },
                 instance: "a".to_owned(),
                 cancellation: CancellationToken::new(),
                 validity: watch::Sender::new(Validity {
                     fresh_until: sent_at,
-                    expires_at: sent_at,
+                    held_until: sent_at,
+                    end: None,
                 }),
                 unsent_progress: Mutex::new(None),
                 next_renewal: Alarm::default(),
@@ -324,7 +365,7 @@ mod tests {
             let renewal = Renewal { lease: held.lease, progress: None };
             let result = json!({ "status": "held", "expires_in_ms": length.as_millis() });
             held.on_renewal(&renewal, sent_at, &from_value(result).unwrap());
-            assert_eq!(held.is_fresh(), is_fresh, "a response after {delay:?}");
+            assert_eq!(held.validity.borrow().is_fresh(), is_fresh, "a response after {delay:?}");
             assert_eq!(*held.next_renewal.0.borrow(), Some(sent_at + length / 3));
         }
     }

@@ -1,8 +1,8 @@
 //! The worker, which follows "The rules for workers" in `clients/README.md`.
 //!
-//! A run has three loops. `dispatch` fills the slots and reports outcomes, with the requests of
-//! `exchange`. `leases` has the other two, which renew leases and wait for cancellations. `attempt`
-//! sees one handler through, and `task` has the types that a handler sees.
+//! `dispatch` fills the slots and reports outcomes, with the requests of `exchange`. `leases` has two
+//! more loops for each machine, which renew leases and wait for cancellations. `attempt` sees one
+//! handler through, and `task` has the types that a handler sees.
 
 mod attempt;
 mod dispatch;
@@ -16,6 +16,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_api::task::{Lease, MAX_WORKER_BYTES, TaskId};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,8 @@ use crate::{Client, ClientError, Jitter, Machine, RetryPolicy, TaskType, random_
 /// handlers and reports.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs handlers for the tasks of one machine. [`Client::worker`] creates one.
+/// Runs handlers for the tasks of one or [several](Self::machine) machines. [`Client::worker`]
+/// creates one.
 ///
 /// It leases only as many tasks as it has free slots, renews their leases, tells handlers when they
 /// are [cancelled](Task::cancelled), and reports each outcome until the cluster has answered.
@@ -74,8 +76,10 @@ const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 #[must_use = "a worker does nothing until it is run"]
 pub struct Worker {
     client: Client,
+    /// The machine to which `task` adds handlers.
     machine: String,
-    handlers: BTreeMap<String, Handler>,
+    /// By the names of the machine and of the task.
+    handlers: BTreeMap<String, BTreeMap<String, Handler>>,
     concurrency: usize,
     name: Option<String>,
     key: Option<String>,
@@ -91,12 +95,30 @@ pub enum WorkerError {
     /// A request has failed. The worker tries again if that may help.
     #[error("a request failed: {0}")]
     Request(ClientError),
-    /// A handler has returned an error or panicked, or its output could not be applied.
-    #[error("task {id} of instance {instance} failed: {code}: {message}")]
+    /// A machine does not exist. The worker serves it once it has been applied.
+    #[error("machine {machine:?} does not exist; waiting for it")]
+    #[non_exhaustive]
+    UnknownMachine {
+        /// The name of the machine.
+        machine: String,
+    },
+    /// A machine does not have a task. The worker serves it once a new version has added it.
+    #[error("machine {machine:?} has no task {task:?}; waiting for it")]
+    #[non_exhaustive]
+    UnknownTask {
+        /// The name of the machine.
+        machine: String,
+        /// The name of the task.
+        task: String,
+    },
+    /// A handler has returned an error, panicked or timed out, or its output could not be applied.
+    #[error("task {id} of {machine}/{instance} failed: {code}: {message}")]
     #[non_exhaustive]
     Failed {
         /// The task.
         id: TaskId,
+        /// The machine of the instance.
+        machine: String,
         /// The instance that invoked it.
         instance: String,
         /// The code of the error.
@@ -114,23 +136,27 @@ pub enum WorkerError {
         message: String,
     },
     /// An outcome has come after the end of its lease, and was not applied.
-    #[error("the lease {lease} for instance {instance} had ended before its outcome was reported")]
+    #[error("the lease {lease} for {machine}/{instance} had ended before its outcome was reported")]
     #[non_exhaustive]
     LeaseLost {
         /// The lease of the attempt.
         lease: Lease,
+        /// The machine of the instance.
+        machine: String,
         /// The instance that invoked the task.
         instance: String,
     },
     /// A handler was still running long after it had lost its lease, so the worker has dropped its
     /// future.
     #[error(
-        "abandoned the handler of task {id} of instance {instance}, which ignores its cancellation"
+        "abandoned the handler of task {id} of {machine}/{instance}, which ignores its cancellation"
     )]
     #[non_exhaustive]
     Abandoned {
         /// The task.
         id: TaskId,
+        /// The machine of the instance.
+        machine: String,
         /// The instance that invoked it.
         instance: String,
     },
@@ -149,7 +175,7 @@ impl Client {
     /// Creates a [`Worker`] for a machine. Give it a handler with [`Worker::task`], and run it.
     pub fn worker(&self, machine: impl Machine) -> Worker {
         Worker {
-            client: self.clone(),
+            client: self.urgent(),
             machine: machine.name().to_owned(),
             handlers: BTreeMap::new(),
             concurrency: 10,
@@ -168,7 +194,8 @@ impl Worker {
     ///
     /// The handler returns the task's output, or a [`TaskError`]. A panic, or an input that does not
     /// fit `T`, fails the attempt like an error. An output that does not fit the definition makes
-    /// the task wait for an operator, because the work is done and must not be repeated.
+    /// the task wait for an operator, because the work is done and must not be repeated. If the
+    /// task declares no output, the value is ignored.
     pub fn task<T, F, Fut, O>(mut self, task: T, handler: F) -> Self
     where
         T: TaskType,
@@ -176,11 +203,21 @@ impl Worker {
         Fut: Future<Output = Result<O, TaskError>> + Send + 'static,
         O: Into<T::Output>,
     {
-        self.handlers.insert(task.name().to_owned(), task::erase::<_, T::Output, _, _, _>(handler));
+        let handlers = self.handlers.entry(self.machine.clone()).or_default();
+        handlers.insert(task.name().to_owned(), task::erase::<_, T::Output, _, _, _>(handler));
         self
     }
 
-    /// Sets the most handlers that run at once, over all task names; at least 1. Default: 10.
+    /// Makes the following calls of [`task`](Self::task) set handlers for another machine.
+    ///
+    /// All machines share the worker's id, settings and slots. A free slot goes to the machine that
+    /// uses the fewest, among those that have a task ready.
+    pub fn machine(mut self, machine: impl Machine) -> Self {
+        machine.name().clone_into(&mut self.machine);
+        self
+    }
+
+    /// Sets the most handlers that run at once, over all machines; at least 1. Default: 10.
     pub fn concurrency(mut self, concurrency: usize) -> Self {
         self.concurrency = concurrency;
         self
@@ -217,34 +254,43 @@ impl Worker {
     /// # Errors
     ///
     /// [`ClientError::InvalidArgument`] if there is no handler or no slot. After an error that
-    /// retrying will not fix, such as an unknown task name, a missing role or a deleted machine, the
-    /// worker stops as usual and then returns that error. It keeps running while the cluster is
-    /// unavailable.
+    /// retrying will not fix, such as a missing role, the worker stops as usual and then returns
+    /// that error. It keeps running while the cluster is unavailable, and while a machine or a task
+    /// does not exist.
     pub async fn run(&self) -> Result<(), ClientError> {
         if self.handlers.is_empty() || self.concurrency == 0 {
             let detail = "a worker needs at least one handler, and a concurrency of at least 1";
             return Err(ClientError::InvalidArgument(detail.to_owned()));
         }
-        let run = Arc::new(Run {
-            worker: self.clone(),
-            id: self.new_id(),
-            leases: Leases::default(),
-            stopping: self.stop.child_token(),
-            interrupted: CancellationToken::new(),
-        });
+        let worker = Arc::new(self.clone());
+        let id = self.new_id();
+        let stopping = self.stop.child_token();
+        let interrupted = CancellationToken::new();
+        let runs = Vec::from_iter(self.handlers.iter().map(|(machine, handlers)| {
+            Arc::new(MachineRun {
+                worker: Arc::clone(&worker),
+                machine: machine.clone(),
+                handlers: handlers.clone(),
+                leases: Leases::default(),
+                id: id.clone(),
+                stopping: stopping.clone(),
+                interrupted: interrupted.clone(),
+            })
+        }));
         let give_up = async {
-            run.stopping.cancelled().await;
+            stopping.cancelled().await;
             sleep(self.stop_timeout).await;
-            run.interrupted.cancel();
+            interrupted.cancel();
             sleep(LAST_CALL_TIMEOUT).await;
-            run.warn(WorkerError::Unreported { tasks: run.leases.count() });
+            let tasks = runs.iter().map(|run| run.leases.count()).sum();
+            self.warn(WorkerError::Unreported { tasks });
         };
-        let mut dispatcher = Dispatcher::new(&run);
+        let keep_leases = join_all(runs.iter().map(|run| run.keep_leases()));
+        let mut dispatcher = Dispatcher::new(&runs, self.concurrency);
         tokio::select! {
             () = dispatcher.dispatch() => {}
             () = give_up => {}
-            never = run.keep_renewing() => match never {},
-            never = run.watch_cancellations() => match never {},
+            never = keep_leases => match never[0] {},
         }
         dispatcher.into_result()
     }
@@ -282,42 +328,43 @@ impl Worker {
         let suffix = format!(":{}:{:08x}", std::process::id(), random_id() >> 96);
         truncate(name, MAX_WORKER_BYTES - suffix.len()) + &suffix
     }
+
+    fn warn(&self, error: WorkerError) {
+        match &self.on_error {
+            // The panic is printed as usual, but must not end the worker or strand a task.
+            Some(hook) => drop(catch_unwind(AssertUnwindSafe(|| hook(error)))),
+            None => tracing::warn!("{error}"),
+        }
+    }
 }
 
 impl fmt::Debug for Worker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tasks = self.handlers.iter().map(|(machine, handlers)| (machine, handlers.keys()));
         f.debug_struct("Worker")
-            .field("machine", &self.machine)
-            .field("tasks", &self.handlers.keys())
+            .field("tasks", &BTreeMap::from_iter(tasks))
             .field("concurrency", &self.concurrency)
             .finish_non_exhaustive()
     }
 }
 
-/// What the parts of one call of [`Worker::run`] share.
-struct Run {
-    worker: Worker,
-    id: String,
+/// The part of one call of [`Worker::run`] that serves one machine.
+struct MachineRun {
+    worker: Arc<Worker>,
+    machine: String,
+    handlers: BTreeMap<String, Handler>,
     leases: Leases,
+    /// The id of the worker. Like the two tokens, it is the same for all machines.
+    id: String,
     /// Cancelled by [`Worker::stop`], or by an error that ends the run.
     stopping: CancellationToken,
     /// Cancelled when the stop timeout has passed.
     interrupted: CancellationToken,
 }
 
-impl Run {
-    fn warn(&self, error: WorkerError) {
-        match &self.worker.on_error {
-            // The panic is printed as usual, but must not end the worker or strand a task.
-            Some(hook) => drop(catch_unwind(AssertUnwindSafe(|| hook(error)))),
-            None => tracing::warn!(machine = self.worker.machine, "{error}"),
-        }
-    }
-}
-
 async fn back_off(failures: &mut u32) {
     *failures = failures.saturating_add(1);
-    sleep(Jitter::from_entropy().up_to(RetryPolicy::new().delay_bound(*failures))).await;
+    sleep(Jitter::from_entropy().up_to(RetryPolicy::URGENT.delay_bound(*failures))).await;
 }
 
 /// The size of a value in a request.

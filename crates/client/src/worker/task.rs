@@ -28,8 +28,12 @@ pub struct Task<I = Map<String, Value>> {
     pub id: TaskId,
     /// The name of the task.
     pub name: String,
+    /// The name of its machine.
+    pub machine: String,
     /// The id of the instance that invoked it.
     pub instance: String,
+    /// The version of the machine to which the input belongs.
+    pub version: u64,
     /// The value of the task's `key`, if the definition has one.
     pub key: Option<String>,
     /// The input, as it was evaluated when the task was created.
@@ -69,8 +73,8 @@ impl<I> Task<I> {
     }
 
     /// Waits until the handler should stop: the instance has left the invoking state, the attempt
-    /// has timed out or lost its lease, or the worker's stop timeout has passed. It also completes
-    /// once the handler has ended, for any work that it has spawned.
+    /// has timed out, the cluster says that the lease is lost, or the worker's stop timeout has
+    /// passed. It also completes once the handler has ended, for any work that it has spawned.
     ///
     /// Cancellation is cooperative, and the worker reports whatever the handler returns. So the
     /// machine can learn that a charge has gone through after all, and refund it. Only a handler
@@ -166,6 +170,17 @@ impl TaskError {
         TaskError::failure(error_code::OUTPUT_INVALID, message, true)
     }
 
+    /// The error of a handler that has ended after its timeout. It is then most likely a reaction to
+    /// the signal, unless it is permanent.
+    pub(super) fn after_timeout(self) -> TaskError {
+        let timeout = TaskError::unexpected(error_code::TIMEOUT, "the attempt has timed out");
+        match self.kind {
+            Kind::Failure { permanent: true, .. } => self,
+            Kind::Failure { error, .. } => timeout.stack(error.stack.unwrap_or_default()),
+            Kind::Release => timeout,
+        }
+    }
+
     fn failure(code: impl Into<String>, message: impl Display, permanent: bool) -> TaskError {
         let error = task::TaskError {
             code: truncate(code.into(), MAX_TEXT_BYTES),
@@ -230,9 +245,9 @@ impl Display for TaskError {
     }
 }
 
-/// The user's handler without its types.
+/// The user's handler without its types. The first argument is the name of the machine.
 pub(super) type Handler = Arc<
-    dyn Fn(LeasedTask, Arc<HeldLease>) -> BoxFuture<'static, Result<Value, TaskError>>
+    dyn Fn(&str, LeasedTask, Arc<HeldLease>) -> BoxFuture<'static, Result<Value, TaskError>>
         + Send
         + Sync,
 >;
@@ -245,8 +260,8 @@ where
     Fut: Future<Output = Result<Returned, TaskError>> + Send + 'static,
     Returned: Into<Output>,
 {
-    Arc::new(move |leased, held| {
-        let running = typed(leased, held).map(&handler);
+    Arc::new(move |machine, leased, held| {
+        let running = typed(machine, leased, held).map(&handler);
         Box::pin(async move {
             let output: Output = running?.await?.into();
             serde_json::to_value(output).map_err(TaskError::output_invalid)
@@ -255,6 +270,7 @@ where
 }
 
 fn typed<I: DeserializeOwned>(
+    machine: &str,
     leased: LeasedTask,
     held: Arc<HeldLease>,
 ) -> Result<Task<I>, TaskError> {
@@ -268,7 +284,9 @@ fn typed<I: DeserializeOwned>(
     Ok(Task {
         id: leased.id,
         name: leased.task,
+        machine: machine.to_owned(),
         instance: leased.instance,
+        version: leased.version,
         key: leased.key,
         input,
         attempt: leased.attempt,

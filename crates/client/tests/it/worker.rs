@@ -191,25 +191,6 @@ async fn a_handler_that_ignores_the_stop_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_handler_can_complete_its_task_in_a_transaction() {
-    let cluster = start(["1"]).await;
-    let client = cluster.client().clone();
-    let (sender, mut errors) = mpsc::unbounded_channel();
-    let worker = client.worker("job").on_error(move |error| drop(sender.send(error)));
-    let worker = worker.task("work", move |task: Task| {
-        let client = client.clone();
-        async move {
-            client.transact([Write::complete_task("job", task.lease, json!({ "n": 1 }))]).await?;
-            Ok(())
-        }
-    });
-    worker.run_until(drained(cluster.client())).await.unwrap();
-    while let Ok(error) = errors.try_recv() {
-        assert!(matches!(error, WorkerError::Request(_)), "{error}");
-    }
-}
-
-#[tokio::test]
 async fn a_task_can_be_driven_without_a_worker() {
     let cluster = start(["1"]).await;
     let client = cluster.client();

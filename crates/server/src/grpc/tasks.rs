@@ -82,8 +82,17 @@ fn flatten<T: Default>(response: TaskResponse<T>) -> Flat<T> {
 
 impl From<TaskResponse<Polled>> for pb::PollResponse {
     fn from(response: TaskResponse<Polled>) -> Self {
-        let Flat { outcome, code, detail, value: Polled { tasks, results } } = flatten(response);
-        Self { outcome, code, detail, tasks: convert_all(tasks), results: convert_all(results) }
+        let Flat { outcome, code, detail, value: Polled { tasks, ready, unknown_tasks, results } } =
+            flatten(response);
+        Self {
+            outcome,
+            code,
+            detail,
+            tasks: convert_all(tasks),
+            ready,
+            unknown_tasks,
+            results: convert_all(results),
+        }
     }
 }
 
@@ -114,6 +123,7 @@ impl From<LeasedTask> for pb::LeasedTask {
             id,
             task,
             instance,
+            version,
             key,
             input,
             attempt,
@@ -128,6 +138,7 @@ impl From<LeasedTask> for pb::LeasedTask {
             id: id.to_string(),
             task,
             instance,
+            version,
             key,
             input: json_text(input),
             attempt,
@@ -169,10 +180,12 @@ impl From<Task> for pb::Task {
             id,
             task,
             instance,
+            version,
             state,
             status,
             key,
             priority,
+            suspect,
             attempt,
             max_attempts,
             created_ms,
@@ -191,10 +204,12 @@ impl From<Task> for pb::Task {
             id: id.to_string(),
             task,
             instance,
+            version,
             state,
             status: status.as_str().to_owned(),
             key,
             priority,
+            suspect,
             attempt,
             max_attempts,
             created_ms,

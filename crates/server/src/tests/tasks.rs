@@ -144,6 +144,17 @@ async fn waiting_writes_nothing_and_tasks_wake_only_the_first_polls_that_they_fi
 }
 
 #[tokio::test]
+async fn a_poll_for_no_task_is_told_of_one_and_leaves_it_to_the_next_poll() {
+    let queue = Queue::start().await;
+    let watcher = queue.waiter(poll(0, None)).await;
+    let taker = queue.waiter(poll(1, None)).await;
+    queue.create(&["a"]).await;
+    let ready = Polled { ready: true, ..Polled::default() };
+    assert_eq!(ended(watcher).await.unwrap(), TaskResponse::Ok(ready));
+    assert_eq!(instances(taker).await, ["a"]);
+}
+
+#[tokio::test]
 async fn a_poll_that_is_dropped_after_it_was_woken_passes_its_turn_on() {
     let queue = Queue::start().await;
     let context = queue.context();
@@ -334,4 +345,35 @@ async fn a_lease_is_worthless_in_another_machine() {
     assert_eq!(reported["results"][0]["result"], "lease_lost");
     let path = format!("/v1/machines/other/tasks/{}", task.id);
     assert_eq!(queue.0.get(&path).await.0, 404);
+}
+
+#[tokio::test]
+async fn a_poll_waits_quietly_until_its_worker_is_rid_of_a_suspect_of_another_machine() {
+    let queue = Queue::start().await;
+    for machine in ["job", "other"] {
+        let source = JOB.replace("\"job\"", &format!("{machine:?}"));
+        let version = |number| source.replace("version = 1", &format!("version = {number}"));
+        let brief = version(2).replace(r#"lease = "1h""#, r#"lease = "1s", retry.delay = "0ms""#);
+        queue.0.define(machine, &brief).await;
+        let steps = ["a", "b"].map(|id| json!({ "machine": machine, "id": id }));
+        queue.send("POST", "/v1/transactions", json!({ "steps": steps })).await;
+        let path = format!("/v1/machines/{machine}/tasks/poll");
+        queue.send("POST", &path, json!(poll(2, None))).await;
+        queue.0.define(machine, &version(3)).await;
+    }
+    let body = json!({ "worker": "w", "tasks": ["run", "later"] });
+    let held = queue.send("POST", "/v1/machines/other/tasks/poll?wait=50s", body).await;
+    assert_eq!(held["unknown_tasks"], json!(["later"]));
+
+    let blocked = queue.waiter(poll(9, None)).await;
+    let free = queue.spawn(queue.context(), Poll { worker: "free".into(), ..poll(9, None) });
+    assert_eq!(tasks(free).await.len(), 1);
+    let is_ready = |view: &quorate_machine::Registry| view.has_suspect_for("job", "any").unwrap();
+    until(async || queue.0.node().read_stale(is_ready).await.unwrap().value).await;
+    sleep(SETTLE).await;
+    assert!(!blocked.is_finished());
+
+    let reports = json!([{ "lease": held["tasks"][0]["lease"], "action": "complete" }]);
+    queue.send("POST", "/v1/machines/other/tasks/report", json!({ "reports": reports })).await;
+    assert_eq!(tasks(blocked).await.len(), 1);
 }

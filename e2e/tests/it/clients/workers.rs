@@ -6,24 +6,28 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use quorate_e2e::fault::process::{pause, signal};
 use quorate_e2e::{Cluster, http, wait_until};
 use serde_json::{Value, json};
 
 use super::harness::driver::each;
 use super::harness::proxy;
-use super::harness::queue::{LONG_LEASE, Queue, SHORT_LEASE};
+use super::harness::queue::{LONG_LEASE, Queue};
 use super::harness::server::{Server, stay_silent};
 
 for_all_clients!(
     errors_progress_and_releases_reach_the_server,
     no_return_value_makes_a_handler_run_again,
+    a_return_value_is_ignored_if_no_output_is_declared,
+    a_task_that_its_handler_has_completed_is_no_lost_lease,
     a_mistake_that_retries_cannot_fix_ends_the_worker,
+    a_worker_waits_for_machines_and_tasks_that_do_not_exist,
+    machines_share_the_slots_of_a_worker,
+    a_handler_that_times_out_is_told_and_keeps_its_place_until_it_ends,
     a_cancelled_handler_is_told_and_keeps_its_place_until_it_ends,
     a_hung_handler_loses_its_task_and_then_its_slot,
     computing_handlers_cost_their_neighbours_no_lease,
     tenants_take_turns_in_one_slot_with_one_request_per_task,
-    a_lease_ends_while_the_node_is_unreachable,
+    only_the_cluster_ends_a_lease,
     a_stopping_worker_still_renews_its_leases,
     refused_progress_costs_no_lease,
     a_paused_node_holds_up_no_request_for_long,
@@ -116,6 +120,7 @@ fn errors_progress_and_releases_reach_the_server(clients: &[&'static str]) {
         let second_start = json!({
             "event": "started", "instance": "flaky", "id": task["id"], "name": "work",
             "key": "acme", "attempt": 2, "max_attempts": 100, "last_progress": { "page": 3 },
+            "machine": queue.machine, "version": 1,
         });
         assert_eq!(queue.client.starts("flaky")[1], second_start);
 
@@ -132,15 +137,14 @@ fn errors_progress_and_releases_reach_the_server(clients: &[&'static str]) {
     });
 }
 
-/// A handler that has sent a mail may return whatever its mail library gave it.
 fn no_return_value_makes_a_handler_run_again(clients: &[&'static str]) {
     let accepted = [
         ("undeclared", json!({ "do": "return", "value": { "messageId": "m-1" } })),
-        ("string", json!({ "do": "return", "value": "m-1" })),
         ("null", json!({ "do": "return", "value": null })),
         ("long", json!({ "do": "return_large", "bytes": 20_000 })),
     ];
     let invalid = [
+        ("string", json!({ "do": "return", "value": "m-1" })),
         ("mistyped", json!({ "do": "return", "value": { "by": 7 } })),
         ("unserializable", json!({ "do": "return_unserializable" })),
         // Each of these two would fit into a request, but not both.
@@ -164,22 +168,149 @@ fn no_return_value_makes_a_handler_run_again(clients: &[&'static str]) {
     });
 }
 
-fn a_mistake_that_retries_cannot_fix_ends_the_worker(clients: &[&'static str]) {
-    with_queues(clients, LONG_LEASE, |queue, node| {
-        let error_code = |worker| queue.client.finish(worker).unwrap_err()["code"].clone();
-        queue.create(0);
-        assert_eq!(error_code(queue.work(&json!({ "machine": "typo" }))), "machine_not_found");
-        assert_eq!(error_code(queue.work(&json!({ "tasks": ["work", "typo"] }))), "task_not_found");
-        assert_eq!(queue.task("0")["status"], "ready");
+/// A handler that has sent a mail may return whatever its mail library gave it.
+fn a_return_value_is_ignored_if_no_output_is_declared(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, _| {
+        queue.replace_task("send");
+        queue.create_scripted("0", &json!([[{ "do": "return", "value": "m-1" }]]));
+        queue.create_scripted("1", &json!([[{ "do": "return_unserializable" }]]));
+        queue.create_scripted("2", &json!([[{ "do": "return_large", "bytes": 1_100_000 }]]));
+        queue.stop_at(queue.work(&json!({ "tasks": ["send"] })), 3, "Done");
+        assert_eq!(queue.client.warnings(), [""; 0]);
+    });
+}
 
-        let worker = queue.work(&json!({}));
+fn a_task_that_its_handler_has_completed_is_no_lost_lease(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let renewals = FrequentRenewals::connect(queue, node);
+        queue.create_scripted("at-once", &json!([[{ "do": "complete" }]]));
+        queue.create_scripted("tidying", &json!([[{ "do": "complete" }, { "do": "hold" }]]));
+        queue.create_scripted("renewed", &json!([[{ "do": "hold" }]]));
+        let worker = queue.work(&json!({ "concurrency": 3 }));
+        queue.wait_end("at-once", "Done");
+        queue.wait_end("tidying", "Done");
+        queue.client.wait_event("started", "renewed");
+        // That takes longer than a handler may outlast a lost lease.
+        renewals.wait_for(6);
+        queue.resume("tidying");
+        queue.resume("renewed");
+        queue.stop_at(worker, 3, "Done");
+        assert_eq!(queue.client.events("cancelled"), [""; 0]);
+        assert_eq!(queue.client.warnings(), [""; 0]);
+    });
+}
+
+fn a_mistake_that_retries_cannot_fix_ends_the_worker(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, _| {
+        let worker = queue.work(&json!({ "key": "x".repeat(1_000) }));
+        assert_eq!(queue.client.finish(worker).unwrap_err()["code"], "invalid_argument");
+    });
+}
+
+fn a_worker_waits_for_machines_and_tasks_that_do_not_exist(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let warned = |count| {
+            wait_until("the worker warns", || queue.client.warnings().len() >= count).unwrap();
+        };
+        let no_task = format!("machine {:?} has no task \"send\"; waiting for it", queue.machine);
+        let worker = queue.work(&json!({ "tasks": ["send"] }));
+        warned(1);
+        queue.stop(worker);
+
+        let name = format!("{}_later", queue.machine);
+        let no_machine = format!("machine {name:?} does not exist; waiting for it");
+        let worker =
+            queue.work(&json!({ "machines": [queue.machine, name], "tasks": ["work", "send"] }));
+        queue.create(0);
         queue.wait_end("0", "Done");
-        let machine = format!("/v1/machines/{}", queue.machine);
-        for path in [format!("{machine}/instances/0"), machine] {
+        warned(3);
+        queue.replace_task("send");
+        queue.create(1);
+        queue.wait_end("1", "Done");
+        assert_eq!(queue.client.starts("1")[0]["version"], 2);
+
+        let later = Queue::further(&name, node);
+        later.create(2);
+        later.wait_end("2", "Done");
+        let machine = format!("/v1/machines/{name}");
+        for path in [format!("{machine}/instances/2"), machine] {
             let response = http::request(node, "DELETE", &path, &[], "").unwrap();
             assert_eq!(http::status(&response), Some(200), "{response}");
         }
-        assert_eq!(error_code(worker), "machine_not_found");
+        let count = |text| queue.client.warnings().iter().filter(|it| *it == text).count();
+        wait_until("the deletion is noticed", || count(&no_machine) >= 2).unwrap();
+        queue.create(3);
+        queue.stop_at(worker, 3, "Done");
+        assert_eq!(count(&no_task), 2, "once for each worker");
+        assert_eq!(count(&no_machine), 2, "once for each absence");
+    });
+}
+
+fn machines_share_the_slots_of_a_worker(clients: &[&'static str]) {
+    const BACKLOG: usize = 20;
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let other = Queue::further(&format!("{}_other", queue.machine), node);
+        let machines = [&queue.machine, &other.machine];
+        queue.create_all(0..BACKLOG);
+        other.create_all(BACKLOG..2 * BACKLOG);
+        let node = node.to_owned();
+        let long_polls = Arc::new(Mutex::new(BTreeSet::new()));
+        let seen = Arc::clone(&long_polls);
+        let proxy = Server::start(move |request, stream| {
+            if request.parameter("wait").is_some_and(|wait| wait == "1000ms") {
+                let poll: Value = serde_json::from_slice(request.body.as_ref())?;
+                seen.lock().unwrap().insert(poll["max"].as_u64());
+            }
+            proxy::pass(&node, request, stream)
+        });
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        let worker = queue.work(&json!({ "machines": machines }));
+        wait_until("the backlog is done", || other.count("Done") == BACKLOG as u64).unwrap();
+        queue.stop_at(worker, BACKLOG, "Done");
+        let started = queue.client.events("started");
+        let is_own = |id: &&String| id.parse::<usize>().unwrap() < BACKLOG;
+        let own = started[..BACKLOG].iter().filter(is_own).count();
+        assert!((1..BACKLOG).contains(&own), "the machines do not take turns: {started:?}");
+
+        // A busy machine gets all slots, and then there is none left for the other.
+        let hold = json!([[{ "do": "hold" }]]);
+        let worker = queue.work(&json!({ "machines": machines, "concurrency": 2 }));
+        for id in ["a", "b"] {
+            queue.create_scripted(id, &hold);
+            queue.client.wait_event("started", id);
+        }
+        wait_until("a poll waits", || !long_polls.lock().unwrap().is_empty()).unwrap();
+        other.create_scripted("c", &hold);
+        assert_eq!(other.task("c")["status"], "ready");
+        queue.resume("a");
+        queue.client.wait_event("started", "c");
+        assert_eq!(other.task("c")["worker"], queue.task("b")["worker"]);
+        assert_eq!(queue.client.starts("c")[0]["machine"], other.machine);
+
+        queue.client.call("stop", json!({})).unwrap();
+        queue.resume("b");
+        queue.resume("c");
+        queue.client.finish(worker).unwrap();
+        assert_eq!(queue.get("b")["state"], "Done");
+        assert_eq!(other.get("c")["state"], "Done");
+        assert_eq!(*long_polls.lock().unwrap(), BTreeSet::from([Some(0)]), "slots have waited");
+    });
+}
+
+/// No renewal is due during this test, so the worker must notice the timeout itself.
+fn a_handler_that_times_out_is_told_and_keeps_its_place_until_it_ends(clients: &[&'static str]) {
+    with_queues(clients, "lease = '1h'\ntimeout = '1s'\nordered = true", |queue, _| {
+        let script = json!([[{ "do": "hold" }, { "do": "ignore" }, { "do": "raise" }]]);
+        queue.create_scripted("slow", &script);
+        queue.work(&json!({ "concurrency": 2 }));
+        queue.client.wait_event("cancelled", "slow");
+        queue.create_with("other", &json!({ "tenant": "other" }));
+        queue.wait_end("other", "Done");
+        assert_eq!(queue.client.starts("slow").len(), 1);
+
+        queue.resume("slow");
+        wait_until("the task is retried", || queue.client.starts("slow").len() > 1).unwrap();
+        assert_eq!(queue.task("slow")["error"]["code"], "timeout");
     });
 }
 
@@ -278,28 +409,44 @@ fn has_tasks(response: &str) -> bool {
     response.contains(r#""lease_ms":"#)
 }
 
-/// No response tells the worker that its lease has ended, so it must use its own clock.
-fn a_lease_ends_while_the_node_is_unreachable(clients: &[&'static str]) {
-    let cluster = Cluster::start(1).unwrap();
-    let queues = each(clients, |client| Queue::new(client, &cluster.endpoints(), SHORT_LEASE));
-    let workers = each(&queues, |queue| {
-        queue.create_scripted("0", &json!([[{ "do": "hold" }]]));
-        let worker = queue.work(&json!({}));
-        queue.client.wait_event("started", "0");
-        worker
-    });
-    pause(cluster.pid(0).unwrap()).unwrap();
-    each(&queues, |queue| queue.client.wait_event("cancelled", "0"));
-    signal(cluster.pid(0).unwrap(), "CONT").unwrap();
-    for (queue, worker) in queues.iter().zip(workers) {
-        wait_until("the job is done", || {
-            queue.resume("0");
-            queue.count("Done") == 1
-        })
-        .unwrap();
+/// The proxy says that each lease lasts a second, but the cluster keeps it, as after an outage.
+fn only_the_cluster_ends_a_lease(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let node = node.to_owned();
+        // The status that renewals get, or `None` during an outage.
+        let status = Arc::new(Mutex::new(Some("held")));
+        let current = Arc::clone(&status);
+        let proxy = Server::start(move |request, stream| {
+            let Some(status) = *current.lock().unwrap() else {
+                return stream.shutdown(std::net::Shutdown::Both);
+            };
+            let mut response = proxy::fetch(&node, request)?.replace("held", status);
+            for field in [r#""lease_ms":"#, r#""expires_in_ms":"#] {
+                // An hour has seven digits, and the spaces keep the length of the body.
+                while let Some(found) = response.find(&format!("{field}3")) {
+                    let start = found + field.len();
+                    response.replace_range(start..start + 7, "   1000");
+                }
+            }
+            stream.write_all(response.as_bytes())
+        });
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        let worker = queue.work(&json!({ "concurrency": 2 }));
+        for id in ["finishes", "goes-on"] {
+            queue.create_scripted(id, &json!([[{ "do": "hold" }]]));
+            queue.client.wait_event("started", id);
+        }
+        *status.lock().unwrap() = None;
+        queue.resume("finishes");
+        // Nothing should happen while the leases run out by the worker's clock.
+        std::thread::sleep(Duration::from_millis(1_500));
+        assert_eq!(queue.client.events("cancelled"), [""; 0]);
+
+        *status.lock().unwrap() = Some("lost");
+        queue.wait_end("finishes", "Done");
+        queue.client.wait_event("cancelled", "goes-on");
         queue.stop(worker);
-        queue.check(1);
-    }
+    });
 }
 
 fn a_stopping_worker_still_renews_its_leases(clients: &[&'static str]) {

@@ -82,15 +82,15 @@ export type EpisodeEvents = {
 /** The tasks, each with what its handler reads and returns. */
 export type EpisodeTasks = {
   /** The task `discard`. */
-  discard: { input: EpisodeDiscardInput; output: Record<string, unknown> };
+  discard: { input: EpisodeDiscardInput; output: unknown };
   /** The task `encode`. */
-  encode: { input: EpisodeEncodeInput; output: Record<string, unknown> };
+  encode: { input: EpisodeEncodeInput; output: unknown };
   /** The task `level`. */
-  level: { input: EpisodeLevelInput; output: Record<string, unknown> };
+  level: { input: EpisodeLevelInput; output: unknown };
   /** The task `split`. */
   split: { input: EpisodeSplitInput; output: EpisodeSplitOutput };
   /** The task `tidy`. */
-  tidy: { input: EpisodeTidyInput; output: Record<string, unknown> };
+  tidy: { input: EpisodeTidyInput; output: unknown };
 };
 
 /** Pass this to a client in place of the machine's name. */

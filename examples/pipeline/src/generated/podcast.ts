@@ -25,7 +25,7 @@ export type PodcastEvents = {
 /** The tasks, each with what its handler reads and returns. */
 export type PodcastTasks = {
   /** The task `build_feed`. */
-  build_feed: { input: PodcastBuildFeedInput; output: Record<string, unknown> };
+  build_feed: { input: PodcastBuildFeedInput; output: unknown };
 };
 
 /** Pass this to a client in place of the machine's name. */

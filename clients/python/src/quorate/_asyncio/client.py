@@ -136,7 +136,7 @@ class AsyncClient(AsyncOperations):
         It has the settings of this client, but connections of its own.
 
         Args:
-            machine: The machine whose tasks it runs.
+            machine: The machine whose tasks it runs. The worker's `machine` adds further ones.
             concurrency: The most handlers that run at once.
             name: What operators see as the start of its id. Defaults to the name of the host.
             key: Only tasks whose `key` has this value.
@@ -146,7 +146,6 @@ class AsyncClient(AsyncOperations):
                 "quorate.worker".
         """
         settings = Settings(
-            machine=machine,
             concurrency=concurrency,
             name=name,
             key=key,
@@ -155,7 +154,7 @@ class AsyncClient(AsyncOperations):
             call_timeout=self._timeout,
             headers=self._headers,
         )
-        return AsyncWorker(self._transport, settings)
+        return AsyncWorker(self._transport, settings, machine)
 
     async def aclose(self) -> None:
         """Closes all connections. Calls in progress and later ones raise `RuntimeError`."""

@@ -135,7 +135,7 @@ class Client(Operations):
         It has the settings of this client, but connections of its own.
 
         Args:
-            machine: The machine whose tasks it runs.
+            machine: The machine whose tasks it runs. The worker's `machine` adds further ones.
             concurrency: The most handlers that run at once.
             name: What operators see as the start of its id. Defaults to the name of the host.
             key: Only tasks whose `key` has this value.
@@ -145,7 +145,6 @@ class Client(Operations):
                 "quorate.worker".
         """
         settings = Settings(
-            machine=machine,
             concurrency=concurrency,
             name=name,
             key=key,
@@ -154,7 +153,7 @@ class Client(Operations):
             call_timeout=self._timeout,
             headers=self._headers,
         )
-        return Worker(self._transport, settings)
+        return Worker(self._transport, settings, machine)
 
     def close(self) -> None:
         """Closes all connections. Calls in progress and later ones raise `RuntimeError`."""

@@ -1,6 +1,7 @@
 """The requests of a worker. Each blocks its thread until the cluster has answered."""
 
 import random
+import threading
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
@@ -8,8 +9,7 @@ from time import monotonic
 from typing import Any
 
 from .._blocking.transport import Transport
-from .._errors import QuorateError, UnavailableError
-from .._machine import name_of
+from .._errors import QuorateError, UnavailableError, WorkerError
 from .._transport.request import Request, duration, encode, path, present, random_id
 from .._transport.retry import FAILOVER_AFTER, BaseTransport, Call
 from .problems import warn
@@ -38,6 +38,8 @@ class Response:
     body: Any
     #: When the node made it, by `monotonic`. The durations in the body count from here.
     time: float
+    #: When the request was first sent. The response is certainly no older.
+    sent: float
 
 
 def batch_size(items: Iterable[bytes]) -> int:
@@ -53,20 +55,47 @@ def batch_size(items: Iterable[bytes]) -> int:
 
 
 class Calls:
-    """Retries through any outage, until `close`. It raises only errors that will not pass."""
+    """The requests for one machine.
 
-    def __init__(self, client: BaseTransport, settings: Settings, names: Sequence[str]) -> None:
+    They are retried through any outage, until `close`, and raise only errors that will not pass.
+    """
+
+    def __init__(
+        self,
+        client: BaseTransport,
+        settings: Settings,
+        worker: str,
+        machine: str,
+        names: Sequence[str],
+    ) -> None:
         # A blocking request is interrupted by closing its connection. So the worker shares none
         # with its client, and the long poll, which ends first, shares none with the other calls.
         self._transport = Transport(client.endpoints, client.certificates, client.token)
         self._long_polls = Transport(client.endpoints, client.certificates, client.token)
         self._settings = settings
         self._names = names
-        self._machine = name_of(settings.machine)
-        self._worker = settings.new_worker_id()
+        self._machine = machine
+        self._worker = worker
+        self._is_stopping = threading.Event()
+        #: What the last poll did not find, in words.
+        self._unknown: list[str] = []
 
-    def poll(self, slots: int) -> Response:
-        return self._send("poll", encode(self._poll_fields(slots)), _POLL_WAIT)
+    def poll(self, slots: int, *, may_wait: bool) -> Response:
+        """Asks for up to `slots` tasks. With 0, the response only says whether one is `ready`."""
+        wait = _POLL_WAIT if may_wait else 0
+        try:
+            response = self._send("poll", encode(self._poll_fields(slots)), wait)
+        except QuorateError as error:
+            if error.code == "machine_not_found":
+                self._set_unknown(["does not exist"])
+            elif error.code == "task_not_found":
+                self._set_unknown_tasks(self._names)
+            else:
+                raise
+            self._is_stopping.wait(wait)
+            return _local_response()
+        self._set_unknown_tasks(response.body.get("unknown_tasks", ()))
+        return response
 
     def report(self, reports: Sequence[Report], slots: int) -> Response:
         """Sends outcomes, and in the same request asks for up to `slots` tasks."""
@@ -74,10 +103,12 @@ class Calls:
         try:
             return self._send("poll" if slots else "report", _with_reports(fields, reports))
         except QuorateError as error:
+            if error.code == "machine_not_found":
+                return _local_response(results=[{"result": "lease_lost"}] * len(reports))
             if error.code not in (*_REFUSED, "task_not_found"):
                 raise
         # The cause is one output, or the poll. Neither may cost the other handlers their outcomes.
-        return Response({"results": [self._report_alone(one) for one in reports]}, monotonic())
+        return _local_response(results=[self._report_alone(one) for one in reports])
 
     def renew(self, leases: Sequence[str], renewals: Sequence[bytes]) -> Response:
         """Renews the leases. `renewals` has the encoding of each, with its progress."""
@@ -86,22 +117,40 @@ class Calls:
         except QuorateError as error:
             if error.code not in _REFUSED:
                 raise
-            warn(self._settings, error)
+            warn(self._settings, self._machine, error)
         # Progress that the server cannot read is dropped, because it must cost no task its lease.
         return self._send("renew", encode({"leases": [{"lease": lease} for lease in leases]}))
 
     def cancellations(self, known: Sequence[str]) -> Response:
         body = encode({"worker": self._worker, "known": known})
-        return self._send("cancellations", body, _CANCELLATIONS_WAIT)
+        try:
+            return self._send("cancellations", body, _CANCELLATIONS_WAIT)
+        except QuorateError as error:
+            if error.code != "machine_not_found":
+                raise
+        # The next renewal ends the leases, and the next poll warns.
+        time.sleep(_CANCELLATIONS_WAIT)
+        return _local_response(leases=known)
 
     def end_long_poll(self) -> None:
         """Makes `poll` return without waiting any longer."""
+        self._is_stopping.set()
         self._long_polls.pool.close()
 
     def close(self) -> None:
         """Makes the calls in progress raise `RuntimeError`."""
         self._transport.pool.close()
         self._long_polls.pool.close()
+
+    def _set_unknown_tasks(self, names: Iterable[str]) -> None:
+        self._set_unknown([f'has no task "{name}"' for name in names])
+
+    def _set_unknown(self, findings: list[str]) -> None:
+        for finding in findings:
+            if finding not in self._unknown:
+                error = WorkerError(f'machine "{self._machine}" {finding}; waiting for it')
+                warn(self._settings, self._machine, error)
+        self._unknown = findings
 
     def _poll_fields(self, slots: int) -> dict[str, Any]:
         return present(worker=self._worker, tasks=self._names, max=slots, key=self._settings.key)
@@ -132,7 +181,7 @@ class Calls:
                 # If this process was paused, the response has waited in the socket, and its leases
                 # are older than they seem. A healthy node has responded by the time `latest`.
                 latest = attempt.started + request.expected_silence() + FAILOVER_AFTER
-                return Response(call.parse(request, attempt.body), min(monotonic(), latest))
+                return Response(call.parse(request, attempt.body), min(monotonic(), latest), begin)
             except RuntimeError:
                 if transport is self._transport:
                     raise
@@ -150,8 +199,14 @@ class Calls:
                 # So the key changes only if it would bring the same error again.
                 if is_expired or error.body.get("outcome") == "rejected":
                     begin = None
-                warn(self._settings, error)
-            time.sleep(random.uniform(0.25, 1))
+                warn(self._settings, self._machine, error)
+            # After an outage, the worker has only the length of a lease to get through.
+            time.sleep(random.uniform(0.25, 0.5))
+
+
+def _local_response(**body: object) -> Response:
+    now = monotonic()
+    return Response(body, now, now)
 
 
 def _with_reports(fields: dict[str, Any], reports: Sequence[Report]) -> bytes:

@@ -9,6 +9,7 @@ from typing import Any
 from .. import types
 from .._task import Task
 from .._transport.request import encode
+from .calls import Response
 from .report import Report
 
 
@@ -26,13 +27,17 @@ class Execution:
     Times are those of `monotonic`. Only the dispatcher's thread changes the fields.
     """
 
-    def __init__(self, leased: types.LeasedTask, handler: Handler, time: float) -> None:
+    def __init__(
+        self, machine: str, leased: types.LeasedTask, handler: Handler, response: Response
+    ) -> None:
         self.function = handler.function
         self.task: Task = Task(
             input=handler.input(**leased["input"]),
             id=leased["id"],
             name=leased["task"],
+            machine=machine,
             instance=leased["instance"],
+            version=leased["version"],
             key=leased.get("key"),
             attempt=leased["attempt"],
             max_attempts=leased["max_attempts"],
@@ -40,20 +45,31 @@ class Execution:
             last_progress=leased.get("progress"),
         )
         self.lease_seconds = leased["lease_ms"] / 1000
-        #: When the lease ends. The server never lets that be after the attempt's timeout.
-        self.expires = time + leased["expires_in_ms"] / 1000
-        self.renewal_due = time + min(self.lease_seconds, self.expires - time) / 3
-        #: When the lease was lost.
-        self.lost = math.inf
+        left = leased["expires_in_ms"] / 1000
+        #: Until then, the lease certainly holds. Only the cluster can say that it has ended,
+        #: because it grants all leases their time again after an outage.
+        self.held_until = response.sent + left
+        #: A handler that has not started by then is released, because its lease is in doubt.
+        self.start_by = response.time + left
+        self.renewal_due = response.sent + min(self.lease_seconds, left) / 3
+        self.timeout_at = monotonic() + leased["timeout_ms"] / 1000
+        #: When the cluster said that the lease had ended.
+        self.ended = math.inf
+        #: When the handler was interrupted.
+        self.interrupted = math.inf
         #: The progress that the cluster has.
         self.saved_progress: bytes | None = None
 
     def is_held(self) -> bool:
-        return self.lost == math.inf
+        return self.ended == math.inf
 
-    def is_fresh(self) -> bool:
-        """Whether the lease is valid and not due for renewal."""
-        return monotonic() < min(self.renewal_due, self.expires)
+    def has_ended_early(self) -> bool:
+        """Whether the lease has ended before it could run out, as by the handler's transaction."""
+        return self.ended < self.held_until
+
+    def is_hanging(self, now: float) -> bool:
+        """Whether the handler has had a whole lease length to follow the loss of its task."""
+        return now >= max(self.ended, self.interrupted) + self.lease_seconds
 
     def new_progress(self) -> bytes | None:
         progress = self.task._progress

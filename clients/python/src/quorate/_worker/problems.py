@@ -3,7 +3,6 @@
 import logging
 
 from .._errors import WorkerError
-from .._machine import name_of
 from .._task import PermanentError, Task, TaskError
 from .report import message
 from .settings import Settings
@@ -11,9 +10,8 @@ from .settings import Settings
 _log = logging.getLogger("quorate.worker")
 
 
-def warn(settings: Settings, error: BaseException, task: Task | None = None) -> None:
+def warn(settings: Settings, machine: str, error: BaseException, task: Task | None = None) -> None:
     """Calls `on_error`, or logs the error. It never raises, which would strand an outcome."""
-    machine = name_of(settings.machine)
     if settings.on_error:
         try:
             settings.on_error(error, task)
@@ -27,5 +25,7 @@ def warn(settings: Settings, error: BaseException, task: Task | None = None) -> 
             subject = f"{subject} {verb} with {error.code}"
         trace = None if isinstance(error, TaskError | WorkerError) else error
         _log.warning("%s: %s", subject, message(error), exc_info=trace)
+    elif isinstance(error, WorkerError):
+        _log.warning("%s", error)
     else:
         _log.warning("%s: a request failed: %s", machine, error)

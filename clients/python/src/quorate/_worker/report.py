@@ -35,7 +35,10 @@ def of_output(lease: str, output: object) -> Report:
 
 
 def of_invalid_output(lease: str, error: Exception) -> Report:
-    """The work is done, so it must not be repeated. The server never retries after this code."""
+    """The work is done, so it must not be repeated. The server never retries after this code.
+
+    If the task declares no output, the server completes it.
+    """
     details = {"code": "output_invalid", "message": f"cannot send the output: {message(error)}"}
     return _report(lease, "fail", error=details, permanent=True)
 

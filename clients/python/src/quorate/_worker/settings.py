@@ -8,7 +8,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from .._machine import AnyMachine
 from .._task import Task
 
 ErrorHook: TypeAlias = Callable[[BaseException, Task | None], object]
@@ -21,7 +20,6 @@ _MAX_NAME_BYTES = 100
 class Settings:
     """The arguments of a client's `worker`, and what the worker inherits from that client."""
 
-    machine: AnyMachine
     concurrency: int
     name: str | None
     key: str | None

@@ -2,20 +2,23 @@
 
 import asyncio
 import concurrent.futures
+import copy
 import inspect
 import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol, TypeVar, overload
 
-from .._machine import Machine
+from typing_extensions import Self
+
+from .._machine import AnyMachine, Machine, name_of
 from .._task import Task, TaskInput, TaskType
 from .._transport.retry import BaseTransport
-from .calls import Calls
-from .dispatcher import Dispatcher, Stop
+from .dispatcher import Dispatcher
 from .execution import Handler
 from .runner import Runner
 from .settings import Settings
 from .signals import stop_on_signal
+from .stop import Stop
 
 _Input = TypeVar("_Input")
 _Output = TypeVar("_Output")
@@ -39,12 +42,30 @@ class _Decorator(Protocol[_Input, _Output]):
 class _BaseWorker:
     _runs_coroutines: bool
 
-    def __init__(self, transport: BaseTransport, settings: Settings) -> None:
+    def __init__(self, transport: BaseTransport, settings: Settings, machine: AnyMachine) -> None:
+        #: The machine for which `task` registers. The copies from `machine` share all the rest.
+        self._machine = machine
         self._client_transport = transport
         self._settings = settings
-        self._handlers: dict[str, Handler] = {}
+        #: By the names of the machine and of the task.
+        self._handlers: dict[str, dict[str, Handler]] = {}
         self._stop = Stop()
-        self._has_run = False
+        self._has_run = threading.Event()
+
+    def machine(self, machine: AnyMachine, /) -> Self:
+        """Returns a view of this worker whose `task` registers handlers for another machine.
+
+            worker = client.worker("order")
+            worker.task("charge", charge)
+            worker.machine("parcel").task("ship", ship)
+            worker.run()
+
+        All machines share the worker's id, settings and slots, and its `run` and `stop`. A free
+        slot goes to the machine that uses the fewest, among those that have a task ready.
+        """
+        view = copy.copy(self)
+        view._machine = machine
+        return view
 
     @overload
     def task(self, name: TaskType[_Input, _Output], /) -> _Decorator[_Input, _Output]: ...
@@ -81,16 +102,17 @@ class _BaseWorker:
             return self.task(name.__name__, name)
         if handler is None:
             return lambda function: self.task(name, function)
-        if self._has_run:
+        if self._has_run.is_set():
             raise RuntimeError("register all handlers before `run`")
         if not callable(handler):
             raise TypeError("a handler must be a function")
         if inspect.iscoroutinefunction(handler) and not self._runs_coroutines:
             raise TypeError("the handler is a coroutine function, which needs `AsyncClient`")
         task = name if isinstance(name, TaskType) else self._task_type(name)
-        if task.name in self._handlers:
+        handlers = self._handlers.setdefault(name_of(self._machine), {})
+        if task.name in handlers:
             raise ValueError(f'task "{task.name}" already has a handler')
-        self._handlers[task.name] = Handler(handler, task.input)
+        handlers[task.name] = Handler(handler, task.input)
         return handler
 
     def stop(self) -> None:
@@ -101,7 +123,7 @@ class _BaseWorker:
         self._stop.request(self._settings.stop_timeout)
 
     def _task_type(self, name: str) -> TaskType:
-        machine = self._settings.machine
+        machine = self._machine
         if not isinstance(machine, Machine) or not machine.tasks:
             return TaskType(name, TaskInput)
         for task in machine.tasks:
@@ -111,17 +133,18 @@ class _BaseWorker:
         raise ValueError(f'machine "{machine.name}" has no task "{name}"; it has {names}')
 
     def _dispatcher(self, loop: asyncio.AbstractEventLoop | None) -> Dispatcher:
-        if self._has_run:
+        if self._has_run.is_set():
             raise RuntimeError("a worker can run only once")
         if not self._handlers:
             raise ValueError("the worker has no handler; register one with `task`")
-        self._has_run = True
-        calls = Calls(self._client_transport, self._settings, list(self._handlers))
-        return Dispatcher(self._settings, self._handlers, calls, Runner(loop), self._stop)
+        self._has_run.set()
+        return Dispatcher(
+            self._client_transport, self._settings, self._handlers, Runner(loop), self._stop
+        )
 
 
 class Worker(_BaseWorker):
-    """Runs the tasks of a machine in threads. `Client.worker` creates one, and it runs once.
+    """Runs tasks in threads. `Client.worker` creates one, and it runs once.
 
         worker = client.worker("jobs")
 
@@ -137,13 +160,13 @@ class Worker(_BaseWorker):
     _runs_coroutines = False
 
     def run(self) -> None:
-        """Works until `stop` is called. Outages do not end it.
+        """Works until `stop` is called. It waits out outages, and waits for unknown tasks.
 
         In the main thread, the first SIGINT or SIGTERM calls `stop`, unless the program has its
         own handler for it. A second one has its usual effect.
 
         Raises:
-            QuorateError: An error that will not pass, such as an unknown task or a missing role.
+            QuorateError: An error that will not pass, such as a missing role.
         """
         with stop_on_signal(self.stop):
             self._dispatcher(None).run()
@@ -158,7 +181,7 @@ class AsyncWorker(_BaseWorker):
         """Works until `stop` is called. Cancelling it is like `stop` with a `stop_timeout` of 0.
 
         Raises:
-            QuorateError: An error that will not pass, such as an unknown task or a missing role.
+            QuorateError: An error that will not pass, such as a missing role.
         """
         dispatcher = self._dispatcher(asyncio.get_running_loop())
         result: concurrent.futures.Future[None] = concurrent.futures.Future()

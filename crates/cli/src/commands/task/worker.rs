@@ -31,18 +31,21 @@ const EXIT_PERMANENT: i32 = 65;
 const EXIT_RELEASE: i32 = 75;
 /// How long a released task waits unless the program names a delay.
 const RELEASE_DELAY: Duration = Duration::from_secs(5);
+/// How much of an unreadable output its incident shows.
+const QUOTED_BYTES: usize = 500;
 
 const PROTOCOL: &str = "\
 The program reads the task's input as JSON from stdin, and may print a JSON object as its output. \
-Its environment has QUORATE_TASK_ID and QUORATE_TASK_ATTEMPT. Exit code 0 completes the task, 65 \
+Its logs belong on stderr. Its environment has QUORATE_TASK_ID, QUORATE_TASK_MACHINE, \
+QUORATE_TASK_NAME, QUORATE_TASK_VERSION and QUORATE_TASK_ATTEMPT. Exit code 0 completes the task, 65 \
 fails it permanently, 75 releases it without using an attempt, and any other fails the attempt.";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = PROTOCOL)]
 pub(crate) struct RunArgs {
-    /// The task
-    #[arg(value_name = "MACHINE/TASK")]
-    target: TaskTarget,
+    /// The tasks, of one or several machines
+    #[arg(value_name = "MACHINE/TASK", required = true)]
+    targets: Vec<TaskTarget>,
     /// The program and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -77,14 +80,17 @@ struct Handler {
 }
 
 pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliError> {
-    let task_name = args.target.require_task()?.to_owned();
+    let mut tasks = Vec::new();
+    for target in &args.targets {
+        tasks.push((target.machine.clone(), target.require_task()?.to_owned()));
+    }
     // Without this check, a mistyped name would go unnoticed until the first task arrives.
     which::which(&args.command[0])
         .map_err(|_| cannot_start(&args, "not found, or not executable"))?;
 
     let client = Client::new(global.client()?.with_call_timeout(global.timeout(TIMEOUT)?))?;
     let mut worker = client
-        .worker(&args.target.machine)
+        .worker(&args.targets[0].machine)
         .concurrency(args.concurrency.into())
         .stop_timeout(args.stop_timeout)
         .on_error(|error| log_error(&error));
@@ -100,9 +106,10 @@ pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliE
         finished_runs: AtomicU64::new(0),
         start_error: OnceLock::new(),
     });
-    let shared = Arc::clone(&handler);
-    let worker =
-        worker.task(task_name.as_str(), move |task: Task| Arc::clone(&shared).handle(task));
+    for (machine, name) in tasks {
+        let handler = Arc::clone(&handler);
+        worker = worker.machine(machine).task(name, move |task| Arc::clone(&handler).handle(task));
+    }
 
     let mut signals = Signals::new()?;
     let interrupted_twice = async {
@@ -126,9 +133,11 @@ pub(super) async fn run(global: &GlobalArgs, args: RunArgs) -> Result<Exit, CliE
 }
 
 fn log_error(error: &WorkerError) {
-    // The handler has logged how the program ended. It is news only if that could not be applied.
+    // The handler has logged how the program ended. It is news only if that could not be applied,
+    // or if the timeout was the cause.
     if let WorkerError::Failed { code, .. } = error
         && code != error_code::OUTPUT_INVALID
+        && code != error_code::TIMEOUT
         && code != error_code::TRANSITION_FAILED
     {
         return;
@@ -162,39 +171,23 @@ impl Handler {
             self.worker.stop();
         }
 
-        let printed = serde_json::from_slice::<Map<String, Value>>(&finished.stdout);
-        // JSON that is valid up to the place where we cut it off was meant to be the output.
-        let is_too_large = finished.stdout.len() > MAX_STDOUT_BYTES
-            && finished.stdout.trim_ascii_start().starts_with(b"{")
-            && printed.as_ref().is_err_and(serde_json::Error::is_eof);
-        let has_text =
-            printed.is_err() && !is_too_large && !finished.stdout.trim_ascii().is_empty();
-        if has_text {
+        let printed = parse_output(&finished.stdout);
+        if printed.is_err() {
             note(String::from_utf8_lossy(&finished.stdout).trim_end());
         }
         let summary = match finished.status.code() {
-            Some(0) if has_text => {
-                "succeeded without an output (stdout is not a JSON object)".to_owned()
-            }
             Some(0) => "succeeded".to_owned(),
             Some(EXIT_RELEASE) => "was released".to_owned(),
             _ if task.is_cancelled() => format!("was stopped ({})", finished.status),
             _ => format!("failed ({})", finished.status),
         };
-        let machine = &self.args.target.machine;
-        note(&format!("{machine}/{}: attempt {} {summary}", task.instance, task.attempt));
+        note(&format!("{}/{}: attempt {} {summary}", task.machine, task.instance, task.attempt));
 
-        let printed = printed.unwrap_or_default();
         if !finished.status.success() {
-            return Err(failure(&finished, &printed));
+            return Err(failure(&finished, &printed.unwrap_or_default()));
         }
-        if is_too_large {
-            let message = format!(
-                "the output has more than {MAX_STDOUT_BYTES} bytes; store it elsewhere, and print a reference"
-            );
-            return Err(TaskError::permanent(error_code::OUTPUT_INVALID, message).stack(""));
-        }
-        Ok(printed)
+        // If the task declares no output, the cluster completes it despite this error.
+        printed.map_err(|reason| TaskError::permanent(error_code::OUTPUT_INVALID, reason).stack(""))
     }
 
     fn command(&self, task: &Task) -> Command {
@@ -205,7 +198,8 @@ impl Handler {
             .args(&self.args.command[1..])
             .env("QUORATE_TASK_ID", task.id.to_string())
             .env("QUORATE_TASK_NAME", &task.name)
-            .env("QUORATE_TASK_MACHINE", &self.args.target.machine)
+            .env("QUORATE_TASK_MACHINE", &task.machine)
+            .env("QUORATE_TASK_VERSION", task.version.to_string())
             .env("QUORATE_TASK_INSTANCE", &task.instance)
             .env("QUORATE_TASK_KEY", key)
             .env("QUORATE_TASK_ATTEMPT", task.attempt.to_string())
@@ -213,6 +207,24 @@ impl Handler {
             .env("QUORATE_TASK_LEASE", task.lease.to_string());
         command
     }
+}
+
+/// Reads all of `stdout` as the output. Picking a line would be a guess, because a line of a log can
+/// be a JSON object too. The error is a message.
+fn parse_output(stdout: &[u8]) -> Result<Map<String, Value>, String> {
+    if stdout.len() > MAX_STDOUT_BYTES {
+        return Err(format!(
+            "the output has more than {MAX_STDOUT_BYTES} bytes; store it elsewhere, and print a reference"
+        ));
+    }
+    let stdout = stdout.trim_ascii();
+    if stdout.is_empty() {
+        return Ok(Map::new());
+    }
+    serde_json::from_slice(stdout).map_err(|_| {
+        let end = String::from_utf8_lossy(&stdout[stdout.len().saturating_sub(QUOTED_BYTES)..]);
+        format!("stdout must be one JSON object, so print logs to stderr; it ends with: {end}")
+    })
 }
 
 /// The outcome of a program that has not succeeded. `printed` is the JSON object on its stdout, in

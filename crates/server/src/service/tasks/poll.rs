@@ -2,7 +2,7 @@
 //!
 //! A poll proposes at most once, under the caller's own request id. With reports it does so at
 //! once. Without, it first waits outside the log until a task can start, or until it turns out to
-//! be the retry of a poll that has been applied.
+//! be the retry of a poll that has been applied. A poll with a `max` of 0 only waits.
 
 use std::time::Duration;
 
@@ -79,24 +79,41 @@ impl Service {
         &self,
         context: &RequestContext,
         machine: &str,
-        poll: Poll,
+        mut poll: Poll,
         wait: Duration,
     ) -> Result<Polled, Failure> {
-        let request = lease_request(&poll);
         let has_reports = !poll.reports.is_empty();
+        // It waits like a poll for one task, so that a task does not wake all such polls at once.
+        let only_waits = !has_reports && poll.max.take_if(|max| *max == 0).is_some();
+        let request = lease_request(&poll);
         let command = self.task_command(machine, poll.into())?;
-        let request_id = context.write_options()?.request_id;
+        let request_id = context.write_options()?.request_id.filter(|_| !only_waits);
         let cluster = self.feed.cluster();
         let mut handoff = request_id.map(|id| self.tasks.observer.subscribe(id, machine, cluster));
 
+        let mut unknown_tasks = Vec::new();
         let waited = if has_reports {
             Waited::Ready(None)
         } else if let Some(rejection) = validate(&command)? {
             return Err(rejection.into());
         } else {
-            Box::pin(self.wait_for_task(context, machine, &request, handoff.as_mut(), wait)).await?
+            Box::pin(self.wait_for_task(
+                context,
+                machine,
+                &request,
+                handoff.as_mut(),
+                wait,
+                &mut unknown_tasks,
+            ))
+            .await?
         };
-        let Waited::Ready(place) = waited else { return Ok(Polled::default()) };
+        let Waited::Ready(place) = waited else {
+            return Ok(Polled { unknown_tasks, ..Polled::default() });
+        };
+        if only_waits {
+            self.tasks.workers.note(context, machine, &request.worker, &request.tasks);
+            return Ok(Polled { ready: true, unknown_tasks, ..Polled::default() });
+        }
 
         // The proposal is never interrupted, so that the worker learns what it has leased.
         let proposed_at = Instant::now();
@@ -113,9 +130,10 @@ impl Service {
                 .await
                 .map_err(|error| error.with_applied(WasApplied::Unknown))?,
         };
-        Ok(Polled { tasks, results })
+        Ok(Polled { tasks, ready: false, unknown_tasks, results })
     }
 
+    /// Sets `unknown_tasks` to the names that the machine does not have when the wait begins.
     async fn wait_for_task(
         &self,
         context: &RequestContext,
@@ -123,6 +141,7 @@ impl Service {
         request: &LeaseRequest,
         handoff: Option<&mut Handoff<'_>>,
         wait: Duration,
+        unknown_tasks: &mut Vec<String>,
     ) -> Result<Waited<'_>> {
         let deadline = Instant::now() + wait;
         let name = machine.to_owned();
@@ -130,9 +149,11 @@ impl Service {
         let cluster = self.feed.cluster();
         let look = self.look_up(context, move |view| {
             let startable = view.startable_tasks(&name, &one, cluster)?;
-            Ok((startable, view.turn(&name, &one, cluster)?))
+            let unknown = one.tasks.iter().filter(|task| !view.has_task_queue(&name, task));
+            Ok((startable, view.turn(&name, &one, cluster)?, unknown.cloned().collect()))
         });
-        let (startable, turn) = look.await?.value;
+        let (startable, turn, unknown) = look.await?.value;
+        *unknown_tasks = unknown;
         // A poll for one key lets the keys before it go first, if it can wait.
         let is_behind = turn.is_some_and(|turn| turn.is_behind);
         if startable > 0 && (!is_behind || wait.is_zero()) {
@@ -282,11 +303,11 @@ fn elapsed_ms(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Updates the remaining times of tasks that were read `age_ms` ago.
+/// Updates the leases of tasks that were read at most `age_ms` ago. The timeouts stay, because a
+/// worker must not interrupt a handler before the cluster counts that as a timeout.
 fn deduct(mut tasks: Vec<LeasedTask>, age_ms: u64) -> Vec<LeasedTask> {
     for task in &mut tasks {
         task.expires_in_ms = task.expires_in_ms.saturating_sub(age_ms);
-        task.timeout_ms = task.timeout_ms.saturating_sub(age_ms);
     }
     tasks
 }
@@ -311,7 +332,7 @@ fn depth(value: &Value) -> usize {
 
 /// The report of a handler that has succeeded with the JSON text `output`.
 ///
-/// If the text cannot be read faithfully, this fails the task without a retry. Refusing the request
+/// If the text cannot be read faithfully, this reports `output_invalid`. Refusing the request
 /// instead would lose the other reports in it, and all those handlers would run again.
 pub(crate) fn completion(lease: Lease, output: Option<&str>) -> Report {
     match output.map(parse_json_value).transpose() {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate::MemberStatus;
-use quorate_api::task::{Lease, TaskQueue, WorkerInfo};
+use quorate_api::task::{Lease, MAX_POLL_NAMES, TaskQueue, WorkerInfo};
 use tokio::time::{Instant, timeout};
 
 use crate::error::Result;
@@ -24,7 +24,7 @@ const MAX_WORKERS_PER_MACHINE: usize = 1_000;
 /// Keeps the lookups after renewals from piling up while the disk is slow.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// By machine and id. Callers add only machines and task names that exist, which bounds its size.
+/// By machine and id. Callers add only machines that exist, which bounds its size.
 type Table = BTreeMap<String, BTreeMap<String, Worker>>;
 
 #[derive(Default)]
@@ -81,6 +81,10 @@ impl Workers {
             waiting: Arc::default(),
         });
         worker.tasks.extend(tasks.iter().cloned());
+        // A poll can name tasks that do not exist, and other ones each time.
+        if worker.tasks.len() > MAX_POLL_NAMES {
+            worker.tasks = tasks.iter().cloned().collect();
+        }
         worker.principal = context.caller.as_ref().map(|caller| Arc::clone(&caller.name));
         worker.last_seen = now;
         Presence { _waiting: Arc::clone(&worker.waiting) }
@@ -90,9 +94,16 @@ impl Workers {
     fn list(&self, node: u64, now: Instant) -> Vec<WorkerInfo> {
         let mut table = self.lock();
         let mut list = Vec::new();
+        // A worker whose slots are all busy with one machine sends no requests for its others.
+        let mut alive = BTreeSet::new();
+        for (id, worker) in table.values_mut().flatten() {
+            worker.refresh(now);
+            if now - worker.last_seen < MAX_SILENCE {
+                alive.insert(id.clone());
+            }
+        }
         for (machine, workers) in table.iter_mut() {
-            workers.values_mut().for_each(|worker| worker.refresh(now));
-            workers.retain(|_, worker| now - worker.last_seen < MAX_SILENCE);
+            workers.retain(|id, _| alive.contains(id));
             for (id, worker) in workers {
                 let silent_ms = u64::try_from((now - worker.last_seen).as_millis());
                 list.push(WorkerInfo {
@@ -223,11 +234,12 @@ mod tests {
         let context = Cluster::one().await.context_of("ann");
         let workers = Workers::default();
         workers.note(&context, "job", "gone", &[]);
+        workers.note(&context, "mail", "waiting", &[]);
         let presence = workers.enter(&context, "job", "waiting", &[]);
         let now = Instant::now();
         let ids = |at| Vec::from_iter(workers.list(1, at).into_iter().map(|it| it.worker));
-        assert_eq!(ids(now), ["gone", "waiting"]);
-        assert_eq!(ids(now + MAX_SILENCE), ["waiting"]);
+        assert_eq!(ids(now), ["gone", "waiting", "waiting"]);
+        assert_eq!(ids(now + MAX_SILENCE), ["waiting", "waiting"]);
         drop(presence);
         assert!(ids(now + 2 * MAX_SILENCE).is_empty());
     }

@@ -73,6 +73,9 @@ struct Messages {
 
 impl Output {
     pub(super) fn push(&self, message: Value) {
+        if message["event"] == "warning" {
+            eprintln!("a worker warns: {}", message["message"]);
+        }
         let mut messages = self.messages.lock().unwrap();
         match message["ref"].as_u64() {
             Some(reference) => drop(messages.responses.insert(reference, message)),
@@ -180,6 +183,13 @@ impl Driver {
         let messages = self.output.messages.lock().unwrap();
         let matching = messages.events.iter().filter(|message| message["event"] == event);
         matching.map(|message| message["instance"].as_str().unwrap().to_owned()).collect()
+    }
+
+    /// What workers have passed to `on_error`.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let messages = self.output.messages.lock().unwrap();
+        let warnings = messages.events.iter().filter(|message| message["event"] == "warning");
+        warnings.map(|message| message["message"].as_str().unwrap().to_owned()).collect()
     }
 
     /// The `started` events of the job `id`.

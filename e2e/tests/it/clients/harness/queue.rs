@@ -66,7 +66,20 @@ impl Queue {
         settings: &Value,
         task_settings: &str,
     ) -> Queue {
-        let machine = client.replace('-', "_");
+        Queue::named(client.replace('-', "_"), client, settings, task_settings)
+    }
+
+    /// Creates a further machine for the worker of another queue. It has a [`LONG_LEASE`].
+    pub(crate) fn further(machine: &str, endpoints: &str) -> Queue {
+        Queue::named(machine.to_owned(), "rust", &json!({ "endpoints": endpoints }), LONG_LEASE)
+    }
+
+    fn named(
+        machine: String,
+        client: &'static str,
+        settings: &Value,
+        task_settings: &str,
+    ) -> Queue {
         let [client, observer] = [client, "rust"].map(Driver::start);
         client.connect(settings.clone());
         observer.connect(settings.clone());
@@ -74,6 +87,24 @@ impl Queue {
             DEFINITION.replace("$machine", &machine).replace("$task_settings", task_settings);
         observer.call("apply", json!({ "machine": machine, "definition": definition })).unwrap();
         Queue { machine, client, observer }
+    }
+
+    /// Applies version 2, in which jobs invoke `task` instead of `work`. It declares no output.
+    pub(crate) fn replace_task(&self, task: &str) {
+        let definition = format!(
+            r#"
+            format = 1
+            machine = "{}"
+            version = 2
+            initial = "Working"
+            context.script = {{ type = "string", default = "[[]]" }}
+            states.Working.invoke = {{ task = "{task}", onDone = "Done" }}
+            states.Done.type = "final"
+            "#,
+            self.machine
+        );
+        let args = json!({ "machine": self.machine, "definition": definition });
+        self.observer.call("apply", args).unwrap();
     }
 
     /// Creates a job through the client under test.
@@ -122,7 +153,7 @@ impl Queue {
     /// Starts a worker with one slot. `changes` replace arguments of `work`.
     pub(crate) fn work(&self, changes: &Value) -> Call {
         let mut args = json!({
-            "name": self.client.name, "machine": self.machine, "tasks": ["work", "undo"],
+            "name": self.client.name, "machines": [self.machine], "tasks": ["work", "undo"],
             "concurrency": 1, "stop_timeout_ms": TIMEOUT.as_millis(),
         });
         args.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());

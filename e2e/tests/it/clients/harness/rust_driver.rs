@@ -10,7 +10,7 @@ use quorate_api::batch::Mutation;
 use quorate_api::feed::Start;
 use quorate_client::{
     Accepted, Client, ClientConfig, ClientError, ClientTls, Endpoint, Task, TaskError, TaskType,
-    Token, Watch, Worker,
+    Token, Watch, Worker, Write,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -191,8 +191,13 @@ impl RustDriver {
 
     fn worker(self: &Arc<Self>, client: &Client, args: &Value) -> Worker {
         let text = |name: &str| args[name].as_str().unwrap();
+        let machines: Vec<String> = serde_json::from_value(args["machines"].clone()).unwrap();
+        let output = Arc::clone(&self.output);
         let mut worker = client
-            .worker(text("machine"))
+            .worker(&machines[0])
+            .on_error(move |error| {
+                output.push(json!({ "event": "warning", "message": error.to_string() }));
+            })
             .name(text("name"))
             .concurrency(args["concurrency"].as_u64().unwrap().try_into().unwrap());
         if let Some(key) = args["key"].as_str() {
@@ -201,17 +206,21 @@ impl RustDriver {
         if let Some(timeout) = millis(&args["stop_timeout_ms"]) {
             worker = worker.stop_timeout(timeout);
         }
-        for task_name in task_names(args) {
-            let driver = Arc::clone(self);
-            let name = text("name").to_owned();
-            let handler = move |task| Arc::clone(&driver).handle(task, name.clone());
-            worker = worker.task(Scripted(&task_name), handler);
+        let driver = Arc::clone(self);
+        let client = client.clone();
+        let name = text("name").to_owned();
+        let handler = move |task| Arc::clone(&driver).handle(client.clone(), task, name.clone());
+        for machine in &machines {
+            for task_name in task_names(args) {
+                worker = worker.machine(machine).task(Scripted(&task_name), handler.clone());
+            }
         }
         worker
     }
 
     async fn handle(
         self: Arc<Self>,
+        client: Client,
         task: Task<Value>,
         worker: String,
     ) -> Result<Returned, TaskError> {
@@ -220,7 +229,7 @@ impl RustDriver {
         self.output.push(json!({
             "event": "started", "instance": instance, "id": task.id, "name": task.name,
             "key": task.key, "attempt": task.attempt, "max_attempts": task.max_attempts,
-            "last_progress": task.last_progress,
+            "last_progress": task.last_progress, "machine": task.machine, "version": task.version,
         }));
         let script: Vec<Vec<Value>> = serde_json::from_str(task.input["script"].as_str().unwrap())?;
         for step in &script[script.len().min(task.attempt.try_into()?) - 1] {
@@ -236,6 +245,11 @@ impl RustDriver {
                     }
                 }
                 "ignore" => resumed.cancelled().await,
+                "complete" => {
+                    client
+                        .transact([Write::complete_task(&task.machine, task.lease, json!({}))])
+                        .await?;
+                }
                 "return" => return Ok(Returned::Json(step["value"].clone())),
                 "return_large" => {
                     let letters = "x".repeat(step["bytes"].as_u64().unwrap().try_into()?);

@@ -318,7 +318,7 @@ export type DefaultTasks = {
   /** *\/ """ */
   "2nd-try": { input: DefaultTask2ndTryInput; output: DefaultTask2ndTryOutput };
   /** The task `context`. */
-  context: { input: DefaultContextInput; output: Record<string, unknown> };
+  context: { input: DefaultContextInput; output: unknown };
 };
 
 /**

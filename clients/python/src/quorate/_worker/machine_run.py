@@ -1,0 +1,309 @@
+"""The part of a running worker that serves one machine."""
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from time import monotonic
+
+from .._errors import QuorateError, WorkerError
+from .._task import PermanentError, Release, TaskError
+from .calls import MAX_BATCH, Calls, Response, batch_size
+from .execution import Execution, Handler
+from .problems import warn
+from .report import Report, of_exception, of_output
+from .runner import Runner
+from .settings import Settings
+from .stop import Stop
+from .threads import Threads
+
+#: The seconds after a renewal until new progress causes another.
+_PROGRESS_INTERVAL = 0.5
+
+
+@dataclass(kw_only=True)
+class Shared:
+    """What the machines of a worker have in common."""
+
+    settings: Settings
+    runner: Runner
+    stop: Stop
+    #: The threads for requests.
+    threads: Threads
+    #: Has the dispatcher's thread call a function.
+    post: Callable[[Callable[[], None]], None]
+    has_one_machine: bool
+    #: The error that has stopped the worker.
+    failure: BaseException | None = None
+
+
+class MachineRun:
+    """Keeps the leases of one machine renewed, and its outcomes flowing.
+
+    All state belongs to the dispatcher's thread. At most one request of each kind is in flight.
+    """
+
+    def __init__(
+        self, machine: str, handlers: Mapping[str, Handler], calls: Calls, shared: Shared
+    ) -> None:
+        self._machine = machine
+        self._handlers = handlers
+        self._calls = calls
+        self._shared = shared
+        #: Whether a poll is worth slots. That is always so for a worker's only machine.
+        self._is_ready = True
+        #: The kinds of request in flight, each with the slots that its response may fill.
+        self._requests: dict[str, int] = {}
+        #: The handlers that occupy a slot.
+        self._running: set[Execution] = set()
+        #: The outcomes that the cluster has not acknowledged, oldest first.
+        self._reports: dict[Execution, Report] = {}
+        #: The leases in the last response about cancellations.
+        self._cancelled: set[str] = set()
+        self._last_renewal = -math.inf
+        self._is_past_deadline = False
+
+    def used_slots(self) -> int:
+        return len(self._running) + sum(self._requests.values())
+
+    def wants_slots(self) -> bool:
+        """Whether it can send a request now that may bring tasks. An outcome often leads to one."""
+        if self._reports:
+            return "report" not in self._requests
+        return self._is_ready and "poll" not in self._requests
+
+    def has_tasks(self) -> bool:
+        return bool(self._running or self._reports)
+
+    def may_get_tasks(self) -> bool:
+        return any(self._requests.values())
+
+    def tick(self, now: float) -> None:
+        self._check_deadlines(now)
+        self._renew(now)
+        self._watch_cancellations()
+
+    def send_requests(self, slots: int) -> None:
+        """Sends the report or the poll that is due, and asks for up to `slots` tasks in it."""
+        # While there are outcomes, the requests that carry them ask for the next tasks.
+        send = self._report if self._reports else self._poll
+        send(min(slots, MAX_BATCH))
+
+    def close(self) -> None:
+        for execution in (*self._running, *self._reports):
+            self._warn(execution, "the worker has stopped without reporting an outcome")
+            self._interrupt(execution)
+        self._calls.close()
+
+    def _request(
+        self,
+        kind: str,
+        call: Callable[[], Response],
+        on_response: Callable[[Response], None],
+        *,
+        on_failure: Callable[[], None] = lambda: None,
+        slots: int = 0,
+    ) -> None:
+        def on_end(result: Response | BaseException) -> None:
+            del self._requests[kind]
+            if isinstance(result, Response):
+                on_response(result)
+                return
+            if not (isinstance(result, QuorateError) and result.code == "machine_not_found"):
+                self._shared.failure = self._shared.failure or result
+                self._shared.stop.request(self._shared.settings.stop_timeout)
+            on_failure()
+
+        self._requests[kind] = slots
+        self._shared.threads.submit(call, lambda result: self._shared.post(partial(on_end, result)))
+
+    def _warn(self, execution: Execution, text: str) -> None:
+        warn(self._shared.settings, self._machine, WorkerError(text), execution.task)
+
+    # Polls and reports
+
+    def _poll(self, slots: int) -> None:
+        if (
+            "poll" in self._requests
+            or self._shared.stop.is_requested()
+            or (self._is_ready and not slots)
+        ):
+            return
+        # A long poll would keep its slots from the other machines. So it has none if there are
+        # others, and only tells when a task is ready.
+        call = partial(self._calls.poll, slots, may_wait=self._shared.has_one_machine or not slots)
+        self._request("poll", call, partial(self._on_polled, slots), slots=slots)
+
+    def _on_polled(self, slots: int, response: Response) -> None:
+        has_more = response.body.get("ready") or 0 < slots <= len(response.body.get("tasks", ()))
+        self._is_ready = self._shared.has_one_machine or has_more
+        self._start_tasks(response)
+
+    def _report(self, slots: int) -> None:
+        if "report" in self._requests:
+            return
+        ready = [
+            execution
+            for execution, report in self._reports.items()
+            if not execution.must_save_progress_before(report)
+        ]
+        batch = ready[: batch_size(self._reports[execution].json for execution in ready)]
+        if not batch:
+            return
+
+        def on_response(response: Response) -> None:
+            for execution, result in zip(batch, response.body["results"], strict=True):
+                if result["result"] != "unprocessed":
+                    del self._reports[execution]
+                if result["result"] == "failed":
+                    reason = f": {result['error']['message']}" if "error" in result else ""
+                    self._warn(execution, f"the task waits for an operator{reason}")
+                elif result["result"] == "lease_lost":
+                    execution.ended = min(execution.ended, monotonic())
+                    if not execution.has_ended_early():
+                        self._warn(execution, "the outcome came after the lease had ended")
+            if slots:
+                self._on_polled(slots, response)
+
+        def on_failure() -> None:
+            for execution in batch:
+                del self._reports[execution]
+                self._warn(execution, "the outcome cannot be reported")
+
+        call = partial(self._calls.report, [self._reports[execution] for execution in batch], slots)
+        self._request("report", call, on_response, on_failure=on_failure, slots=slots)
+
+    # Handlers
+
+    def _start_tasks(self, response: Response) -> None:
+        for leased in response.body.get("tasks", ()):
+            execution = Execution(self._machine, leased, self._handlers[leased["task"]], response)
+            # A cancellation can overtake the response that brings its task.
+            if leased["lease"] in self._cancelled:
+                execution.task.cancellation.set()
+            self._running.add(execution)
+            call = partial(self._call_handler, execution)
+            self._shared.runner.start(execution, call, partial(self._on_handler_end, execution))
+
+    def _call_handler(self, execution: Execution) -> object:
+        """Runs where the handler does, because a busy event loop may get to it much later."""
+        is_in_doubt = monotonic() >= execution.start_by or not execution.is_held()
+        if is_in_doubt or execution.task.cancelled or self._shared.stop.is_requested():
+            raise Release
+        return execution.function(execution.task)
+
+    def _on_handler_end(self, execution: Execution, result: object) -> None:
+        """Runs where the handler did, so that the output is encoded before it can change."""
+        report = self._report_of(execution, result)
+        self._shared.post(partial(self._finish, execution, report))
+
+    def _report_of(self, execution: Execution, result: object) -> Report | None:
+        lease = execution.task.lease
+        if not isinstance(result, BaseException):
+            return of_output(lease, result)
+        if monotonic() >= execution.timeout_at and not isinstance(result, PermanentError):
+            # The cause shows operators where the handler was.
+            timeout = TaskError("timeout", "the attempt has timed out")
+            timeout.__cause__ = result
+            warn(self._shared.settings, self._machine, timeout, execution.task)
+            return of_exception(lease, timeout)
+        if isinstance(result, Release):
+            return of_exception(lease, result)
+        is_cancelled = lease in self._cancelled
+        may_run_again = not is_cancelled and not isinstance(result, PermanentError)
+        if self._is_past_deadline and execution.is_held() and may_run_again:
+            # The worker has cut the attempt short, so that is not held against the task.
+            return of_exception(lease, Release())
+        was_interrupted = self._is_past_deadline or not execution.is_held()
+        if was_interrupted and isinstance(result, asyncio.CancelledError):
+            # Nobody knows whether the work was done. A lease that expires says just that.
+            return None
+        # Raising is the usual way to follow a cancellation.
+        if not execution.task.cancelled:
+            warn(self._shared.settings, self._machine, result, execution.task)
+        return of_exception(lease, result)
+
+    def _finish(self, execution: Execution, report: Report | None) -> None:
+        self._running.discard(execution)
+        if report:
+            self._reports[execution] = report
+            if execution.must_save_progress_before(report):
+                execution.renewal_due = -math.inf
+
+    # Leases
+
+    def _check_deadlines(self, now: float) -> None:
+        if self._shared.stop.is_requested():
+            self._calls.end_long_poll()
+        if now >= self._shared.stop.deadline and not self._is_past_deadline:
+            self._is_past_deadline = True
+            for execution in self._running:
+                self._interrupt(execution)
+        for execution in tuple(self._running):
+            if now >= execution.timeout_at and execution.interrupted == math.inf:
+                self._interrupt(execution)
+            if execution.is_hanging(now):
+                self._warn(execution, "the handler hangs; it is abandoned, and its slot is reused")
+                self._running.remove(execution)
+
+    def _interrupt(self, execution: Execution) -> None:
+        execution.interrupted = min(execution.interrupted, monotonic())
+        execution.task.cancellation.set()
+        self._shared.runner.interrupt(execution)
+
+    def _on_lease_end(self, execution: Execution) -> None:
+        execution.ended = min(execution.ended, monotonic())
+        if execution in self._running and not execution.has_ended_early():
+            self._warn(execution, "the lease has ended")
+            self._interrupt(execution)
+
+    def _renew(self, now: float) -> None:
+        if "renew" in self._requests:
+            return
+        held = [execution for execution in (*self._running, *self._reports) if execution.is_held()]
+        may_send_progress = now >= self._last_renewal + _PROGRESS_INTERVAL
+        if not any(
+            now >= it.renewal_due or (may_send_progress and it.new_progress()) for it in held
+        ):
+            return
+        held.sort(key=lambda execution: execution.renewal_due)
+        progress = {execution: execution.new_progress() for execution in held}
+        renewals = [execution.renewal(progress[execution]) for execution in held]
+        batch = held[: batch_size(renewals)]
+
+        def on_response(response: Response) -> None:
+            for execution, result in zip(batch, response.body["leases"], strict=True):
+                if result["status"] == "lost":
+                    self._on_lease_end(execution)
+                    continue
+                execution.held_until = response.sent + result["expires_in_ms"] / 1000
+                execution.start_by = execution.held_until
+                execution.renewal_due = now + execution.lease_seconds / 3
+                execution.saved_progress = progress[execution] or execution.saved_progress
+                if error := result.get("error"):
+                    self._warn(execution, f"the progress was not recorded: {error['message']}")
+                if result["status"] == "cancelled":
+                    execution.task.cancellation.set()
+
+        def on_failure() -> None:
+            for execution in batch:
+                execution.held_until = -math.inf
+                self._on_lease_end(execution)
+
+        self._last_renewal = now
+        call = partial(self._calls.renew, [it.task.lease for it in batch], renewals[: len(batch)])
+        self._request("renew", call, on_response, on_failure=on_failure)
+
+    def _watch_cancellations(self) -> None:
+        if "cancellations" in self._requests or not self._running or self._shared.failure:
+            return
+
+        def on_response(response: Response) -> None:
+            self._cancelled = set(response.body["leases"])
+            for execution in self._running:
+                if execution.task.lease in self._cancelled:
+                    execution.task.cancellation.set()
+
+        call = partial(self._calls.cancellations, list(self._cancelled))
+        self._request("cancellations", call, on_response)

@@ -61,6 +61,38 @@ test("one click leads from a hanging parent to the failed task of its grandchild
   await expect(page.getByRole("button", { name: "done proof, count: 1" })).toBeAttached();
 });
 
+test("a migration explains a refusal, and a retry shows the corrected input", async ({
+  page,
+  cluster,
+}) => {
+  const { client } = cluster;
+  const apply = (version: number, task: string, cents: string) => {
+    const states = { Charging: { invoke: { task, input: { cents } } } };
+    return client.apply("fee", { format: 1, machine: "fee", version, initial: "Charging", states });
+  };
+  await apply(1, "charge", "20");
+  await client.create("fee", { id: "f" });
+  const worker = client.worker("fee", { onError() {} }).task("charge", () => {
+    throw new PermanentError("too_small", "the amount is too small");
+  });
+  const working = worker.run();
+  await client.wait("fee", "f");
+  await Promise.all([worker.stop(), working]);
+
+  await apply(2, "debit", "2000");
+  await page.goto(cluster.url(routes.definition("fee")));
+  await click(page, "Migrate to version 2…");
+  await expect(page.getByRole("dialog")).toContainText("quorate migrate fee --allow-restart");
+  await expect(page.getByRole("button", { name: /^Migrate( the others)?$/ })).toHaveCount(0);
+
+  await apply(3, "charge", "2000");
+  await client.machines.migrate("fee");
+  await page.goto(cluster.url(routes.instance("fee", "f")));
+  await click(page, "Retry…");
+  await click(page, "Dry run");
+  await expect(page.getByRole("dialog")).toContainText('Before: {"cents":20}After: {"cents":2000}');
+});
+
 test("a message waits with its reason, and one that is an incident can be discarded", async ({
   page,
   cluster,

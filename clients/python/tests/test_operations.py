@@ -103,7 +103,7 @@ def test_bulk_adds_up_the_instances_that_it_skips(client: Client) -> None:
 def use_machines(client: Client) -> None:
     assert client.apply("q", {**client.get_machine("q")["definition"], "version": 2})["created"]
     assert client.get_machine("q", version=1)["version"] == 1
-    assert [row["instances"] for row in client.plan_migration("q")] == [2]
+    assert [row["instances"] for row in client.migrate("q", dry_run=True)["rows"]] == [2]
     with pytest.raises(quorate.QuorateError, match="not to the latest version"):
         client.migrate("q", version=1)
     stale = next(client.list("q"))
@@ -116,7 +116,10 @@ def use_machines(client: Client) -> None:
     assert "digraph" in client.draw_machine("q", format="dot")
     client.bulk("q", {"all": True, "delete": True, "force": "a test"})
     assert not client.resume_machine("q")["was_suspended"]
-    client.delete_machine("q")
+    old = [QUEUE.replace("NAME", "q")]
+    assert not client.apply_all(old, rollback=True, dry_run=True)["applied"]
+    assert client.apply_all(old, rollback=True, force=True)["machines"][0]["version"] == 3
+    client.delete_machine("q", force=True)
     assert [machine["machine"] for machine in client.list_machines()] == ["lifecycle"]
 
 
@@ -293,10 +296,11 @@ def test_ids_may_have_any_characters(client: Client, queue: str, id: str) -> Non
 
 
 def test_lists_and_migrations_cover_all_pages(client: Client, queue: str) -> None:
-    client.propose_all({"machine": queue, "id": str(id)} for id in range(1001))
-    assert len({row["id"] for row in client.list(queue)}) == 1001
+    client.propose_all({"machine": queue, "id": str(id)} for id in range(1003))
+    assert len({row["id"] for row in client.list(queue)}) == 1003
     client.apply(queue, QUEUE.replace("NAME", queue).replace("version = 1", "version = 2"))
-    assert client.migrate(queue)["moved"] == 1001
+    assert [row["instances"] for row in client.migrate(queue, limit=1001)["rows"]] == [1001]
+    assert client.migrate(queue, where="id == '1002'")["moved"] == 1
 
 
 def test_a_history_covers_all_pages(client: Client) -> None:

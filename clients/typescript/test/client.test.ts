@@ -189,8 +189,11 @@ test("lists, histories, bulk operations and migrations cover all pages", async (
   const { cursor = null } = await client.bulkStep("many", { ...tick, limit: 0 });
   await client.propose("many", "1", "tick");
   assert.equal((await client.bulk("many", { ...tick, cursor })).skipped, 1);
+  await client.proposeAll([{ machine: "many", id: "last" }]);
   await client.apply("many", { ...definition, version: 2 });
-  assert.deepEqual(await client.machines.migrate("many"), { version: 2, moved: 1001, failed: 0 });
+  const { moved, rows } = await client.machines.migrate("many", { limit: 1001 });
+  assert.deepEqual([moved, rows.map((row) => row.instances)], [1001, [1001]]);
+  assert.equal((await client.machines.migrate("many")).moved, 1);
 });
 
 test("a watch resumes from its position, and ends when it is closed or aborted", async () => {

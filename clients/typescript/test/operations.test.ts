@@ -62,9 +62,11 @@ test("machines and instances", async () => {
   assert.equal((await client.delete("m", "1")).state, "C");
   assert.equal((await client.delete("m", "2", { force: "test" })).state, "A");
 
-  await client.apply("m", { ...definition, version: 2 });
+  const next = [{ ...definition, version: 2 }];
+  assert.equal((await client.applyAll(next, { dry_run: true })).applied, false);
+  assert.equal((await client.applyAll(next)).machines[0]?.result, "changed");
   assert.equal((await client.machines.get("m", { version: 1 })).version, 1);
-  assert.equal((await collect(client.machines.planMigration("m")))[0]?.instances, 1);
+  assert.equal((await client.machines.migrate("m", { dry_run: true })).rows[0]?.instances, 1);
   await assert.rejects(client.machines.migrate("m", { version: 1 }), { code: "version_conflict" });
   const [stale] = await collect(client.list("m"));
   assert.ok(stale);

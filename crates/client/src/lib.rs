@@ -71,10 +71,12 @@ mod worker;
 /// The builders that the methods of [`Client`] return. Their names are rarely needed.
 pub mod request {
     pub use crate::operations::bulk::BulkOperation;
+    pub use crate::operations::deployment::ApplyAll;
     pub use crate::operations::draft::ResponseFuture;
     pub use crate::operations::incidents::Repair;
     pub use crate::operations::leases::{PollTasks, ReportTasks};
     pub use crate::operations::list::{Instances, List, Page};
+    pub use crate::operations::migration::Migration;
     pub use crate::operations::read::Query;
     pub use crate::operations::transaction::Transact;
     pub use crate::operations::wait::Wait;

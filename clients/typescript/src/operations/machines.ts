@@ -1,4 +1,4 @@
-import { keyed, path, query } from "../transport/api.js";
+import { path } from "../transport/api.js";
 import type { CallOptions, MachineRef, ReadOptions, Schemas, WriteOptions } from "../types.js";
 import { toJson } from "../util.js";
 import { GeneratedMachines } from "./generated.js";
@@ -45,51 +45,61 @@ export class Machines extends GeneratedMachines {
     return this.api.send<Schemas["Simulated"]>(request, options);
   }
 
-  /** Deletes a machine. Throws `ConflictError` if it has instances. */
-  async delete(machine: MachineRef, options: WriteOptions = {}) {
+  /**
+   * Deletes a machine. Throws `ConflictError` if it has instances. Without `force`, it also throws
+   * if another machine names it, or its messages are on their way.
+   */
+  async delete(machine: MachineRef, options: WriteOptions & { force?: boolean } = {}) {
     return this.api.delete<Schemas["Deletion_DeletedMachine"]>(
       path`/v1/machines/${machine}`,
       options,
     );
   }
 
-  /** Shows where `migrate` would move the instances of each older version and state. */
-  async *planMigration(
-    machine: MachineRef,
-    options: ReadOptions = {},
-  ): AsyncGenerator<Schemas["MigrationRow"], void> {
-    const url = path`/v1/machines/${machine}/migration`;
-    for await (const page of this.api.pages<Schemas["MigrationPlan"]>(url, options)) {
-      yield* page.rows;
-    }
-  }
-
   /**
-   * Migrates all instances to the latest version, in batches of 1,000. Instances that cannot be
-   * migrated stay as they are: check `failed`. The timeout applies to each batch. With `version`,
-   * it fails with the code `version_conflict` as soon as that is not the latest version.
+   * Migrates instances to the latest version, and returns the sum of all steps. The timeout applies
+   * to each step, and `limit` to all together. An instance that cannot migrate stays as it is: check
+   * `failed`. Fails with the code `version_conflict` if a newer version is applied meanwhile.
+   *
+   * @example
+   * const { failed, version } = await client.machines.migrate("order", { dry_run: true });
+   * if (failed === 0) await client.machines.migrate("order", { version });
    */
   async migrate(
     machine: MachineRef,
-    options: CallOptions & { version?: number } = {},
+    options: CallOptions & Omit<Schemas["Migrate"], "cursor"> = {},
   ): Promise<Migrated> {
-    const { version, ...rest } = options;
-    const total: Migrated = { version: 0, moved: 0, failed: 0 };
-    for (let cursor: string | null | undefined; ; ) {
-      const url = path`/v1/machines/${machine}/migration` + query({ cursor, version });
-      const batch = await this.api.send<Schemas["MigrationBatch"]>(
-        { method: "POST", path: url },
-        keyed(rest),
-      );
-      total.version = batch.version;
-      total.moved += batch.moved;
-      total.failed += batch.failed;
-      if (batch.failure) total.failure ??= batch.failure;
-      cursor = batch.cursor;
-      if (!cursor) return total;
+    const url = path`/v1/machines/${machine}/migration`;
+    const total: Migrated = { version: 0, moved: 0, failed: 0, rows: [] };
+    for (let next = {}; ; ) {
+      const request = { ...options, ...next };
+      const step = await this.api.write<Schemas["MigrationStep"]>("POST", url, request);
+      addStep(total, step);
+      const limit = options.limit == null ? undefined : options.limit - total.moved;
+      if (!step.cursor || limit === 0) return total;
+      next = { cursor: step.cursor, version: step.version, limit };
     }
   }
 }
 
-/** The totals of a migration, and its first failure. */
-export type Migrated = Pick<Schemas["MigrationBatch"], "version" | "moved" | "failed" | "failure">;
+/** The totals of a migration. A row of instances that could not migrate has a `refusal`. */
+export type Migrated = Pick<Schemas["MigrationStep"], "version" | "moved" | "failed" | "rows">;
+
+function addStep(total: Migrated, step: Migrated): void {
+  total.version = step.version;
+  total.moved += step.moved;
+  total.failed += step.failed;
+  for (const row of step.rows) {
+    const sum = total.rows.find(
+      (it) => it.version === row.version && it.state === row.state && it.to === row.to,
+    );
+    if (!sum) {
+      total.rows.push(row);
+      continue;
+    }
+    sum.instances += row.instances;
+    for (const count of ["kept", "changed", "cancelled", "started"] as const) {
+      sum.items[count] += row.items[count];
+    }
+  }
+}

@@ -1,8 +1,7 @@
 import { useQuery } from "@tanstack/react-query";
-import type { Schemas } from "quorate";
+import type { Migrated, Schemas } from "quorate";
 import { useState } from "react";
 import { Link } from "react-router";
-import { collect } from "../../api/queries";
 import { useClient, useRole } from "../../api/session";
 import { useWrite } from "../../api/writes";
 import { DialogButtons, Form, SubmitButton } from "../../components/forms";
@@ -13,7 +12,7 @@ import { routes } from "../../routes";
 
 /** Shows how many instances still have an older version, and moves them to the newest. */
 export function Migration({ summary }: { summary: Schemas["MachineSummary"] }) {
-  const { machine, version, instances } = summary;
+  const { machine, version, instances, outdated } = summary;
   const client = useClient();
   const mayMigrate = useRole("definer", machine);
   // The version that the user confirms. If a newer one appears, the cluster refuses.
@@ -21,95 +20,135 @@ export function Migration({ summary }: { summary: Schemas["MachineSummary"] }) {
   const migrate = useWrite(["migrate", machine], (version: number) =>
     client.machines.migrate(machine, { version }),
   );
-  const plan = useQuery({
-    queryKey: ["migration", machine, version],
-    queryFn: ({ signal }) => collect(client.machines.planMigration(machine, { signal })),
-    // A plan reads the old instances, so it is repeated only while they move.
-    refetchInterval: migrate.isPending && 1000,
-  });
-  const left = plan.data?.reduce((sum, row) => sum + row.instances, 0) ?? 0;
-  const started = plan.data?.reduce((sum, row) => sum + (row.tasks_started ?? 0), 0) ?? 0;
-  const cancelled = plan.data?.reduce((sum, row) => sum + (row.tasks_cancelled ?? 0), 0) ?? 0;
-  const done = Math.max(0, instances - left);
-  const failure = migrate.data?.failure;
-  const close = () => setTarget(undefined);
+  const done = instances - outdated;
   return (
     <Card
       title="Migration"
       actions={
         mayMigrate &&
-        left > 0 && (
+        outdated > 0 && (
           <button type="button" disabled={migrate.isPending} onClick={() => setTarget(version)}>
             {migrate.isPending ? "Migrating…" : `Migrate to version ${version}…`}
           </button>
         )
       }
     >
-      <Loaded query={plan}>
-        {(rows) => (
-          <>
-            <label>
-              {left
-                ? `${formatCount(done)} of ${plural(done + left, "instance")} have version ${version}.`
-                : `All instances have version ${version}.`}
-              <progress value={left ? done : 1} max={left ? done + left : 1} />
-            </label>
-            {left > 0 && (
-              <Table
-                label="Instances to migrate"
-                columns={["Version", "State", "#Instances", "After the migration"]}
-              >
-                {rows.map((row) => (
-                  <tr key={JSON.stringify(row)}>
-                    <td>{row.version}</td>
-                    <td>{row.state}</td>
-                    <td className="number">{formatCount(row.instances)}</td>
-                    <td className="wrap">
-                      {row.to} {row.error && <span className="bad">{row.error}</span>}
-                    </td>
-                  </tr>
-                ))}
-              </Table>
-            )}
-          </>
-        )}
-      </Loaded>
+      <label>
+        {outdated
+          ? `${formatCount(done)} of ${plural(instances, "instance")} have version ${version}.`
+          : `All instances have version ${version}.`}
+        <progress value={outdated ? done : 1} max={outdated ? instances : 1} />
+      </label>
       <ErrorNotice error={migrate.error} />
       {migrate.data && (
-        <Notice tone={failure ? "warn" : "ok"}>
-          Migrated {plural(migrate.data.moved, "instance")}.{" "}
-          {failure && (
-            <>
-              {formatCount(migrate.data.failed)} failed, first{" "}
-              <Link to={routes.instance(machine, failure.id)}>{failure.id}</Link>: {failure.detail}
-            </>
-          )}
-        </Notice>
+        <>
+          <Notice tone={migrate.data.failed > 0 ? "warn" : "ok"}>
+            Migrated {plural(migrate.data.moved, "instance")}.
+          </Notice>
+          <Refusals machine={machine} result={migrate.data} />
+        </>
       )}
       {target !== undefined && (
-        <Dialog title={`Migrate to version ${target}?`} onClose={close}>
-          <Form
-            label="Migrate"
-            onSubmit={() => {
-              migrate.mutate(target);
-              close();
-            }}
-          >
-            <p>
-              This moves {plural(left, "instance")} and cannot be undone. It stops if you close this
-              tab, and can be started again.
-            </p>
-            {started + cancelled > 0 && (
-              <Notice tone="warn">
-                It starts {plural(started, "task")} and cancels {formatCount(cancelled)}.
-              </Notice>
-            )}
-            <DialogButtons onClose={close}>
-              <SubmitButton isPending={false}>Migrate</SubmitButton>
-            </DialogButtons>
-          </Form>
-        </Dialog>
+        <MigrationDialog
+          machine={machine}
+          version={target}
+          onConfirm={() => migrate.mutate(target)}
+          onClose={() => setTarget(undefined)}
+        />
       )}
     </Card>
+  );
+}
+
+function MigrationDialog(props: {
+  machine: string;
+  version: number;
+  onConfirm: () => void;
+  onClose: () => void;
+}) {
+  const { machine, version, onConfirm, onClose } = props;
+  const client = useClient();
+  // A dry run costs the cluster as much as the migration, so there is one for each dialog.
+  const query = useQuery({
+    queryKey: ["migration", machine, version],
+    queryFn: ({ signal }) => client.machines.migrate(machine, { version, dry_run: true, signal }),
+    staleTime: "static",
+    refetchInterval: false,
+    gcTime: 0,
+  });
+  const plan = query.data;
+  return (
+    <Dialog title={`Migrate to version ${version}?`} onClose={onClose}>
+      <Form
+        label="Migrate"
+        onSubmit={() => {
+          onConfirm();
+          onClose();
+        }}
+      >
+        <Loaded query={query}>{(plan) => <Plan machine={machine} plan={plan} />}</Loaded>
+        <DialogButtons onClose={onClose}>
+          {plan && plan.moved > 0 && (
+            <SubmitButton isPending={false}>
+              {plan.failed > 0 ? "Migrate the others" : "Migrate"}
+            </SubmitButton>
+          )}
+        </DialogButtons>
+      </Form>
+    </Dialog>
+  );
+}
+
+function Plan({ machine, plan }: { machine: string; plan: Migrated }) {
+  return (
+    <>
+      <Table label="Instances to migrate" columns={["Version", "State", "#Instances", "Items"]}>
+        {plan.rows.map(({ version, state, to, instances, items }) => (
+          <tr key={JSON.stringify([version, state, to])}>
+            <td>{version}</td>
+            <td className="wrap">
+              {state} → {to ?? <span className="bad">refused</span>}
+            </td>
+            <td className="number">{formatCount(instances)}</td>
+            <td className="wrap">{describeItems(items)}</td>
+          </tr>
+        ))}
+      </Table>
+      <Refusals machine={machine} result={plan} />
+      {plan.moved > 0 && (
+        <p>
+          This moves {plural(plan.moved, "instance")} and cannot be undone. It stops if you close
+          this tab, and can be started again.
+        </p>
+      )}
+    </>
+  );
+}
+
+function describeItems(items: Schemas["ItemCounts"]) {
+  return Object.entries(items)
+    .filter(([, count]) => count > 0)
+    .map(([name, count]) => `${formatCount(count)} ${name}`)
+    .join(", ");
+}
+
+function Refusals({ machine, result }: { machine: string; result: Migrated }) {
+  return result.rows.map(
+    ({ version, state, instances, refusal }) =>
+      refusal && (
+        <Notice key={`${version} ${state}`} tone="warn">
+          {plural(instances, "instance")} in {state} cannot leave version {version}.{" "}
+          <Link to={routes.instance(machine, refusal.id)}>{refusal.id}</Link>: {refusal.detail}
+          {refusal.allowed_by && (
+            <>
+              {" with "}
+              <code>
+                quorate migrate {machine} --{refusal.allowed_by.replace("_", "-")}
+              </code>
+            </>
+          )}
+          .
+        </Notice>
+      ),
   );
 }

@@ -28,6 +28,7 @@ export function Activity({ task, now }: { task: Task; now: number }) {
       return (
         <>
           ready for <Age since={task.ready_ms ?? task.created_ms} now={now} />
+          {task.suspect && ", as a suspect"}
         </>
       );
     case "scheduled":
@@ -49,6 +50,7 @@ export function TaskDetails(props: { task: Task; now: number; children?: ReactNo
   const { task, now } = props;
   const facts = Object.entries({
     id: task.id,
+    version: task.version,
     key: task.key || undefined,
     priority: task.priority || undefined,
     lease:

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::deployment::DeploymentFinding;
+
 /// The response to `PUT /v1/machines/{machine}`: 201 for a new version, 200 if the cluster had the
 /// same definition before.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,6 +26,9 @@ pub struct DefinitionApplied {
     /// Lints about the definition. They do not prevent its use.
     #[serde(default)]
     pub warnings: Vec<DefinitionError>,
+    /// What may fail in other versions or in workers: the `warnings` of a deployment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<DeploymentFinding>,
 }
 
 /// An error or a warning about the source of a definition.
@@ -73,6 +78,8 @@ pub struct MachineSummary {
     pub hash: String,
     /// The number of instances, of all versions.
     pub instances: u64,
+    /// How many of them have an older version than the newest.
+    pub outdated: u64,
     /// Whether the machine's newest definition is version 1 of `lifecycle`, which ships with
     /// Quorate.
     pub built_in: bool,

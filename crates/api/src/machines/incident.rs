@@ -210,9 +210,33 @@ pub struct Repaired {
     pub repaired: u64,
     /// The selected incidents that could not be repaired.
     pub failed: Vec<FailedRepair>,
+    /// How many retried tasks get another input than their earlier attempts had, because a migration has
+    /// changed its expressions. They keep their ids.
+    pub new_inputs: u64,
+    /// In a dry run, the first ten of those changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub input_changes: Vec<InputChange>,
     /// If present, send the request again with this `cursor` and a new idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+}
+
+/// The most `input_changes` in a [`Repaired`].
+pub const MAX_INPUT_CHANGES: usize = 10;
+
+/// How a retry would change the input of a task.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct InputChange {
+    /// The id of the incident.
+    pub id: u64,
+    /// The id of the instance.
+    pub instance: String,
+    /// The input of the earlier attempts.
+    pub before: serde_json::Map<String, serde_json::Value>,
+    /// The input after the retry.
+    pub after: serde_json::Map<String, serde_json::Value>,
 }
 
 /// An incident that could not be repaired.

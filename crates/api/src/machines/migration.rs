@@ -3,84 +3,154 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::outcome::Rejection;
+use crate::outcome::RejectionCode;
 
-/// The response to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the
-/// instances would have after a migration to the machine's newest version.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// A request for one step of a migration. `{}` starts to migrate all instances that can keep their
+/// work.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct MigrationPlan {
-    /// The machine name.
-    pub machine: String,
-    /// The newest version of the machine.
-    pub version: u64,
-    /// The instances to migrate, grouped into one row for each pair of old version and state.
-    pub rows: Vec<MigrationRow>,
-    /// The value of `?cursor=` for more rows; absent if these are the last.
+#[serde(deny_unknown_fields)]
+pub struct Migrate {
+    /// Fail with `version_conflict` unless this is the latest version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+    /// Only instances that satisfy this expression in their old version.
+    #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// The most instances to migrate in this step, at least 1. Unfinished ones come first, and
+    /// refused ones do not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<u64>,
+    /// Whether an invocation that cannot continue may start again, which repeats its work.
+    #[serde(default)]
+    pub allow_restart: bool,
+    /// Whether work that does not fit the new version may be cancelled, or become an incident.
+    #[serde(default)]
+    pub allow_drop: bool,
+    /// Whether only to find out what would happen.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// The `cursor` of the previous response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
 
-/// One row of a migration plan. It counts the instances that have the same old version and the same
-/// state.
+/// What one step of a migration has done, or would do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct MigrationRow {
-    /// The definition version before the migration.
-    pub version: u64,
-    /// The state before the migration.
-    pub state: String,
-    /// The state after the migration. Absent if no migration is defined for this version and state.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub to: Option<String>,
-    /// The number of instances.
-    pub instances: u64,
-    /// The number of their open tasks that the migration would cancel.
-    pub tasks_cancelled: u64,
-    /// The number of tasks that the migration would start.
-    pub tasks_started: u64,
-    /// The reason why the migration would fail. If there is no target state (`to` is absent), the
-    /// reason applies to all instances with this version and state. If there is a target state, the
-    /// reason names the first instance that would fail.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
-}
-
-/// The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of
-/// instances to the machine's newest version.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct MigrationBatch {
-    /// The newest version of the machine.
+pub struct MigrationStep {
+    /// The latest version of the machine.
     pub version: u64,
     /// The number of instances that were migrated.
     pub moved: u64,
-    /// The number of instances that could not be migrated. They are unchanged.
+    /// The number of instances that were refused. They are unchanged.
     pub failed: u64,
-    /// The first instance that could not be migrated, with the reason.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub failure: Option<MigrationFailure>,
-    /// The value of `?cursor=` for the next call; absent if no instance of an older version is left
-    /// to try.
+    /// All these instances, grouped by what has happened to them.
+    pub rows: Vec<MigrationRow>,
+    /// Present if instances are left to try. To go on, send the request again with this `cursor`
+    /// and a new idempotency key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
-    /// The log index of the migration command.
+    /// The log index of the step.
     pub index: u64,
     /// The term of the entry at `index`.
     pub term: u64,
 }
 
-/// An instance that could not be migrated.
+impl std::ops::AddAssign for MigrationStep {
+    /// Adds the next step of the same migration.
+    fn add_assign(&mut self, next: MigrationStep) {
+        self.moved += next.moved;
+        self.failed += next.failed;
+        self.cursor = next.cursor;
+        self.index = next.index;
+        self.term = next.term;
+        for row in next.rows {
+            let is_alike = |it: &&mut MigrationRow| {
+                it.version == row.version && it.state == row.state && it.to == row.to
+            };
+            if let Some(sum) = self.rows.iter_mut().find(is_alike) {
+                sum.instances += row.instances;
+                sum.items += row.items;
+            } else {
+                self.rows.push(row);
+            }
+        }
+    }
+}
+
+/// Instances that had the same version and state, and have the same new state or were all refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
-pub struct MigrationFailure {
+pub struct MigrationRow {
+    /// The version before the migration.
+    pub version: u64,
+    /// The state before the migration.
+    pub state: String,
+    /// The state after the migration; absent if the instances were refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// The number of instances.
+    pub instances: u64,
+    /// What has happened to their tasks and children.
+    pub items: ItemCounts,
+    /// If the instances were refused, the first of them. The others may have other reasons.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<MigrationRefusal>,
+}
+
+/// Why an instance stays on its version.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct MigrationRefusal {
     /// The instance id.
     pub id: String,
-    /// Why the migration failed.
-    #[serde(flatten)]
-    pub rejection: Rejection,
+    /// The kind of the reason.
+    pub code: RejectionCode,
+    /// The reason, for people.
+    pub detail: String,
+    /// The option that would override this refusal, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed_by: Option<MigrationOverride>,
+}
+
+/// An option of a migration that overrides a refusal.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+#[serde(rename_all = "snake_case")]
+pub enum MigrationOverride {
+    /// Work may be repeated.
+    AllowRestart,
+    /// Work may be cancelled, or become an incident.
+    AllowDrop,
+}
+
+/// What a migration does to tasks and children, including those that have yet to start. A `forEach`
+/// has no items while it is an incident, or waits for the outcomes of another invocation.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct ItemCounts {
+    /// The open items that go on with the same ids.
+    pub kept: u64,
+    /// Those of the kept items for which the new version computes the input, key, priority or id in
+    /// another way. That takes effect unless they have been attempted.
+    pub changed: u64,
+    /// The open items that are cancelled.
+    pub cancelled: u64,
+    /// The items of the invocations that the migration starts or restarts.
+    pub started: u64,
+}
+
+impl std::ops::AddAssign for ItemCounts {
+    fn add_assign(&mut self, other: ItemCounts) {
+        self.kept += other.kept;
+        self.changed += other.changed;
+        self.cancelled += other.cancelled;
+        self.started += other.started;
+    }
 }

@@ -70,7 +70,7 @@ fn definitions() {
             {"line":4,"column":1,"path":"states.Old","message":"state `Old` is never reached","rendered":"..."}]}"#,
     );
     check::<MachineList>(
-        r#"{"machines":[{"machine":"lifecycle","version":1,"versions":[1],"hash":"00ff","instances":3,"built_in":true,
+        r#"{"machines":[{"machine":"lifecycle","version":1,"versions":[1],"hash":"00ff","instances":3,"outdated":0,"built_in":true,
             "description":"built in"}]}"#,
     );
     check::<MachineDefinition>(

@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_api::deployment::DeployedMachine;
 use quorate_client::{Client, ClientConfig, ErrorKind};
 use quorate_machine::Definition;
 use serde_json::{Value, json};
 
-use crate::commands::machine::apply::apply_order;
 use crate::commands::machine::file::{DefinitionFile, link_files};
+use crate::commands::machine::migrate::warn_about_refusals;
 use crate::commands::machine::migration_warnings;
 use crate::error::CliError;
 use crate::output::pluralize;
@@ -61,23 +62,33 @@ async fn reload(
         warn("a definition is invalid, so nothing was reloaded");
         return Ok(());
     };
-    let order = apply_order(&definitions);
-    for (done, position) in order.iter().enumerate() {
-        let name = definitions[*position].name();
-        let path = paths[*position].display();
-        let mut edited: Value = serde_json::from_str(definitions[*position].canonical_json())
+    let mut loaded = Sections::new();
+    let mut edits = Vec::new();
+    for (path, definition) in paths.iter().zip(&definitions) {
+        let name = definition.name();
+        let mut edited: Value = serde_json::from_str(definition.canonical_json())
             .expect("a canonical definition is JSON");
         let section = remove_section(&mut edited);
         let has_section_changed = sections.get(name).map(|loaded| *loaded != section);
         if renumber(client, name, &mut edited, section.clone(), has_section_changed).await? {
-            let pending: Vec<_> =
-                order[done + 1..].iter().map(|it| definitions[*it].name()).collect();
-            let applied = client.apply_before(name, &edited.to_string(), &pending).await;
-            let version = applied.map_err(|error| CliError::from(error).context(&path))?.version;
-            let migrated = pluralize(migrate(client, name).await?, "instance", "instances");
-            note(&format!("{path}: loaded as version {version} of {name}; migrated {migrated}"));
+            edits.push((path.display(), edited.to_string()));
         }
-        sections.insert(name.to_owned(), section);
+        loaded.insert(name.to_owned(), section);
+    }
+    if edits.is_empty() {
+        sections.extend(loaded);
+        return Ok(());
+    }
+    // The instances follow at once, so an edit need not fit their old versions.
+    let texts: Vec<_> = edits.iter().map(|(_, text)| text.clone()).collect();
+    let deployment = client.apply_all(texts).force().await?;
+    sections.extend(loaded);
+    deployment.breaks.iter().chain(&deployment.warnings).for_each(|it| warn(&it.message));
+    for ((path, _), DeployedMachine { machine, version, .. }) in
+        edits.iter().zip(deployment.machines)
+    {
+        let migrated = pluralize(migrate(client, &machine).await?, "instance", "instances");
+        note(&format!("{path}: loaded as version {version} of {machine}; migrated {migrated}"));
     }
     Ok(())
 }
@@ -110,31 +121,22 @@ async fn renumber(
     }
     edited["version"] = own_version.max(current.version.saturating_add(1)).into();
     // Instances that could not follow an earlier edit skip it, so that undoing that edit helps them.
-    let left_behind = client.migration(machine).await?.rows.iter().map(|row| row.version).min();
+    let left_behind =
+        client.migrate(machine).dry_run().await?.rows.iter().map(|row| row.version).min();
     edited["migrate"] = section.unwrap_or_else(|| json!({}));
     edited["migrate"]["from"] = left_behind.unwrap_or(current.version).into();
     Ok(true)
 }
 
-/// Returns how many instances have moved. Those whose state is gone keep their old version.
+/// Returns how many instances have moved. Those that are refused keep their old version.
 async fn migrate(client: &Client, machine: &str) -> Result<u64, CliError> {
-    let plan = client.migration(machine).await?;
-    migration_warnings::warn_about(client, &plan).await?;
-    let mut moved = 0;
-    let mut failed = 0;
-    let mut cursor = None::<String>;
-    loop {
-        let batch = client.migrate(machine, Some(plan.version), cursor.as_deref()).await?;
-        moved += batch.moved;
-        failed += batch.failed;
-        cursor = batch.cursor;
-        if cursor.is_none() {
-            break;
-        }
-    }
-    if failed > 0 {
-        let instances = pluralize(failed, "instance keeps", "instances keep");
+    let done = client.migrate(machine).await?;
+    migration_warnings::warn_about(client, machine, done.rows.iter().map(|row| row.version))
+        .await?;
+    warn_about_refusals(machine, &done);
+    if done.failed > 0 {
+        let instances = pluralize(done.failed, "instance keeps", "instances keep");
         warn(&format!("{instances} an older version; see `quorate migrate {machine} --dry-run`"));
     }
-    Ok(moved)
+    Ok(done.moved)
 }

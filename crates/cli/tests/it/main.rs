@@ -16,6 +16,7 @@ mod help;
 mod import;
 mod incidents;
 mod interop;
+mod migration;
 mod node;
 mod offline;
 mod operations;

@@ -3,7 +3,8 @@
 use futures_util::stream;
 use quorate_api::header::QUORATE_ACTOR;
 use quorate_api::incident::{
-    IncidentFilter, IncidentList, RepairAction, RepairIncidents, Repaired, WaitingList,
+    IncidentFilter, IncidentList, MAX_INPUT_CHANGES, RepairAction, RepairIncidents, Repaired,
+    WaitingList,
 };
 use serde::Serialize;
 
@@ -167,6 +168,9 @@ impl IntoFuture for Repair {
                 let step = self.next_step().await?;
                 sum.repaired += step.repaired;
                 sum.failed.extend(step.failed);
+                sum.new_inputs += step.new_inputs;
+                sum.input_changes.extend(step.input_changes);
+                sum.input_changes.truncate(MAX_INPUT_CHANGES);
                 sum.cursor = step.cursor;
             }
             Ok(sum)

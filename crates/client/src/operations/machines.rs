@@ -1,8 +1,8 @@
-//! Machine definitions and migrations.
+//! Machine definitions.
 
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList};
 use quorate_api::deletion::DeletedMachine;
-use quorate_api::migration::{MigrationBatch, MigrationPlan};
+use quorate_api::deployment::is_json;
 use quorate_api::simulation::{Simulate, Simulated};
 
 use super::draft::Draft;
@@ -31,7 +31,7 @@ pub enum DiagramFormat {
 /// Machines.
 impl Client {
     /// Uploads a definition in TOML or JSON. Uploading the same definition again has no effect. See
-    /// [`Machine`] for an example.
+    /// [`Machine`] for an example, and [`apply_all`](Self::apply_all) for machines that change together.
     ///
     /// # Errors
     ///
@@ -39,6 +39,7 @@ impl Client {
     /// - Refused with `invalid_argument` if the definition is that of another machine.
     /// - Refused with `version_conflict` if its version exists with another definition, or is below
     ///   the latest.
+    /// - Refused with `refused` if it does not fit a version in use; the problem lists the `breaks`.
     /// - Refused with `limit_reached` or `quota_exceeded` if the cluster has no room for it.
     /// - The [common errors](Client#errors); it needs the role `definer`.
     pub async fn apply(
@@ -46,27 +47,9 @@ impl Client {
         machine: impl Machine,
         definition: &str,
     ) -> Result<DefinitionApplied, ClientError> {
-        self.apply_before(machine, definition, &[]).await
-    }
-
-    /// Like [`apply`](Self::apply), but does not check the definition against the `pending`
-    /// machines, which you are about to apply. Machines that name each other need this.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`apply`](Self::apply).
-    pub async fn apply_before(
-        &self,
-        machine: impl Machine,
-        definition: &str,
-        pending: &[&str],
-    ) -> Result<DefinitionApplied, ClientError> {
-        // No TOML document starts with a brace.
-        let is_json = definition.trim_start_matches('\u{feff}').trim_start().starts_with('{');
-        let content_type = if is_json { "application/json" } else { "application/toml" };
-        let pending = (!pending.is_empty()).then(|| pending.join(","));
-        let operation =
-            Operation::put(&["v1", "machines", machine.name()]).query("pending", pending);
+        let content_type =
+            if is_json(definition) { "application/json" } else { "application/toml" };
+        let operation = Operation::put(&["v1", "machines", machine.name()]);
         self.call(&operation.body(content_type, definition.to_owned())).await
     }
 
@@ -137,41 +120,5 @@ impl Client {
     ) -> Result<Simulated, ClientError> {
         let operation = Operation::post(&["v1", "machines", machine.name(), "simulate"]);
         self.call(&operation.query("version", version).json(request)?.idempotent()).await
-    }
-
-    /// Shows where [`migrate`](Self::migrate) would move the instances of older versions.
-    /// Fetches all pages of the plan.
-    ///
-    /// # Errors
-    ///
-    /// Refused with `machine_not_found`, or a [common error](Client#errors).
-    pub async fn migration(&self, machine: impl Machine) -> Result<MigrationPlan, ClientError> {
-        let page = || Operation::get(&["v1", "machines", machine.name(), "migration"]);
-        let mut plan: MigrationPlan = self.call(&page()).await?;
-        while let Some(cursor) = plan.cursor.take() {
-            let next: MigrationPlan = self.call(&page().query("cursor", Some(cursor))).await?;
-            plan.rows.extend(next.rows);
-            plan.cursor = next.cursor;
-        }
-        Ok(plan)
-    }
-
-    /// Migrates a batch of instances to the latest version. While the response has a `cursor`, call
-    /// it again with that. Pass the `version` of the [plan](Self::migration) that you have checked,
-    /// so that a newer definition stops the migration.
-    ///
-    /// # Errors
-    ///
-    /// Refused with `machine_not_found`, or `version_conflict` if `version` is not the latest. See
-    /// also the [common errors](Client#errors); it needs the role `definer`.
-    pub async fn migrate(
-        &self,
-        machine: impl Machine,
-        version: Option<u64>,
-        cursor: Option<&str>,
-    ) -> Result<MigrationBatch, ClientError> {
-        // It is idempotent, because no instance is migrated twice.
-        let operation = Operation::post(&["v1", "machines", machine.name(), "migration"]);
-        self.call(&operation.idempotent().query("version", version).query("cursor", cursor)).await
     }
 }

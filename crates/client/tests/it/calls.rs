@@ -465,16 +465,16 @@ async fn connections_are_reused_and_no_request_is_written_twice() {
 }
 
 #[tokio::test]
-async fn a_migration_plan_is_fetched_page_by_page() {
-    let page = |state: &str, cursor: &str| {
-        let counts = r#""instances":1,"tasks_cancelled":0,"tasks_started":0"#;
-        let row = format!(r#"{{"version":1,"state":"{state}",{counts}}}"#);
-        reply(200, &format!(r#"{{"machine":"m","version":2,"rows":[{row}],"cursor":{cursor}}}"#))
-    };
-    let fake = FakeServer::start(vec![page("A", r#""c1""#), page("B", "null")]).await;
-    let plan = client(&[&fake]).migration("m").await.expect("a plan");
-    assert_eq!(plan.rows.iter().map(|row| &row.state).collect::<Vec<_>>(), ["A", "B"]);
-    assert!(fake.seen()[1].contains("cursor=c1"), "{:?}", fake.seen());
+async fn a_migration_pins_its_version_counts_its_limit_down_and_sums_its_rows() {
+    let step = r#"{"version":7,"moved":2,"failed":0,"cursor":"c","index":1,"term":1,"rows":[{
+        "version":1,"state":"A","to":"B","instances":2,
+        "items":{"kept":3,"changed":0,"cancelled":0,"started":0}}]}"#;
+    let fake = FakeServer::start(vec![reply(200, step), reply(200, step)]).await;
+    let sum = client(&[&fake]).migrate("m").limit(4).await.expect("a sum");
+    assert_eq!([sum.moved, sum.rows[0].instances, sum.rows[0].items.kept], [4, 4, 6]);
+    for field in [r#""version":7"#, r#""limit":2"#, r#""cursor":"c""#] {
+        assert!(fake.seen()[1].contains(field), "{:?}", fake.seen());
+    }
 }
 
 #[tokio::test]

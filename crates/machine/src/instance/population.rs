@@ -176,6 +176,11 @@ impl<'a> Population<'a> {
         self.counts.total
     }
 
+    /// The number of instances that have an older version than the newest.
+    pub(crate) fn outdated(self) -> u64 {
+        self.counts.versions.range(..self.latest().version()).map(|(_, counts)| counts.total).sum()
+    }
+
     /// Returns the number of instances in `state` and its descendants, across all versions.
     pub(crate) fn count_in(self, path: &str) -> u64 {
         let version = self.latest().version();

@@ -5,7 +5,8 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_api::definition::{DefinitionApplied, MachineDefinition, MachineList, MachineResumed};
 use quorate_api::deletion::{DeletedMachine, Deletion};
-use quorate_api::migration::{MigrationBatch, MigrationPlan};
+use quorate_api::deployment::{ApplyDefinitions, Deployment};
+use quorate_api::migration::{Migrate, MigrationStep};
 use quorate_api::simulation::{Simulate, Simulated};
 use quorate_api::statistics::Statistics;
 use quorate_machine::Format;
@@ -25,12 +26,13 @@ use crate::service::{DiagramFormat, Read, RequestContext, Service};
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
         .routes(routes!(list_machines))
+        .routes(routes!(apply_definitions))
         .routes(routes!(define_machine, get_machine, delete_machine))
         .routes(routes!(draw_machine))
         .routes(routes!(resume_machine))
         .routes(routes!(simulate))
         .routes(routes!(get_statistics))
-        .routes(routes!(plan_migration, migrate))
+        .routes(routes!(migrate))
 }
 
 /// List machines
@@ -49,19 +51,31 @@ async fn list_machines(
     service.list_machines(&context, page.into()).await
 }
 
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-struct DefineParams {
-    /// Machines of which you are about to apply new versions, separated by commas. The definition
-    /// is not checked against them. Only machines that name each other need this.
-    pending: Option<String>,
+/// Apply definitions
+///
+/// Adds all the definitions or none, after checking them against every version in use. If they would
+/// break one, the request fails with `refused` and a list of `breaks`. A dry run returns these in its
+/// plan instead. The caller needs the role for each of the machines.
+#[utoipa::path(
+    post, path = "/v1/deployments", tag = "machines", params(Timeout, WriteHeaders),
+    request_body = ApplyDefinitions,
+    responses((status = 200, description = "What was done, or would be done.", body = Deployment)),
+    extensions(("x-role" = json!("definer"))),
+)]
+async fn apply_definitions(
+    State(service): State<Service>,
+    context: RequestContext,
+    Json(request): Json<ApplyDefinitions>,
+) -> Result<Json<Deployment>> {
+    service.apply_definitions(&context, request).await.map(Json)
 }
 
 /// Define a machine
 ///
-/// Adds a version of a machine. An invalid definition gets 422 with a list of `errors`.
+/// Applies a deployment that has one definition and no options, so that a file can be sent as it is.
+/// An invalid definition gets 422 with a list of `errors`.
 #[utoipa::path(
-    put, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, DefineParams, Timeout, WriteHeaders),
+    put, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
     request_body(content((BTreeMap<String, Value> = "application/json"), (String = "application/toml"))),
     responses(
         (status = 200, description = "The same definition already exists.", body = DefinitionApplied),
@@ -73,7 +87,6 @@ async fn define_machine(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
-    Query(query): Query<DefineParams>,
     headers: HeaderMap,
     RawBody(source): RawBody,
 ) -> Result<(StatusCode, Json<DefinitionApplied>)> {
@@ -81,8 +94,7 @@ async fn define_machine(
         Some("application/toml" | "text/x-toml") => Format::Toml,
         _ => require_media_type(&headers, "application/json").map(|()| Format::Json)?,
     };
-    let pending = query.pending.iter().flat_map(|it| it.split(',')).map(str::to_owned).collect();
-    let applied = service.define_machine(&context, path.machine, source, format, pending).await?;
+    let applied = service.define_machine(&context, path.machine, source, format).await?;
     Ok((if applied.created { StatusCode::CREATED } else { StatusCode::OK }, Json(applied)))
 }
 
@@ -108,9 +120,16 @@ async fn get_machine(
     service.get_machine(&context, path.machine, query.version).await
 }
 
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct DeleteParams {
+    /// Delete it even if a version in use of another machine names it, or its messages are on their way.
+    force: Option<bool>,
+}
+
 /// Delete a machine that has no instances
 #[utoipa::path(
-    delete, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, Timeout, WriteHeaders),
+    delete, path = "/v1/machines/{machine}", tag = "machines", params(MachinePath, DeleteParams, Timeout, WriteHeaders),
     responses((status = 200, description = "The machine was deleted.", body = Deletion<DeletedMachine>), Rejections),
     extensions(("x-role" = json!("definer"))),
 )]
@@ -118,8 +137,10 @@ async fn delete_machine(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
+    Query(query): Query<DeleteParams>,
 ) -> Result<Response> {
-    let deletion = service.delete_machine(&context, path.machine).await?;
+    let force = query.force.unwrap_or_default();
+    let deletion = service.delete_machine(&context, path.machine, force).await?;
     Ok(response::outcome(deletion.status_codes(), &deletion))
 }
 
@@ -206,54 +227,22 @@ async fn get_statistics(
     service.get_statistics(&context, path.machine).await
 }
 
-/// Preview a migration
-///
-/// Shows the states to which the instances of older versions would migrate. Repeat the request
-/// until the response has no `cursor`.
-#[utoipa::path(
-    get, path = "/v1/machines/{machine}/migration", tag = "machines",
-    params(MachinePath, MigrateParams, ReadParams),
-    responses((status = 200, description = "The plan.", body = MigrationPlan)),
-    extensions(("x-role" = json!("reader"))),
-)]
-async fn plan_migration(
-    State(service): State<Service>,
-    context: RequestContext,
-    Path(path): Path<MachinePath>,
-    Query(query): Query<MigrateParams>,
-) -> Result<Read<MigrationPlan>> {
-    service.plan_migration(&context, path.machine, query.cursor).await
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-struct MigrateParams {
-    /// The `cursor` of the previous response.
-    cursor: Option<String>,
-}
-
-#[derive(Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-struct TargetParams {
-    /// Fail with `version_conflict` unless this is the latest version.
-    version: Option<u64>,
-}
-
 /// Migrate instances to the latest version
 ///
-/// Migrates up to 1,000 instances. Repeat the request until the response has no `cursor`.
+/// Each request is one step of up to 1,000 instances. Repeat it until there is no `cursor`. An
+/// instance whose work would be repeated or dropped is refused, and the others migrate. To find
+/// such instances beforehand, make a dry run.
 #[utoipa::path(
     post, path = "/v1/machines/{machine}/migration", tag = "machines",
-    params(MachinePath, MigrateParams, TargetParams, Timeout, WriteHeaders),
-    responses((status = 200, description = "The result of this batch.", body = MigrationBatch)),
+    params(MachinePath, Timeout, WriteHeaders), request_body = Migrate,
+    responses((status = 200, description = "The result of this step.", body = MigrationStep)),
     extensions(("x-role" = json!("definer"))),
 )]
 async fn migrate(
     State(service): State<Service>,
     context: RequestContext,
     Path(path): Path<MachinePath>,
-    Query(query): Query<MigrateParams>,
-    Query(target): Query<TargetParams>,
-) -> Result<Json<MigrationBatch>> {
-    service.migrate(&context, path.machine, query.cursor, target.version).await.map(Json)
+    Json(request): Json<Migrate>,
+) -> Result<Json<MigrationStep>> {
+    service.migrate(&context, path.machine, request).await.map(Json)
 }

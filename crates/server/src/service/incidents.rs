@@ -80,16 +80,27 @@ impl Service {
         request: RepairIncidents,
     ) -> Result<TaskResponse<Repaired>> {
         self.authorize_machine(context, Role::Operator, &machine)?;
-        let command = RepairCommand::new(machine, request).map_err(|error| {
+        let dry_run = request.dry_run;
+        let command = RepairCommand::new(machine.clone(), request).map_err(|error| {
             let hint = r#"send a body such as {"action": "retry", "filter": {"code": "timeout"}}"#;
             ApiError::invalid_argument(error.to_string(), hint)
         })?;
         let command = Command::Repair(Box::new(command));
-        match self.execute(context.write_options()?, command).await?.map(|it| it.reply) {
-            Ok(Reply::Repaired(step)) => Ok(TaskResponse::Ok(step.into())),
-            Ok(_) => Err(ApiError::unexpected_reply()),
-            Err(rejection) => Ok(TaskResponse::Rejected(rejection)),
+        let options = context.write_options()?;
+        let actor = options.actor.clone();
+        let step = match self.execute(options, command).await?.map(|it| it.reply) {
+            Ok(Reply::Repaired(step)) => step,
+            Ok(_) => return Err(ApiError::unexpected_reply()),
+            Err(rejection) => return Ok(TaskResponse::Rejected(rejection)),
+        };
+        let ids = step.new_input_ids.clone();
+        let mut response = Repaired::from(step);
+        // An operator is also a reader, and so may see the inputs of tasks.
+        if dry_run && !ids.is_empty() {
+            let read = self.scan(context, move |view, _| view.input_changes(&machine, &ids, actor));
+            response.input_changes = read.await?.value;
         }
+        Ok(TaskResponse::Ok(response))
     }
 
     /// The problems of the machines that the caller may monitor, as far as this node has applied

@@ -364,7 +364,6 @@ async fn only_scans_wait_for_scans_and_only_when_all_permits_are_taken() {
         scan("/v1/machines/lifecycle/count"),
         scan("/v1/machines/lifecycle/diagram"),
         scan("/v1/machines/lifecycle/statistics"),
-        scan("/v1/machines/lifecycle/migration"),
         scan("/v1/machines/lifecycle/instances/a/history"),
         others
     );

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use quorate_api::incident::{FailedRepair, IncidentFilter, RepairAction};
+use quorate_api::incident::{
+    FailedRepair, IncidentFilter, InputChange, MAX_INPUT_CHANGES, RepairAction,
+};
 use quorate_api::status_codes::Exit;
 use quorate_api::task::error_code;
 use quorate_api::text::escape;
 use quorate_client::IncidentSelection;
 use quorate_client::request::Repair;
 use serde::Serialize;
+use serde_json::json;
 
 use super::FilterArgs;
 use super::list::note_descendants;
@@ -18,7 +21,7 @@ use crate::error::CliError;
 use crate::options::json_object;
 use crate::output::pages::PAGE_LEN;
 use crate::output::stderr::note;
-use crate::output::{number, pluralize};
+use crate::output::{Output, number, pluralize};
 use crate::target;
 
 const MAX_SHOWN_ERRORS: usize = 10;
@@ -70,25 +73,41 @@ struct Summary {
     failed: u64,
     /// The reasons for the first of the failures.
     errors: Vec<FailedRepair>,
+    /// How many tasks get another input than their earlier attempts had.
+    new_inputs: u64,
+    /// The first of those changes.
+    input_changes: Vec<InputChange>,
 }
 
 pub(super) async fn retry(context: &mut Context, args: RetryArgs) -> Result<Exit, CliError> {
-    let mut request = args.repair.request(context, RepairAction::Retry).await?;
-    if args.rerun {
-        request = request.rerun();
+    let request = async || {
+        let request = args.repair.request(context, RepairAction::Retry).await?;
+        Ok::<_, CliError>(if args.rerun { request.rerun() } else { request })
+    };
+    // A retry replaces the old inputs, so only a dry run can tell them. One step gives enough examples.
+    let mut preview = None;
+    if !args.repair.dry_run {
+        preview =
+            request().await?.dry_run().stream().try_next().await.map_err(CliError::from_write)?;
     }
-    run(context, &args.repair, request, "retried").await
+    let mut summary = sum_steps(request().await?, args.repair.dry_run).await?;
+    if let Some(preview) = preview.filter(|_| summary.new_inputs > 0) {
+        summary.input_changes = preview.input_changes;
+    }
+    report(context, &args.repair, summary, "retried").await
 }
 
 pub(super) async fn resolve(context: &mut Context, args: ResolveArgs) -> Result<Exit, CliError> {
     let output = json_object("--data", &args.data)?;
     let request = args.repair.request(context, RepairAction::Resolve).await?.output(output);
-    run(context, &args.repair, request, "resolved").await
+    let summary = sum_steps(request, args.repair.dry_run).await?;
+    report(context, &args.repair, summary, "resolved").await
 }
 
 pub(super) async fn discard(context: &mut Context, args: RepairArgs) -> Result<Exit, CliError> {
     let request = args.request(context, RepairAction::Discard).await?;
-    run(context, &args, request, "discarded").await
+    let summary = sum_steps(request, args.dry_run).await?;
+    report(context, &args, summary, "discarded").await
 }
 
 impl RepairArgs {
@@ -142,17 +161,15 @@ impl RepairArgs {
     }
 }
 
-/// Carries out all steps of `request`, and prints their sum. `done` is a word such as `retried`.
-async fn run(
+/// Prints the result, and chooses the exit code. `done` is a word such as `retried`.
+async fn report(
     context: &mut Context,
     args: &RepairArgs,
-    request: Repair,
+    summary: Summary,
     done: &str,
 ) -> Result<Exit, CliError> {
-    let summary = sum_steps(request, args.dry_run).await?;
     let printed = if context.output.is_table() {
-        let row = vec![number(summary.repaired), number(summary.failed)];
-        context.output.table(&[&done.to_uppercase(), "FAILED"], vec![row])
+        print_summary(&mut context.output, &summary, done)
     } else {
         context.output.value(&summary)
     };
@@ -186,6 +203,21 @@ async fn run(
     Ok(Exit::Ok)
 }
 
+fn print_summary(output: &mut Output, summary: &Summary, done: &str) -> Result<(), CliError> {
+    let row = vec![number(summary.repaired), number(summary.failed)];
+    output.table(&[&done.to_uppercase(), "FAILED"], vec![row])?;
+    if summary.new_inputs > 0 {
+        let tasks = pluralize(summary.new_inputs, "task gets", "tasks get");
+        output.line(&format!("\n{tasks} a new input under the same id."))?;
+    }
+    for InputChange { id, instance, before, after } in &summary.input_changes {
+        output.line(&format!("incident {id} of {}", escape(instance)))?;
+        output.line(&format!("  before: {}", escape(&json!(before).to_string())))?;
+        output.line(&format!("  after:  {}", escape(&json!(after).to_string())))?;
+    }
+    Ok(())
+}
+
 async fn sum_steps(request: Repair, dry_run: bool) -> Result<Summary, CliError> {
     let mut summary = Summary::default();
     let mut steps = request.stream();
@@ -205,5 +237,8 @@ async fn sum_steps(request: Repair, dry_run: bool) -> Result<Summary, CliError> 
         summary.failed += step.failed.len() as u64;
         summary.errors.extend(step.failed);
         summary.errors.truncate(MAX_SHOWN_ERRORS);
+        summary.new_inputs += step.new_inputs;
+        summary.input_changes.extend(step.input_changes);
+        summary.input_changes.truncate(MAX_INPUT_CHANGES);
     }
 }

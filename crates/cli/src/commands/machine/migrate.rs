@@ -1,134 +1,195 @@
-//! `quorate migrate`: moves instances to the latest version of their machine, in batches.
+//! `quorate migrate`: moves instances to the latest version of their machine, after a dry run.
 
-use quorate_api::migration::{MigrationPlan, MigrationRow};
-use quorate_api::problem::WasApplied;
+use std::time::{Duration, Instant};
+
+use quorate_api::migration::{ItemCounts, MigrationOverride, MigrationRow, MigrationStep};
 use quorate_api::status_codes::Exit;
+use quorate_api::text::escape;
+use quorate_client::Client;
+use quorate_client::request::Migration;
+use serde_json::json;
 
 use super::migration_warnings;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::stderr::note;
-use crate::output::{number, pluralize};
+use crate::output::stderr::{note, warn};
+use crate::output::{Output, number, pluralize};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct MigrateArgs {
     /// The machine name
     machine: String,
-    /// Show the migration plan without applying it
+    /// Only show what would happen; exit with 3 if the migration would be refused
     #[arg(long)]
     dry_run: bool,
+    /// Only instances that satisfy this expression in their old version
+    #[arg(long = "where", value_name = "EXPR")]
+    condition: Option<String>,
+    /// Migrate at most this many instances, unfinished ones first
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+    /// Restart invocations that cannot continue; this repeats their work under new ids
+    #[arg(long)]
+    allow_restart: bool,
+    /// Let work that does not fit the new version be cancelled, or become an incident
+    #[arg(long)]
+    allow_drop: bool,
+    /// Leave refused instances on their version, and migrate the others
+    #[arg(long)]
+    skip_refused: bool,
+}
+
+impl MigrateArgs {
+    fn request(&self, client: &Client) -> Migration {
+        let mut request = client.migrate(&self.machine);
+        if let Some(condition) = &self.condition {
+            request = request.filter(condition);
+        }
+        if let Some(limit) = self.limit {
+            request = request.limit(limit);
+        }
+        if self.allow_restart {
+            request = request.allow_restart();
+        }
+        if self.allow_drop {
+            request = request.allow_drop();
+        }
+        request
+    }
+}
+
+/// Whether steps are a dry run or the migration itself.
+#[derive(Copy, Clone, PartialEq, Eq)]
+enum Pass {
+    DryRun,
+    Real,
 }
 
 pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
-    let machine = args.machine.as_str();
-    let dry_run = args.dry_run;
-    let plan = context
-        .client
-        .migration(machine)
-        .await
-        .map_err(|error| CliError::from_read(error, machine))?;
-    migration_warnings::warn_about(&context.client, &plan).await?;
-    let is_blocked = plan.rows.iter().any(|row| row.to.is_none());
-    if dry_run || is_blocked {
-        show(context, &plan)?;
-    }
-    if is_blocked {
+    let plan = sum_steps(args.request(&context.client).dry_run(), Pass::DryRun).await?;
+    let versions = plan.rows.iter().map(|row| row.version);
+    migration_warnings::warn_about(&context.client, &args.machine, versions).await?;
+    let is_refused = plan.failed > 0 && !args.skip_refused;
+    if args.dry_run || is_refused {
+        show(&mut context.output, &args, &plan, Pass::DryRun)?;
+        if !is_refused {
+            return Ok(Exit::Ok);
+        }
+        let instances = pluralize(plan.failed, "instance", "instances");
         let what =
-            "some instances have no target state in the latest version; nothing was migrated";
-        return Err(CliError::new(Exit::Error, what)
-            .hint("apply a new version that maps their states, as in `migrate = { from = 1, states = { Old = \"New\" } }`"));
+            format!("{instances} cannot migrate to version {}; nothing was changed", plan.version);
+        return Err(CliError::new(Exit::Rejected, what).hint(ways_forward(&plan)));
     }
-    if dry_run {
-        let is_complete = plan.rows.iter().all(|row| row.error.is_none());
-        return Ok(if is_complete { Exit::Ok } else { Exit::Error });
-    }
-    let all: u64 = plan.rows.iter().map(|row| row.instances).sum();
-    let mut moved = 0;
-    let mut failed = 0;
-    let mut cursor = None::<String>;
-    loop {
-        // Only the version of the plan has been checked, so a newer one must stop the migration.
-        let result = context.client.migrate(machine, Some(plan.version), cursor.as_deref()).await;
-        let batch = match result {
-            Ok(batch) => batch,
-            Err(error) => {
-                // Do not report "not applied" if earlier batches have moved instances.
-                let failure = match moved > 0 && error.applied() == WasApplied::No {
-                    true => CliError::new(
-                        Exit::Error,
-                        format!(
-                            "stopped after {} instances: {}",
-                            number(moved),
-                            CliError::from(error).message
-                        ),
-                    ),
-                    false => CliError::from_write(error),
-                };
-                return Err(
-                    failure.hint("run the command again to migrate the remaining instances")
-                );
-            }
-        };
-        moved += batch.moved;
-        failed += batch.failed;
-        if let Some(failure) = &batch.failure {
-            note(&format!(
-                "{machine}/{} was not migrated: {}",
-                failure.id, failure.rejection.detail
-            ));
-        }
-        cursor = batch.cursor;
-        if cursor.is_none() {
-            break;
-        }
-        note(&format!("migrated {} of {} instances", number(moved), number(all)));
-    }
-    if !context.output.is_table() {
-        let result = serde_json::json!({
-            "machine": machine, "version": plan.version, "moved": moved, "failed": failed,
-        });
-        context.output.value(&result)?;
-    } else {
-        let row = vec![machine.to_owned(), plan.version.to_string(), number(moved), number(failed)];
-        context.output.table(&["MACHINE", "VERSION", "MOVED", "FAILED"], vec![row])?;
-    }
-    if failed > 0 {
-        let what = format!("{} not migrated", pluralize(failed, "instance was", "instances were"));
-        return Err(CliError::new(Exit::Error, what).hint(
-            "change those instances, or apply a version whose `migrate` section handles them; \
-             then run the command again",
-        ));
+
+    // Only the version of the plan has been checked, so a newer one must stop the migration.
+    let done = sum_steps(args.request(&context.client).version(plan.version), Pass::Real).await?;
+    show(&mut context.output, &args, &done, Pass::Real).map_err(CliError::after_applied)?;
+    if done.failed > 0 && !args.skip_refused {
+        let instances = pluralize(done.failed, "instance", "instances");
+        let what = format!("{instances} had changed since the dry run, and could not migrate");
+        return Err(CliError::new(Exit::Error, what).hint("run the command again for the rest"));
     }
     Ok(Exit::Ok)
 }
 
-fn show(context: &mut Context, plan: &MigrationPlan) -> Result<(), CliError> {
-    if !context.output.is_table() {
-        return context.output.value(plan);
+async fn sum_steps(request: Migration, pass: Pass) -> Result<MigrationStep, CliError> {
+    let mut steps = request.stream();
+    let first = steps.try_next().await.map_err(CliError::from_write)?;
+    let mut sum = first.expect("a migration has at least one step");
+    let mut last_note = Instant::now();
+    loop {
+        match steps.try_next().await {
+            Ok(Some(step)) => sum += step,
+            Ok(None) => break,
+            Err(error) if pass == Pass::DryRun || sum.moved == 0 => {
+                return Err(CliError::from_write(error));
+            }
+            Err(error) => {
+                let done = pluralize(sum.moved, "instance", "instances");
+                return Err(CliError::from(error).after_partly_applied(&done));
+            }
+        }
+        if last_note.elapsed() >= PROGRESS_INTERVAL {
+            last_note = Instant::now();
+            note(&match pass {
+                Pass::DryRun => format!("checked {} so far", number(sum.moved + sum.failed)),
+                Pass::Real => format!("migrated {} so far", number(sum.moved)),
+            });
+        }
     }
-    if plan.rows.is_empty() {
-        note(&format!("all instances of {} are at version {}", plan.machine, plan.version));
-        return Ok(());
+    sum.rows.sort_by(|a, b| (a.version, &a.state, &a.to).cmp(&(b.version, &b.state, &b.to)));
+    Ok(sum)
+}
+
+fn show(
+    output: &mut Output,
+    args: &MigrateArgs,
+    sum: &MigrationStep,
+    pass: Pass,
+) -> Result<(), CliError> {
+    let machine = &args.machine;
+    let MigrationStep { version, moved, failed, rows, .. } = sum;
+    if !output.is_table() {
+        output.value(&json!({
+            "machine": machine, "version": version, "dry_run": pass == Pass::DryRun,
+            "moved": moved, "failed": failed, "rows": rows,
+        }))?;
+    } else if rows.is_empty() && args.condition.is_some() {
+        note(&format!("no instance of {machine} below version {version} matches"));
+    } else if rows.is_empty() {
+        note(&format!("all instances of {machine} are at version {version}"));
+    } else {
+        let target = format!("IN VERSION {version}");
+        let head =
+            ["VERSION", "STATE", "INSTANCES", &target, "KEPT", "CHANGED", "CANCELLED", "STARTED"];
+        output.table(&head, rows.iter().map(cells).collect())?;
+        let instances = pluralize(*moved, "instance", "instances");
+        if pass == Pass::Real {
+            output.line(&format!("\nMigrated {instances} to version {version}."))?;
+        } else if *failed == 0 || args.skip_refused {
+            output.line(&format!("\nWould migrate {instances} to version {version}."))?;
+        }
     }
-    let row = |row: &MigrationRow| {
-        let to = match (&row.to, &row.error) {
-            (Some(to), Some(error)) => format!("{to}, but not {error}"),
-            (to, error) => to.clone().or_else(|| error.clone()).unwrap_or_default(),
-        };
-        vec![row.version.to_string(), row.state.clone(), number(row.instances), to]
-    };
-    let rows = plan.rows.iter().map(row).collect();
-    context
-        .output
-        .table(&["VERSION", "STATE", "INSTANCES", &format!("IN VERSION {}", plan.version)], rows)?;
-    let cancelled = plan.rows.iter().map(|row| row.tasks_cancelled).sum();
-    let started = plan.rows.iter().map(|row| row.tasks_started).sum();
-    if cancelled > 0 || started > 0 {
-        let cancelled = pluralize(cancelled, "task", "tasks");
-        let started = number(started);
-        context
-            .output
-            .line(&format!("\nThe migration would cancel {cancelled} and start {started}."))?;
-    }
+    warn_about_refusals(machine, sum);
     Ok(())
+}
+
+fn cells(row: &MigrationRow) -> Vec<String> {
+    let to = row.to.as_deref().unwrap_or("(refused)");
+    let mut cells =
+        vec![row.version.to_string(), row.state.clone(), number(row.instances), to.to_owned()];
+    let ItemCounts { kept, changed, cancelled, started } = row.items;
+    let cell = |count| if row.to.is_some() { number(count) } else { String::new() };
+    cells.extend([kept, changed, cancelled, started].map(cell));
+    cells
+}
+
+/// Names the first refused instance of each old version and state, with its reason.
+pub(crate) fn warn_about_refusals(machine: &str, sum: &MigrationStep) {
+    for row in &sum.rows {
+        let Some(refusal) = &row.refusal else { continue };
+        warn(&escape(&format!(
+            "{machine}/{} in {} cannot go from version {} to {}: {}",
+            refusal.id, row.state, row.version, sum.version, refusal.detail
+        )));
+    }
+}
+
+fn ways_forward(plan: &MigrationStep) -> String {
+    let needs = |option| {
+        plan.rows.iter().filter_map(|row| row.refusal.as_ref()).any(|it| it.allowed_by == option)
+    };
+    let ways = [
+        (needs(None), "apply a version whose `migrate` section handles these instances"),
+        (plan.moved > 0, "--skip-refused migrates only the others"),
+        (
+            needs(Some(MigrationOverride::AllowRestart)),
+            "--allow-restart accepts that work is repeated",
+        ),
+        (needs(Some(MigrationOverride::AllowDrop)), "--allow-drop accepts that work is dropped"),
+    ];
+    let ways: Vec<_> = ways.into_iter().filter_map(|(helps, way)| helps.then_some(way)).collect();
+    ways.join("; ")
 }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use quorate_api::migration::MigrationPlan;
 use quorate_client::Client;
 use quorate_machine::{Definition, Field, TaskDefinition};
 
@@ -11,13 +10,17 @@ use crate::context::all_definitions;
 use crate::error::CliError;
 use crate::output::stderr::warn;
 
-/// Warns about each such change on the way of the instances in `plan` to the newest version.
-pub(crate) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<(), CliError> {
-    let mut pending: BTreeSet<u64> = plan.rows.iter().map(|row| row.version).collect();
+/// Warns about each such change on the way from these `versions` to the newest.
+pub(crate) async fn warn_about(
+    client: &Client,
+    machine: &str,
+    versions: impl IntoIterator<Item = u64>,
+) -> Result<(), CliError> {
+    let mut pending = BTreeSet::from_iter(versions);
     if pending.is_empty() {
         return Ok(());
     }
-    let definitions = all_definitions(client, &plan.machine).await?;
+    let definitions = all_definitions(client, machine).await?;
     while let Some(version) = pending.pop_first() {
         // As in the cluster: the newest version that names this one, or else the next.
         let mut newer = definitions.values().filter(|it| it.version() > version);
@@ -28,19 +31,17 @@ pub(crate) async fn warn_about(client: &Client, plan: &MigrationPlan) -> Result<
         for field in old.context() {
             let Some(loss) = loss(field, version, new) else { continue };
             warn(&format!(
-                "migrating {} from version {version} to {} {loss}; to keep its values, first apply \
+                "migrating {machine} from version {version} to {} {loss}; to keep its values, first apply \
                  a version with `migrate.from = {version}` that reads it in `migrate.assign`",
-                plan.machine,
                 new.version(),
             ));
         }
         for task in old.tasks() {
             let Some(field) = new_output_field(task, new) else { continue };
             warn(&format!(
-                "migrating {} from version {version} to {} keeps open `{}` tasks with their old \
-                 input, but their output then needs a new or changed field `{}`; update the workers \
+                "migrating {machine} from version {version} to {} keeps open `{}` tasks, \
+                 but their output then needs a new or changed field `{}`; update the workers \
                  first, or let those tasks finish",
-                plan.machine,
                 new.version(),
                 task.name,
                 field.name,

@@ -56,7 +56,7 @@ pub(super) async fn list(context: &mut Context, args: ListArgs) -> Result<Exit, 
             task.id.to_string(),
             task.task.clone(),
             task.instance.clone(),
-            task.status.as_str().to_owned(),
+            describe_status(task),
             format!("{} of {}", task.attempt, task.max_attempts),
             task.error.as_ref().map(describe_error).unwrap_or_default(),
         ]
@@ -83,7 +83,8 @@ pub(crate) fn print_task(output: &mut Output, task: &Task) -> Result<(), CliErro
     let fields = [
         ("id", Some(task.id.to_string())),
         ("invoked by", Some(in_state(&task.instance, &task.state))),
-        ("status", Some(task.status.as_str().to_owned())),
+        ("version", Some(task.version.to_string())),
+        ("status", Some(describe_status(task))),
         ("attempt", Some(format!("{} of {}", task.attempt, task.max_attempts))),
         ("key", task.key.clone()),
         ("priority", (task.priority != 0).then(|| task.priority.to_string())),
@@ -116,6 +117,11 @@ pub(crate) fn print_task(output: &mut Output, task: &Task) -> Result<(), CliErro
         }
     }
     Ok(())
+}
+
+fn describe_status(task: &Task) -> String {
+    let status = task.status.as_str();
+    if task.suspect { format!("{status} (suspect)") } else { status.to_owned() }
 }
 
 /// Adds the invoking state to a name. The path of the top level is empty.

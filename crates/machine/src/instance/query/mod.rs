@@ -68,6 +68,7 @@ impl Database {
             hash: latest.hash().to_string(),
             description: latest.description().map(str::to_owned),
             instances: self.population(machine).total(),
+            outdated: self.population(machine).outdated(),
             built_in: latest.name() == BUILT_IN && latest.version() == 1,
         }
     }

@@ -48,14 +48,19 @@ async fn instances_move_to_a_new_version_in_steps() {
     }
     let next = JOB.replace("Queued", "Waiting").replace("version = 1", "version = 2");
     cluster.define("job", &next).await;
-    let plan = cluster.get("/v1/machines/job/migration").await.1;
-    assert_eq!(plan["rows"][0]["error"], "version 2 has no state \"Queued\"", "{plan}");
+    let plan = cluster.post("/v1/machines/job/migration", r#"{"dry_run":true}"#).await.1;
+    let detail = r#"version 2 has no state "Queued"; map it in `migrate.states`"#;
+    assert_eq!(
+        plan["rows"][0]["refusal"],
+        json!({ "id": "0", "code": "no_transition", "detail": detail })
+    );
+    assert_eq!(cluster.get("/v1/machines").await.1["machines"][0]["outdated"], 5);
     let with = next.replace("version = 2", "version = 3")
         + "[migrate]\nfrom = 1\nstates.Queued = \"Waiting\"\n";
     cluster.define("job", &with).await;
-    let plan = cluster.get("/v1/machines/job/migration").await.1;
+    let plan = cluster.post("/v1/machines/job/migration", r#"{"dry_run":true}"#).await.1;
     assert_eq!((&plan["version"], &plan["rows"][0]["to"]), (&json!(3), &json!("Waiting")));
-    let (status, moved) = cluster.post("/v1/machines/job/migration", "").await;
+    let (status, moved) = cluster.post("/v1/machines/job/migration", "{}").await;
     assert_eq!(
         (status, &moved["moved"], &moved["cursor"]),
         (200, &json!(5), &Value::Null),
@@ -125,8 +130,12 @@ async fn deletions_and_migrations_have_preconditions() {
     let stale = etag().await;
     cluster.define("job", &JOB.replace("version = 1", "version = 2")).await;
 
-    cluster.fails(post("/v1/machines/job/migration?version=1", ""), 409, "version_conflict").await;
-    assert_eq!(cluster.post("/v1/machines/job/migration?version=2", "").await.1["moved"], 1);
+    let migration = "/v1/machines/job/migration";
+    for body in [r#"{"where":"ctx.missing"}"#, r#"{"limit":0}"#, r#"{"cursor":"x"}"#] {
+        cluster.fails(post(migration, body), 400, "invalid_argument").await;
+    }
+    cluster.fails(post(migration, r#"{"version":1}"#), 409, "version_conflict").await;
+    assert_eq!(cluster.post(migration, r#"{"version":2}"#).await.1["moved"], 1);
 
     for (etag, expected) in [("x".to_owned(), 400), (stale, 409), (etag().await, 200)] {
         let path = format!("{instance}?force=true&reason=test&etag={etag}");

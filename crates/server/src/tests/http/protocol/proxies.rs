@@ -191,8 +191,8 @@ async fn a_write_without_a_body_needs_no_content_type_unless_a_browser_sends_it(
     let delete = delete("/v1/machines/lifecycle/instances/a?force=true&reason=test");
     assert_eq!(cluster.check(delete).await.1["outcome"], "deleted");
 
-    let migrate = get("/v1/machines/lifecycle/migration").method("POST");
-    assert_eq!(cluster.check(migrate.clone()).await.0, 200);
-    let from_page = migrate.header("origin", "https://evil.example");
+    let resume = get("/v1/machines/lifecycle/resume").method("POST");
+    assert_eq!(cluster.check(resume.clone()).await.0, 200);
+    let from_page = resume.header("origin", "https://evil.example");
     assert_eq!(cluster.check(from_page).await.0, 415);
 }

@@ -1,0 +1,82 @@
+//! `quorate migrate`, and the retry that follows a correction.
+
+use tempfile::TempDir;
+
+use crate::documentation::shell;
+use crate::support::dev::Dev;
+use crate::support::run::{Run, write};
+
+struct Payroll {
+    dev: Dev,
+    dir: TempDir,
+}
+
+impl Payroll {
+    /// Has the instance `payroll/a`, which is in a state that invokes `invoke`.
+    fn start(invoke: &str) -> Payroll {
+        let dir = tempfile::tempdir().expect("a directory");
+        let payroll = Payroll { dev: Dev::start(1, &dir.path().join("data")), dir };
+        payroll.apply(1, invoke);
+        payroll.run("create payroll/a").check(0, &[]);
+        payroll.run("propose payroll/a go").check(0, &[]);
+        payroll
+    }
+
+    fn apply(&self, version: u64, invoke: &str) {
+        let text = format!(
+            "format = 1\nmachine = 'payroll'\nversion = {version}\ninitial = 'Draft'
+            states.Draft.on.go = 'Paying'\nstates.Paying.invoke = {{ {invoke} }}"
+        );
+        write(self.dir.path(), "payroll.toml", text);
+        self.run("apply payroll.toml").check(0, &[]);
+    }
+
+    fn run(&self, command: &str) -> Run {
+        shell(&format!("quorate {command}"), self.dir.path(), &self.dev.endpoints)
+    }
+}
+
+#[test]
+fn a_refused_migration_changes_nothing_and_names_the_ways_forward() {
+    let payroll = Payroll::start("task = 'pay', forEach = '3', input.n = 'item'");
+    for id in ["b", "c", "d"] {
+        payroll.run(&format!("create payroll/{id}")).check(0, &[]);
+    }
+    payroll.apply(2, "task = 'wire', forEach = '4', input.n = 'item'");
+    let migrate = |flags: &str| payroll.run(&format!("migrate payroll {flags}"));
+    let refusal = [
+        "out:(refused)",
+        r#"err:payroll/a in Paying cannot go from version 1 to 2: the work of "pay""#,
+        "err:nothing was changed",
+        "err:--skip-refused",
+        "err:--allow-restart",
+    ];
+    for flags in ["--dry-run", "", "--allow-drop"] {
+        migrate(flags).check(3, &refusal);
+    }
+    migrate("--skip-refused --dry-run").check(0, &["out:Would migrate 3 instances"]);
+    migrate(r#"--where 'state == "Drafd"'"#).check(2, &[r#"err:did you mean "Draft""#]);
+    migrate(r#"--where 'state == "Draft"' --limit 1"#).check(0, &["out:Migrated 1 instance "]);
+    migrate("--skip-refused").check(0, &["out:Migrated 2 instances", "err:payroll/a"]);
+
+    let done = migrate("--allow-restart -o json").check(0, &[]).json();
+    let items = &done["rows"][0]["items"];
+    assert_eq!([&done["moved"], &items["cancelled"], &items["started"]], [1, 3, 4]);
+}
+
+#[test]
+fn a_retry_shows_the_input_that_a_migration_has_corrected() {
+    let payroll = Payroll::start("task = 'pay', input.cents = '20'");
+    payroll.run("task run payroll/pay --max-tasks 1 -- sh -c 'exit 65'").check(0, &[]);
+    payroll.apply(2, "task = 'pay', input.cents = '2000'");
+    payroll.run("migrate payroll").check(0, &[]);
+    let change = [
+        "out:1 task gets a new input",
+        r#"out:before: {"cents":20}"#,
+        r#"out:after:  {"cents":2000}"#,
+    ];
+    for (flags, version) in [("--dry-run", 1), ("", 2)] {
+        payroll.run(&format!("incident retry payroll --all {flags}")).check(0, &change);
+        assert_eq!(payroll.run("get payroll/a -o json").json()["tasks"][0]["version"], version);
+    }
+}

@@ -302,3 +302,18 @@ fn warns_of_a_comparison_of_state_with_what_is_no_leaf() {
     ];
     assert_eq!(hints, expected);
 }
+
+#[test]
+fn each_renamed_invocation_needs_a_successor_of_its_own() {
+    for (renames, message) in [
+        ("a = 'pai'", r#"unknown invocation "pai""#),
+        ("a = 'pay', b = 'pay'", r#"two invocations are renamed to "pay""#),
+    ] {
+        let source = format!(
+            "format = 1\nmachine = 'm'\nversion = 2\ninitial = 'A'\nstates.A.invoke.task = 'pay'
+            migrate = {{ from = 1, invocations = {{ {renames} }} }}"
+        );
+        let errors = quorate_definition::parse(&source, quorate_definition::Format::Toml).errors;
+        assert_eq!(errors[0].message, message);
+    }
+}

@@ -2,7 +2,9 @@
 //!
 //! Work is measured in allocated bytes and in log entries, which do not depend on the host.
 
-use quorate_machine::{Command, DefineOutcome, Limits, ProposeCommand, Reply, StorageChange};
+use quorate_machine::{
+    Command, DefineOutcome, Limits, MigrateCommand, ProposeCommand, Reply, StorageChange,
+};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::json;
 
@@ -57,8 +59,7 @@ fn large_machine(name: &str) -> String {
 fn define_large_machines(driver: &mut Driver, prefix: &str) -> usize {
     let is_added = |number: &usize| {
         let large = definition(&large_machine(&format!("{prefix}{number}")));
-        let define =
-            Command::Define { canonical_json: large.canonical_json().into(), hash: large.hash() };
+        let define = Command::force_define(&large);
         matches!(driver.apply(&define), Reply::Defined(it) if it.outcome == DefineOutcome::New)
     };
     (0..).take_while(is_added).take(40).count()
@@ -243,7 +244,7 @@ fn a_migration_fails_rather_than_lose_a_value_that_is_too_large_as_json() {
         migrate = { from = 1, context.text.type = "json", assign.copy = "ctx.text" }
     "#;
     driver.define(&machine("m", body).replace("version = 1", "version = 2"));
-    let reply = driver.apply(&Command::Migrate { machine: "m".into(), after: None, version: None });
+    let reply = driver.apply(&Command::Migrate(MigrateCommand::new("m")));
     assert!(matches!(&reply, Reply::Migrated(it) if it.failed == 1), "{reply:?}");
 }
 

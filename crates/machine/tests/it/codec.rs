@@ -4,17 +4,19 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_api::bulk::BulkCounts;
 use quorate_api::incident::{IncidentFilter, WorkKind};
+use quorate_api::migration::ItemCounts;
 use quorate_api::outcome::{Outcome, Rejection};
 use quorate_api::proposal::Expect;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::{
     AccessChange, BulkAction, BulkCommand, BulkReply, CheckError, Command, Committed, Created,
-    DefineOutcome, Defined, Definition, Deleted, DeliveryFailure, Etag, EvalError, EvalErrorKind,
-    EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource, Hash, Ignored,
-    InstanceState, Kind, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES, MAX_TRANSACTION_STEPS,
-    Migrated, Position, Principal, ProposeCommand, PublicKey, Reason, Rejected, Remedy,
-    RepairCommand, Repaired, Reply, Requester, SignatureError, SignedProposal, TableChanged,
-    TableOutcome, TimeZones, Transacted, Trigger, WebhookChange, WebhookSettings, task,
+    DefineCommand, DefineOutcome, Defined, Definition, Deleted, DeliveryFailure, Etag, EvalError,
+    EvalErrorKind, EventFilter, FailureKind, FieldError, FieldErrorKind, FieldSource, Hash,
+    Ignored, InstanceState, Kind, LogPosition, MAX_DATA_BYTES, MAX_DEFINITION_BYTES,
+    MAX_TRANSACTION_STEPS, MigrateCommand, Migrated, MigratedGroup, Position, Principal,
+    ProposeCommand, PublicKey, Reason, Rejected, Remedy, RepairCommand, Repaired, Reply, Requester,
+    SignatureError, SignedProposal, TableChanged, TableOutcome, TimeZones, Transacted, Trigger,
+    WebhookChange, WebhookSettings, task,
 };
 use quorate_replica::state_machine::Codec;
 
@@ -72,10 +74,7 @@ fn commands() -> Vec<Command> {
         webhook(WebhookChange::Redelivered { generation: 4, event: position, failure })
     };
     vec![
-        Command::Define {
-            canonical_json: definition.canonical_json().to_owned(),
-            hash: definition.hash(),
-        },
+        Command::force_define(&definition),
         Command::Create { machine: "job".to_owned(), id: "ä".to_owned(), context: None },
         Command::Propose(proposal(Trigger::Event("start".to_owned()))),
         Command::Propose(bare),
@@ -125,8 +124,11 @@ fn commands() -> Vec<Command> {
             data: Some("{}".into()),
             roles: Some(vec!["a".into()]),
         }),
-        Command::Drop { machine: "job".into() },
-        Command::Migrate { machine: "job".into(), after: Some("1 2 a".into()), version: None },
+        Command::Drop { machine: "job".into(), force: true },
+        Command::Migrate(MigrateCommand {
+            after: Some("0-0-1-2-0".into()),
+            ..MigrateCommand::new("job")
+        }),
         Command::AccessBy {
             change: AccessChange::Revoke { name: "bob".into() },
             requester: Requester {
@@ -170,7 +172,13 @@ fn commands() -> Vec<Command> {
             force: false,
             etag: Some(Etag(Position { epoch: 9, log: position })),
         },
-        Command::Migrate { machine: "job".into(), after: None, version: Some(2) },
+        Command::Migrate(MigrateCommand {
+            version: Some(2),
+            condition: Some("true".into()),
+            limit: Some(3),
+            allow_drop: true,
+            ..MigrateCommand::new("job")
+        }),
     ]
     .into_iter()
     .chain(task_commands())
@@ -213,6 +221,12 @@ fn task_commands() -> impl Iterator<Item = Command> {
             }),
         },
         Operation::Identify,
+        Operation::Pause(true),
+        Operation::Retry {
+            task: Some("work".into()),
+            ids: Some(vec![quorate_api::task::TaskId { number: 1, epoch: 2 }]),
+            cursor: Some(3),
+        },
     ];
     let command = |operation| task::TaskCommand { machine: "job".into(), cluster: 9, operation };
     operations.into_iter().map(command).map(Command::Task)
@@ -263,12 +277,14 @@ fn repair_reply() -> Reply {
     Reply::Repaired(Repaired {
         repaired: 2,
         failed: (1..).zip(failures).collect(),
+        new_inputs: 1,
+        new_input_ids: vec![4],
         cursor: Some(3..9),
     })
 }
 
 /// The enums of the API are stored by the numbers of their variants, so all of those are pinned.
-fn task_replies() -> [Reply; 3] {
+fn task_replies() -> [Reply; 4] {
     use ReportStatus::*;
     use task::{Failure, TaskReply};
     let results =
@@ -295,6 +311,11 @@ fn task_replies() -> [Reply; 3] {
             [LeaseStatus::Held, LeaseStatus::Cancelled, LeaseStatus::Lost].map(renewal).into(),
         ),
         TaskReply::Done,
+        TaskReply::Retried(task::RetryStep {
+            retried: 1,
+            skipped: vec![(2, Some(quorate_api::task::TaskStatus::Failed))],
+            cursor: Some(3),
+        }),
     ];
     replies.map(Reply::Task)
 }
@@ -388,7 +409,16 @@ fn replies() -> Vec<Reply> {
         allowed: Some(vec![text("start")]),
     };
     let defined = |outcome| {
-        Reply::Defined(Defined { outcome, machine: text("job"), version, hash, index, term })
+        Reply::Defined(Defined {
+            outcome,
+            machine: text("job"),
+            version,
+            created: vec![true],
+            breaks: 1,
+            warnings: 2,
+            index,
+            term,
+        })
     };
     let rejected = |reason, instance| {
         Reply::Rejected(Rejected { machine: text("job"), reason, instance, index, term })
@@ -491,6 +521,9 @@ fn replies() -> Vec<Reply> {
         defined(DefineOutcome::Full { max_bytes: 9 }),
         defined(DefineOutcome::ShareReached { held: 3 }),
         defined(DefineOutcome::TooManyStatesInUse),
+        defined(DefineOutcome::Incompatible),
+        defined(DefineOutcome::TooExpensive),
+        rejected(Reason::Needed { versions: 1, messages: 2 }, None),
         Reply::Transacted(Transacted {
             replies: vec![replies[12].clone()],
             failed: Some(0),
@@ -510,7 +543,15 @@ fn replies() -> Vec<Reply> {
             version,
             moved: 5,
             failed: 1,
-            failure: Some((text("7"), failure)),
+            groups: [Ok(text("B")), Err((text("7"), failure.reason))]
+                .map(|outcome| MigratedGroup {
+                    version: 1,
+                    state: text("A"),
+                    outcome,
+                    instances: 5,
+                    items: ItemCounts { kept: 4, changed: 3, cancelled: 2, started: 1 },
+                })
+                .into(),
             next: Some(text("1 ")),
             index,
             term,
@@ -590,7 +631,7 @@ fn extra_and_missing_bytes_are_refused() {
 
 #[test]
 fn decoding_a_transaction_is_bounded() {
-    let step = Command::Drop { machine: "job".into() };
+    let step = Command::Drop { machine: "job".into(), force: true };
     let decode = |steps| Command::decode(&encoded(&Command::Transact(steps)).into());
     assert!(decode(vec![step.clone(); MAX_TRANSACTION_STEPS]).is_ok());
     assert!(decode(vec![step.clone(); MAX_TRANSACTION_STEPS + 1]).is_err());
@@ -621,9 +662,11 @@ fn check_rejects_invalid_commands() {
         id: id.to_owned(),
         context: None,
     };
-    let define = |bytes: usize| Command::Define {
-        canonical_json: "x".repeat(bytes),
-        hash: Definition::lifecycle().hash(),
+    let define = |bytes: usize| {
+        let mut command = DefineCommand::new([&Definition::lifecycle(); 2], false);
+        command.definitions[0].canonical_json = "x".repeat(bytes - 1);
+        command.definitions[1].canonical_json = "x".to_owned();
+        Command::Define(command)
     };
     let object = |bytes: usize| format!("{{\"a\":\"{}\"}}", "x".repeat(bytes - 8));
     for (command, expected) in [
@@ -659,7 +702,7 @@ fn check_rejects_invalid_commands() {
         (define(MAX_DEFINITION_BYTES), "ok"),
         (
             define(MAX_DEFINITION_BYTES + 1),
-            "too large: definition is too large: 1048577 bytes (limit 1048576)",
+            "too large: deployment is too large: 1048577 bytes (limit 1048576)",
         ),
     ] {
         let summary = match command.check() {

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use quorate_api::incident::Repaired;
 use quorate_api::proposal::Expect;
 use quorate_machine::{
-    Command, DefineOutcome, Definition, Format, Limits, Migrated, ProposeCommand, Registry,
-    Rejected, RepairCommand, Reply, StorageChange, Transacted, Trigger, parse,
+    Command, DefineOutcome, Definition, Format, Limits, MigrateCommand, Migrated, MigratedGroup,
+    ProposeCommand, Reason, Registry, RepairCommand, Reply, StorageChange, Transacted, Trigger,
+    parse,
 };
 use quorate_raft::types::{EntryId, Index, Term};
 use quorate_replica::request::RequestId;
@@ -51,6 +52,28 @@ impl Driver {
         let context = self.next_entry();
         let command: Command = round_trip(command);
         round_trip(&self.registry.apply(&context, command))
+    }
+
+    /// Carries out one step of a migration.
+    pub(crate) fn migrate(&mut self, command: MigrateCommand) -> Migrated {
+        match self.apply(&Command::Migrate(command)) {
+            Reply::Migrated(migrated) => migrated,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the groups of all steps of a dry run.
+    pub(crate) fn plan_migration(&mut self, machine: &str) -> Vec<MigratedGroup> {
+        let mut command = MigrateCommand { dry_run: true, ..MigrateCommand::new(machine) };
+        let mut groups = Vec::new();
+        loop {
+            let step = self.migrate(command.clone());
+            groups.extend(step.groups);
+            command.after = step.next;
+            if command.after.is_none() {
+                return groups;
+            }
+        }
     }
 
     /// Handles all expired timeouts by calling `wake` repeatedly, as a node does. Returns the
@@ -142,9 +165,7 @@ impl Driver {
 
     pub(crate) fn define(&mut self, toml: &str) -> String {
         let definition = definition(toml);
-        let canonical_json = definition.canonical_json().to_owned();
-        let hash = definition.hash();
-        summary(&self.apply(&Command::Define { canonical_json, hash }))
+        summary(&self.apply(&Command::force_define(&definition)))
     }
 }
 
@@ -201,6 +222,8 @@ pub(crate) fn summary(reply: &Reply) -> String {
                 DefineOutcome::UnknownOldState { state, version } => {
                     format!("version {version} has no state {state}")
                 }
+                DefineOutcome::Incompatible => "incompatible".to_owned(),
+                DefineOutcome::TooExpensive => "too expensive".to_owned(),
                 DefineOutcome::Invalid => "invalid".to_owned(),
                 DefineOutcome::LimitReached { max_definitions } => {
                     format!("limit {max_definitions} reached")
@@ -235,9 +258,9 @@ pub(crate) fn summary(reply: &Reply) -> String {
         Reply::Bulk(bulk) => format!("{:?}", bulk.counts),
         Reply::Dropped { .. } => "dropped".to_owned(),
         Reply::Migrated(migrated) => {
-            let why = |(id, rejected): &(String, Rejected)| format!("; {id}: {}", rejected.reason);
-            let Migrated { version, moved, failed, failure, .. } = migrated;
-            let why = failure.as_ref().map(why).unwrap_or_default();
+            let why = |(id, reason): &(String, Reason)| format!("; {id}: {reason}");
+            let Migrated { version, moved, failed, .. } = migrated;
+            let why = migrated.failure().map(why).unwrap_or_default();
             format!("{moved} in version {version}, {failed} not{why}")
         }
         Reply::Transacted(Transacted { replies, failed, .. }) => {

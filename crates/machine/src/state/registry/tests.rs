@@ -34,8 +34,7 @@ fn define(version: u64, extra_field: &str) -> Command {
         "#
     );
     let definition = parse(&text, Format::Toml).definition.unwrap();
-    let canonical_json = definition.canonical_json().to_owned();
-    Command::Define { canonical_json, hash: definition.hash() }
+    Command::force_define(&definition)
 }
 
 fn propose(event: &str) -> Command {
@@ -67,10 +66,8 @@ fn the_cost_of_a_chart_that_never_rests_is_bounded() {
          [states.A]\non.go = 'Deep'\n{after}"
     );
     let definition = parse(&text, Format::Toml).definition.unwrap();
-    let canonical_json = definition.canonical_json().to_owned();
-    let hash = definition.hash();
     let registry = &mut Registry::new();
-    apply(registry, Command::Define { canonical_json, hash });
+    apply(registry, Command::force_define(&definition));
     apply(registry, Command::Create { machine: "m".into(), id: "1".into(), context: None });
     let (reply, cost) = apply(registry, propose("go"));
     assert!(matches!(reply, Reply::Rejected(_)), "{reply:?}");
@@ -97,7 +94,7 @@ fn costs_are_stable() {
         propose("go"),
         propose("stop"),
         Command::Transact(vec![propose("go"); 2]),
-        Command::Migrate { machine: "m".into(), after: None, version: None },
+        Command::Migrate(crate::MigrateCommand::new("m")),
         Command::Delete { machine: "m".into(), id: "1".into(), force: true, etag: None },
     ]
     .map(|command| apply(registry, command).1);

@@ -1,6 +1,6 @@
 //! Tests of the limits on the memory and CPU time that commands can use.
 
-use quorate_machine::{BulkCommand, Command, Definition, Limits, Reply};
+use quorate_machine::{BulkCommand, Command, Definition, Limits, MigrateCommand, Reply};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, driver};
@@ -110,7 +110,7 @@ fn each_principal_gets_half_of_the_definitions_that_are_left() {
     let bytes = snapshot_bytes(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(fill(&mut driver, "ann for cy", "c"), "c 1: share of 8 reached");
-    driver.apply(&Command::Drop { machine: "a".to_owned() });
+    driver.apply(&Command::Drop { machine: "a".to_owned(), force: true });
     assert_eq!(fill(&mut driver, "ann", "c"), "c 7: share of 6 reached");
 }
 
@@ -123,7 +123,7 @@ fn definitions_have_a_total_size() {
     assert_eq!(driver.define(ORDER), "order 1: new");
     let second = ORDER.replace("version = 1", "version = 2");
     assert_eq!(driver.define(&second), format!("order 2: limit of {bytes} bytes reached"));
-    driver.apply(&Command::Drop { machine: "order".to_owned() });
+    driver.apply(&Command::Drop { machine: "order".to_owned(), force: true });
     assert_eq!(driver.define(&second), "order 2: new");
 }
 
@@ -156,7 +156,7 @@ fn fields_are_not_converted_beyond_the_size_limit() {
         driver.define(&source(2, &body));
         let memory = allocation_counter::measure(|| {
             driver.apply(&create("new"));
-            driver.apply(&Command::Migrate { machine: "m".to_owned(), after: None, version: None });
+            driver.apply(&Command::Migrate(MigrateCommand::new("m")));
         });
         assert!(memory.bytes_max < 2 << 20, "{} bytes for {body}", memory.bytes_max);
     }

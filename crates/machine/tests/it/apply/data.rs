@@ -1,6 +1,6 @@
 //! Structured values, times and doubles: stored, assigned, indexed and migrated.
 
-use quorate_machine::{Command, Filter, Limits, Registry};
+use quorate_machine::{Command, Filter, Limits, MigrateCommand, Registry};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
@@ -39,11 +39,7 @@ fn find(driver: &Driver, condition: &str) -> String {
 }
 
 fn migrate(driver: &mut Driver) -> String {
-    summary(&driver.apply(&Command::Migrate {
-        machine: "m".to_owned(),
-        after: None,
-        version: None,
-    }))
+    summary(&driver.apply(&Command::Migrate(MigrateCommand::new("m"))))
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Edge cases of timeouts, transactions and migrations, each of which the other tests once
 //! missed.
 
-use quorate_machine::{Command, Format, Limits, ProposeCommand, Trigger, parse};
+use quorate_machine::{Command, Format, Limits, MigrateCommand, ProposeCommand, Trigger, parse};
 
 use crate::apply::contexts::MINUTE_MS;
 use crate::support::{Driver, propose, summary};
@@ -85,7 +85,7 @@ fn a_migration_into_a_final_state_starts_its_retention_and_keeps_the_age() {
     driver.clock_offset_ms += MINUTE_MS;
     let machine = "plan".to_owned();
     assert_eq!(
-        summary(&driver.apply(&Command::Migrate { machine, after: None, version: None })),
+        summary(&driver.apply(&Command::Migrate(MigrateCommand::new(machine)))),
         "1 in version 2, 0 not"
     );
     let now = driver.registry.instance("plan", "1").unwrap();
@@ -120,13 +120,7 @@ fn migration_rules_apply_only_to_their_from_version() {
     driver.define(&version(2, rules));
     driver.line("create bill/2");
     driver.define(&version(3, rules));
-    let mut migrate = || {
-        summary(&driver.apply(&Command::Migrate {
-            machine: "bill".to_owned(),
-            after: None,
-            version: None,
-        }))
-    };
+    let mut migrate = || summary(&driver.apply(&Command::Migrate(MigrateCommand::new("bill"))));
     assert_eq!(migrate(), "2 in version 3, 0 not");
     let n = |driver: &Driver, id: &str| {
         driver.registry.instance("bill", id).unwrap().context["n"].clone()
@@ -134,11 +128,11 @@ fn migration_rules_apply_only_to_their_from_version() {
     assert_eq!((n(&driver, "1"), n(&driver, "2")), (300.into(), 3.into()));
     // A dry run of the migration must detect a context value that the new version does not allow.
     driver.define(&version(4, "").replace("max = 500", "max = 299"));
-    let plan = driver.registry.migration("bill", 0, None).unwrap().rows;
-    let error = plan[0].error.as_deref().unwrap();
+    let (id, reason) = driver.plan_migration("bill").remove(0).outcome.unwrap_err();
+    assert_eq!(id, "1");
     assert!(
-        error.starts_with("1: cannot migrate: ctx.n must be at most 299") && plan[0].to.is_some(),
-        "{error}"
+        reason.to_string().starts_with("cannot migrate: ctx.n must be at most 299"),
+        "{reason}"
     );
 }
 

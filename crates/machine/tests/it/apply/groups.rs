@@ -7,7 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_machine::task::{Operation, TaskCommand};
-use quorate_machine::{BulkCommand, Command, Limits, Registry, Reply};
+use quorate_machine::{BulkCommand, Command, Limits, MigrateCommand, Registry, Reply};
 use quorate_raft::entry::{Entry, Payload};
 use quorate_raft::level::Level;
 use quorate_raft::types::EntryId;
@@ -77,8 +77,7 @@ impl Node {
 
 fn define(text: &str) -> Command {
     let definition = definition(text);
-    let canonical_json = definition.canonical_json().to_owned();
-    Command::Define { canonical_json, hash: definition.hash() }
+    Command::force_define(&definition)
 }
 
 fn define_large(version: u64) -> Command {
@@ -103,7 +102,7 @@ fn bulk(event: &str) -> Command {
 }
 
 fn migrate() -> Command {
-    Command::Migrate { machine: "m".into(), after: None, version: None }
+    Command::Migrate(MigrateCommand::new("m"))
 }
 
 fn create(machine: &str, id: usize) -> Command {
@@ -152,7 +151,7 @@ fn a_command_with_a_budget_of_its_own_ends_its_entry() {
     let mut node = Node::new();
     for command in [
         define("format = 1\nmachine = 'other'\nversion = 1\ninitial = 'A'\n[states.A]"),
-        Command::Drop { machine: "other".into() },
+        Command::Drop { machine: "other".into(), force: true },
         bulk("touch"),
         migrate(),
         Command::Task(TaskCommand {

@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use quorate_machine::{BulkAction, BulkCommand, Command, Filter, Limits, Migrated, Reply, Trigger};
+use quorate_machine::{
+    BulkAction, BulkCommand, Command, Filter, Limits, MigrateCommand, Migrated, Reply, Trigger,
+};
 use serde_json::json;
 
 use crate::apply::contexts::MINUTE_MS;
@@ -47,10 +49,7 @@ fn bulk(condition: Option<&str>, data: Option<String>) -> Command {
 }
 
 fn migrate(driver: &mut Driver, after: Option<String>) -> Migrated {
-    match driver.apply(&Command::Migrate { machine: "m".to_owned(), after, version: None }) {
-        Reply::Migrated(migrated) => migrated,
-        other => panic!("{other:?}"),
-    }
+    driver.migrate(MigrateCommand { after, ..MigrateCommand::new("m") })
 }
 
 /// A machine in which `events` events lead from A to A. Each declares a payload, and only the last
@@ -173,8 +172,8 @@ fn a_migration_pays_for_each_version_that_it_passes() {
     // A chain that is too long for one entry fails, and a version with `migrate.from` is the
     // shortcut.
     (101..=1_000).for_each(|version| define(&mut driver, version, &body));
-    let (_, failure) = migrate(&mut driver, None).failure.unwrap();
-    assert_eq!(failure.reason.code().as_str(), "cost_exceeded");
+    let (_, reason) = migrate(&mut driver, None).failure().unwrap().clone();
+    assert_eq!(reason.code().as_str(), "cost_exceeded");
     define(&mut driver, 1_001, &format!("{body}[migrate]\nfrom = 1"));
     assert_eq!(migrate(&mut driver, None).moved, 20 - batch.moved);
 }
@@ -232,17 +231,13 @@ fn a_list_by_age_merges_many_states() {
 }
 
 #[test]
-fn a_migration_plan_through_many_versions_comes_in_pages() {
+fn the_reply_to_a_migration_of_many_states_stays_small() {
     let mut driver = spread(150);
-    (2..=100).for_each(|version| define(&mut driver, version, &states(150)));
-    let first = driver.registry.migration("m", 0, None).unwrap();
-    assert!(first.rows.len() < 150);
-    let second = driver.registry.migration("m", 0, first.cursor.as_deref()).unwrap();
-    assert_eq!(second.cursor, None);
-    let rows: Vec<_> = first.rows.iter().chain(&second.rows).collect();
-    assert_eq!(rows.len(), 150);
-    assert!(rows.is_sorted_by(|a, b| a.state < b.state));
-    assert!(rows.iter().all(|row| row.to.as_ref() == Some(&row.state) && row.error.is_none()));
+    define(&mut driver, 2, &states(150));
+    let groups = driver.plan_migration("m");
+    assert_eq!(groups.len(), 150);
+    assert!(groups.iter().all(|group| group.outcome.as_ref() == Ok(&group.state)));
+    assert_eq!(migrate(&mut driver, None).groups.len(), 32);
 }
 
 #[test]
@@ -266,7 +261,7 @@ fn each_command_frees_one_definition_of_a_deleted_machine() {
         Arc::downgrade(&driver.registry.definition("m", None).unwrap())
     });
     for left in [3, 2, 1, 0] {
-        driver.apply(&Command::Drop { machine: "m".to_owned() });
+        driver.apply(&Command::Drop { machine: "m".to_owned(), force: true });
         assert_eq!(versions.iter().filter(|version| version.strong_count() > 0).count(), left);
     }
 }

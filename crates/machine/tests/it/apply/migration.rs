@@ -1,7 +1,7 @@
 //! Changes outside of normal transitions: migrations, forced states and the deletion of machines.
 
 use quorate_api::history::HistoryKind;
-use quorate_machine::{Command, Filter, MAX_ID_BYTES, QueryError, Registry, Reply};
+use quorate_machine::{Command, Filter, MAX_ID_BYTES, MigrateCommand, QueryError, Registry, Reply};
 use quorate_replica::state_machine::StateMachine;
 
 use crate::apply::contexts::{MINUTE_MS, ORDER, create, delete, driver, inspect};
@@ -38,11 +38,7 @@ assign.cents = "ctx.amount * 100"
 "#;
 
 fn migrate(driver: &mut Driver) -> String {
-    summary(&driver.apply(&Command::Migrate {
-        machine: "order".to_owned(),
-        after: None,
-        version: None,
-    }))
+    summary(&driver.apply(&Command::Migrate(MigrateCommand::new("order"))))
 }
 
 #[test]
@@ -58,25 +54,15 @@ fn instances_of_older_versions_move_to_the_newest_one() {
         .replace("assign.cents = \"ctx.amount * 100\"", "")
         .replace("version = 3", "version = 2");
     assert_eq!(driver.define(&without), "order 2: new");
-    let rows = driver.registry.migration("order", 0, None).unwrap().rows;
-    let summary: Vec<_> =
-        rows.iter().map(|row| (&*row.state, row.instances, row.to.as_deref())).collect();
-    assert_eq!(summary, [("Cancelled", 1, None), ("New", 2, None)]);
-    assert_eq!(
-        rows[0].error.as_deref(),
-        Some("version 2 adds the field \"cents\" without a default or an assignment")
-    );
     assert_eq!(
         migrate(&mut driver),
         "0 in version 2, 3 not; 1: cannot migrate: ctx.cents is required and must be an integer"
     );
     // Version 3 has `migrate.from = 1`, so instances of version 1 skip version 2.
     assert_eq!(driver.define(NEXT), "order 3: new");
-    let summary = driver.registry.migration("order", 0, None).unwrap().rows;
-    assert_eq!(
-        summary.iter().map(|row| row.to.as_deref()).collect::<Vec<_>>(),
-        [Some("Cancelled"), Some("Open")]
-    );
+    let plan = driver.plan_migration("order");
+    let targets: Vec<_> = plan.iter().map(|it| (it.instances, it.outcome.as_deref())).collect();
+    assert_eq!(targets, [(2, Ok("Open")), (1, Ok("Cancelled"))]);
     assert_eq!(migrate(&mut driver), "3 in version 3, 0 not");
     let moved = driver.registry.instance("order", "1").unwrap();
     assert_eq!((&*moved.state, moved.revision, moved.version), ("Open", 2, 3));
@@ -87,10 +73,7 @@ fn instances_of_older_versions_move_to_the_newest_one() {
     assert_eq!(moved.deadline_ms, Some(since_ms + 60 * MINUTE_MS), "its timer is not restarted");
     let history = driver.registry.history("order", "1", None, 10).unwrap();
     assert_eq!(history.records.last().unwrap().kind, HistoryKind::Migrated { to: "Open".into() });
-    assert_eq!(
-        (migrate(&mut driver), driver.registry.migration("order", 0, None).unwrap().rows.len()),
-        ("0 in version 3, 0 not".to_owned(), 0)
-    );
+    assert_eq!(migrate(&mut driver), "0 in version 3, 0 not");
     let bytes = snapshot_bytes(&driver.registry);
     driver.registry.restore(&mut &bytes[..]).unwrap();
     assert_eq!(snapshot_bytes(&driver.registry), bytes);
@@ -115,13 +98,15 @@ fn an_operator_sets_a_state_by_force() {
 fn a_machine_is_deleted_when_its_last_instance_is_gone() {
     let mut driver = driver();
     create(&mut driver, "1", r#"{"customer":"c1"}"#);
-    let mut drop =
-        |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
+    let mut drop = |machine: &str| {
+        summary(&driver.apply(&Command::Drop { machine: machine.to_owned(), force: true }))
+    };
     assert_eq!(drop("order"), "conflict: cannot delete the machine: it still has 1 instance");
     assert!(drop("lifecycle").starts_with("payload_invalid"));
     delete(&mut driver, "1", true);
-    let mut drop =
-        |machine: &str| summary(&driver.apply(&Command::Drop { machine: machine.to_owned() }));
+    let mut drop = |machine: &str| {
+        summary(&driver.apply(&Command::Drop { machine: machine.to_owned(), force: true }))
+    };
     assert_eq!(
         (drop("order"), drop("order").as_str()),
         ("dropped".to_owned(), "machine_not_found: machine \"order\" not found")
@@ -176,11 +161,7 @@ fn the_new_version_decides_how_long_a_running_timer_lasts() {
             timed(&mut driver, version, state);
             // The definition and the migration take one second each.
             driver.clock_offset_ms += 10 * MINUTE_MS - 2_000;
-            let reply = summary(&driver.apply(&Command::Migrate {
-                machine: "t".to_owned(),
-                after: None,
-                version: None,
-            }));
+            let reply = summary(&driver.apply(&Command::Migrate(MigrateCommand::new("t"))));
             assert_eq!(reply, format!("1 in version {version}, 0 not"));
             let bytes = snapshot_bytes(&driver.registry);
             driver.registry.restore(&mut &bytes[..]).unwrap();
@@ -212,7 +193,7 @@ fn a_timer_that_a_migration_starts_expires_at_once_if_it_fails_to_evaluate() {
     driver.line("create t/1");
     driver.line("propose t/1 go");
     timed(&mut driver, 2, "timeout = \"1 / (ctx.minutes - 30)\"\nonTimeout = \"N\"");
-    driver.apply(&Command::Migrate { machine: "t".to_owned(), after: None, version: None });
+    driver.apply(&Command::Migrate(MigrateCommand::new("t")));
     assert_eq!(driver.registry.instance("t", "1").unwrap().deadline_ms, Some(driver.now_ms() + 1));
 }
 
@@ -230,12 +211,12 @@ fn the_next_batch_continues_after_the_instances_that_failed() {
     driver.line(&format!("propose t/{} go", id(1_000)));
     let without_n = "format = 1\nmachine = \"t\"\nversion = 2\ninitial = \"A\"\n[states.A]";
     assert_eq!(driver.define(without_n), "t 2: new");
-    let mut migrate =
-        |after| match driver.apply(&Command::Migrate { machine: "t".into(), after, version: None })
-        {
-            Reply::Migrated(migrated) => migrated,
-            other => panic!("{other:?}"),
-        };
+    let mut migrate = |after| match driver
+        .apply(&Command::Migrate(MigrateCommand { after, ..MigrateCommand::new("t") }))
+    {
+        Reply::Migrated(migrated) => migrated,
+        other => panic!("{other:?}"),
+    };
     let first = migrate(None);
     assert_eq!((first.moved, first.failed), (0, 1_000));
     let second = migrate(first.next);

@@ -1,6 +1,6 @@
 //! Nested states in filters, counts, limits and migrations.
 
-use quorate_machine::{BulkCommand, Command, EventFilter, Filter, Limits, Reply};
+use quorate_machine::{BulkCommand, Command, EventFilter, Filter, Limits, MigrateCommand, Reply};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
@@ -84,11 +84,7 @@ impl Jobs {
     fn migrate(&mut self, parts: &[&str], states: &str) -> String {
         let rules = format!("migrate = {{ from = {}, states = {{ {states} }} }}", self.version);
         self.define(&[parts, &[&rules]].concat());
-        let reply = self.driver.apply(&Command::Migrate {
-            machine: "job".into(),
-            after: None,
-            version: None,
-        });
+        let reply = self.driver.apply(&Command::Migrate(MigrateCommand::new("job")));
         self.restore();
         summary(&reply)
     }
@@ -300,9 +296,10 @@ fn a_removed_child_blocks_the_migration_if_it_has_siblings_left() {
         .replace("Encode", "Pack")
         .replace("Queued.initial = \"New", "Queued.initial = \"Deferred");
     jobs.define(&[&next]);
-    let rows = jobs.driver.registry.migration("job", 0, None).unwrap().rows;
-    assert_eq!(rows[0].to.as_deref(), Some("Queued.New"));
-    assert_eq!(rows[1].error.as_deref(), Some(r#"version 2 has no state "Running.Encode""#));
+    let plan = jobs.driver.plan_migration("job");
+    let reason = plan[0].outcome.as_ref().unwrap_err().1.to_string();
+    assert!(reason.starts_with(r#"version 2 has no state "Running.Encode""#), "{reason}");
+    assert_eq!(plan[1].outcome.as_deref(), Ok("Queued.New"));
 }
 
 #[test]
@@ -344,8 +341,6 @@ fn a_migration_is_followed_by_eventless_transitions() {
     let moved = jobs.driver.registry.instance("job", "1").unwrap();
     assert_eq!((moved.revision, &moved.context["n"]), (3, &json!(10)));
     assert_eq!(moved.deadline_ms, Some(moved.since_ms + HOUR_MS));
-    let rows = jobs.driver.registry.migration("job", 0, None).unwrap().rows;
-    assert!(rows[0].error.as_ref().unwrap().starts_with("2: "), "{rows:?}");
 }
 
 #[test]

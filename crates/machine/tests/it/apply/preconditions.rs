@@ -1,6 +1,6 @@
 //! The `etag` of a proposal or a deletion, and the `version` of a migration.
 
-use quorate_machine::{Command, Filter, Limits, Reply};
+use quorate_machine::{Command, Filter, Limits, MigrateCommand, Reply};
 
 use crate::support::{Driver, propose, summary};
 
@@ -35,7 +35,10 @@ fn a_migration_with_a_version_moves_nothing_to_another_one() {
     }
     let mut migrate = |version| {
         let version = Some(version);
-        summary(&driver.apply(&Command::Migrate { machine: "m".into(), after: None, version }))
+        summary(
+            &driver
+                .apply(&Command::Migrate(MigrateCommand { version, ..MigrateCommand::new("m") })),
+        )
     };
     for version in [2, 4] {
         let expected = "conflict: the migration is not to the latest version, which is 3";

@@ -1,6 +1,6 @@
 //! Timers with `every` and `cron`, and the rules of time zones.
 
-use quorate_machine::{Command, Registry, TimeZones, Timestamp};
+use quorate_machine::{Command, MigrateCommand, Registry, TimeZones, Timestamp};
 use quorate_replica::state_machine::{Codec, StateMachine};
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ impl Chart {
 
     fn migrate_at(&mut self, time: &str, body: &str) -> String {
         self.add_version(self.get().version + 1, body);
-        let command = Command::Migrate { machine: "m".into(), after: None, version: None };
+        let command = Command::Migrate(MigrateCommand::new("m"));
         summary(&self.at(time).driver.apply(&command))
     }
 }

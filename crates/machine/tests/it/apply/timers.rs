@@ -1,6 +1,6 @@
 //! Several timers per instance: their order, their failures and their loops.
 
-use quorate_machine::{Command, Counted, HistoryKind};
+use quorate_machine::{Command, Counted, HistoryKind, MigrateCommand};
 use quorate_replica::state_machine::StateMachine;
 
 use super::statecharts::Chart;
@@ -262,7 +262,7 @@ fn a_migration_keeps_the_start_of_running_timers_and_does_not_revive_spent_ones(
     let mut chart = Chart::new(&body("1h", ""));
     chart.wait_minutes(2);
     chart.add_version(2, &body("2h", ", 5m = 'A'"));
-    chart.driver.apply(&Command::Migrate { machine: "m".into(), after: None, version: None });
+    chart.driver.apply(&Command::Migrate(MigrateCommand::new("m")));
     let long = ("long".to_owned(), chart.get().created_ms + 120 * MINUTE_MS);
     assert_eq!(chart.running(), [("5m".to_owned(), chart.driver.now_ms() + 5 * MINUTE_MS), long]);
 }
@@ -279,7 +279,7 @@ fn a_migration_starts_a_timer_whose_time_was_not_set() {
     assert_eq!((chart.running(), chart.get().deadline_ms), (vec![], None));
     chart.wait_minutes(2);
     chart.add_version(2, &body("delay = '1m'"));
-    chart.driver.apply(&Command::Migrate { machine: "m".into(), after: None, version: None });
+    chart.driver.apply(&Command::Migrate(MigrateCommand::new("m")));
     assert_eq!(chart.running(), [("x".to_owned(), chart.driver.now_ms() + MINUTE_MS)]);
 }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use proptest::prelude::*;
 use quorate_machine::{
     BulkCommand, Command, EventFilter, FeedEvent, Filter, HistoryKind, Limits, LogPosition,
-    MAX_FEATURE_LEVEL, QueryError, Registry, StorageChange,
+    MAX_FEATURE_LEVEL, MigrateCommand, QueryError, Registry, StorageChange,
 };
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{Context, OnDisk, StateMachine};
@@ -43,7 +43,7 @@ fn define(machine: &str, version: u64) -> Command {
         retain = "5s"
         "#
     ));
-    Command::Define { canonical_json: definition.canonical_json().into(), hash: definition.hash() }
+    Command::force_define(&definition)
 }
 
 fn command(kind: u8, machine: &str, id: u8) -> Command {
@@ -64,8 +64,8 @@ fn command(kind: u8, machine: &str, id: u8) -> Command {
         9 => Command::Transact(vec![event("go"), event("touch"), event("touch"), event("go")]),
         10..12 => Command::Delete { machine, id, force: true, etag: None },
         12 => Command::Bulk(BulkCommand { machine, ..crate::apply::bulk::propose("go") }),
-        13 => Command::Drop { machine },
-        14 => Command::Migrate { machine, after: None, version: None },
+        13 => Command::Drop { machine, force: true },
+        14 => Command::Migrate(MigrateCommand::new(machine)),
         16 | 18 => import("touch create={}"),
         17 => Command::Transact(vec![import("touch"), import("go"), import("go")]),
         _ => define(&machine, if id == "0" { 2 } else { 1 }),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fastrand::Rng;
-use quorate_machine::{Command, Filter, Limits, Registry, Reply};
+use quorate_machine::{Command, Filter, Limits, MigrateCommand, Registry, Reply};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{OnDisk, StateMachine};
 use quorate_store::{MemoryStore, Reader};
@@ -276,11 +276,7 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
             match world.rng.u8(..100) {
                 0..2 => world.define(),
                 2 => {
-                    world.driver.apply(&Command::Migrate {
-                        machine: "m".into(),
-                        after: None,
-                        version: None,
-                    });
+                    world.driver.apply(&Command::Migrate(MigrateCommand::new("m")));
                     (0..IDS).for_each(|id| world.observe(&id.to_string()));
                 }
                 3 => {
@@ -303,7 +299,7 @@ fn limits_lists_and_counts_match_a_brute_force_model() {
         // Without instances, no entry of any generation is left, and none counts as used.
         (0..IDS).for_each(|id| world.delete(&id.to_string()));
         world.driver.fire_timeouts();
-        world.driver.apply(&Command::Drop { machine: "m".into() });
+        world.driver.apply(&Command::Drop { machine: "m".into(), force: true });
         world.checkpoint();
         assert_eq!(world.store.range(&[7], &[8]).count(), 0);
         assert_eq!(

@@ -3,9 +3,11 @@
 
 mod children;
 mod deferred;
+mod deployments;
 mod incidents;
 mod invocations;
 mod messages;
+mod migration;
 mod operations;
 mod outcomes;
 mod peers;
@@ -19,7 +21,7 @@ use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationItem;
 use quorate_api::task::{self as api, LeasedTask};
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
-use quorate_machine::{Command, Limits, Reply};
+use quorate_machine::{Command, Limits, MigrateCommand, Reply};
 use quorate_replica::state_machine::StateMachine;
 use serde_json::{Value, json};
 
@@ -135,7 +137,7 @@ impl Machines {
     }
 
     fn migrate(&mut self, machine: &str) -> String {
-        self.apply(&Command::Migrate { machine: machine.into(), after: None, version: None })
+        self.apply(&Command::Migrate(MigrateCommand::new(machine)))
     }
 
     fn wait(&mut self, delay_ms: u64) -> u64 {

@@ -23,28 +23,6 @@ fn a_migration_keeps_the_children_of_the_same_invocation() {
 }
 
 #[test]
-fn a_migration_to_another_invocation_cancels_the_children() {
-    let mut machines = Machines::family("");
-    machines.define("other", 1, CHILD);
-    machines.define("parent", 2, &parent("").replace(r#""child""#, r#""other""#));
-    machines.migrate("parent");
-    assert_eq!([machines.state("child/p.1.0"), machines.state("other/p.2.0")], ["Undoing", "A"]);
-}
-
-/// Regression test: the new field got its default, although every child had a value for it.
-#[test]
-fn a_migration_that_needs_more_output_waits_for_the_running_invocation() {
-    let mut machines = Machines::family("");
-    let on_done = "onDone = { target = 'Done', assign.n = 'event.outputs[0].square' }";
-    let chart = parent("output.square = { type = 'int', default = -1 }");
-    machines.define("parent", 2, &chart.replace(r#"onDone = "Done""#, on_done));
-    assert!(machines.migrate("parent").contains("1 not; p: the running invocation \"child\""));
-    machines.propose("child/p.1.0 finish");
-    machines.propose("child/p.1.1 finish");
-    assert_eq!(machines.migrate("parent"), "1 in version 2, 0 not");
-}
-
-#[test]
 fn a_retry_takes_the_on_error_of_a_new_version() {
     let chart = |keys| {
         format!("states.A.invoke = {{ machine = 'child', {keys} = 'B' }}\nstates.B.type = 'final'")
@@ -79,7 +57,7 @@ fn deleting_everything_cancels_the_children_and_frees_all_space() {
     machines.create("parent/p", json!({}));
     machines.delete("parent/p");
     // The children must still be able to end when even the parent's machine is gone.
-    assert_eq!(machines.apply(&Command::Drop { machine: "parent".into() }), "dropped");
+    assert_eq!(machines.apply(&Command::Drop { machine: "parent".into(), force: true }), "dropped");
     for child in ["child/p.2.0", "child/p.2.1"] {
         assert_eq!(machines.propose(&format!("{child} undone")), "Undoing -undone-> Cancelled r3");
         machines.delete(child);
@@ -195,7 +173,7 @@ fn the_queue_of_a_deleted_machine_goes_with_its_last_item() {
             force: true,
             etag: None,
         });
-        assert_eq!(machines.apply(&Command::Drop { machine }), "dropped");
+        assert_eq!(machines.apply(&Command::Drop { machine, force: true }), "dropped");
         assert_eq!(machines.driver.registry.audit(), Vec::<String>::new());
         assert_eq!(machines.driver.registry.wake_at_ms(), None);
     }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_machine::{Command, Limits, MAX_TRIGGERS_PER_EDGE, Registry};
+use quorate_machine::{Command, Limits, MAX_TRIGGERS_PER_EDGE, MigrateCommand, Registry};
 use quorate_raft::types::EntryId;
 use quorate_replica::state_machine::{OnDisk, StateMachine};
 use quorate_store::{MemoryStore, Reader};
@@ -115,7 +115,10 @@ fn edges_are_limited_per_machine_and_in_all_even_after_a_restore() {
     assert_eq!(walk("gate", "b"), (vec![2], 4));
 
     delete(&mut driver, "door", "a");
-    assert_eq!(summary(&driver.apply(&Command::Drop { machine: "door".into() })), "dropped");
+    assert_eq!(
+        summary(&driver.apply(&Command::Drop { machine: "door".into(), force: true })),
+        "dropped"
+    );
     driver.line("propose gate/a !Shut");
     assert_eq!(driver.registry.statistics("gate", 0).unwrap().edges.len(), 2);
     driver.define(&door("door", 1));
@@ -155,10 +158,13 @@ fn deleted_machines_and_instances_leave_no_statistics_behind() {
     import(&mut driver, "door/a open", 2);
     driver.line("create door/b");
     driver.define(&door("door", 2));
-    driver.apply(&Command::Migrate { machine: "door".into(), after: None, version: None });
+    driver.apply(&Command::Migrate(MigrateCommand::new("door")));
     assert_eq!(stored_keys(&mut driver), 1);
 
     ["a", "b"].into_iter().for_each(|id| delete(&mut driver, "door", id));
-    assert_eq!(summary(&driver.apply(&Command::Drop { machine: "door".into() })), "dropped");
+    assert_eq!(
+        summary(&driver.apply(&Command::Drop { machine: "door".into(), force: true })),
+        "dropped"
+    );
     assert_eq!(stored_keys(&mut driver), 0);
 }

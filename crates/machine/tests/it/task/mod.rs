@@ -4,14 +4,16 @@
 mod attempts;
 mod cancellation;
 mod flow_control;
+mod leases;
 mod operations;
 mod purges;
 mod random;
+mod suspects;
 
 use quorate_api::history::HistoryRecord;
 use quorate_api::task::{self as api, Lease, LeasedTask, TaskQueue};
 use quorate_machine::task::{Operation, TaskCommand, TaskReply};
-use quorate_machine::{Command, Limits, Reply};
+use quorate_machine::{Command, Limits, MigrateCommand, Migrated, Reply};
 use quorate_replica::state_machine::StateMachine;
 use quorate_store::Table;
 use serde::de::DeserializeOwned;
@@ -120,8 +122,13 @@ impl Jobs {
         self.driver.apply(&delete);
     }
 
-    fn migrate(&mut self) {
-        self.driver.apply(&Command::Migrate { machine: "m".into(), after: None, version: None });
+    /// Migrates all instances, whatever becomes of their tasks.
+    fn migrate(&mut self) -> Migrated {
+        self.driver.migrate(MigrateCommand {
+            allow_restart: true,
+            allow_drop: true,
+            ..MigrateCommand::new("m")
+        })
     }
 
     /// Lets time pass, and applies the timer entries that are due. Returns their number.
@@ -143,7 +150,7 @@ impl Jobs {
     }
 
     fn poll_with(&mut self, mut body: Value) -> Vec<LeasedTask> {
-        body["worker"] = "w".into();
+        body.as_object_mut().unwrap().entry("worker").or_insert("w".into());
         let TaskReply::Polled { leases, .. } = self.send(read::<api::Poll>(body)) else { panic!() };
         let now_ms = self.driver.now_ms();
         self.driver.registry.leased_tasks("m", &leases, self.cluster, now_ms).unwrap()

@@ -106,9 +106,8 @@ fn a_migration_keeps_a_task_that_the_new_state_invokes_too() {
         states.C.invoke.task = "other"
         "#,
     );
-    let row = jobs.driver.registry.migration("m", 0, None).unwrap().rows.remove(0);
-    assert_eq!([row.tasks_cancelled, row.tasks_started], [1, 1]);
-    jobs.migrate();
+    let items = jobs.migrate().groups.pop().unwrap().items;
+    assert_eq!([items.cancelled, items.started], [1, 1]);
     assert_eq!(jobs.status("ended"), "B");
     assert_eq!(jobs.status("moved+"), "C ready cancelling");
     assert_eq!(jobs.queue().states["B"].running, 1);
@@ -132,6 +131,23 @@ fn old_instances_keep_a_task_that_a_new_version_changes_or_drops() {
 }
 
 #[test]
+fn a_pause_of_a_machine_covers_the_tasks_of_later_versions() {
+    let mut jobs = Jobs::new("states.A.invoke = { task = 'old', onDone = 'Done' }");
+    jobs.send(Operation::Pause(true));
+    jobs.define(&queue(""));
+    jobs.add("a");
+    assert_eq!(jobs.drain(1), "");
+    jobs.update(json!({ "paused": false }));
+    assert_eq!(jobs.drain(1), "a");
+    assert!(jobs.queue().machine_paused);
+
+    jobs.send(Operation::Pause(false));
+    jobs.define("states.A.invoke = { task = 'new', onDone = 'Done' }");
+    jobs.add("b");
+    assert_eq!(instances(&jobs.poll_with(json!({ "tasks": ["new"] }))), "b");
+}
+
+#[test]
 fn a_restore_pauses_the_queues_and_fences_the_leases() {
     let mut jobs = Jobs::new(&queue(""));
     jobs.add("a b");
@@ -141,7 +157,7 @@ fn a_restore_pauses_the_queues_and_fences_the_leases() {
     jobs.define(&format!("states.A.on.go = 'B'\nstates.B.invoke.task = 'new'\n{}", queue("")));
     jobs.update(json!({ "overrides": {} }));
     let queues = jobs.driver.registry.task_queues("m", 1).unwrap();
-    assert_eq!([queues[0].paused, queues[1].paused], [None, Some(PauseReason::Restore)]);
+    assert_eq!([queues[0].paused, queues[1].paused], [Some(PauseReason::Restore); 2]);
     assert_eq!(jobs.poll(9), []);
     jobs.update(json!({ "paused": false }));
     assert_eq!(jobs.complete(lease), "lease_lost");

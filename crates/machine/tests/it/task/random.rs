@@ -95,7 +95,7 @@ fn run(seed: u64, restores: bool) -> Vec<u8> {
             12 => jobs.delete(&id),
             13 | 14 => jobs.driver.clock_offset_ms += rng.u64(..3_000),
             15 => jobs.define(&chart(rng)),
-            16 => jobs.migrate(),
+            16 => drop(jobs.migrate()),
             17 | 18 => {
                 jobs.repair(json!({ "action": rng.choice(["retry", "resolve"]), "filter": {} }));
             }
@@ -124,7 +124,7 @@ fn run(seed: u64, restores: bool) -> Vec<u8> {
     (0..INSTANCES).for_each(|id| jobs.delete(&id.to_string()));
     jobs.wait(5_000);
     assert_eq!(jobs.stored_keys(), 0, "seed {seed}");
-    jobs.driver.apply(&Command::Drop { machine: "m".into() });
+    jobs.driver.apply(&Command::Drop { machine: "m".into(), force: true });
     let empty = quorate_machine::Registry::new().storage_usage();
     assert_eq!(jobs.driver.registry.storage_usage().used_bytes, empty.used_bytes, "seed {seed}");
     snapshot

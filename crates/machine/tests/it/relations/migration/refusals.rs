@@ -1,0 +1,184 @@
+//! Each hazard refuses the instance, until its flag allows it.
+
+use quorate_machine::{Hazard, Mismatch};
+use serde_json::json;
+
+use super::{OUTPUT, invoke, plain, restart, start};
+
+#[test]
+fn an_invocation_that_cannot_continue_restarts_only_with_the_flag() {
+    for work in ["task = 't'", "machine = 'child'"] {
+        for (keys, cause, started) in [
+            (format!("{work}, name = 'b', forEach = '3', input.n = 'item'"), Mismatch::Missing, 3),
+            (
+                "task = 'child', name = 'a', forEach = '4', input.n = 'item'".to_owned(),
+                Mismatch::Work,
+                4,
+            ),
+            (format!("{work}, name = 'a'"), Mismatch::ForEach, 1),
+            (
+                format!("{work}, name = 'a', forEach = '[id]', input.n = 'size(item)'"),
+                Mismatch::Field("item".into()),
+                1,
+            ),
+        ] {
+            let mut machines = start(&invoke(&format!(
+                "{work}, name = 'a', forEach = '3', input.n = 'item', maxConcurrency = 2"
+            )));
+            machines.revise(&invoke(&keys));
+            assert_eq!(
+                machines.overrides(&restart("a", cause)),
+                format!("3 cancelled, {started} started")
+            );
+        }
+    }
+}
+
+#[test]
+fn fail_fast_cannot_be_set_after_an_item_has_failed() {
+    let mut machines = start(&invoke("machine = 'child', forEach = '2', failFast = false"));
+    machines.propose("child/p.1.0 fail");
+    machines.revise(&invoke("machine = 'child', forEach = '2'"));
+    assert_eq!(machines.overrides(&restart("child", Mismatch::FailFast)), "1 cancelled, 2 started");
+    assert_eq!(["child/p.1.1", "child/p.2.0"].map(|id| machines.state(id)), ["Undoing", "A"]);
+}
+
+#[test]
+fn on_done_cannot_begin_to_collect_too_many_outputs() {
+    let keys = "task = 't', forEach = 'ctx.n * 5000', input.n = 'item', maxConcurrency = 1";
+    let mut machines = start(&(invoke(keys) + OUTPUT));
+    machines.revise(
+        &(invoke(&format!("{keys}, onDone.assign.x = 'event.outputs[0].square'")) + OUTPUT),
+    );
+    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::TooManyItems));
+}
+
+/// Regression test: the new field got its default, although every child had a value for it.
+#[test]
+fn on_done_cannot_begin_to_read_an_output_that_was_not_kept() {
+    let keys = "machine = 'child', forEach = '2', onDone.target = 'Done'";
+    let mut machines = start(&invoke(keys));
+    machines.propose("child/p.1.0 finish");
+    machines.revise(&invoke(&format!(
+        "{keys}, output.square = {{ type = 'int', default = -1 }}, onDone.assign.x = 'event.outputs[0].square'"
+    )));
+    assert_eq!(machines.hazard(plain()), restart("child", Mismatch::Field("output.square".into())));
+    machines.propose("child/p.1.1 finish");
+    assert_eq!(machines.accepts(plain()), "");
+}
+
+#[test]
+fn a_run_takes_a_limited_number_of_changes() {
+    let chart =
+        |n| invoke(&format!("task = 't', forEach = '2', maxConcurrency = 1, input.n = '{n}'"));
+    let mut machines = start(&chart(1));
+    for n in 2..=16 {
+        machines.migrate_to(&chart(n));
+    }
+    machines.revise(&chart(17));
+    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::TooManyChanges));
+}
+
+#[test]
+fn an_invocation_that_the_instance_has_passed_does_not_run_again() {
+    let chart = invoke("task = 't', onDone = 'B'") + "states.B.on.go = 'Done'\n";
+    let mapped_back = format!("{chart}migrate = {{ from = 1, states.B = 'A' }}");
+    let moved = "states.A.on.go = 'B'\nstates.B.invoke = { task = 't', name = 'later' }";
+    for next in [&mapped_back, moved] {
+        let mut machines = start(&chart);
+        machines.work_off("m/t");
+        machines.revise(next);
+        assert_eq!(machines.overrides(&restart("t", Mismatch::AlreadyRun)), "1 started");
+    }
+}
+
+#[test]
+fn a_running_invocation_is_cancelled_only_with_the_flag() {
+    for (work, items) in [
+        ("task = 't'", 1),
+        ("machine = 'child'", 1),
+        ("task = 't', forEach = '3', input.n = 'item'", 3),
+    ] {
+        let chart = invoke(&format!("{work}, name = 'a'"));
+        let left = format!("{chart}states.A.always = {{ guard = 'ctx.n > 0', target = 'Done' }}");
+        for next in ["states.A.on.go = 'Done'", &left] {
+            let mut machines = start(&chart);
+            machines.revise(next);
+            let counts = machines.overrides(&Hazard::Cancel { invocation: "a".into() });
+            assert_eq!(counts, format!("{items} cancelled"));
+        }
+    }
+}
+
+#[test]
+fn outcomes_that_an_undo_step_needs_must_stay_readable() {
+    let chart = |name, input| {
+        format!(
+            "states.A.invoke = {{ task = 't', name = '{name}', forEach = '2', input.n = 'item', onDone = 'B' }}
+            states.B.on.undo = 'C'
+            states.C.invoke.task = 'undo'
+            states.C.invoke.input.n = '{input}'
+            states.C.invoke.forEach = {{ invocation = '{name}', outcomes = ['completed'] }}\n"
+        )
+    };
+    for (next, cause) in [
+        (chart("b", "item"), Mismatch::Missing),
+        (chart("a", "outcome.output.square") + OUTPUT, Mismatch::Field("output.square".into())),
+    ] {
+        let mut machines = start(&chart("a", "item"));
+        machines.work_off("m/t");
+        machines.revise(&next);
+        machines.overrides(&Hazard::Outcomes { invocation: "a".into(), cause });
+        machines.propose("m/p undo");
+        assert!(machines.incidents("m").starts_with("p task undo: "));
+    }
+}
+
+#[test]
+fn deferred_events_must_still_fit() {
+    let chart = |kind, handler| {
+        format!(
+            "events.pay.payload.n.type = '{kind}'\nstates.A.on.go = 'B'\nstates.B.on.pay = 'Done'\n{handler}"
+        )
+    };
+    let defer = "states.A.on.pay = 'defer'";
+    let before = |next: String| {
+        let mut machines = start(&chart("int", defer));
+        machines.propose(r#"m/p pay data={"n":1}"#);
+        machines.revise(&next);
+        machines
+    };
+    let mut machines = before(chart("double", defer));
+    machines.accepts(plain());
+    machines.propose("m/p go");
+    assert_eq!(machines.state("m/p"), "Done");
+
+    let mut machines = before(chart("int", ""));
+    machines.overrides(&Hazard::DeferredEvent { event: "pay".into() });
+    assert_eq!(machines.incidents("m"), "p deferred_event pay: no_transition");
+
+    let mut machines = before(chart("string", defer));
+    let hazard = machines.hazard(plain());
+    assert!(matches!(&hazard, Hazard::DeferredPayload { error, .. } if error.field == "n"));
+    machines.overrides(&hazard);
+    machines.propose("m/p go");
+    assert!(machines.incidents("m").starts_with("p deferred_event pay: "));
+}
+
+#[test]
+fn messages_on_their_way_must_still_fit() {
+    let chart = |event| format!("states.A.on.{event} = 'B'\nstates.B.limit.max = 1");
+    let mut machines = start(&chart("pay"));
+    machines.propose("m/other pay create={}");
+    machines.define("bank", 1, "states.A.on.go.send = { machine = 'm', id = 'id', event = 'pay' }");
+    machines.create("bank/p", json!({}));
+    machines.propose("bank/p go");
+    machines.revise(&chart("paid"));
+    let hazard = Hazard::Messages { sender: "bank".into(), version: 1, event: "pay".into() };
+    assert_eq!(machines.hazard(plain()), hazard);
+
+    machines.delete("m/other");
+    machines.retry_waiting();
+    assert_eq!(machines.state("m/p"), "B");
+    machines.accepts(plain());
+}

@@ -1,0 +1,173 @@
+//! "Correct the definition, migrate, retry" repairs each incident that a definition can cause.
+
+use serde_json::json;
+
+use super::{CHILD, Machines, OUTPUT, inputs, invoke, start};
+
+/// An expression that fails, because `x` is 0.
+const WRONG: &str = "3 / ctx.x";
+
+/// Runs `chart` with `wrong` in place of `HOLE`, until `provoke` has caused an incident of `kind`. Then
+/// repairs that with a version that has `right` there.
+fn repair(
+    chart: &str,
+    [wrong, right]: [&str; 2],
+    kind: &str,
+    provoke: fn(&mut Machines),
+) -> Machines {
+    let mut machines = start(&chart.replace("HOLE", wrong));
+    provoke(&mut machines);
+    let incidents = machines.incidents("m");
+    assert!(incidents.starts_with(&format!("p {kind} ")), "{chart}: {incidents}");
+    machines.migrate_to(&chart.replace("HOLE", right));
+    machines.retry("m");
+    assert_eq!(machines.incidents("m"), "", "{chart}");
+    machines
+}
+
+fn complete_tasks(machines: &mut Machines) {
+    machines.work_off("m/t");
+}
+
+fn fail_task(machines: &mut Machines) {
+    let tasks = machines.poll("m/t");
+    machines.fail("m", &tasks[0], "bad");
+}
+
+#[test]
+fn the_arguments_of_a_task() {
+    let task = invoke("task = 't', input.n = '3'");
+    for (chart, items) in [
+        (invoke("task = 't', input.n = 'HOLE'"), 1),
+        (invoke("task = 't', input.n = 'HOLE', forEach = '2'"), 2),
+        (invoke("task = 't', input.n = '3', forEach = 'HOLE'"), 3),
+        (invoke("task = 't', input.n = 'item', forEach = '[HOLE]'"), 1),
+        (format!("{task}tasks.t.key = 'string(HOLE)'"), 1),
+        (format!("{task}tasks.t.priority = 'HOLE'"), 1),
+    ] {
+        let mut machines = repair(&chart, [WRONG, "3"], "task", |_| {});
+        assert_eq!(inputs(&machines.work_off("m/t")), json!(vec![json!({ "n": 3 }); items]));
+    }
+}
+
+#[test]
+fn the_input_type_of_a_task() {
+    let chart =
+        invoke("task = 't', input.n = 'ctx.n'") + "tasks.t.input.n = { type = 'int', max = HOLE }";
+    assert_eq!(repair(&chart, ["0", "9"], "task", |_| {}).poll("m/t").len(), 1);
+}
+
+#[test]
+fn the_output_type_of_a_task() {
+    for (keys, output) in
+        [("input.n = '3'", "output"), ("forEach = '[1, 3]', input.n = 'item'", "outputs[1]")]
+    {
+        let chart =
+            invoke(&format!("task = 't', {keys}, onDone.assign.y = 'event.{output}.square'"))
+                + "tasks.t.output.square = { type = 'int', max = HOLE }";
+        assert_eq!(repair(&chart, ["1", "9"], "task", complete_tasks).field("m/p", "y"), 9);
+    }
+}
+
+#[test]
+fn the_handlers_of_an_invocation() {
+    for keys in ["task = 't'", "task = 't', forEach = '1', input.n = 'item'"] {
+        let on_done = invoke(&format!("{keys}, onDone.assign.y = 'HOLE'"));
+        let of_state =
+            format!("states.A = {{ invoke = [{{ {keys} }}], onDone.assign.y = 'HOLE' }}");
+        for chart in [on_done, of_state] {
+            assert_eq!(
+                repair(&chart, [WRONG, "3"], "transition", complete_tasks).field("m/p", "y"),
+                3
+            );
+        }
+        let on_error = invoke(&format!("{keys}, onError.assign.y = 'HOLE'"));
+        assert_eq!(repair(&on_error, [WRONG, "3"], "transition", fail_task).field("m/p", "y"), 3);
+    }
+}
+
+#[test]
+fn an_on_done_that_needs_another_field_of_the_output() {
+    let chart = invoke("task = 't', input.n = '3', onDone.assign.y = 'HOLE'") + OUTPUT;
+    let machines = repair(&chart, [WRONG, "event.output.square"], "transition", complete_tasks);
+    assert_eq!(machines.field("m/p", "y"), 9);
+}
+
+#[test]
+fn the_handler_of_invoke_stopped() {
+    let chart = invoke("task = 't'")
+        + "states.A.on.go = 'B'\nstates.B.on.'invoke.stopped'.assign.y = 'HOLE'";
+    let machines = repair(&chart, [WRONG, "3"], "transition", |it| drop(it.propose("m/p go")));
+    assert_eq!(machines.field("m/p", "y"), 3);
+}
+
+#[test]
+fn a_timer() {
+    let chart = "states.A.after.1s = { target = 'Done', assign.y = 'HOLE' }";
+    let machines = repair(chart, [WRONG, "3"], "timer", |it| {
+        it.wait(1_000);
+    });
+    assert_eq!(machines.state("m/p"), "Done");
+}
+
+#[test]
+fn a_deferred_event() {
+    let chart = "states.A.on = { pay = 'defer', go = 'B' }\nstates.B.on.pay.assign.y = 'HOLE'";
+    let machines = repair(chart, [WRONG, "3"], "deferred_event", |it| {
+        it.propose("m/p pay");
+        it.propose("m/p go");
+    });
+    assert_eq!(machines.field("m/p", "y"), 3);
+}
+
+#[test]
+fn the_arguments_of_a_child() {
+    for keys in [
+        "id = 'string(3)', input.n = 'HOLE'",
+        "id = 'string(HOLE)', input.n = '3'",
+        "id = 'string(item)', input.n = 'item', forEach = '[HOLE]'",
+    ] {
+        let chart = invoke(&format!("machine = 'child', {keys}"));
+        assert_eq!(repair(&chart, [WRONG, "3"], "child", |_| {}).field("child/3", "n"), 3);
+    }
+}
+
+#[test]
+fn the_output_that_a_parent_expects() {
+    let chart = invoke("machine = 'child', output.HOLE.type = 'int', onDone = 'Done'");
+    let machines =
+        repair(&chart, ["cube", "square"], "child", |it| drop(it.propose("child/p.1 finish")));
+    assert_eq!(machines.state("m/p"), "Done");
+}
+
+#[test]
+fn the_output_that_a_child_gives() {
+    let mut machines =
+        start(&invoke("machine = 'child', output.cube.type = 'int', onDone = 'Done'"));
+    machines.propose("child/p.1 finish");
+    assert_eq!(machines.incidents("m"), "p child child: output_invalid");
+    machines.define("child", 2, &CHILD.replace("square", "cube"));
+    machines.migrate("child");
+    assert_eq!(machines.retry("m"), "1 repaired");
+    assert_eq!(machines.state("m/p"), "Done");
+}
+
+#[test]
+fn a_message_that_its_receiver_has_rejected() {
+    let chart = "states.A.on.go.send = { machine = 'm', id = 'id', event = 'pay' }
+        states.A.on.pay.assign.y = 'HOLE'";
+    let machines = repair(chart, [WRONG, "3"], "message", |it| drop(it.propose("m/p go")));
+    assert_eq!(machines.field("m/p", "y"), 3);
+}
+
+#[test]
+fn a_task_whose_invocation_is_renamed() {
+    let mut machines = start(&invoke("task = 't'"));
+    fail_task(&mut machines);
+    machines.migrate_to(
+        &(invoke("task = 't', name = 'b'") + "migrate = { from = 1, invocations.t = 'b' }"),
+    );
+    assert_eq!(machines.retry("m"), "1 repaired");
+    fail_task(&mut machines);
+    assert_eq!(machines.incidents("m"), "p task b: bad");
+}

@@ -30,13 +30,11 @@ fuzz_target!(|source: &str| {
 fn run(definition: &Definition) {
     let mut registry = Registry::new();
     let machine = definition.name();
-    let canonical_json = definition.canonical_json().to_owned();
-    let hash = definition.hash();
     let mut index = 1;
     let mut now_ms = 0;
     let mut revision = 0;
     let context = |index, now_ms| Context::new(EntryId::new(1, index), now_ms);
-    registry.apply(&context(index, now_ms), Command::Define { canonical_json, hash });
+    registry.apply(&context(index, now_ms), Command::force_define(definition));
     for state in definition.states().take(8) {
         let path = definition.state_name(state).to_owned();
         let events = definition.allowed(state).take(4).map(|it| it.replace('*', "x"));

@@ -37,10 +37,8 @@ type = "final"
 static SNAPSHOT: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let checked = parse(DEFINITION, Format::Toml);
     let definition = checked.definition.unwrap_or_else(|| panic!("{:?}", checked.errors));
-    let canonical_json = definition.canonical_json().to_owned();
-    let hash = definition.hash();
     let mut registry = Registry::new();
-    registry.apply(&context(1), Command::Define { canonical_json, hash });
+    registry.apply(&context(1), Command::force_define(&definition));
     run_jobs(&mut registry, 2);
     snapshot(&registry)
 });

@@ -430,6 +430,28 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/deployments": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Apply definitions
+         * @description Adds all the definitions or none, after checking them against every version in use. If they would
+         *     break one, the request fails with `refused` and a list of `breaks`. A dry run returns these in its
+         *     plan instead. The caller needs the role for each of the machines.
+         */
+        post: operations["apply_definitions"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/events": {
         parameters: {
             query?: never;
@@ -521,7 +543,8 @@ export interface paths {
         get: operations["get_machine"];
         /**
          * Define a machine
-         * @description Adds a version of a machine. An invalid definition gets 422 with a list of `errors`.
+         * @description Applies a deployment that has one definition and no options, so that a file can be sent as it is.
+         *     An invalid definition gets 422 with a list of `errors`.
          */
         put: operations["define_machine"];
         post?: never;
@@ -777,16 +800,13 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /**
-         * Preview a migration
-         * @description Shows the states to which the instances of older versions would migrate. Repeat the request
-         *     until the response has no `cursor`.
-         */
-        get: operations["plan_migration"];
+        get?: never;
         put?: never;
         /**
          * Migrate instances to the latest version
-         * @description Migrates up to 1,000 instances. Repeat the request until the response has no `cursor`.
+         * @description Each request is one step of up to 1,000 instances. Repeat it until there is no `cursor`. An
+         *     instance whose work would be repeated or dropped is refused, and the others migrate. To find
+         *     such instances beforehand, make a dry run.
          */
         post: operations["migrate"];
         delete?: never;
@@ -913,6 +933,28 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/machines/{machine}/tasks/pause": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Pause all tasks of a machine
+         * @description This covers the tasks that later versions add. Running tasks can finish.
+         *
+         *     Fails with `machine_not_found` if there is no such machine.
+         */
+        post: operations["pause_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/machines/{machine}/tasks/poll": {
         parameters: {
             query?: never;
@@ -962,6 +1004,52 @@ export interface paths {
         put?: never;
         /** Report the outcomes of tasks */
         post: operations["report_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/resume": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Resume all tasks of a machine
+         * @description This also ends the pauses of single queues, and the pause after a restore.
+         *
+         *     Fails with `machine_not_found` if there is no such machine.
+         */
+        post: operations["resume_tasks"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/machines/{machine}/tasks/retry": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Run tasks now that wait for a retry
+         * @description This ends their delays, and lets suspects run together again. They keep their inputs and their
+         *     counts of attempts. With `all`, repeat the request until there is no `cursor`. To run a failed
+         *     task, retry its incident.
+         *
+         *     Fails with `machine_not_found` or `task_not_found` if a name is unknown.
+         */
+        post: operations["retry_tasks"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1547,6 +1635,17 @@ export interface components {
              */
             token_sha256?: string | null;
         };
+        /** @description The body of `POST /v1/deployments`. */
+        ApplyDefinitions: {
+            /** @description 1 to 100 definitions, each as TOML or JSON text. Their order does not matter. */
+            definitions: string[];
+            /** @description Only returns the plan. */
+            dry_run?: boolean;
+            /** @description Applies them in spite of `breaks`. What then does not fit becomes an incident. */
+            force?: boolean;
+            /** @description Adds each superseded definition again, as the next version of its machine. */
+            rollback?: boolean;
+        };
         /** @description An instance as it was in the state that ended a wait. */
         Arrival: {
             /** @description The instance's context at that revision. */
@@ -1759,6 +1858,8 @@ export interface components {
         BatchResponseLine_error: {
             /** @description Whether the request may have been applied. */
             applied: components["schemas"]["WasApplied"];
+            /** @description What a refused deployment would have broken; at most 100. */
+            breaks?: components["schemas"]["DeploymentFinding"][];
             /** @description The failed checks of `/livez` or `/readyz`. */
             checks?: components["schemas"]["HealthCheck"][];
             /** @description The machine-readable error code. */
@@ -2385,6 +2486,8 @@ export interface components {
         DefinitionApplied: {
             /** @description Whether this request added the version. */
             created: boolean;
+            /** @description What may fail in other versions or in workers: the `warnings` of a deployment. */
+            findings?: components["schemas"]["DeploymentFinding"][];
             /** @description SHA-256 of the canonical definition, in hex. */
             hash: string;
             /**
@@ -2407,6 +2510,18 @@ export interface components {
             /** @description Lints about the definition. They do not prevent its use. */
             warnings?: components["schemas"]["DefinitionError"][];
         };
+        /** @description A key that differs between two versions. */
+        DefinitionChange: {
+            /** @description How it differs. */
+            kind: components["schemas"]["DefinitionChangeKind"];
+            /** @description The path of the key in the canonical form, as in `context.sku`. */
+            path: string;
+        };
+        /**
+         * @description How a key differs between two versions.
+         * @enum {string}
+         */
+        DefinitionChangeKind: "added" | "removed" | "changed";
         /** @description An error or a warning about the source of a definition. */
         DefinitionError: {
             /**
@@ -2576,6 +2691,87 @@ export interface components {
              */
             version?: number | null;
         };
+        /** @description One definition of a deployment. */
+        DeployedMachine: {
+            /** @description The first 100 keys that differ from the version that was the latest. */
+            changes: components["schemas"]["DefinitionChange"][];
+            /** @description SHA-256 of the canonical definition, in hex. */
+            hash: string;
+            /** @description The versions that were in use before the deployment, oldest first. */
+            in_use: components["schemas"]["VersionInUse"][];
+            /** @description The machine name. */
+            machine: string;
+            /** @description What the definition does to its machine. */
+            result: components["schemas"]["DeploymentResult"];
+            /**
+             * Format: int64
+             * @description The version of the definition. After a rollback, it is the new number.
+             */
+            version: number;
+            /** @description Lints about the definition. They do not prevent its use. */
+            warnings: components["schemas"]["DefinitionError"][];
+        };
+        /** @description What a deployment has done, or would do. */
+        Deployment: {
+            /** @description False after a dry run. */
+            applied: boolean;
+            /** @description What will fail; at most 100. Without `force`, a deployment that has any is refused. */
+            breaks: components["schemas"]["DeploymentFinding"][];
+            /**
+             * Format: int64
+             * @description The log index of the deployment. Absent after a dry run.
+             */
+            index?: number | null;
+            /** @description One entry for each definition, in the order of the request. */
+            machines: components["schemas"]["DeployedMachine"][];
+            /** @description What is worth knowing, such as a field that old receivers will not get; at most 100. */
+            notes: components["schemas"]["DeploymentFinding"][];
+            /**
+             * Format: int64
+             * @description The term of the entry at `index`.
+             */
+            term?: number | null;
+            /** @description What may fail, or fails already; at most 100. */
+            warnings: components["schemas"]["DeploymentFinding"][];
+        };
+        /**
+         * @description Something that a deployment means for two versions. If the caller may not read one of their
+         *     machines, it has only a general `message` and `hint`.
+         */
+        DeploymentFinding: {
+            /** @description The field, as in `lines[].sku`, if the finding is about one. */
+            field?: string | null;
+            /** @description The way forward. */
+            hint: string;
+            /**
+             * Format: int64
+             * @description The unfinished instances of the two versions.
+             */
+            instances: number;
+            /** @description The parent, the sender, or the machine of the task. */
+            machine?: string | null;
+            /** @description All of the above, in one line. */
+            message: string;
+            /** @description The child or the receiver. For a task, it is `machine` again. */
+            other_machine?: string | null;
+            /**
+             * Format: int64
+             * @description The version of `other_machine`. Absent if that machine does not exist.
+             */
+            other_version?: number | null;
+            /** @description The key in the definition of `machine`, as in `states.Shipping.invoke`. */
+            path?: string | null;
+            /**
+             * Format: int64
+             * @description The version of `machine`.
+             */
+            version?: number | null;
+        };
+        /**
+         * @description What a definition does to its machine.
+         * @enum {string}
+         */
+        DeploymentResult: "new" | "changed" | "unchanged" | "superseded";
         /** @enum {string} */
         DiagramFormat: "text" | "svg" | "mermaid" | "dot";
         /**
@@ -4353,6 +4549,24 @@ export interface components {
             path: string;
             summary: string;
         };
+        /** @description How a retry would change the input of a task. */
+        InputChange: {
+            /** @description The input after the retry. */
+            after: {
+                [key: string]: unknown;
+            };
+            /** @description The input of the earlier attempts. */
+            before: {
+                [key: string]: unknown;
+            };
+            /**
+             * Format: int64
+             * @description The id of the incident.
+             */
+            id: number;
+            /** @description The id of the instance. */
+            instance: string;
+        };
         /** @description An instance of a machine, with its current state and context. */
         Instance: {
             /**
@@ -4556,6 +4770,33 @@ export interface components {
          */
         InvocationStatus: "running" | "stopping" | "ended";
         /**
+         * @description What a migration does to tasks and children, including those that have yet to start. A `forEach`
+         *     has no items while it is an incident, or waits for the outcomes of another invocation.
+         */
+        ItemCounts: {
+            /**
+             * Format: int64
+             * @description The open items that are cancelled.
+             */
+            cancelled: number;
+            /**
+             * Format: int64
+             * @description Those of the kept items for which the new version computes the input, key, priority or id in
+             *     another way. That takes effect unless they have been attempted.
+             */
+            changed: number;
+            /**
+             * Format: int64
+             * @description The open items that go on with the same ids.
+             */
+            kept: number;
+            /**
+             * Format: int64
+             * @description The items of the invocations that the migration starts or restarts.
+             */
+            started: number;
+        };
+        /**
          * @description What has become of an item of an invocation.
          * @enum {string}
          */
@@ -4611,9 +4852,16 @@ export interface components {
             task: string;
             /**
              * Format: int64
-             * @description The milliseconds from this response until the attempt times out. Renewals do not extend it.
+             * @description The milliseconds from this response until the attempt times out. Then stop the handler, and
+             *     report within `lease_ms`.
              */
             timeout_ms: number;
+            /**
+             * Format: int64
+             * @description The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
+             *     its version and its input in a migration, until an operator retries its incident.
+             */
+            version: number;
         };
         /** @description One line of a batch response: the fields of `result`, and the request line to which they belong. */
         LineResponse: components["schemas"]["LineResponse_created"] | components["schemas"]["LineResponse_committed"] | components["schemas"]["LineResponse_ignored"] | components["schemas"]["LineResponse_deferred"] | components["schemas"]["LineResponse_rejected"] | components["schemas"]["LineResponse_error"];
@@ -4735,6 +4983,8 @@ export interface components {
         LineResponse_error: {
             /** @description Whether the request may have been applied. */
             applied: components["schemas"]["WasApplied"];
+            /** @description What a refused deployment would have broken; at most 100. */
+            breaks?: components["schemas"]["DeploymentFinding"][];
             /** @description The failed checks of `/livez` or `/readyz`. */
             checks?: components["schemas"]["HealthCheck"][];
             /** @description The machine-readable error code. */
@@ -4936,6 +5186,8 @@ export interface components {
         LineResult_error: {
             /** @description Whether the request may have been applied. */
             applied: components["schemas"]["WasApplied"];
+            /** @description What a refused deployment would have broken; at most 100. */
+            breaks?: components["schemas"]["DeploymentFinding"][];
             /** @description The failed checks of `/livez` or `/readyz`. */
             checks?: components["schemas"]["HealthCheck"][];
             /** @description The machine-readable error code. */
@@ -5031,6 +5283,7 @@ export interface components {
             instances: components["schemas"]["InstanceSummary"][];
             /** @description The machine name. */
             machine: string;
+            open_work?: components["schemas"]["OpenWork"] | null;
             position?: components["schemas"]["Position"] | null;
         };
         /** @description A line and a column in the request body. Both count from 1. */
@@ -5141,6 +5394,11 @@ export interface components {
             instances: number;
             /** @description The machine name. */
             machine: string;
+            /**
+             * Format: int64
+             * @description How many of them have an older version than the newest.
+             */
+            outdated: number;
             /**
              * Format: int64
              * @description The newest version. New instances use it.
@@ -5371,24 +5629,82 @@ export interface components {
             used_bytes?: number | null;
         };
         /**
-         * @description The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of
-         *     instances to the machine's newest version.
+         * @description A request for one step of a migration. `{}` starts to migrate all instances that can keep their
+         *     work.
          */
-        MigrationBatch: {
+        Migrate: {
+            /** @description Whether work that does not fit the new version may be cancelled, or become an incident. */
+            allow_drop?: boolean;
+            /** @description Whether an invocation that cannot continue may start again, which repeats its work. */
+            allow_restart?: boolean;
+            /** @description The `cursor` of the previous response. */
+            cursor?: string | null;
+            /** @description Whether only to find out what would happen. */
+            dry_run?: boolean;
             /**
-             * @description The value of `?cursor=` for the next call; absent if no instance of an older version is left
-             *     to try.
+             * Format: int64
+             * @description The most instances to migrate in this step, at least 1. Unfinished ones come first, and
+             *     refused ones do not count.
+             */
+            limit?: number | null;
+            /**
+             * Format: int64
+             * @description Fail with `version_conflict` unless this is the latest version.
+             */
+            version?: number | null;
+            /** @description Only instances that satisfy this expression in their old version. */
+            where?: string | null;
+        };
+        /**
+         * @description An option of a migration that overrides a refusal.
+         * @enum {string}
+         */
+        MigrationOverride: "allow_restart" | "allow_drop";
+        /** @description Why an instance stays on its version. */
+        MigrationRefusal: {
+            allowed_by?: components["schemas"]["MigrationOverride"] | null;
+            /** @description The kind of the reason. */
+            code: components["schemas"]["RejectionCode"];
+            /** @description The reason, for people. */
+            detail: string;
+            /** @description The instance id. */
+            id: string;
+        };
+        /** @description Instances that had the same version and state, and have the same new state or were all refused. */
+        MigrationRow: {
+            /**
+             * Format: int64
+             * @description The number of instances.
+             */
+            instances: number;
+            /** @description What has happened to their tasks and children. */
+            items: components["schemas"]["ItemCounts"];
+            refusal?: components["schemas"]["MigrationRefusal"] | null;
+            /** @description The state before the migration. */
+            state: string;
+            /** @description The state after the migration; absent if the instances were refused. */
+            to?: string | null;
+            /**
+             * Format: int64
+             * @description The version before the migration.
+             */
+            version: number;
+        };
+        /** @description What one step of a migration has done, or would do. */
+        MigrationStep: {
+            /**
+             * @description Present if instances are left to try. To go on, send the request again with this `cursor`
+             *     and a new idempotency key.
              */
             cursor?: string | null;
             /**
              * Format: int64
-             * @description The number of instances that could not be migrated. They are unchanged.
+             * @description The number of instances that were refused. They are unchanged.
              */
             failed: number;
-            failure?: components["schemas"]["MigrationFailure"] | null;
             /**
              * Format: int64
-             * @description The log index of the migration command.
+             * @description The log index of the step.
              */
             index: number;
             /**
@@ -5396,6 +5712,8 @@ export interface components {
              * @description The number of instances that were migrated.
              */
             moved: number;
+            /** @description All these instances, grouped by what has happened to them. */
+            rows: components["schemas"]["MigrationRow"][];
             /**
              * Format: int64
              * @description The term of the entry at `index`.
@@ -5403,93 +5721,7 @@ export interface components {
             term: number;
             /**
              * Format: int64
-             * @description The newest version of the machine.
-             */
-            version: number;
-        };
-        /** @description An instance that could not be migrated. */
-        MigrationFailure: {
-            /** @description The events that lead out of the instance's current state. */
-            allowed?: string[] | null;
-            /** @description The machine-readable reason for the rejection. */
-            code: components["schemas"]["RejectionCode"];
-            /** @description The human-readable reason for the rejection, with the relevant values. */
-            detail: string;
-            /** @description The instance id. */
-            id: string;
-            /**
-             * Format: int64
-             * @description The log index of the command.
-             */
-            index?: number | null;
-            /**
-             * Format: int64
-             * @description The instance's revision, unchanged.
-             */
-            revision?: number | null;
-            /** @description The instance's state, if the instance exists. */
-            state?: string | null;
-            /**
-             * Format: int64
-             * @description The term of the entry at `index`.
-             */
-            term?: number | null;
-            /**
-             * Format: int64
-             * @description The definition version that was used.
-             */
-            version?: number | null;
-        };
-        /**
-         * @description The response to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the
-         *     instances would have after a migration to the machine's newest version.
-         */
-        MigrationPlan: {
-            /** @description The value of `?cursor=` for more rows; absent if these are the last. */
-            cursor?: string | null;
-            /** @description The machine name. */
-            machine: string;
-            /** @description The instances to migrate, grouped into one row for each pair of old version and state. */
-            rows: components["schemas"]["MigrationRow"][];
-            /**
-             * Format: int64
-             * @description The newest version of the machine.
-             */
-            version: number;
-        };
-        /**
-         * @description One row of a migration plan. It counts the instances that have the same old version and the same
-         *     state.
-         */
-        MigrationRow: {
-            /**
-             * @description The reason why the migration would fail. If there is no target state (`to` is absent), the
-             *     reason applies to all instances with this version and state. If there is a target state, the
-             *     reason names the first instance that would fail.
-             */
-            error?: string | null;
-            /**
-             * Format: int64
-             * @description The number of instances.
-             */
-            instances: number;
-            /** @description The state before the migration. */
-            state: string;
-            /**
-             * Format: int64
-             * @description The number of their open tasks that the migration would cancel.
-             */
-            tasks_cancelled: number;
-            /**
-             * Format: int64
-             * @description The number of tasks that the migration would start.
-             */
-            tasks_started: number;
-            /** @description The state after the migration. Absent if no migration is defined for this version and state. */
-            to?: string | null;
-            /**
-             * Format: int64
-             * @description The definition version before the migration.
+             * @description The latest version of the machine.
              */
             version: number;
         };
@@ -5615,6 +5847,30 @@ export interface components {
              *     it from the imported file.
              */
             id: string;
+        };
+        /**
+         * @description The open work of one page of instances, as counts by kind. No count is 0, and very large ones
+         *     can be too low.
+         *
+         *     The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
+         *     `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`, `waiting_work`,
+         *     `incidents` and `unchecked_jobs`. Later versions may add others.
+         */
+        OpenWork: {
+            /** @description The counts of each instance of the page that has open work, by id. */
+            instances: {
+                [key: string]: {
+                    [key: string]: number;
+                };
+            };
+            /**
+             * @description The `messages`, `waiting_work` and `incidents` of the whole machine, including those of
+             *     deleted instances. `unchecked_jobs` is the part of a backlog that was too long to search for
+             *     messages.
+             */
+            machine: {
+                [key: string]: number;
+            };
         };
         /**
          * @description The outcome of a creation or a proposal, whether it was sent alone, in a batch or in a
@@ -5865,12 +6121,15 @@ export interface components {
             /**
              * Format: int32
              * @description The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-             *     more are ready.
+             *     more are ready. A poll without reports can also ask for 0, to wait until a task is `ready`.
              */
             max?: number | null;
             /** @description The outcomes of up to 1,000 earlier tasks. A poll with reports never waits. */
             reports?: components["schemas"]["Report"][];
-            /** @description The names of the tasks that the worker handles, 1 to 256. They take turns. */
+            /**
+             * @description The names of the tasks that the worker handles, 1 to 256. They take turns. The machine must
+             *     have at least one of them.
+             */
             tasks: string[];
             /**
              * @description Identifies this run of the worker, as in `HOST:PID:RANDOM`: 1 to 128 bytes, without control
@@ -5880,6 +6139,8 @@ export interface components {
         };
         /** @description The response to a poll. */
         Polled: {
+            /** @description Only for a poll with a `max` of 0: whether a task could start now. It is not reserved. */
+            ready?: boolean;
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
             /**
@@ -5887,6 +6148,8 @@ export interface components {
              *     idempotency key.
              */
             tasks: components["schemas"]["LeasedTask"][];
+            /** @description The names in the poll that the machine does not have. Only a poll without reports lists them. */
+            unknown_tasks?: string[];
         };
         Position: string;
         /** @description The response to a change of a principal. It is sent once the change is in effect on every node. */
@@ -5921,6 +6184,8 @@ export interface components {
         Problem: {
             /** @description Whether the request may have been applied. */
             applied: components["schemas"]["WasApplied"];
+            /** @description What a refused deployment would have broken; at most 100. */
+            breaks?: components["schemas"]["DeploymentFinding"][];
             /** @description The failed checks of `/livez` or `/readyz`. */
             checks?: components["schemas"]["HealthCheck"][];
             /** @description The machine-readable error code. */
@@ -6367,6 +6632,14 @@ export interface components {
             cursor?: string | null;
             /** @description The selected incidents that could not be repaired. */
             failed: components["schemas"]["FailedRepair"][];
+            /** @description In a dry run, the first ten of those changes. */
+            input_changes?: components["schemas"]["InputChange"][];
+            /**
+             * Format: int64
+             * @description How many retried tasks get another input than their earlier attempts had, because a migration has
+             *     changed its expressions. They keep their ids.
+             */
+            new_inputs: number;
             /**
              * Format: int64
              * @description The number of incidents that are gone. A retried task may still fail again later.
@@ -6398,8 +6671,8 @@ export interface components {
             /** @description The lease of the attempt. */
             lease: components["schemas"]["Lease"];
             /**
-             * @description What the handler returned. Undeclared fields are ignored, and anything but an object
-             *     counts as `{}`.
+             * @description What the handler returned. Undeclared fields are ignored. If the task declares an
+             *     output, this must be an object or `null`.
              */
             output?: unknown;
         };
@@ -6435,6 +6708,20 @@ export interface components {
         Reported: {
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
+        };
+        /** @description The body of `POST /v1/machines/{machine}/tasks/retry`. It needs either `ids` or `all`. */
+        RetryTasks: {
+            /** @description Selects all tasks that wait for a retry. */
+            all?: boolean;
+            /**
+             * Format: int64
+             * @description With `all`, the `cursor` of the previous response.
+             */
+            cursor?: number | null;
+            /** @description The ids of up to 1,000 tasks. */
+            ids?: components["schemas"]["TaskId"][] | null;
+            /** @description Selects only tasks with this name. */
+            task?: string | null;
         };
         /** @description The body of `POST /v1/webhooks/{name}/rotate`: replaces the signing secret. */
         RotateSecret: {
@@ -6573,6 +6860,12 @@ export interface components {
              *     advances to that time. The worker does not renew the lease.
              */
             start?: string | null;
+        };
+        /** @description A task that did not wait for a retry. */
+        SkippedTask: {
+            /** @description The task id. */
+            id: components["schemas"]["TaskId"];
+            status?: components["schemas"]["TaskStatus"] | null;
         };
         Start: string;
         /**
@@ -6833,8 +7126,16 @@ export interface components {
             state: string;
             /** @description What the task is waiting for. */
             status: components["schemas"]["TaskStatus"];
+            /** @description Whether a worker has gone silent while it held the task. A worker gets one suspect at a time. */
+            suspect?: boolean;
             /** @description The name of the task. */
             task: string;
+            /**
+             * Format: int64
+             * @description The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
+             *     its version and its input in a migration, until an operator retries its incident.
+             */
+            version: number;
             /** @description The worker that holds the lease. */
             worker?: string | null;
         };
@@ -6933,10 +7234,14 @@ export interface components {
              * @description The number of attempts that have ever failed.
              */
             failed_attempts: number;
+            /** @description Whether ready suspects wait for a worker that holds no other suspect. */
+            has_suspects?: boolean;
             /** @description The limits in effect: those of the definition, with the overrides applied. */
             limits: components["schemas"]["TaskLimits"];
             /** @description The machine name. */
             machine: string;
+            /** @description Whether the machine is paused as a whole, so that the tasks of later versions will be too. */
+            machine_paused?: boolean;
             /**
              * Format: int64
              * @description When the ready task that has waited the longest became ready, in milliseconds since the Unix
@@ -7040,6 +7345,8 @@ export interface components {
         TaskResponse_Polled_ok: {
             /** @enum {string} */
             outcome: "ok";
+            /** @description Only for a poll with a `max` of 0: whether a task could start now. It is not reserved. */
+            ready?: boolean;
             /** @description One result for each report, in the same order. */
             results: components["schemas"]["ReportResult"][];
             /**
@@ -7047,6 +7354,8 @@ export interface components {
              *     idempotency key.
              */
             tasks: components["schemas"]["LeasedTask"][];
+            /** @description The names in the poll that the machine does not have. Only a poll without reports lists them. */
+            unknown_tasks?: string[];
         };
         TaskResponse_Polled_rejected: {
             /** @description The events that lead out of the instance's current state. */
@@ -7127,6 +7436,14 @@ export interface components {
             cursor?: string | null;
             /** @description The selected incidents that could not be repaired. */
             failed: components["schemas"]["FailedRepair"][];
+            /** @description In a dry run, the first ten of those changes. */
+            input_changes?: components["schemas"]["InputChange"][];
+            /**
+             * Format: int64
+             * @description How many retried tasks get another input than their earlier attempts had, because a migration has
+             *     changed its expressions. They keep their ids.
+             */
+            new_inputs: number;
             /** @enum {string} */
             outcome: "ok";
             /**
@@ -7250,6 +7567,21 @@ export interface components {
          * @enum {string}
          */
         TaskStatus: "scheduled" | "ready" | "running" | "failed" | "cancelling";
+        /** @description The response to `POST /v1/machines/{machine}/tasks/retry`. */
+        TasksRetried: {
+            /**
+             * Format: int64
+             * @description With `all`, send this in another request to continue. Absent after the last step.
+             */
+            cursor?: number | null;
+            /**
+             * Format: int64
+             * @description The number of tasks whose wait has ended.
+             */
+            retried: number;
+            /** @description Those of the `ids` that did not wait for a retry. */
+            skipped: components["schemas"]["SkippedTask"][];
+        };
         /** @description The response to `POST /v1/cluster/confirm-time`. */
         TimeConfirmed: {
             /**
@@ -7365,6 +7697,24 @@ export interface components {
              * @description The log index at which it has read the state.
              */
             index: number;
+        };
+        /** @description A version that is the latest, or has unfinished instances or open work. */
+        VersionInUse: {
+            /**
+             * Format: int64
+             * @description Its instances that are not in a final state.
+             */
+            instances: number;
+            /**
+             * Format: int64
+             * @description The number of the version.
+             */
+            version: number;
+            /**
+             * Format: int64
+             * @description Its undelivered messages and outcomes, and its cancelled invocations that still have children.
+             */
+            work: number;
         };
         /** @description The body of `POST /v1/machines/{machine}/tasks/cancellations`. */
         WaitForCancellations: {
@@ -8368,6 +8718,55 @@ export interface operations {
             };
         };
     };
+    apply_definitions: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ApplyDefinitions"];
+            };
+        };
+        responses: {
+            /** @description What was done, or would be done. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Deployment"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     list_events: {
         parameters: {
             query?: {
@@ -8596,11 +8995,6 @@ export interface operations {
     define_machine: {
         parameters: {
             query?: {
-                /**
-                 * @description Machines of which you are about to apply new versions, separated by commas. The definition
-                 *     is not checked against them. Only machines that name each other need this.
-                 */
-                pending?: string;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -8667,6 +9061,8 @@ export interface operations {
     delete_machine: {
         parameters: {
             query?: {
+                /** @description Delete it even if a version in use of another machine names it, or its messages are on their way. */
+                force?: boolean;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -9177,6 +9573,8 @@ export interface operations {
                 order?: "id" | "oldest" | "newest";
                 /** @description Include the context of each instance. */
                 context?: boolean;
+                /** @description Count the tasks, children, messages and other open work of each instance. */
+                open_work?: boolean;
                 /** @description Reserved for a future version. Setting it fails with `not_supported`. */
                 label?: string;
                 /** @description The maximum number of items on the page. */
@@ -9819,63 +10217,9 @@ export interface operations {
             };
         };
     };
-    plan_migration: {
-        parameters: {
-            query?: {
-                /** @description The `cursor` of the previous response. */
-                cursor?: string;
-                /**
-                 * @description `linearizable` (the default), or `stale` to read this node's state without asking the
-                 *     leader.
-                 */
-                consistency?: string;
-                /** @description How long to wait, such as `2s` or `500ms`. */
-                timeout?: string;
-            };
-            header?: never;
-            path: {
-                /** @description The name of the machine. */
-                machine: string;
-            };
-            cookie?: never;
-        };
-        requestBody?: never;
-        responses: {
-            /** @description The plan. */
-            200: {
-                headers: {
-                    /** @description Stale reads: the last applied entry, as `term:index`. */
-                    "Quorate-Applied"?: string;
-                    /** @description Stale reads: the Unix time of that entry in milliseconds. */
-                    "Quorate-Applied-Ms"?: number;
-                    /** @description Stale reads: the milliseconds since contact with the leader. */
-                    "Quorate-Contact-Ms"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/json": components["schemas"]["MigrationPlan"];
-                };
-            };
-            /** @description An error. */
-            default: {
-                headers: {
-                    /** @description With 429 and 503: the seconds to wait before a retry. */
-                    "Retry-After"?: number;
-                    [name: string]: unknown;
-                };
-                content: {
-                    "application/problem+json": components["schemas"]["Problem"];
-                };
-            };
-        };
-    };
     migrate: {
         parameters: {
             query?: {
-                /** @description The `cursor` of the previous response. */
-                cursor?: string;
-                /** @description Fail with `version_conflict` unless this is the latest version. */
-                version?: number;
                 /** @description How long to wait, such as `2s` or `500ms`. */
                 timeout?: string;
             };
@@ -9895,9 +10239,13 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody?: never;
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["Migrate"];
+            };
+        };
         responses: {
-            /** @description The result of this batch. */
+            /** @description The result of this step. */
             200: {
                 headers: {
                     /** @description Whether the responding node is the leader. */
@@ -9905,7 +10253,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["MigrationBatch"];
+                    "application/json": components["schemas"]["MigrationStep"];
                 };
             };
             /** @description An error. */
@@ -10308,6 +10656,54 @@ export interface operations {
             };
         };
     };
+    pause_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The change is in effect. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskQueueUpdated"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     poll_tasks: {
         parameters: {
             query?: {
@@ -10571,6 +10967,106 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
                     "application/problem+json": components["schemas"]["Rejected"] | components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    resume_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The change is in effect. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TaskQueueUpdated"];
+                };
+            };
+            /** @description An error. */
+            default: {
+                headers: {
+                    /** @description With 429 and 503: the seconds to wait before a retry. */
+                    "Retry-After"?: number;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    retry_tasks: {
+        parameters: {
+            query?: {
+                /** @description How long to wait, such as `2s` or `500ms`. */
+                timeout?: string;
+            };
+            header?: {
+                /** @description Makes retries safe: 1 to 64 visible ASCII characters. */
+                "Idempotency-Key"?: string;
+                /** @description An alternative to Idempotency-Key: `<session>:<sequence>[:<acknowledged>]`. */
+                "Quorate-Request"?: string;
+                /** @description On a retry, the milliseconds since the first attempt. */
+                "Quorate-Age-Ms"?: number;
+                /** @description The user on whose behalf the request is made. It is recorded in the history. */
+                "Quorate-Actor"?: string;
+            };
+            path: {
+                /** @description The name of the machine. */
+                machine: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RetryTasks"];
+            };
+        };
+        responses: {
+            /** @description The result of this step. */
+            200: {
+                headers: {
+                    /** @description Whether the responding node is the leader. */
+                    "Quorate-Is-Leader"?: boolean;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["TasksRetried"];
                 };
             };
             /** @description An error. */

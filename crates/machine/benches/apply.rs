@@ -64,8 +64,7 @@ impl Bench {
     fn new(machine: &str) -> Bench {
         let mut bench = Bench { registry: Registry::new(), index: 0, reply: Vec::new() };
         let definition = parse(machine, Format::Toml).definition.expect("the machine is valid");
-        let canonical_json = definition.canonical_json().to_owned();
-        bench.apply(&encode(&Command::Define { canonical_json, hash: definition.hash() }));
+        bench.apply(&encode(&Command::force_define(&definition)));
         for id in 0..INSTANCES {
             bench.apply(&encode(&Command::Create {
                 machine: "account".into(),

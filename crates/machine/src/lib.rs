@@ -25,6 +25,7 @@
 //! | `blocked` | waiting work and incidents |
 //! | [`task`] | the queues and leases of tasks |
 //! | `instance` | records and indexes; the `Apply` through which all later modules change them |
+//! | `deployment` | adds definitions atomically, if they fit the versions in use |
 //! | `invocation` | decides which tasks and children an instance has, and what their outcomes mean |
 //! | `transition` | the write path; proposals, timers and deletions |
 //! | `worker` | polls, reports, and leases that expire |
@@ -46,6 +47,7 @@ mod catalog;
 mod chart;
 mod choice;
 mod cost;
+mod deployment;
 mod error;
 mod events;
 mod instance;
@@ -74,12 +76,13 @@ pub use access::{
     SignedProposal, Statement, principal_of, verify_signature,
 };
 pub use bulk::{BulkAction, BulkCommand, BulkReply};
-pub use catalog::{DefineOutcome, Defined, MAX_DEFINITION_BYTES};
+pub use catalog::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub use chart::{Decision, EvalContext, Payload, StateChange, Trigger, fire};
 pub use choice::{Choice, InstanceChoice, InstanceName, MessageName, RunChoice};
+pub use deployment::{CanonicalDefinition, DefineCommand, Defined};
 pub use error::{
-    CheckError, FieldSource, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, QueryError, Reason,
-    Rejected, SignatureError, TableOutcome,
+    CheckError, FieldSource, Hazard, InstanceState, MAX_DATA_BYTES, MAX_MICROSTEPS, Mismatch,
+    QueryError, Reason, Rejected, SignatureError, TableOutcome,
 };
 pub use events::{COMPACTION_DELAY_MS, FeedEvent, FeedPage, Purge};
 pub use instance::{
@@ -88,7 +91,7 @@ pub use instance::{
 };
 pub use invocation::Remedy;
 pub use limits::{Limits, MAX_STATES_IN_USE};
-pub use migration::Migrated;
+pub use migration::{MigrateCommand, Migrated, MigratedGroup};
 pub use quorate_api::feed::{EventFilter, LogPosition, Position};
 pub use quorate_api::history::HistoryKind;
 pub use quorate_api::outcome::RejectionCode;

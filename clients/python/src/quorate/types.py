@@ -98,6 +98,29 @@ class AddPrincipal(TypedDict):
     """
 
 
+class ApplyDefinitions(TypedDict):
+    """
+    The body of `POST /v1/deployments`.
+    """
+
+    definitions: list[str]
+    """
+    1 to 100 definitions, each as TOML or JSON text. Their order does not matter.
+    """
+    dry_run: NotRequired[bool]
+    """
+    Only returns the plan.
+    """
+    force: NotRequired[bool]
+    """
+    Applies them in spite of `breaks`. What then does not fit becomes an incident.
+    """
+    rollback: NotRequired[bool]
+    """
+    Adds each superseded definition again, as the next version of its machine.
+    """
+
+
 class Arrival(TypedDict):
     """
     An instance as it was in the state that ended a wait.
@@ -320,6 +343,12 @@ class DeferredEvent(TypedDict):
     """
 
 
+DefinitionChangeKind: TypeAlias = Literal["added", "removed", "changed"]
+"""
+How a key differs between two versions.
+"""
+
+
 class DefinitionError(TypedDict):
     """
     An error or a warning about the source of a definition.
@@ -445,6 +474,54 @@ class DeletionDeletedDeleted(TypedDict):
     """
 
 
+class DeploymentFinding(TypedDict):
+    """
+    Something that a deployment means for two versions. If the caller may not read one of their
+    machines, it has only a general `message` and `hint`.
+    """
+
+    field: NotRequired[str | None]
+    """
+    The field, as in `lines[].sku`, if the finding is about one.
+    """
+    hint: str
+    """
+    The way forward.
+    """
+    instances: int
+    """
+    The unfinished instances of the two versions.
+    """
+    machine: NotRequired[str | None]
+    """
+    The parent, the sender, or the machine of the task.
+    """
+    message: str
+    """
+    All of the above, in one line.
+    """
+    other_machine: NotRequired[str | None]
+    """
+    The child or the receiver. For a task, it is `machine` again.
+    """
+    other_version: NotRequired[int | None]
+    """
+    The version of `other_machine`. Absent if that machine does not exist.
+    """
+    path: NotRequired[str | None]
+    """
+    The key in the definition of `machine`, as in `states.Shipping.invoke`.
+    """
+    version: NotRequired[int | None]
+    """
+    The version of `machine`.
+    """
+
+
+DeploymentResult: TypeAlias = Literal["new", "changed", "unchanged", "superseded"]
+"""
+What a definition does to its machine.
+"""
 DiagramFormat: TypeAlias = Literal["text", "svg", "mermaid", "dot"]
 EdgeStatistics = TypedDict(
     "EdgeStatistics",
@@ -761,6 +838,29 @@ class IndexEntry(TypedDict):
     summary: str
 
 
+class InputChange(TypedDict):
+    """
+    How a retry would change the input of a task.
+    """
+
+    after: dict[str, Any]
+    """
+    The input after the retry.
+    """
+    before: dict[str, Any]
+    """
+    The input of the earlier attempts.
+    """
+    id: int
+    """
+    The id of the incident.
+    """
+    instance: str
+    """
+    The id of the instance.
+    """
+
+
 class InstanceSummary(TypedDict, Generic[StateT, ContextT]):
     """
     One instance in a list.
@@ -809,6 +909,33 @@ InvocationStatus: TypeAlias = Literal["running", "stopping", "ended"]
 """
 Where an invocation is in its life.
 """
+
+
+class ItemCounts(TypedDict):
+    """
+    What a migration does to tasks and children, including those that have yet to start. A `forEach`
+    has no items while it is an incident, or waits for the outcomes of another invocation.
+    """
+
+    cancelled: int
+    """
+    The open items that are cancelled.
+    """
+    changed: int
+    """
+    Those of the kept items for which the new version computes the input, key, priority or id in
+    another way. That takes effect unless they have been attempted.
+    """
+    kept: int
+    """
+    The open items that go on with the same ids.
+    """
+    started: int
+    """
+    The items of the invocations that the migration starts or restarts.
+    """
+
+
 ItemStatus: TypeAlias = Literal[
     "running",
     "cancelling",
@@ -1201,6 +1328,10 @@ class MachineSummary(TypedDict):
     """
     The machine name.
     """
+    outdated: int
+    """
+    How many of them have an older version than the newest.
+    """
     version: int
     """
     The newest version. New instances use it.
@@ -1266,44 +1397,47 @@ class MetricsSample(TypedDict):
     """
 
 
-class MigrationRow(TypedDict):
+class Migrate(TypedDict):
     """
-    One row of a migration plan. It counts the instances that have the same old version and the same
-    state.
-    """
-
-    error: NotRequired[str | None]
-    """
-    The reason why the migration would fail. If there is no target state (`to` is absent), the
-    reason applies to all instances with this version and state. If there is a target state, the
-    reason names the first instance that would fail.
-    """
-    instances: int
-    """
-    The number of instances.
-    """
-    state: str
-    """
-    The state before the migration.
-    """
-    tasks_cancelled: int
-    """
-    The number of their open tasks that the migration would cancel.
-    """
-    tasks_started: int
-    """
-    The number of tasks that the migration would start.
-    """
-    to: NotRequired[str | None]
-    """
-    The state after the migration. Absent if no migration is defined for this version and state.
-    """
-    version: int
-    """
-    The definition version before the migration.
+    A request for one step of a migration. `{}` starts to migrate all instances that can keep their
+    work.
     """
 
+    allow_drop: NotRequired[bool]
+    """
+    Whether work that does not fit the new version may be cancelled, or become an incident.
+    """
+    allow_restart: NotRequired[bool]
+    """
+    Whether an invocation that cannot continue may start again, which repeats its work.
+    """
+    cursor: NotRequired[str | None]
+    """
+    The `cursor` of the previous response.
+    """
+    dry_run: NotRequired[bool]
+    """
+    Whether only to find out what would happen.
+    """
+    limit: NotRequired[int | None]
+    """
+    The most instances to migrate in this step, at least 1. Unfinished ones come first, and
+    refused ones do not count.
+    """
+    version: NotRequired[int | None]
+    """
+    Fail with `version_conflict` unless this is the latest version.
+    """
+    where: NotRequired[str | None]
+    """
+    Only instances that satisfy this expression in their old version.
+    """
 
+
+MigrationOverride: TypeAlias = Literal["allow_restart", "allow_drop"]
+"""
+An option of a migration that overrides a refusal.
+"""
 NodeId: TypeAlias = int
 """
 The id of a node: a number in JSON. Ids start at 1, and a cluster never reuses one. The server
@@ -1348,6 +1482,28 @@ class OpenSession(TypedDict):
     """
     The session id: 32 hex digits, chosen by the client. It is usually random; an import derives
     it from the imported file.
+    """
+
+
+class OpenWork(TypedDict):
+    """
+    The open work of one page of instances, as counts by kind. No count is 0, and very large ones
+    can be too low.
+
+    The kinds are `tasks`, `children`, `unstarted_items`, `cancelled_items`, `outcomes`,
+    `waiting_parents`, `messages`, `deferred_events`, `timers`, `fired_timers`, `waiting_work`,
+    `incidents` and `unchecked_jobs`. Later versions may add others.
+    """
+
+    instances: dict[str, dict[str, int]]
+    """
+    The counts of each instance of the page that has open work, by id.
+    """
+    machine: dict[str, int]
+    """
+    The `messages`, `waiting_work` and `incidents` of the whole machine, including those of
+    deleted instances. `unchecked_jobs` is the part of a backlog that was too long to search for
+    messages.
     """
 
 
@@ -1789,8 +1945,8 @@ class ReportComplete(TypedDict):
     """
     output: NotRequired[Any]
     """
-    What the handler returned. Undeclared fields are ignored, and anything but an object
-    counts as `{}`.
+    What the handler returned. Undeclared fields are ignored. If the task declares an
+    output, this must be an object or `null`.
     """
 
 
@@ -2288,6 +2444,10 @@ class TaskQueue(TypedDict):
     """
     The number of attempts that have ever failed.
     """
+    has_suspects: NotRequired[bool]
+    """
+    Whether ready suspects wait for a worker that holds no other suspect.
+    """
     limits: TaskLimits
     """
     The limits in effect: those of the definition, with the overrides applied.
@@ -2295,6 +2455,10 @@ class TaskQueue(TypedDict):
     machine: str
     """
     The machine name.
+    """
+    machine_paused: NotRequired[bool]
+    """
+    Whether the machine is paused as a whole, so that the tasks of later versions will be too.
     """
     oldest_ready_ms: NotRequired[int | None]
     """
@@ -2745,6 +2909,25 @@ class Verification(TypedDict):
     """
 
 
+class VersionInUse(TypedDict):
+    """
+    A version that is the latest, or has unfinished instances or open work.
+    """
+
+    instances: int
+    """
+    Its instances that are not in a final state.
+    """
+    version: int
+    """
+    The number of the version.
+    """
+    work: int
+    """
+    Its undelivered messages and outcomes, and its cancelled invocations that still have children.
+    """
+
+
 class WaitForCancellations(TypedDict):
     """
     The body of `POST /v1/machines/{machine}/tasks/cancellations`.
@@ -3189,6 +3372,10 @@ class BatchResponseLineError(TypedDict):
     """
     Whether the request may have been applied.
     """
+    breaks: NotRequired[list[DeploymentFinding]]
+    """
+    What a refused deployment would have broken; at most 100.
+    """
     checks: NotRequired[list[HealthCheck]]
     """
     The failed checks of `/livez` or `/readyz`.
@@ -3595,6 +3782,10 @@ class DefinitionApplied(TypedDict):
     """
     Whether this request added the version.
     """
+    findings: NotRequired[list[DeploymentFinding]]
+    """
+    What may fail in other versions or in workers: the `warnings` of a deployment.
+    """
     hash: str
     """
     SHA-256 of the canonical definition, in hex.
@@ -3618,6 +3809,21 @@ class DefinitionApplied(TypedDict):
     warnings: NotRequired[list[DefinitionError]]
     """
     Lints about the definition. They do not prevent its use.
+    """
+
+
+class DefinitionChange(TypedDict):
+    """
+    A key that differs between two versions.
+    """
+
+    kind: DefinitionChangeKind
+    """
+    How it differs.
+    """
+    path: str
+    """
+    The path of the key in the canonical form, as in `context.sku`.
     """
 
 
@@ -3690,6 +3896,76 @@ class DeletionDeletedRejected(TypedDict):
     version: NotRequired[int | None]
     """
     The definition version that was used.
+    """
+
+
+class DeployedMachine(TypedDict):
+    """
+    One definition of a deployment.
+    """
+
+    changes: list[DefinitionChange]
+    """
+    The first 100 keys that differ from the version that was the latest.
+    """
+    hash: str
+    """
+    SHA-256 of the canonical definition, in hex.
+    """
+    in_use: list[VersionInUse]
+    """
+    The versions that were in use before the deployment, oldest first.
+    """
+    machine: str
+    """
+    The machine name.
+    """
+    result: DeploymentResult
+    """
+    What the definition does to its machine.
+    """
+    version: int
+    """
+    The version of the definition. After a rollback, it is the new number.
+    """
+    warnings: list[DefinitionError]
+    """
+    Lints about the definition. They do not prevent its use.
+    """
+
+
+class Deployment(TypedDict):
+    """
+    What a deployment has done, or would do.
+    """
+
+    applied: bool
+    """
+    False after a dry run.
+    """
+    breaks: list[DeploymentFinding]
+    """
+    What will fail; at most 100. Without `force`, a deployment that has any is refused.
+    """
+    index: NotRequired[int | None]
+    """
+    The log index of the deployment. Absent after a dry run.
+    """
+    machines: list[DeployedMachine]
+    """
+    One entry for each definition, in the order of the request.
+    """
+    notes: list[DeploymentFinding]
+    """
+    What is worth knowing, such as a field that old receivers will not get; at most 100.
+    """
+    term: NotRequired[int | None]
+    """
+    The term of the entry at `index`.
+    """
+    warnings: list[DeploymentFinding]
+    """
+    What may fail, or fails already; at most 100.
     """
 
 
@@ -5283,7 +5559,13 @@ class LeasedTask(TypedDict):
     """
     timeout_ms: int
     """
-    The milliseconds from this response until the attempt times out. Renewals do not extend it.
+    The milliseconds from this response until the attempt times out. Then stop the handler, and
+    report within `lease_ms`.
+    """
+    version: int
+    """
+    The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
+    its version and its input in a migration, until an operator retries its incident.
     """
 
 
@@ -5291,6 +5573,10 @@ class LineResponseError(TypedDict):
     applied: WasApplied
     """
     Whether the request may have been applied.
+    """
+    breaks: NotRequired[list[DeploymentFinding]]
+    """
+    What a refused deployment would have broken; at most 100.
     """
     checks: NotRequired[list[HealthCheck]]
     """
@@ -5369,6 +5655,10 @@ class LineResultError(TypedDict):
     applied: WasApplied
     """
     Whether the request may have been applied.
+    """
+    breaks: NotRequired[list[DeploymentFinding]]
+    """
+    What a refused deployment would have broken; at most 100.
     """
     checks: NotRequired[list[HealthCheck]]
     """
@@ -5452,6 +5742,7 @@ class ListPage(TypedDict):
     """
     The machine name.
     """
+    open_work: NotRequired[OpenWork | None]
     position: NotRequired[Position | None]
 
 
@@ -5574,70 +5865,87 @@ class MemberFailure(TypedDict):
     """
 
 
-class MigrationFailure(TypedDict):
+class MigrationRefusal(TypedDict):
     """
-    An instance that could not be migrated.
+    Why an instance stays on its version.
     """
 
-    allowed: NotRequired[list[str] | None]
-    """
-    The events that lead out of the instance's current state.
-    """
+    allowed_by: NotRequired[MigrationOverride | None]
     code: RejectionCode
     """
-    The machine-readable reason for the rejection.
+    The kind of the reason.
     """
     detail: str
     """
-    The human-readable reason for the rejection, with the relevant values.
+    The reason, for people.
     """
     id: str
     """
     The instance id.
     """
-    index: NotRequired[int | None]
+
+
+class MigrationRow(TypedDict):
     """
-    The log index of the command.
+    Instances that had the same version and state, and have the same new state or were all refused.
     """
-    revision: NotRequired[int | None]
+
+    instances: int
     """
-    The instance's revision, unchanged.
+    The number of instances.
     """
-    state: NotRequired[str | None]
+    items: ItemCounts
     """
-    The instance's state, if the instance exists.
+    What has happened to their tasks and children.
     """
-    term: NotRequired[int | None]
+    refusal: NotRequired[MigrationRefusal | None]
+    state: str
     """
-    The term of the entry at `index`.
+    The state before the migration.
     """
-    version: NotRequired[int | None]
+    to: NotRequired[str | None]
     """
-    The definition version that was used.
+    The state after the migration; absent if the instances were refused.
+    """
+    version: int
+    """
+    The version before the migration.
     """
 
 
-class MigrationPlan(TypedDict):
+class MigrationStep(TypedDict):
     """
-    The response to `GET /v1/machines/{machine}/migration`, a dry run. It shows which state the
-    instances would have after a migration to the machine's newest version.
+    What one step of a migration has done, or would do.
     """
 
     cursor: NotRequired[str | None]
     """
-    The value of `?cursor=` for more rows; absent if these are the last.
+    Present if instances are left to try. To go on, send the request again with this `cursor`
+    and a new idempotency key.
     """
-    machine: str
+    failed: int
     """
-    The machine name.
+    The number of instances that were refused. They are unchanged.
+    """
+    index: int
+    """
+    The log index of the step.
+    """
+    moved: int
+    """
+    The number of instances that were migrated.
     """
     rows: list[MigrationRow]
     """
-    The instances to migrate, grouped into one row for each pair of old version and state.
+    All these instances, grouped by what has happened to them.
+    """
+    term: int
+    """
+    The term of the entry at `index`.
     """
     version: int
     """
-    The newest version of the machine.
+    The latest version of the machine.
     """
 
 
@@ -5809,6 +6117,10 @@ class Problem(TypedDict):
     applied: WasApplied
     """
     Whether the request may have been applied.
+    """
+    breaks: NotRequired[list[DeploymentFinding]]
+    """
+    What a refused deployment would have broken; at most 100.
     """
     checks: NotRequired[list[HealthCheck]]
     """
@@ -6187,6 +6499,15 @@ class Repaired(TypedDict):
     """
     The selected incidents that could not be repaired.
     """
+    input_changes: NotRequired[list[InputChange]]
+    """
+    In a dry run, the first ten of those changes.
+    """
+    new_inputs: int
+    """
+    How many retried tasks get another input than their earlier attempts had, because a migration has
+    changed its expressions. They keep their ids.
+    """
     repaired: int
     """
     The number of incidents that are gone. A retried task may still fail again later.
@@ -6240,6 +6561,29 @@ class Reported(TypedDict):
     """
 
 
+class RetryTasks(TypedDict):
+    """
+    The body of `POST /v1/machines/{machine}/tasks/retry`. It needs either `ids` or `all`.
+    """
+
+    all: NotRequired[bool]
+    """
+    Selects all tasks that wait for a retry.
+    """
+    cursor: NotRequired[int | None]
+    """
+    With `all`, the `cursor` of the previous response.
+    """
+    ids: NotRequired[list[TaskId] | None]
+    """
+    The ids of up to 1,000 tasks.
+    """
+    task: NotRequired[str | None]
+    """
+    Selects only tasks with this name.
+    """
+
+
 SetWebhook = TypedDict(
     "SetWebhook",
     {
@@ -6268,6 +6612,18 @@ class Simulate(TypedDict):
     """
     What happens after the creation: at most 1,000 steps.
     """
+
+
+class SkippedTask(TypedDict):
+    """
+    A task that did not wait for a retry.
+    """
+
+    id: TaskId
+    """
+    The task id.
+    """
+    status: NotRequired[TaskStatus | None]
 
 
 StepKind: TypeAlias = (
@@ -6354,9 +6710,18 @@ class Task(TypedDict):
     """
     What the task is waiting for.
     """
+    suspect: NotRequired[bool]
+    """
+    Whether a worker has gone silent while it held the task. A worker gets one suspect at a time.
+    """
     task: str
     """
     The name of the task.
+    """
+    version: int
+    """
+    The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
+    its version and its input in a migration, until an operator retries its incident.
     """
     worker: NotRequired[str | None]
     """
@@ -6389,6 +6754,10 @@ The response to a `POST` or `PATCH` request about tasks or incidents.
 
 class TaskResponsePolledOk(TypedDict):
     outcome: Literal["ok"]
+    ready: NotRequired[bool]
+    """
+    Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
+    """
     results: list[ReportResult]
     """
     One result for each report, in the same order.
@@ -6397,6 +6766,10 @@ class TaskResponsePolledOk(TypedDict):
     """
     The tasks to run. It can be empty before `wait` has passed: poll again, with a new
     idempotency key.
+    """
+    unknown_tasks: NotRequired[list[str]]
+    """
+    The names in the poll that the machine does not have. Only a poll without reports lists them.
     """
 
 
@@ -6416,6 +6789,15 @@ class TaskResponseRepairedOk(TypedDict):
     failed: list[FailedRepair]
     """
     The selected incidents that could not be repaired.
+    """
+    input_changes: NotRequired[list[InputChange]]
+    """
+    In a dry run, the first ten of those changes.
+    """
+    new_inputs: int
+    """
+    How many retried tasks get another input than their earlier attempts had, because a migration has
+    changed its expressions. They keep their ids.
     """
     outcome: Literal["ok"]
     repaired: int
@@ -6438,6 +6820,25 @@ TaskResponseTaskQueueUpdated: TypeAlias = (
 """
 The response to a `POST` or `PATCH` request about tasks or incidents.
 """
+
+
+class TasksRetried(TypedDict):
+    """
+    The response to `POST /v1/machines/{machine}/tasks/retry`.
+    """
+
+    cursor: NotRequired[int | None]
+    """
+    With `all`, send this in another request to continue. Absent after the last step.
+    """
+    retried: int
+    """
+    The number of tasks whose wait has ended.
+    """
+    skipped: list[SkippedTask]
+    """
+    Those of the `ids` that did not wait for a retry.
+    """
 
 
 class Transaction(TypedDict):
@@ -6982,40 +7383,6 @@ class Member(TypedDict):
     """
 
 
-class MigrationBatch(TypedDict):
-    """
-    The response to `POST /v1/machines/{machine}/migration`, which migrates a limited number of
-    instances to the machine's newest version.
-    """
-
-    cursor: NotRequired[str | None]
-    """
-    The value of `?cursor=` for the next call; absent if no instance of an older version is left
-    to try.
-    """
-    failed: int
-    """
-    The number of instances that could not be migrated. They are unchanged.
-    """
-    failure: NotRequired[MigrationFailure | None]
-    index: int
-    """
-    The log index of the migration command.
-    """
-    moved: int
-    """
-    The number of instances that were migrated.
-    """
-    term: int
-    """
-    The term of the entry at `index`.
-    """
-    version: int
-    """
-    The newest version of the machine.
-    """
-
-
 Outcome: TypeAlias = (
     OutcomeCreated | OutcomeCommitted | OutcomeIgnored | OutcomeDeferred | OutcomeRejected
 )
@@ -7079,6 +7446,10 @@ class Polled(TypedDict):
     The response to a poll.
     """
 
+    ready: NotRequired[bool]
+    """
+    Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
+    """
     results: list[ReportResult]
     """
     One result for each report, in the same order.
@@ -7087,6 +7458,10 @@ class Polled(TypedDict):
     """
     The tasks to run. It can be empty before `wait` has passed: poll again, with a new
     idempotency key.
+    """
+    unknown_tasks: NotRequired[list[str]]
+    """
+    The names in the poll that the machine does not have. Only a poll without reports lists them.
     """
 
 
@@ -7369,7 +7744,7 @@ class Poll(TypedDict):
     max: NotRequired[int | None]
     """
     The most tasks to lease, from 1 (the default) to 1,000. The response may have fewer, even if
-    more are ready.
+    more are ready. A poll without reports can also ask for 0, to wait until a task is `ready`.
     """
     reports: NotRequired[list[Report]]
     """
@@ -7377,7 +7752,8 @@ class Poll(TypedDict):
     """
     tasks: list[str]
     """
-    The names of the tasks that the worker handles, 1 to 256. They take turns.
+    The names of the tasks that the worker handles, 1 to 256. They take turns. The machine must
+    have at least one of them.
     """
     worker: str
     """

@@ -454,6 +454,23 @@ export class GeneratedPrincipals extends Group {
 
 export class GeneratedTasks extends Group {
   /**
+   * Pauses all tasks of a machine.
+   *
+   * This covers the tasks that later versions add. Running tasks can finish.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `machine_not_found` if there is no such machine.
+   */
+  async pause(
+    machine: MachineRef,
+    options: WriteOptions = {},
+  ): Promise<Schemas["TaskQueueUpdated"]> {
+    const request = { method: "POST", path: path`/v1/machines/${machine}/tasks/pause` } as const;
+    return this.api.send<Schemas["TaskQueueUpdated"]>(request, keyed(options));
+  }
+
+  /**
    * Lists task queues with their counts, limits and statistics.
    *
    * It needs the role `reader`.
@@ -469,6 +486,47 @@ export class GeneratedTasks extends Group {
     const parameters = { machine: machine && nameOf(machine) };
     const request = { method: "GET", path: "/v1/task-queues" } as const;
     return this.api.send<Schemas["TaskQueueList"]>(request, rest, parameters);
+  }
+
+  /**
+   * Resumes all tasks of a machine.
+   *
+   * This also ends the pauses of single queues, and the pause after a restore.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `machine_not_found` if there is no such machine.
+   */
+  async resume(
+    machine: MachineRef,
+    options: WriteOptions = {},
+  ): Promise<Schemas["TaskQueueUpdated"]> {
+    const request = { method: "POST", path: path`/v1/machines/${machine}/tasks/resume` } as const;
+    return this.api.send<Schemas["TaskQueueUpdated"]>(request, keyed(options));
+  }
+
+  /**
+   * Runs tasks now that wait for a retry.
+   *
+   * This ends their delays, and lets suspects run together again. They keep their inputs and their
+   * counts of attempts. With `all`, repeat the request until there is no `cursor`. To run a failed
+   * task, retry its incident.
+   *
+   * It needs the role `operator`. An idempotency key makes its retries safe.
+   *
+   * @throws {QuorateError} Fails with `machine_not_found` or `task_not_found` if a name is unknown.
+   */
+  async retry(
+    machine: MachineRef,
+    options: WriteOptions & Schemas["RetryTasks"] = {},
+  ): Promise<Schemas["TasksRetried"]> {
+    const { call, fields } = split(options);
+    const request = {
+      method: "POST",
+      path: path`/v1/machines/${machine}/tasks/retry`,
+      body: toJson(fields),
+    } as const;
+    return this.api.send<Schemas["TasksRetried"]>(request, keyed(call));
   }
 
   /**

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::HealthCheck;
 use crate::definition::DefinitionError;
+use crate::deployment::DeploymentFinding;
 use crate::status_codes::{Exit, StatusCodes, of};
 
 /// The media type of a [`Problem`] (RFC 9457, section 3).
@@ -34,6 +35,9 @@ pub struct Problem {
     /// last item says how many more there are.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub errors: Vec<DefinitionError>,
+    /// What a refused deployment would have broken; at most 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub breaks: Vec<DeploymentFinding>,
     /// The failed checks of `/livez` or `/readyz`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<HealthCheck>,
@@ -218,6 +222,7 @@ impl Problem {
             applied: WasApplied::No,
             location: None,
             errors: Vec::new(),
+            breaks: Vec::new(),
             checks: Vec::new(),
         }
     }

@@ -29,8 +29,13 @@ pub(crate) fn warn(text: &str) {
 pub(crate) fn error(text: &str, hint: Option<&str>) {
     write(Some(("error", RED)), text);
     if let Some(hint) = hint.filter(|hint| !hint.is_empty()) {
-        write(Some(("hint", CYAN)), hint);
+        self::hint(hint);
     }
+}
+
+/// Writes advice about the preceding message to stderr.
+pub(crate) fn hint(text: &str) {
+    write(Some(("hint", CYAN)), text);
 }
 
 /// Ignores write errors: a closed stderr must not stop the command.

@@ -318,7 +318,7 @@ fn the_guides_to_children_and_messages_work() {
         "deliveries.jsonl",
         r#"{"id":"8","state":"Shipping","context":{"skus":["mug"]}}"#,
     );
-    sh("quorate import deliveries.jsonl --machine delivery")
+    sh("quorate import deliveries.jsonl --machine delivery --start-children")
         .check(2, &["err:could start tasks of box"]);
     sh("quorate abandon delivery/7").check(4, &["err:not a child"]);
 
@@ -332,10 +332,19 @@ fn the_guides_to_children_and_messages_work() {
             format!("{header}\nstates.A.on.go.send = {send}"),
         );
     }
-    sh("quorate apply ping.toml").check(1, &[r#"err:machine "pong" does not exist"#]);
+    sh("quorate apply ping.toml").check(3, &[r#"err:machine "pong" does not exist"#]);
     sh("quorate apply ping.toml pong.toml").check(0, &[]);
     sh("sed 's/version = 1/version = 2/; s/on.go/on.other/' pong.toml > new.toml && quorate apply new.toml")
-        .check(0, &[r#"err:of "ping" will fail"#]);
+        .check(3, &["err:ping version 1 with pong version 2", "err:nothing was applied"]);
+    sh("quorate apply --dry-run new.toml").check(3, &["out:- states.A.on.go"]);
+    sh("quorate apply --force new.toml").check(0, &["out:changed", "err:warning: ping"]);
+    sh("quorate apply --dry-run new.toml").check(0, &["out:unchanged"]);
+    sh("quorate apply --dry-run --strict new.toml").check(3, &["err:has warnings"]);
+    sh("quorate apply pong.toml").check(0, &["out:superseded", "err:--rollback"]);
+    sh("quorate apply --rollback pong.toml").check(0, &["out:3        changed"]);
+    sh("quorate apply --rollback pong.toml").check(0, &["out:3        unchanged"]);
+    sh("quorate delete pong").check(4, &["err:named by ping version 1"]);
+    sh("quorate delete pong --force").check(0, &[]);
 }
 
 /// The transaction in `docs/reference/machines.md` uses the queue of the guide, so it is tested

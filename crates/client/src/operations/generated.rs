@@ -452,6 +452,25 @@ impl Client {
         self.call(&operation).await
     }
 
+    /// Pauses all tasks of a machine.
+    ///
+    /// This covers the tasks that later versions add. Running tasks can finish.
+    ///
+    /// It needs the role `operator`. An idempotency key makes its retries safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `machine_not_found` if there is no such machine. See also the [common
+    /// errors](Client#errors).
+    pub async fn pause_tasks(
+        &self,
+        machine: impl Machine,
+    ) -> Result<TaskQueueUpdated, ClientError> {
+        let operation =
+            Operation::post(&["v1", "machines", machine.name(), "tasks", "pause"]).random_key()?;
+        self.call(&operation).await
+    }
+
     /// Lists task queues with their counts, limits and statistics.
     ///
     /// It needs the role `reader`.
@@ -464,6 +483,48 @@ impl Client {
     /// errors](Client#errors).
     pub async fn task_queues(&self, machine: Option<&str>) -> Result<TaskQueueList, ClientError> {
         let operation = Operation::get(&["v1", "task-queues"]).query("machine", machine);
+        self.call(&operation).await
+    }
+
+    /// Resumes all tasks of a machine.
+    ///
+    /// This also ends the pauses of single queues, and the pause after a restore.
+    ///
+    /// It needs the role `operator`. An idempotency key makes its retries safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `machine_not_found` if there is no such machine. See also the [common
+    /// errors](Client#errors).
+    pub async fn resume_tasks(
+        &self,
+        machine: impl Machine,
+    ) -> Result<TaskQueueUpdated, ClientError> {
+        let operation =
+            Operation::post(&["v1", "machines", machine.name(), "tasks", "resume"]).random_key()?;
+        self.call(&operation).await
+    }
+
+    /// Runs tasks now that wait for a retry.
+    ///
+    /// This ends their delays, and lets suspects run together again. They keep their inputs and
+    /// their counts of attempts. With `all`, repeat the request until there is no `cursor`. To run
+    /// a failed task, retry its incident.
+    ///
+    /// It needs the role `operator`. An idempotency key makes its retries safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `machine_not_found` or `task_not_found` if a name is unknown. See also the
+    /// [common errors](Client#errors).
+    pub async fn retry_tasks(
+        &self,
+        machine: impl Machine,
+        request: &RetryTasks,
+    ) -> Result<TasksRetried, ClientError> {
+        let operation = Operation::post(&["v1", "machines", machine.name(), "tasks", "retry"])
+            .json(request)?
+            .random_key()?;
         self.call(&operation).await
     }
 

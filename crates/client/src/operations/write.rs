@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 
 use quorate_api::cluster::{OpenSession, SessionOpened};
-use quorate_api::deletion::{Deleted, Deletion};
+use quorate_api::deletion::{Deleted, DeletedMachine, Deletion};
 use quorate_api::header::{QUORATE_ACTOR, QUORATE_SIGNATURE, format_session};
 use quorate_api::instance::CreateInstance;
 use quorate_api::outcome::{
@@ -444,6 +444,13 @@ impl Delete {
     /// operator role.
     pub fn purge(self) -> Self {
         Delete { operation: self.operation.query("purge", Some(true)), ..self }
+    }
+}
+
+impl Delete<DeletedMachine> {
+    /// Deletes the machine even if another one names it, or its messages are on their way.
+    pub fn force(self) -> Self {
+        Delete { operation: self.operation.query("force", Some(true)), ..self }
     }
 }
 

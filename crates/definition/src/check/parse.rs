@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::check::build::build;
 use crate::check::lint::lint;
 use crate::check::read::document;
+use crate::foundation::meter::Meter;
 use crate::model::definition::Definition;
 use crate::syntax::diagnostic::{Diagnostic, Report, Severity, Span};
 use crate::syntax::format::Format;
@@ -116,6 +117,19 @@ impl Definition {
     /// # Errors
     /// If the text is not exactly the canonical form of a definition.
     pub fn from_canonical_json(text: &str) -> Result<Definition, InvalidDefinition> {
+        Definition::from_canonical_json_metered(text, &Meter::default())
+    }
+
+    /// Like [`from_canonical_json`](Self::from_canonical_json), and charges `meter` for the work
+    /// that the length of `text` does not bound: checking types, and filling memory.
+    ///
+    /// # Errors
+    /// As [`Definition::from_canonical_json`], whatever `meter` has left.
+    pub fn from_canonical_json_metered(
+        text: &str,
+        meter: &Meter,
+    ) -> Result<Definition, InvalidDefinition> {
+        const BYTES_PER_UNIT: u64 = 64;
         let mut report = Report::without_suggestions(Format::Json);
         let draft =
             json::read(text, &mut report).and_then(|root| document::draft(&root, &mut report));
@@ -126,6 +140,9 @@ impl Definition {
                 return Err(InvalidDefinition { detail });
             }
         };
+        meter.charge(report.meter.spent());
+        meter
+            .charge(usize::try_from(definition.footprint() / BYTES_PER_UNIT).unwrap_or(usize::MAX));
         if definition.canonical_json() != text {
             return Err(InvalidDefinition {
                 detail: "definition is not in canonical form".to_owned(),

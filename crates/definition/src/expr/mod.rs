@@ -23,6 +23,7 @@ mod backoff;
 pub(crate) mod data;
 pub(crate) mod eval;
 pub mod field;
+pub(crate) mod fit;
 mod function;
 mod infer;
 mod lexer;

@@ -146,7 +146,7 @@ impl Node {
         if let Operation::Context(field) = self.what { Some(field) } else { None }
     }
 
-    fn literal(&self) -> Option<Data> {
+    pub(super) fn literal(&self) -> Option<Data> {
         let value = match &self.what {
             Operation::Value(value) => value.clone(),
             Operation::Negate(operand) => operand.literal()?.negate().ok()?,

@@ -92,7 +92,6 @@ fn a_task_and_a_list_of_one_are_the_same() {
     assert_eq!(plain, with("[{ task = 't', name = 't' }]"));
     let named = with("{ task = 't', name = 'first' }");
     assert_eq!(named.invocations()[1].done_name(), "(done first)");
-    assert!(!plain.invocations()[1].is_continued_by(&named.invocations()[1]));
 
     let mut untouched = iter::from_fn(|| panic!("no output is declared"));
     let event = plain.invocations()[1].done_event(1, 0, &mut untouched, &Meter::default());

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_definition::link::{Effect, Pair};
+use quorate_definition::meter::Meter;
 use quorate_definition::{Checked, Definition, Format, link, parse};
 
 const CHILD: &str = r#"
@@ -42,6 +44,12 @@ fn each_mismatch_between_two_machines_is_an_error_with_a_position() {
         (invoke("input.n = '1', output.total.type = 'string'"), "\"total\" is a string"),
         (invoke("input.n = '1', output.sum.type = 'int'"), "requires the field \"sum\""),
         (send("event = 'pay', data.cents = '1', create.n = '1'"), ""),
+        // A transition from a substate to its parent enters that again, which cancels the child.
+        (
+            invoke("input.n = '1', cancelEvent = 'stop'")
+                .replace("on.go = 'B'", "initial = 'X', states.X.on.go = '#A'"),
+            "does not handle the event \"stop\"",
+        ),
         (send("event = 'pya'"), "does not handle the event \"pya\""),
         (send("event = 'pay'"), "requires the field \"cents\""),
         (send("event = 'cancel', create = true"), "requires the field \"n\""),
@@ -58,6 +66,84 @@ fn each_mismatch_between_two_machines_is_an_error_with_a_position() {
             }
             errors => panic!("{chart}: {errors:?}"),
         }
+    }
+}
+
+#[test]
+fn a_value_fits_or_may_fail_or_fails() {
+    use Effect::{Fails, MayFail};
+    let small = "type = 'int', max = 5";
+    let color = "type = 'enum', values = ['red']";
+    let point = "type = 'object', fields.x.type = 'int'";
+    let points = &format!("type = 'list', items = {{ {point} }}");
+    for (value, declared, expected) in [
+        ("5", small, None),
+        ("6", small, Some(Fails)),
+        ("event.small", small, None),
+        ("event.small", "type = 'double', max = 4.5", Some(MayFail)),
+        ("event.small + 1", small, Some(MayFail)),
+        ("ctx.maybe", "type = 'int'", Some(MayFail)),
+        ("ctx.maybe", "type = 'int', default = 0", None),
+        ("has(ctx.maybe) ? ctx.maybe : 0", "type = 'int'", None),
+        ("has(ctx.maybe) ? 0 : ctx.maybe", "type = 'int'", Some(MayFail)),
+        ("null", "type = 'json'", Some(Fails)),
+        ("ctx.any", "type = 'int'", Some(Fails)),
+        ("id", color, Some(MayFail)),
+        ("ctx.color", color, Some(Fails)),
+        ("ctx.color", "type = 'string', maxLength = 4", None),
+        ("{'x': ctx.maybe}", point, Some(MayFail)),
+        ("now > 0 ? {'x': 1} : {}", point, Some(Fails)),
+        ("[{'x': 1}, {'x': 1, 'y': 2}]", points, Some(Fails)),
+        ("[1].map(n, {'x': n})", points, None),
+        ("[1] + [2]", "type = 'list', items = 'int', maxLength = 1", Some(MayFail)),
+    ] {
+        let sender = format!(
+            r#"context.maybe = {{ type = "int", optional = true }}
+            context.color = {{ type = "enum", values = ["blue", "red"] }}
+            context.any.type = "json"
+            events.go.payload.small = {{ {small} }}
+            states.A.on.go.send = {{ machine = "r", id = "id", event = "a.b", data.v = "{value}" }}"#
+        );
+        // The longer wildcard takes any value, but the state decides which one handles the event.
+        let receiver = format!(
+            "events.'*'.payload.v = {{ {declared} }}\nevents.'a.*'.payload.v = {{ type = 'json', \
+             optional = true }}\nstates.A.on.'*' = 'B'\nstates.B.on.'a.*' = 'A'"
+        );
+        let pair = Pair {
+            definition: &definition("s", &sender),
+            other: &definition("r", &receiver),
+            roles: &[],
+            versions: None,
+            meets: &|_| true,
+            meter: &Meter::default(),
+        };
+        assert_eq!(
+            pair.misfits().iter().map(|it| it.effect).min(),
+            expected,
+            "{value}: {declared}"
+        );
+    }
+}
+
+#[test]
+fn a_wider_field_accepts_all_values_of_a_narrower_one() {
+    for (wide, narrow) in [
+        ("type = 'double', min = 0.5", "type = 'int', min = 1"),
+        ("type = 'int', default = 1", "type = 'int'"),
+        ("type = 'int', optional = true", "type = 'int', default = 1"),
+        ("type = 'enum', values = ['a', 'b']", "type = 'enum', values = ['a']"),
+        ("type = 'list', items = 'json'", "type = 'list', items = 'string'"),
+        (
+            "type = 'object', fields.x.type = 'int'",
+            "type = 'object', fields.x = { type = 'int', max = 1 }",
+        ),
+    ] {
+        let chart =
+            format!("context.a = {{ {wide} }}\ncontext.b = {{ {narrow} }}\nstates.A = {{}}");
+        let machine = definition("m", &chart);
+        let [wide, narrow] = machine.context() else { panic!("there are two") };
+        assert!(wide.accepts_all(narrow) && narrow.accepts_all(narrow), "{chart}");
+        assert!(!narrow.accepts_all(wide), "{chart}");
     }
 }
 

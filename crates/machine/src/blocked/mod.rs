@@ -22,10 +22,11 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::record::{Blocked, Hold, Status, Subject};
 use self::retry::Round;
+use crate::job::OpenWork;
 use crate::quota::Quota;
 use crate::storage::{SharedMap, Storage};
 
-/// The metadata of blocked work. It grows with the number of machines, not with the work. A clone is
+/// The metadata of blocked work. It grows with the definitions, not with the work. A clone is
 /// cheap.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct BlockedWork {
@@ -33,6 +34,9 @@ pub(crate) struct BlockedWork {
     #[serde(with = "crate::storage::record::map")]
     machines: SharedMap<Arc<str>, Backlog>,
     last_number: u64,
+    /// Count the jobs that wait, and those that are incidents.
+    pub(crate) waiting_work: OpenWork,
+    pub(crate) failed_work: OpenWork,
     /// Counts whatever may have removed the cause of a wait.
     changes: u64,
     /// What the current command has yet to add to the feed. An incident can arise in the middle of a

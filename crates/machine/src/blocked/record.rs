@@ -19,7 +19,7 @@ use super::{Backlog, BlockedWork, BlockedWriter, Notice};
 use crate::cost::{WRITE_COST, record_cost};
 use crate::error::Failure;
 use crate::events::{Address, EventId};
-use crate::job::Job;
+use crate::job::{Job, OpenWork};
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
@@ -219,6 +219,12 @@ impl BlockedWriter<'_> {
                 .unwrap_or_else(|| broken_invariant("blocked work is not counted"))
         };
         let Subject { kind, instance, state, name, .. } = &blocked.subject;
+        if let Some(job) = &blocked.job {
+            match blocked.hold.status {
+                Status::Waiting => self.work.waiting_work.count_job(job, change),
+                Status::Incident => self.work.failed_work.count_job(job, change),
+            }
+        }
         let mut backlog = self.work.machines.get(&instance.machine).copied().unwrap_or_default();
         if blocked.hold.is_waiting() {
             backlog.waiting = add(backlog.waiting);
@@ -260,6 +266,14 @@ impl BlockedWork {
                 *causes.entry(blocked.cause_key().into()).or_default() += 1;
             }
             all.push(blocked);
+        }
+        for (status, stored) in
+            [(Status::Waiting, &self.waiting_work), (Status::Incident, &self.failed_work)]
+        {
+            let mut recounted = OpenWork::default();
+            let jobs = all.iter().filter(|it| it.hold.status == status).flat_map(|it| &it.job);
+            jobs.for_each(|job| recounted.count_job(job, 1));
+            audit.compare("blocked work of versions", stored, &recounted);
         }
         for (key, count) in causes {
             audit.compare(

@@ -1,5 +1,6 @@
 //! Decides whether a definition can be added.
 
+use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, Hash};
 use serde::{Deserialize, Serialize};
 
@@ -7,32 +8,15 @@ use super::Catalog;
 use super::machine::Machine;
 use crate::limits::{Limits, MAX_STATES_IN_USE};
 
-/// The maximum size of a definition in canonical form, in bytes.
+/// The maximum size of the definitions of one command in canonical form, in bytes.
 pub const MAX_DEFINITION_BYTES: usize = 1024 * 1024;
-
-/// The reply to `Define`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Defined {
-    /// Whether the definition was added, or why not.
-    pub outcome: DefineOutcome,
-    /// The name of the machine; empty if the definition is invalid.
-    pub machine: String,
-    /// The version of the definition; 0 if it is invalid.
-    pub version: u64,
-    /// The hash of the definition, as the caller gave it in the `Define` command.
-    pub hash: Hash,
-    /// The log index of the command.
-    pub index: u64,
-    /// The term of the log entry at `index`.
-    pub term: u64,
-}
 
 /// The outcome of `Define`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DefineOutcome {
-    /// The definition was added. New instances use it.
+    /// At least one definition was added. New instances use it.
     New,
-    /// The registry already has exactly this definition, so nothing changed.
+    /// The registry already has exactly these definitions, so nothing changed.
     Unchanged,
     /// The definition was not added, because the registry already has a different definition with
     /// the same machine name and version.
@@ -82,18 +66,24 @@ pub enum DefineOutcome {
     },
     /// The disks of the cluster are above their watermark.
     DiskSpaceLow,
+    /// The definitions would break a version in use, or each other.
+    Incompatible,
+    /// Compiling or checking the definitions needs more work than one log entry may take.
+    TooExpensive,
 }
 
 /// Checks that `hash` is the hash of `canonical_json`, then parses that text as a definition.
 pub(crate) fn verify_and_parse(
     canonical_json: &str,
     hash: Hash,
+    meter: &Meter,
 ) -> Result<Definition, DefineOutcome> {
     let actual = Hash::of(&[canonical_json.as_bytes()]);
     if actual != hash {
         return Err(DefineOutcome::HashMismatch { actual });
     }
-    Definition::from_canonical_json(canonical_json).map_err(|_| DefineOutcome::Invalid)
+    Definition::from_canonical_json_metered(canonical_json, meter)
+        .map_err(|_| DefineOutcome::Invalid)
 }
 
 impl Catalog {

@@ -13,11 +13,12 @@ use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use quorate_definition::link::Versions;
 use quorate_definition::{Definition, did_you_mean};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::define::verify_and_parse;
-pub use self::define::{DefineOutcome, Defined, MAX_DEFINITION_BYTES};
+pub use self::define::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub(crate) use self::machine::{DefinitionId, Machine, MachineId, Version};
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 use crate::storage::audit::Audit;
@@ -160,6 +161,23 @@ impl Catalog {
         self.machines.range::<str, _>(bounds).map(|(_, machine)| machine)
     }
 
+    /// Returns those of a message's `roles` that the newest version of the sending machine still
+    /// lists. So a new version revokes a role at once, for all instances and pending messages.
+    ///
+    /// That version must also reach the receiving machine, because only then has its author been
+    /// checked for these roles there.
+    pub(crate) fn current_send_roles(
+        &self,
+        sender: &str,
+        receiver: &str,
+        roles: &[String],
+    ) -> Vec<String> {
+        let latest = self.get(sender).map(|machine| machine.latest());
+        let current = latest.filter(|it| !roles.is_empty() && it.reaches(receiver));
+        let current = current.map_or(&[][..], |it| it.send_roles());
+        roles.iter().filter(|role| current.contains(role)).cloned().collect()
+    }
+
     /// The number of definitions. Each version counts.
     pub(crate) fn definition_count(&self) -> usize {
         self.total.definitions
@@ -178,9 +196,15 @@ impl Catalog {
         author: Option<&str>,
     ) {
         let id = self.next_id;
-        self.next_id += 1;
         let stored = DefinitionRecord { id, author, canonical_json: definition.canonical_json() };
         storage.insert(definition_key(id), to_slice(&stored));
+        self.add_in_memory(definition, author);
+    }
+
+    /// Like [`add`](Self::add), for a copy that shows what the catalog would be.
+    pub(crate) fn add_in_memory(&mut self, definition: &Arc<Definition>, author: Option<&str>) {
+        let id = self.next_id;
+        self.next_id += 1;
         self.insert(Version {
             id,
             definition: Arc::clone(definition),
@@ -230,5 +254,13 @@ impl Catalog {
         audit.compare("definitions", self.total.definitions, recounted.definitions);
         audit.compare("memory of definitions", self.total.memory_bytes, recounted.memory_bytes);
         audit.quota_bytes += recounted.stored_bytes;
+    }
+}
+
+impl Versions for Catalog {
+    fn newer_than(&self, definition: &Definition) -> Box<dyn Iterator<Item = &Definition> + '_> {
+        let own = definition.version();
+        let all = self.get(definition.name()).into_iter().flat_map(|it| it.versions().rev());
+        Box::new(all.map(|it| &*it.definition).take_while(move |it| it.version() > own))
     }
 }

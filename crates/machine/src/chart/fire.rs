@@ -170,7 +170,7 @@ fn choose(
         }
         eval.meter.charge(LOOKUP_COST);
         let declaration = payload_declaration(definition, number, key);
-        let payload = data.values(definition, declaration, eval.meter)?;
+        let payload = data.values(definition, declaration, name, eval.meter)?;
         let Handler::Transitions(all) = handler else {
             return check_deferral(definition, eval, name)
                 .map(|()| Decision::Defer { event: number });

@@ -6,7 +6,8 @@ use std::rc::Rc;
 
 use quorate_definition::Definition;
 use quorate_definition::expr::Data;
-use quorate_definition::field::read_values;
+use quorate_definition::field::{FieldErrorKind, read_values};
+use quorate_definition::link::{Versions, without_newer_fields};
 use quorate_definition::meter::Meter;
 use quorate_definition::object::{Object, parse_object};
 
@@ -16,6 +17,8 @@ use crate::error::{FieldSource, Reason};
 #[derive(Debug)]
 pub struct Payload<'a> {
     text: Option<&'a str>,
+    /// Is set if an instance has sent the data.
+    versions: Option<&'a dyn Versions>,
     object: OnceCell<Result<Object, Reason>>,
     /// The validated values, by version and event.
     values: RefCell<BTreeMap<(u64, u16), Values>>,
@@ -27,20 +30,35 @@ impl<'a> Payload<'a> {
     /// Wraps the text of a JSON object; `None` stands for `{}`. The text is parsed only if an event
     /// declares a payload.
     pub fn new(text: Option<&'a str>) -> Payload<'a> {
-        Payload { text, object: OnceCell::new(), values: RefCell::default() }
+        Payload { text, versions: None, object: OnceCell::new(), values: RefCell::default() }
     }
 
-    /// The values of the fields that `event` declares, or `None` if it declares no payload.
+    /// If `is_message`, leaves out the unknown fields that are optional in newer `versions`. A caller
+    /// learns of such a field from the rejection, but an instance could do nothing about it.
+    pub(crate) fn sent_if(self, is_message: bool, versions: &'a dyn Versions) -> Payload<'a> {
+        Payload { versions: is_message.then_some(versions), ..self }
+    }
+
+    /// The values of the fields that `event` declares, or `None` if it declares no payload. `name` is
+    /// the proposed event, which differs if `event` is a wildcard.
     pub(crate) fn values(
         &self,
         definition: &Definition,
         event: u16,
+        name: &str,
         meter: &Meter,
     ) -> Result<Option<Rc<[Data]>>, Reason> {
         let Some(fields) = definition.payload(event) else { return Ok(None) };
         let validate = || {
             let object = self.object.get_or_init(|| read_object(self.text, meter));
-            let values = read_values(fields, object.as_ref().map_err(Reason::clone)?, meter);
+            let object = object.as_ref().map_err(Reason::clone)?;
+            let values = read_values(fields, object, meter).or_else(|error| {
+                let versions = self.versions.filter(|_| error.kind == FieldErrorKind::Unknown);
+                let known = versions.and_then(|all| {
+                    without_newer_fields(object, fields, name, all.newer_than(definition), meter)
+                });
+                read_values(fields, &known.ok_or(error)?, meter)
+            });
             values.map(Rc::from).map_err(|error| {
                 let source =
                     FieldSource::Payload { event: definition.event_name(event).to_owned() };

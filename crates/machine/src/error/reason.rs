@@ -219,12 +219,14 @@ pub enum Reason {
     },
     /// Only a child can be abandoned, and this instance is not one.
     NoParent,
-    /// A migration would make a running fan-out read an output field that it has not kept.
-    OutputChanged {
-        /// The machine of the children, or the name of the tasks.
-        work: String,
-        /// The field that is new, or declared differently.
-        field: String,
+    /// A migration would repeat or drop work.
+    Hazard(Box<super::Hazard>),
+    /// A migration has no state for the instance.
+    StateNotMapped {
+        /// The version that lacks the state.
+        version: u64,
+        /// The path of the state.
+        state: String,
     },
     /// The state of a child ignores or defers the event that cancels it.
     CancelIgnored,
@@ -264,6 +266,13 @@ pub enum Reason {
     CannotDiscard,
     /// A child has ended, but some items that it has cancelled have not.
     ChildStopping,
+    /// The machine cannot be deleted without force.
+    Needed {
+        /// The number of versions in use of other machines that name it.
+        versions: u64,
+        /// The number of its messages and outcomes that are on their way.
+        messages: u64,
+    },
 }
 
 /// Where an invalid field value came from.
@@ -387,9 +396,10 @@ impl Reason {
             Reason::QuotaExceeded { .. } | Reason::DiskSpaceLow => RejectionCode::QuotaExceeded,
             Reason::StateLimit { .. } | Reason::DeferredFull { .. } => RejectionCode::LimitReached,
             Reason::UnknownEvent { .. } => RejectionCode::UnknownEvent,
-            Reason::NotHandled { .. } | Reason::NoPath { .. } | Reason::UnknownState { .. } => {
-                RejectionCode::NoTransition
-            }
+            Reason::NotHandled { .. }
+            | Reason::NoPath { .. }
+            | Reason::UnknownState { .. }
+            | Reason::StateNotMapped { .. } => RejectionCode::NoTransition,
             Reason::Final { .. } => RejectionCode::Final,
             Reason::LeaseLost => RejectionCode::LeaseLost,
             Reason::WouldDefer => RejectionCode::WouldDefer,
@@ -410,7 +420,8 @@ impl Reason {
             | Reason::CannotDiscard
             | Reason::ChildStopping
             | Reason::CancelIgnored
-            | Reason::OutputChanged { .. }
+            | Reason::Hazard(_)
+            | Reason::Needed { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::MachineSuspended => RejectionCode::MachineSuspended,
             Reason::CatchingUp => RejectionCode::InstanceBusy,
@@ -540,12 +551,10 @@ impl std::fmt::Display for Reason {
             ),
             Reason::ChildStopping => f.write_str("the items that the child has cancelled must end first"),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
-            Reason::OutputChanged { work, field } => write!(
-                f,
-                "the running invocation {} does not keep the output field {} as the new version declares it; migrate once it has ended",
-                quoted(work),
-                quoted(field)
-            ),
+            Reason::Hazard(hazard) => write!(f, "{hazard}"),
+            Reason::StateNotMapped { version, state } => {
+                write!(f, "version {version} has no state {state:?}; map it in `migrate.states`")
+            }
             Reason::UnknownEvent { event } => write!(f, "unknown event {}", quoted(event)),
             Reason::UnknownState { to } => write!(f, "unknown state {}", quoted(to)),
             Reason::NotHandled { state, event } => {
@@ -600,6 +609,13 @@ impl std::fmt::Display for Reason {
             Reason::InUse { instances } => {
                 write!(f, "cannot delete the machine: it still has {}", counted(*instances))
             }
+            Reason::Needed { versions: 0, messages } => write!(
+                f,
+                "cannot delete the machine: its messages are still on their way ({messages}); wait for them, or force the deletion"
+            ),
+            Reason::Needed { .. } => f.write_str(
+                "cannot delete the machine: other machines invoke it or send it messages; apply versions that do not and let the older ones finish, or force the deletion",
+            ),
             Reason::Unsettled { state } => write!(
                 f,
                 "more than {MAX_MICROSTEPS} `always` and `onDone` transitions in a row; look for a cycle through state {state:?}"

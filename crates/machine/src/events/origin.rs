@@ -26,6 +26,8 @@ pub(crate) struct Origin {
     pub(crate) kind: EventCauseKind,
     pub(crate) instance: Address,
     pub(crate) revision: u64,
+    /// The version that the instance had in that revision.
+    pub(crate) version: u64,
 }
 
 impl Address {

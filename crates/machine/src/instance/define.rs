@@ -8,23 +8,24 @@ use quorate_replica::state_machine::Context;
 use super::Database;
 use super::population::Population;
 use super::quota::Demand;
-use crate::catalog::{DefineOutcome, Machine};
+use crate::catalog::{Catalog, DefineOutcome, Machine};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::EventKind;
 
 impl Database {
-    /// Adds a version of a machine on behalf of `author`, if it is new and there is room for it.
-    pub(crate) fn define(
-        &mut self,
-        entry: &Context,
-        definition: &Arc<Definition>,
+    /// Decides whether a definition is new, and whether there is room for it. `catalog` also has the
+    /// definitions that come before it in the same command.
+    pub(crate) fn check_definition(
+        &self,
+        catalog: &Catalog,
+        definition: &Definition,
         author: Option<&str>,
     ) -> DefineOutcome {
         let name = definition.name();
         let population = self.catalog.get(name).map(|machine| self.population(machine));
         let in_use = population.into_iter().flat_map(Population::versions_in_use);
         let states_in_use = in_use.map(|version| version.state_count()).sum();
-        let outcome = self.catalog.check(definition, author, states_in_use, self.limits());
+        let outcome = catalog.check(definition, author, states_in_use, self.limits());
         if outcome != DefineOutcome::New {
             return outcome;
         }
@@ -34,15 +35,26 @@ impl Database {
         if self.admit(Demand::NewData).is_err() {
             return DefineOutcome::Full { max_bytes: self.quota.settings().quota_bytes };
         }
+        DefineOutcome::New
+    }
+
+    /// Adds a version that has passed all checks, on behalf of `author`.
+    pub(crate) fn define(
+        &mut self,
+        entry: &Context,
+        definition: &Arc<Definition>,
+        author: Option<&str>,
+    ) {
+        let name = definition.name();
         self.catalog.add(&mut self.storage, definition, author);
         self.instances.add_version(self.catalog.known(name));
         self.events.append_machine_event(&mut self.storage, entry, definition, EventKind::Defined);
         self.plan_indexes(name);
-        DefineOutcome::New
+        self.tasks.define(definition);
     }
 
-    /// Deletes a machine without instances, and returns it.
-    pub(crate) fn drop_machine(&mut self, entry: &Context, name: &str) -> Applied<Machine> {
+    /// Checks that a machine exists, and has no instances.
+    pub(crate) fn check_empty(&self, entry: &Context, name: &str) -> Applied<()> {
         let Some(machine) = self.catalog.get(name) else {
             return Err(Rejected::machine_not_found(entry, name));
         };
@@ -50,12 +62,17 @@ impl Database {
         if instances > 0 {
             return Err(Rejected::new(entry, name, Reason::InUse { instances }));
         }
+        Ok(())
+    }
+
+    /// Deletes a machine without instances, and returns it.
+    pub(crate) fn drop_machine(&mut self, entry: &Context, name: &str) -> Machine {
         let machine = self.catalog.remove(&mut self.storage, name);
         self.instances.machines.remove_mut(&machine.id());
         self.instances.deadlines.forget(name);
         self.statistics.remove_machine(&mut self.storage, machine.id());
         let kind = EventKind::Deleted { from: "" };
         self.events.append_machine_event(&mut self.storage, entry, machine.latest(), kind);
-        Ok(machine)
+        machine
     }
 }

@@ -7,6 +7,7 @@ use super::Database;
 use super::deferred::DeferredEvents;
 use super::record::{Instance, InstanceRecord};
 use super::stalled::Stalled;
+use crate::chart::Payload;
 use crate::events::{Address, EventId, Origin};
 use crate::job::{ItemKey, Message, RunKey};
 
@@ -81,7 +82,12 @@ impl Instance<'_> {
 
     /// Names the revision that the instance is about to get as a cause.
     pub(crate) fn next_origin(&self, kind: EventCauseKind) -> Origin {
-        Origin { kind, instance: self.address(), revision: self.record.revision + 1 }
+        Origin {
+            kind,
+            instance: self.address(),
+            revision: self.record.revision + 1,
+            version: self.record.version,
+        }
     }
 }
 
@@ -90,24 +96,17 @@ impl Database {
     pub(crate) fn current_roles(&self, message: &Message) -> Option<Vec<String>> {
         let roles = message.roles.as_ref()?;
         let Some(origin) = message.origin() else { return Some(roles.clone()) };
-        Some(self.current_send_roles(&origin.instance.machine, &message.event.machine, roles))
+        Some(self.catalog.current_send_roles(
+            &origin.instance.machine,
+            &message.event.machine,
+            roles,
+        ))
     }
 
-    /// Returns those of a message's `roles` that the newest version of the sending machine still
-    /// lists. So a new version revokes a role at once, for all instances and pending messages.
-    ///
-    /// That version must also reach the receiving machine, because only then has its author been
-    /// checked for these roles there.
-    pub(crate) fn current_send_roles(
-        &self,
-        sender: &str,
-        receiver: &str,
-        roles: &[String],
-    ) -> Vec<String> {
-        let latest = self.catalog.get(sender).map(|machine| machine.latest());
-        let current =
-            latest.filter(|it| !roles.is_empty() && it.reached_machines().contains(receiver));
-        let current = current.map_or(&[][..], |it| it.send_roles());
-        roles.iter().filter(|role| current.contains(role)).cloned().collect()
+    /// Returns the data of a message. Unless a caller has sent it, the receiver does not get the optional
+    /// fields that only newer versions know.
+    pub(crate) fn payload_of<'a>(&'a self, message: &'a Message) -> Payload<'a> {
+        Payload::new(message.event.data.as_deref())
+            .sent_if(message.origin().is_some(), &self.catalog)
     }
 }

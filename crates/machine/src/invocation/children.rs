@@ -69,11 +69,13 @@ impl Apply<'_> {
         outcome: Option<Outcome>,
     ) {
         let address = child.address();
+        let version = child.record.version;
         let awaits_items = status == LinkStatus::Reported && child.record.runs.stopping > 0;
         let link = child.record.relations_mut().parent.as_mut().expect("it is a child");
         link.status = status;
         let report = ChildReport {
             child: address.clone(),
+            version,
             parent: link.address.clone(),
             item: link.item,
             outcome,
@@ -177,7 +179,8 @@ impl Apply<'_> {
         else {
             broken_invariant("a cancelled item is no child")
         };
-        let roles = self.db.current_send_roles(&run.parent.instance.machine, &machine, &roles);
+        let roles =
+            self.db.catalog.current_send_roles(&run.parent.instance.machine, &machine, &roles);
         Some(Cancellation { parent: run.parent, machine, id, event: cancel_event, roles })
     }
 

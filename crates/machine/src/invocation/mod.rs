@@ -22,7 +22,9 @@
 //! | `start`, `item` | start items, and end or cancel them |
 //! | `tasks`, `children` | what is particular to each kind of item |
 //! | `finish`, `decide`, `stopped` | select `onDone` and `onError`, and build `invoke.stopped` |
+//! | `migration` | carry runs over to a new version |
 //! | `remedy` | what an operator can do about an incident |
+//! | `usage` | counts the closed runs that keep a version in use |
 //! | `query`, `audit` | read, and recount for tests |
 
 mod audit;
@@ -32,6 +34,7 @@ mod children;
 mod decide;
 mod finish;
 mod item;
+mod migration;
 mod open;
 mod query;
 mod record;
@@ -39,6 +42,7 @@ mod remedy;
 mod start;
 mod stopped;
 mod tasks;
+mod usage;
 
 use quorate_definition::{Definition, StateId};
 use quorate_replica::state_machine::Context;
@@ -47,9 +51,11 @@ pub(crate) use self::audit::audit_runs;
 pub(crate) use self::changes::RunChanges;
 pub(crate) use self::children::Cancellation;
 pub(crate) use self::decide::{Decided, is_unhandled};
-pub(crate) use self::query::{describe_runs, list_items};
+pub(crate) use self::migration::{Renames, Successors};
+pub(crate) use self::query::{count_open_items, describe_runs, list_items};
 pub(crate) use self::record::Run;
 pub use self::remedy::Remedy;
+pub(crate) use self::usage::recount_closed_runs;
 use crate::chart::{Cause, is_above};
 
 /// How an instance has come to its present states. `exited` is the outermost state that it has
@@ -65,6 +71,7 @@ pub(crate) enum RevisionKind<'a> {
     Migration {
         old: &'a Definition,
         old_leaf: StateId,
+        successors: &'a Successors,
         exited: Option<StateId>,
     },
 }

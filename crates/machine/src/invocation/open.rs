@@ -4,21 +4,21 @@ use std::sync::Arc;
 
 use quorate_api::relations::EventCauseKind;
 use quorate_definition::Definition;
-use quorate_definition::invocation::{ForEach, Invocation, InvocationId, Work};
+use quorate_definition::invocation::{ForEach, Invocation, InvocationId};
 
 use super::RevisionKind;
 use super::changes::{RunChanges, path_of};
-use super::record::{Declaration, Item, Phase, Run, RunWork, Source, Target};
+use super::record::{Phase, Run, RunWork, Source};
 use crate::chart::Cause;
 use crate::choice::{Choice, RunChoice};
 use crate::cost::MACROSTEP_BUDGET;
 use crate::events::EndedTask;
 use crate::instance::{ActiveRun, Apply, Instance, Runs};
-use crate::job::Step;
+use crate::job::{Declaration, Step};
 
 /// Whether an instance keeps the latest run of an invocation after it has left the state. The outcome
 /// of a single task is in the history, so its run is kept only for a `forEach` that reads it.
-fn keeps_latest(definition: &Definition, invocation: &Invocation) -> bool {
+pub(super) fn keeps_latest(definition: &Definition, invocation: &Invocation) -> bool {
     invocation.for_each.is_some()
         || invocation.work.child().is_some()
         || definition.outcomes_read().contains(&invocation.name)
@@ -44,8 +44,8 @@ impl Apply<'_> {
         if matches!(revision, RevisionKind::Transition { cause: Cause::Stopped, .. }) {
             self.consume_stopped(instance);
         }
-        let awaits_stopped =
-            changes.cancelled() > 0 || revision.begins_to_await_stopped(&definition, leaf);
+        let awaits_stopped = changes.closed.iter().any(|run| !run.is_finished)
+            || revision.begins_to_await_stopped(&definition, leaf);
         let is_listed = awaits_stopped
             && (definition.collects_stopped() || definition.handles_stopped(leaf))
             && !instance.is_final();
@@ -57,7 +57,9 @@ impl Apply<'_> {
             .filter_map(|run| self.close_run(instance, run.number, is_listed))
             .collect();
         match revision {
-            RevisionKind::Migration { old, .. } => self.migrate_runs(instance, old),
+            RevisionKind::Migration { old, successors, .. } => {
+                self.migrate_runs(instance, old, successors)
+            }
             RevisionKind::Creation
                 if leaf != definition.initial_leaf(definition.initial())
                     && instance.record.is_imported =>
@@ -118,21 +120,15 @@ impl Apply<'_> {
     fn open_run(&mut self, instance: &mut Instance<'_>, id: InvocationId) -> Run {
         let definition = Arc::clone(&instance.definition);
         let declared = definition.invocation(id);
-        let work = match &declared.work {
-            Work::Task(task) => RunWork::Tasks { name: Arc::clone(&task.name) },
-            Work::Machine(child) => RunWork::Children {
-                machine: Arc::clone(&child.machine),
-                cancel_event: child.cancel_event.clone(),
-                roles: definition.send_roles().to_vec(),
-            },
-        };
+        let work = RunWork::of(&definition, declared);
         let mut run = Run {
             key: instance.run_key(self.db.next_run_number()),
             parent: instance.next_origin(EventCauseKind::Parent),
             ancestors: instance.ancestors().to_vec(),
             machine_id: instance.machine_id,
             declaration: Declaration { version: definition.version(), id },
-            capture: None,
+            captures: Vec::new(),
+            earlier: Vec::new(),
             name: Arc::clone(&declared.name),
             state: path_of(&definition, declared),
             work,
@@ -150,12 +146,14 @@ impl Apply<'_> {
             ended: [0; 4],
             completed: 0,
             cancelled: 0,
+            unmigrated: 0..0,
             only_item: None,
             ended_task: None,
             hold: None,
             is_queued: false,
             references: 1,
             previous_stopped: None,
+            counted_version: None,
             bytes: 0,
         };
         instance.record.runs.active.push(ActiveRun {
@@ -217,46 +215,11 @@ impl Apply<'_> {
         self.save_run(run);
         task
     }
-
-    fn migrate_runs(&mut self, instance: &mut Instance<'_>, old: &Definition) {
-        let new = Arc::clone(&instance.definition);
-        let keeps = |definition: &Definition, name: &str| {
-            definition
-                .invocations()
-                .iter()
-                .any(|it| *it.name == *name && keeps_latest(definition, it))
-        };
-        for (name, number) in std::mem::take(&mut instance.record.runs.latest) {
-            if keeps(&new, &name) {
-                instance.record.runs.latest.insert(name, number);
-            } else if let Some(number) = number {
-                self.release_run(instance.run_key(number));
-            }
-        }
-        for ActiveRun { id, number, .. } in instance.record.runs.active.clone() {
-            let declared = new.invocation(id);
-            let mut run = self.known_run(instance.run_key(number));
-            run.declaration = Declaration { version: new.version(), id };
-            run.state = path_of(&new, declared);
-            if let Some(Item { target: Target::Task { number, .. }, .. }) = run.only_item
-                && run.ended() == 0
-            {
-                self.tasks_mut().move_to_state(number, run.state.clone());
-            }
-            if keeps_latest(&new, declared) && !instance.record.runs.latest.contains_key(&run.name)
-            {
-                run.references += 1;
-                instance.record.runs.latest.insert(run.name.clone(), Some(number));
-            }
-            self.save_run(run);
-        }
-        mark_lost(instance, |name| !keeps(old, name));
-    }
 }
 
 /// Notes that invocations may have run without a trace: in an older version, or in another system. A
 /// `forEach` must not take that for a run without items.
-fn mark_lost(instance: &mut Instance<'_>, is_lost: impl Fn(&str) -> bool) {
+pub(super) fn mark_lost(instance: &mut Instance<'_>, is_lost: impl Fn(&str) -> bool) {
     for name in instance.definition.outcomes_read().iter().filter(|name| is_lost(name)) {
         instance.record.runs.latest.entry(Arc::clone(name)).or_insert(None);
     }

@@ -7,13 +7,14 @@
 //!
 //! A parent is given by the event that created it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_api::incident::WorkKind;
 use quorate_api::task::TaskId;
 use quorate_definition::Definition;
 use quorate_definition::expr::Data;
-use quorate_definition::invocation::{Invocation, InvocationId, OutcomeKind};
+use quorate_definition::invocation::{Invocation, OutcomeKind, Work};
 use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ use crate::cost::{LOOKUP_COST, record_cost};
 use crate::error::Failure;
 use crate::events::{Address, EndedTask, EventId, Origin};
 use crate::instance::{Apply, Instance};
-use crate::job::{ItemKey, Job, Outcome, RunKey};
+use crate::job::{Declaration, ItemKey, Job, Outcome, RunKey};
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, shared_text, to_slice};
 use crate::storage::{Storage, broken_invariant};
@@ -38,16 +39,19 @@ pub(super) const KEY_BYTES: u64 = 32;
 /// parent's machine.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Run {
-    /// This comes first, so that each task of a large run can check it without decoding the rest.
+    /// The first two fields are those that each task of a large run checks, without decoding the rest.
     pub(super) phase: Phase,
+    /// The declaration in the parent's version, which checks outputs and has the transitions.
+    pub(super) declaration: Declaration,
     pub(super) key: RunKey,
     pub(super) parent: Origin,
     pub(super) ancestors: Vec<EventId>,
     pub(super) machine_id: MachineId,
-    /// The declaration in the parent's version, which checks outputs and has the transitions.
-    pub(super) declaration: Declaration,
-    /// The number of the capture from which items start, and the declaration that fits the capture.
-    pub(super) capture: Option<(u64, Declaration)>,
+    /// The numbers of the captures from which items start, each with the declaration that fits it.
+    /// A migration that changes an argument adds one.
+    pub(super) captures: Vec<(u64, Declaration)>,
+    /// The earlier declarations whose items or outputs had other types, oldest first.
+    pub(super) earlier: Vec<EarlierDeclaration>,
     #[serde(deserialize_with = "shared_text")]
     pub(super) name: Arc<str>,
     /// The path of the invoking state, or empty at the top level.
@@ -78,6 +82,8 @@ pub(crate) struct Run {
     pub(super) completed: u32,
     /// While the run is stopping, the items before this index have been cancelled.
     pub(super) cancelled: u32,
+    /// The indexes of the tasks that have yet to follow a migration.
+    pub(super) unmigrated: Range<u32>,
     /// Most runs have one item. Keeping it here saves them a record.
     pub(super) only_item: Option<Item>,
     /// The attempts of that item if it is a task, until the history takes them.
@@ -91,16 +97,12 @@ pub(crate) struct Run {
     pub(super) references: u32,
     /// The run that precedes this one in the list for `invoke.stopped`.
     pub(super) previous_stopped: Option<u64>,
+    /// The version that the run kept in use when it was read.
+    #[serde(skip)]
+    pub(super) counted_version: Option<u64>,
     /// The logical size with which the run was read, or 0 if it is new.
     #[serde(skip)]
     pub(super) bytes: u64,
-}
-
-/// An invocation in one version of a machine.
-#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Declaration {
-    pub(super) version: u64,
-    pub(super) id: InvocationId,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -116,6 +118,13 @@ pub(super) enum RunWork {
         cancel_event: Option<Arc<str>>,
         roles: Vec<String>,
     },
+}
+
+#[derive(Copy, Clone, Debug, Serialize, Deserialize)]
+pub(super) struct EarlierDeclaration {
+    pub(super) declaration: Declaration,
+    /// Whether any item had completed by the end of its time.
+    pub(super) has_outputs: bool,
 }
 
 /// The earlier run over whose outcomes `forEach` goes.
@@ -190,6 +199,19 @@ pub(super) enum ItemStatus {
     Ended(Outcome),
 }
 
+impl RunWork {
+    pub(super) fn of(definition: &Definition, declared: &Invocation) -> RunWork {
+        match &declared.work {
+            Work::Task(task) => RunWork::Tasks { name: Arc::clone(&task.name) },
+            Work::Machine(child) => RunWork::Children {
+                machine: Arc::clone(&child.machine),
+                cancel_event: child.cancel_event.clone(),
+                roles: definition.send_roles().to_vec(),
+            },
+        }
+    }
+}
+
 impl Target {
     pub(super) fn id(&self) -> Option<String> {
         match *self {
@@ -216,7 +238,9 @@ impl Run {
 
     pub(super) fn decode(record: &[u8], meter: &Meter) -> Run {
         meter.charge(record_cost(record.len()));
-        Run { bytes: KEY_BYTES + record.len() as u64, ..decode(record) }
+        let mut run = Run { bytes: KEY_BYTES + record.len() as u64, ..decode(record) };
+        run.counted_version = run.version_kept_in_use();
+        run
     }
 
     pub(super) fn read_item(&self, storage: &Storage, index: u32, meter: &Meter) -> Item {
@@ -299,6 +323,10 @@ impl Run {
             && self.ended() < self.started
     }
 
+    pub(super) fn can_migrate(&self) -> bool {
+        self.phase == Phase::Running && !self.unmigrated.is_empty() && self.ended() < self.started
+    }
+
     pub(super) fn can_finish(&self) -> bool {
         self.phase != Phase::Ended && self.have_all_items_ended()
     }
@@ -309,6 +337,7 @@ impl Run {
 
     pub(super) fn needs_job(&self) -> bool {
         self.can_cancel()
+            || self.can_migrate()
             || self.is_obsolete()
             || (self.hold.is_none() && (self.can_start() || self.can_finish()))
     }
@@ -341,7 +370,7 @@ impl Apply<'_> {
             .unwrap_or_else(|| broken_invariant("a run is missing"))
     }
 
-    pub(super) fn phase_of(&self, key: RunKey) -> Phase {
+    pub(super) fn head_of(&self, key: RunKey) -> (Phase, Declaration) {
         self.meter.charge(LOOKUP_COST);
         decode(
             &self
@@ -373,6 +402,18 @@ impl Apply<'_> {
         Some(self.definition_of(run, run.declaration.version)?.invocation(run.declaration.id))
     }
 
+    /// Looks up a present or an earlier declaration of a run whose machine exists.
+    pub(super) fn resolve(
+        &self,
+        run: &Run,
+        declaration: Declaration,
+    ) -> (&Arc<Definition>, &Invocation) {
+        let definition = self
+            .definition_of(run, declaration.version)
+            .unwrap_or_else(|| broken_invariant("a run has no machine"));
+        (definition, definition.invocation(declaration.id))
+    }
+
     /// The caller must then save the run.
     pub(super) fn save_item(&mut self, run: &mut Run, item: Item) {
         if run.total == Some(1) && item.bytes == 0 {
@@ -388,6 +429,7 @@ impl Apply<'_> {
         if !run.is_obsolete() || (run.started > 0 && run.only_item.is_none()) {
             return self.write_run(run);
         }
+        self.count_closed_run(&run);
         self.db.quota.resize(run.bytes, 0);
         self.db.storage.delete(run_key(run.key));
         self.compact_if_purged(run.parent());
@@ -402,6 +444,7 @@ impl Apply<'_> {
             run.is_queued = true;
             self.jobs_mut().push(&run.parent().machine, &Job::AdvanceRun(run.key));
         }
+        self.count_closed_run(&run);
         self.write_record(run_key(run.key), to_slice(&run), run.bytes);
     }
 

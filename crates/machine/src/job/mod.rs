@@ -6,15 +6,17 @@
 //! This module only stores jobs. `scheduler` runs them, and `blocked` keeps those that cannot run.
 
 mod message;
+mod open_work;
 mod queue;
 
 use std::sync::Arc;
 
 use quorate_definition::TimerId;
-use quorate_definition::invocation::OutcomeKind;
+use quorate_definition::invocation::{InvocationId, OutcomeKind};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::message::{Message, Sender};
+pub(crate) use self::open_work::{Errand, ErrandKind, OpenWork};
 pub(crate) use self::queue::{JobWriter, Jobs};
 use crate::error::{Failure, Reason};
 use crate::events::{Address, EventId};
@@ -48,6 +50,8 @@ pub(crate) enum Job {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ChildReport {
     pub(crate) child: Address,
+    /// The version of the child.
+    pub(crate) version: u64,
     pub(crate) parent: Address,
     pub(crate) item: ItemKey,
     /// `None` if an operator has taken the child out of its final state.
@@ -76,6 +80,13 @@ pub(crate) struct RunKey {
     pub(crate) number: u64,
 }
 
+/// An invocation in one version of a machine.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Declaration {
+    pub(crate) version: u64,
+    pub(crate) id: InvocationId,
+}
+
 /// Identifies a task or a child within its run.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct ItemKey {
@@ -100,6 +111,18 @@ pub(crate) struct Channel {
     /// The machine and the id of the receiver.
     machine: Arc<str>,
     id: Arc<str>,
+}
+
+impl Channel {
+    /// The event that created the sender.
+    pub(crate) fn sender(&self) -> EventId {
+        self.sender
+    }
+
+    /// The machine and the id of the receiver.
+    pub(crate) fn receiver(&self) -> (&str, &str) {
+        (&self.machine, &self.id)
+    }
 }
 
 impl Outcome {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use quorate_definition::meter::Meter;
 use serde::{Deserialize, Serialize};
 
-use super::{Channel, ChildReport, Job, RunKey};
+use super::{Channel, ChildReport, Job, OpenWork, RunKey};
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::quota::Quota;
 use crate::storage::audit::Audit;
@@ -28,6 +28,8 @@ pub(crate) struct Jobs {
     queues: SharedMap<Arc<str>, Range<u64>>,
     /// While this is 0, a job need not look for its channel.
     blocked_channels: u64,
+    /// Counts the queued and held jobs, and the closed runs.
+    pub(crate) open_work: OpenWork,
     /// How many more jobs the current turn of the scheduler may take. It is 0 between turns.
     #[serde(skip)]
     allowance: u64,
@@ -82,6 +84,22 @@ impl Jobs {
 
     pub(crate) fn len_of(&self, machine: &str) -> u64 {
         self.queues.get(machine).map_or(0, |queue| queue.end - queue.start)
+    }
+
+    /// Reads the queue of a machine, oldest first.
+    pub(crate) fn read(
+        &self,
+        storage: &Storage,
+        machine: &str,
+        meter: &Meter,
+    ) -> impl Iterator<Item = Job> {
+        self.queues.get(machine).cloned().unwrap_or_default().map(|sequence| {
+            let record = storage
+                .get(&job_key(machine, sequence))
+                .unwrap_or_else(|| broken_invariant("a job is missing"));
+            meter.charge(record_cost(record.len()));
+            decode(&record)
+        })
     }
 
     /// Recounts the jobs, and returns them. `channels` are those of the waiting jobs.
@@ -198,6 +216,7 @@ impl JobWriter<'_> {
     fn insert(&mut self, key: Key, job: &Job) {
         let record = to_slice(job);
         self.meter.charge(record_cost(record.len()));
+        self.jobs.open_work.count_job(job, 1);
         self.quota.resize_job(0, record.len() as u64);
         self.storage.insert(key, record);
     }
@@ -209,6 +228,7 @@ impl JobWriter<'_> {
         if !is_wanted(self, &job) {
             return None;
         }
+        self.jobs.open_work.count_job(&job, -1);
         self.quota.resize_job(record.len() as u64, 0);
         self.storage.delete(key);
         Some(job)

@@ -61,9 +61,7 @@ impl Simulation {
         if definition.uses_time_zones() {
             self.apply(Command::UpdateTimeZones(TimeZones::bundled()), None);
         }
-        let canonical_json = definition.canonical_json().to_owned();
-        let hash = definition.hash();
-        self.apply(Command::Define { canonical_json, hash }, None);
+        self.apply(Command::force_define(definition), None);
     }
 
     /// Applies a command as the next log entry.

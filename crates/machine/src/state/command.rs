@@ -5,15 +5,17 @@ use std::sync::Arc;
 use quorate_api::definition::HOUSEKEEPING;
 use quorate_api::storage::StorageChange;
 use quorate_api::token::Etag;
-use quorate_definition::{BUILT_IN, Hash};
+use quorate_definition::{BUILT_IN, Definition};
 use quorate_replica::state_machine::Codec;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessChange, Requester, SignedProposal};
 use crate::bulk::BulkCommand;
 use crate::catalog::MAX_DEFINITION_BYTES;
+use crate::deployment::DefineCommand;
 use crate::error::{CheckError, at_most, check_instance, check_json, check_machine};
 use crate::instance::{ImportCommand, NewInstance, ProposeCommand};
+use crate::migration::MigrateCommand;
 use crate::repair::RepairCommand;
 use crate::task::{Operation, TaskCommand};
 use crate::time_zone::TimeZones;
@@ -22,21 +24,13 @@ use crate::webhook::WebhookChange;
 /// The maximum number of steps in a transaction.
 pub const MAX_TRANSACTION_STEPS: usize = 128;
 
-/// The maximum size of a migration cursor, which consists of two numbers, in bytes.
-const MAX_CURSOR_BYTES: usize = 48;
-
 /// A command for the [`Registry`](crate::Registry).
 ///
 /// The log stores a variant by its number, so add new ones at the end.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Command {
-    /// Adds a version of a machine.
-    Define {
-        /// The definition in canonical form; see [`crate::Definition::canonical_json`].
-        canonical_json: String,
-        /// The hash of the definition. The registry verifies it.
-        hash: Hash,
-    },
+    /// Adds versions of machines atomically, if they fit the versions in use.
+    Define(DefineCommand),
     /// Creates an instance in the initial state of the newest version.
     Create {
         /// The machine's name.
@@ -75,17 +69,11 @@ pub enum Command {
     Drop {
         /// The machine's name.
         machine: String,
+        /// Whether to delete it even if other machines name it, or its messages are on their way.
+        force: bool,
     },
     /// Moves some instances of older versions to the newest version.
-    Migrate {
-        /// The machine's name.
-        machine: String,
-        /// The cursor at which the previous `Migrate` command stopped; see
-        /// [`Migrated::next`](crate::Migrated::next).
-        after: Option<String>,
-        /// Rejects the command unless this is the newest version.
-        version: Option<u64>,
-    },
+    Migrate(MigrateCommand),
     /// Changes the principals without an authorization check, for applications that embed the
     /// registry.
     Access(AccessChange),
@@ -157,6 +145,11 @@ struct StorageChangeDef {
 }
 
 impl Command {
+    /// Builds the command that adds one definition, whether or not it fits the other machines.
+    pub fn force_define(definition: &Definition) -> Command {
+        Command::Define(DefineCommand::new([definition], true))
+    }
+
     /// Builds a creation, which is an import if it has a `state` or an original time.
     pub fn creation(
         machine: String,
@@ -209,9 +202,7 @@ impl Command {
     /// Returns the first violation.
     pub fn check(&self) -> Result<(), CheckError> {
         match self {
-            Command::Define { canonical_json, .. } => {
-                at_most("definition", canonical_json.len(), MAX_DEFINITION_BYTES)
-            }
+            Command::Define(command) => command.check(),
             Command::Create { machine, id, context } => {
                 check_instance(machine, id)?;
                 context.as_ref().map_or(Ok(()), |context| check_json("context", context))
@@ -225,15 +216,12 @@ impl Command {
             Command::Delete { machine, id, .. }
             | Command::Purge { machine, id, .. }
             | Command::Abandon { machine, id } => check_instance(machine, id),
-            Command::Drop { machine } if machine == BUILT_IN => Err(CheckError::Malformed {
+            Command::Drop { machine, .. } if machine == BUILT_IN => Err(CheckError::Malformed {
                 detail: format!("cannot delete the built-in machine {BUILT_IN:?}"),
             }),
             Command::Resume { machine } if machine == HOUSEKEEPING => Ok(()),
-            Command::Drop { machine } | Command::Resume { machine } => check_machine(machine),
-            Command::Migrate { machine, after, .. } => {
-                check_machine(machine)?;
-                at_most("cursor", after.as_ref().map_or(0, String::len), MAX_CURSOR_BYTES)
-            }
+            Command::Drop { machine, .. } | Command::Resume { machine } => check_machine(machine),
+            Command::Migrate(migrate) => migrate.check(),
             Command::Signed(signed) => signed.parse().map(|_| ()),
             Command::Access(change) | Command::AccessBy { change, .. } => change.check(),
             Command::Webhook { name, change } => change.check(name),
@@ -248,7 +236,7 @@ impl Command {
         match self {
             Command::Create { machine, .. }
             | Command::Import(ImportCommand::Instance { machine, .. })
-            | Command::Migrate { machine, .. }
+            | Command::Migrate(MigrateCommand { machine, .. })
             | Command::Abandon { machine, .. } => Some(machine),
             Command::Propose(proposal) | Command::Import(ImportCommand::Event { proposal, .. }) => {
                 Some(&proposal.machine)
@@ -256,14 +244,19 @@ impl Command {
             Command::Bulk(bulk) => Some(&bulk.machine),
             Command::Repair(repair) => Some(&repair.machine),
             // Workers keep their leases, so that they can report once the machine is resumed.
+            // The other operations touch no instance.
             Command::Task(TaskCommand {
-                operation: Operation::Identify | Operation::Renew(_),
+                operation:
+                    Operation::Identify
+                    | Operation::Renew(_)
+                    | Operation::Pause(_)
+                    | Operation::Retry { .. },
                 ..
             }) => None,
             Command::Task(command) => Some(&command.machine),
             Command::Signed(_)
             | Command::Transact(_)
-            | Command::Define { .. }
+            | Command::Define(_)
             | Command::Delete { .. }
             | Command::Purge { .. }
             | Command::Drop { .. }

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use quorate_definition::Hash;
 use quorate_definition::meter::Meter;
 use quorate_replica::state_machine::Context;
 
@@ -15,7 +14,8 @@ use super::reply::{Reply, TableChanged};
 use super::transaction::check_running;
 use super::view::View;
 use crate::access::{AccessChange, Authenticated, SignedProposal, principal_of};
-use crate::catalog::{DefineOutcome, Defined, verify_and_parse};
+use crate::catalog::DefineOutcome;
+use crate::deployment::Defined;
 use crate::error::{Applied, CheckError, Reason, Rejected, TableOutcome};
 use crate::events::Signature;
 use crate::instance::{Accepted, ImportCommand};
@@ -68,13 +68,14 @@ impl Registry {
                 apply.repair(&repair).map(Reply::Repaired).into()
             }),
             Command::Bulk(bulk) => self.with_apply(entry, meter, |apply| apply.bulk(&bulk).into()),
-            Command::Migrate { machine, after, version } => {
-                self.with_apply(entry, meter, |apply| {
-                    apply.migrate(&machine, after.as_deref(), version).into()
-                })
+            Command::Migrate(migrate) => {
+                self.with_apply(entry, meter, |apply| apply.migrate(&migrate).into())
             }
-            Command::Define { canonical_json, hash } => self.define(entry, &canonical_json, hash),
-            Command::Drop { machine } => self.drop_machine(entry, &machine).into(),
+            Command::Define(command) => {
+                let author = entry.actor.as_deref().map(principal_of);
+                define_reply(entry, self.view.db.deploy(entry, &command, author))
+            }
+            Command::Drop { machine, force } => self.drop_machine(entry, &machine, force).into(),
             Command::Access(change) => table_reply(entry, self.change_access(change)),
             Command::AccessBy { change, requester } => {
                 let denied = self.access.principals.authorize(&change, &requester);
@@ -109,7 +110,7 @@ impl Registry {
         if !self.view.db.suspensions.resume(machine) {
             return TableOutcome::Unknown;
         }
-        self.view.db.tasks.touch(machine);
+        self.view.db.tasks.note_suspension(machine);
         TableOutcome::Done
     }
 
@@ -130,28 +131,12 @@ impl Registry {
         })
     }
 
-    fn define(&mut self, entry: &Context, canonical_json: &str, hash: Hash) -> Reply {
-        let definition = match verify_and_parse(canonical_json, hash) {
-            Ok(definition) => Arc::new(definition),
-            Err(outcome) => return not_defined(entry, hash, outcome),
-        };
-        let author = entry.actor.as_deref().map(principal_of);
-        let outcome = self.view.db.define(entry, &definition, author);
-        if outcome == DefineOutcome::New {
-            self.view.db.tasks.define(&definition);
+    fn drop_machine(&mut self, entry: &Context, name: &str, force: bool) -> Applied<Reply> {
+        self.db.check_empty(entry, name)?;
+        if !force {
+            self.db.check_unneeded(name).map_err(|reason| Rejected::new(entry, name, reason))?;
         }
-        Reply::Defined(Defined {
-            outcome,
-            machine: definition.name().to_owned(),
-            version: definition.version(),
-            hash,
-            index: entry.entry.index.0,
-            term: entry.entry.term.0,
-        })
-    }
-
-    fn drop_machine(&mut self, entry: &Context, name: &str) -> Applied<Reply> {
-        let machine = self.view.db.drop_machine(entry, name)?;
+        let machine = self.view.db.drop_machine(entry, name);
         self.view.db.tasks.drop_machine(name);
         self.with_apply(entry, &Meter::default(), |apply| apply.erase_incidents_later(name, None));
         self.dropped.extend(machine.versions().map(|version| Arc::clone(&version.definition)));
@@ -171,7 +156,7 @@ impl Registry {
 /// Builds the reply to a command that fails [`Command::check`].
 fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Reply {
     match command {
-        Command::Define { hash, .. } => not_defined(entry, *hash, DefineOutcome::Invalid),
+        Command::Define(_) => define_reply(entry, Defined::new(DefineOutcome::Invalid, None)),
         Command::Access(_)
         | Command::AccessBy { .. }
         | Command::Webhook { .. }
@@ -192,22 +177,12 @@ fn reject_invalid(entry: &Context, command: &Command, error: &CheckError) -> Rep
         | Command::Repair(_)
         | Command::Bulk(_)
         | Command::Drop { .. }
-        | Command::Migrate { .. } => {
-            Reply::Rejected(*Rejected::new(entry, "", Reason::invalid(error)))
-        }
+        | Command::Migrate(_) => Reply::Rejected(*Rejected::new(entry, "", Reason::invalid(error))),
     }
 }
 
-/// Builds the reply to a `Define` whose definition could not be read.
-fn not_defined(entry: &Context, hash: Hash, outcome: DefineOutcome) -> Reply {
-    Reply::Defined(Defined {
-        outcome,
-        machine: String::new(),
-        version: 0,
-        hash,
-        index: entry.entry.index.0,
-        term: entry.entry.term.0,
-    })
+fn define_reply(entry: &Context, reply: Defined) -> Reply {
+    Reply::Defined(Defined { index: entry.entry.index.0, term: entry.entry.term.0, ..reply })
 }
 
 fn table_reply(entry: &Context, outcome: TableOutcome) -> Reply {

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::bulk::BulkReply;
-use crate::catalog::Defined;
+use crate::deployment::Defined;
 use crate::error::{Applied, Failure, Rejected, TableOutcome};
 use crate::instance::{Accepted, Committed, Created, Deferred, Deleted, Ignored};
 use crate::migration::Migrated;

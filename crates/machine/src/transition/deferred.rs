@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_api::incident::WorkKind;
 use quorate_api::proposal::Expect;
 
-use crate::chart::{Cause, Decision, Outgoing, Payload, Trigger, fire};
+use crate::chart::{Cause, Decision, Trigger, fire};
 use crate::error::Reason;
 use crate::events::Address;
 use crate::instance::{Apply, Instance, Offer};
@@ -28,7 +28,7 @@ impl Apply<'_> {
     }
 
     fn decide_offer(&mut self, instance: &mut Instance<'_>, offer: Offer) {
-        let Outgoing { event, data, .. } = &offer.message.event;
+        let event = &offer.message.event.event;
         let trigger = Trigger::Event(event.to_string());
         let roles = self.db.current_roles(&offer.message);
         self.meter.start_instance();
@@ -37,7 +37,7 @@ impl Apply<'_> {
             &instance.definition,
             &eval,
             &trigger,
-            &Payload::new(data.as_deref()),
+            &self.db.payload_of(&offer.message),
             &Expect::default(),
         );
         if let Decision::Reject { reason } = &decision

@@ -215,7 +215,8 @@ impl Apply<'_> {
             Decision::Reject { reason: Reason::EtagChanged }
         } else {
             let eval = self.db.eval_context(instance, entry, proposal.roles.as_deref(), meter);
-            fire(&instance.definition, &eval, trigger, &Payload::new(data), expect)
+            let payload = Payload::new(data).sent_if(source.origin().is_some(), &self.db.catalog);
+            fire(&instance.definition, &eval, trigger, &payload, expect)
         };
         let reason = match decision {
             Decision::Transition { event, mut change } => {

@@ -1,34 +1,101 @@
 //! Draws the commands about machines and instances.
 
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, Etag, Expect, ImportCommand, MAX_TRANSACTION_STEPS,
-    ProposeCommand, Trigger,
+    BulkAction, BulkCommand, Command, Etag, Expect, Field, ImportCommand, MAX_TRANSACTION_STEPS,
+    MigrateCommand, ProposeCommand, Trigger,
 };
 use serde_json::json;
 
 use super::{Draft, IDS, Kind, Subject};
 use crate::checked::encode;
 use crate::definitions::{EVENTS, MACHINES, ROLE};
+use crate::edits::{EDITED_FIELDS, Team, value_for};
 use crate::setup::Scale;
+
+/// Values of `where`. One can fail, and one is invalid.
+const CONDITIONS: [&str; 4] = ["ctx.n == 2", "ctx.peer == '1'", "4 / ctx.n > 1", "ctx.other"];
 
 /// A larger one never reaches the log.
 const MAX_TRANSACTION_BYTES: usize = 1 << 20;
 
 impl Draft<'_> {
     pub(super) fn define(&mut self) -> Command {
-        let versions = &self.setup.machines[self.subject.machine];
-        let latest = self.view.definition(self.subject.machine, None).map_or(0, |it| it.version());
+        let mut command = self.next_version(self.subject.machine);
+        // Most are forced, because drawn machines rarely fit each other.
+        if let Command::Define(deployment) = &mut command
+            && self.view.definition(self.subject.machine, None).is_ok()
+            && !self.must_force()
+        {
+            deployment.force = self.rng.chance(500);
+            for machine in self.setup.machines.keys() {
+                if let Command::Define(other) = self.next_version(machine)
+                    && self.rng.chance(500)
+                {
+                    deployment.definitions.extend(other.definitions);
+                }
+            }
+        }
+        command
+    }
+
+    /// A twin has other definitions and versions, so a check could have another result there.
+    pub(super) fn must_force(&mut self) -> bool {
+        self.setup.team != Some(Team::Careful)
+            && (self.setup.twin.is_some() || self.rng.chance(600))
+    }
+
+    fn next_version(&mut self, machine: &str) -> Command {
+        let versions = &self.setup.machines[machine];
+        let latest = self.view.definition(machine, None).map_or(0, |it| it.version());
         // A new version matters only if the old one has instances. Otherwise this repeats the first.
         let next = versions.iter().find(|it| it.source["version"] == latest + 1);
-        let is_in_use = self.view.count(self.subject.machine).is_ok_and(|count| count.total > 1);
+        let is_in_use = self.view.count(machine).is_ok_and(|count| count.total > 1);
         next.filter(|_| self.rng.chance(if is_in_use { 700 } else { 50 }))
             .unwrap_or(&versions[0])
             .define
             .clone()
     }
 
-    /// A JSON object for a context, a payload or an output. Now and then it is invalid.
+    pub(super) fn migrate(&mut self) -> Command {
+        // Versions that are drawn separately differ so much that few instances move without the flags.
+        let per_mille = if self.setup.team.is_some() { 200 } else { 700 };
+        let latest = self.view.definition(self.subject.machine, None).map_or(1, |it| it.version());
+        Command::Migrate(MigrateCommand {
+            machine: self.subject.machine.to_owned(),
+            version: self.maybe(100, |it| it.one_of(&[2, latest])),
+            condition: self.maybe(150, |it| it.one_of(&CONDITIONS).to_owned()),
+            limit: self.maybe(150, |it| it.one_of(&[0, 1, 1, 2, u64::MAX])),
+            allow_restart: self.rng.chance(per_mille),
+            allow_drop: self.rng.chance(per_mille) && self.setup.team != Some(Team::Careful),
+            dry_run: self.rng.chance(100),
+            after: None,
+        })
+    }
+
+    pub(super) fn context(&mut self) -> String {
+        let latest = self.view.definition(self.subject.machine, None);
+        self.data_for(latest.as_ref().map(|it| it.context()).unwrap_or_default())
+    }
+
+    fn payload(&mut self, trigger: &Trigger) -> String {
+        let version = self.subject.instance.as_ref().map(|it| it.version);
+        let (Trigger::Event(event), Ok(definition)) =
+            (trigger, self.view.definition(self.subject.machine, version))
+        else {
+            return self.data();
+        };
+        self.data_for(
+            definition.event(event).and_then(|it| definition.payload(it)).unwrap_or_default(),
+        )
+    }
+
     pub(super) fn data(&mut self) -> String {
+        self.data_for(&[])
+    }
+
+    /// A JSON object for a context, a payload or an output, with those of `fields` that edits have added.
+    /// Now and then it is invalid.
+    pub(super) fn data_for(&mut self, fields: &[Field]) -> String {
         if self.rng.chance(30) {
             return self
                 .one_of(&[r#"{"n":-1}"#, r#"{"n":"1"}"#, r#"{"other":1}"#, "[]", "{"])
@@ -38,7 +105,11 @@ impl Draft<'_> {
             Scale::Small => self.one_of(&[0, 0, 1, 20]),
             Scale::Large => self.one_of(&[0, 60_000, 60_000]),
         };
-        json!({ "n": self.rng.below(5), "text": "x".repeat(text_bytes) }).to_string()
+        let mut data = json!({ "n": self.rng.below(5), "text": "x".repeat(text_bytes) });
+        for field in fields.iter().filter(|it| EDITED_FIELDS.contains(&&*it.name)) {
+            data[&field.name] = value_for(field, self.rng);
+        }
+        data.to_string()
     }
 
     pub(super) fn event(&mut self) -> Trigger {
@@ -83,18 +154,19 @@ impl Draft<'_> {
         trigger: impl FnOnce(&mut Self) -> Trigger,
     ) -> ProposeCommand {
         let revision = self.subject.instance.as_ref().map_or(0, |instance| instance.revision);
+        let trigger = trigger(self);
         ProposeCommand {
             machine: self.subject.machine.to_owned(),
             id: self.subject.id.clone(),
-            trigger: trigger(self),
-            data: self.maybe(300, Self::data),
+            data: self.maybe(300, |it| it.payload(&trigger)),
+            trigger,
             expect: Expect {
                 revision: self.maybe(self.precondition_per_mille(), |_| revision),
                 state: self.maybe(50, Self::state),
                 etag: self.etag(),
             },
             roles: self.roles(),
-            create: self.maybe(400, Self::data),
+            create: self.maybe(400, Self::context),
         }
     }
 
@@ -165,11 +237,10 @@ impl Draft<'_> {
     }
 
     pub(super) fn bulk(&mut self, action: BulkAction) -> Command {
-        let conditions = ["ctx.n == 2", "ctx.peer == '1'", "4 / ctx.n > 1", "ctx.other"];
         Command::Bulk(BulkCommand {
             machine: self.subject.machine.to_owned(),
             state: self.maybe(200, Self::state),
-            condition: self.maybe(300, |it| it.one_of(&conditions).to_owned()),
+            condition: self.maybe(300, |it| it.one_of(&CONDITIONS).to_owned()),
             min_age_ms: self.maybe(200, Self::milliseconds).unwrap_or(0),
             action,
             dry_run: self.rng.chance(100),

@@ -111,11 +111,15 @@ impl Author<'_> {
 
     fn message(&mut self, machine: &str) -> Value {
         let context = self.shared_values();
+        let mut data = self.maybe(500, Self::shared_values);
+        if self.rng.chance(150) {
+            data["extra"] = json!("1");
+        }
         json!({
             "machine": machine,
             "id": self.id(),
             "event": self.one_of(&EVENTS),
-            "data": self.maybe(500, Self::shared_values),
+            "data": data,
             "create": self.one_of(&[Value::Null, json!(true), context]),
         })
     }

@@ -469,6 +469,26 @@ class AsyncGenerated(AsyncBase):
         result = await self._call("GET", path("sign-in"))
         return cast(types.SignIn, result)
 
+    async def pause_tasks(self, machine: AnyMachine) -> types.TaskQueueUpdated:
+        """Pauses all tasks of a machine.
+
+        This covers the tasks that later versions add. Running tasks can finish.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            machine: The name of the machine.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` if there is no such machine.
+        """
+        result = await self._call(
+            "POST",
+            path("machines", name_of(machine), "tasks", "pause"),
+            key=random_id(),
+        )
+        return cast(types.TaskQueueUpdated, result)
+
     async def list_task_queues(self, machine: AnyMachine | None = None) -> types.TaskQueueList:
         """Lists task queues with their counts, limits and statistics.
 
@@ -486,6 +506,62 @@ class AsyncGenerated(AsyncBase):
         }
         result = await self._call("GET", path("task-queues"), query=query)
         return cast(types.TaskQueueList, result)
+
+    async def resume_tasks(self, machine: AnyMachine) -> types.TaskQueueUpdated:
+        """Resumes all tasks of a machine.
+
+        This also ends the pauses of single queues, and the pause after a restore.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            machine: The name of the machine.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` if there is no such machine.
+        """
+        result = await self._call(
+            "POST",
+            path("machines", name_of(machine), "tasks", "resume"),
+            key=random_id(),
+        )
+        return cast(types.TaskQueueUpdated, result)
+
+    async def retry_tasks(
+        self,
+        machine: AnyMachine,
+        *,
+        all: bool | None = None,
+        cursor: int | None = None,
+        ids: Sequence[types.TaskId] | None = None,
+        task: str | None = None,
+    ) -> types.TasksRetried:
+        """Runs tasks now that wait for a retry.
+
+        This ends their delays, and lets suspects run together again. They keep their inputs and
+        their counts of attempts. With `all`, repeat the request until there is no `cursor`. To run
+        a failed task, retry its incident.
+
+        It needs the role `operator`. An idempotency key makes its retries safe.
+
+        Args:
+            machine: The name of the machine.
+            all: Selects all tasks that wait for a retry.
+            cursor: With `all`, the `cursor` of the previous response.
+            ids: The ids of up to 1,000 tasks.
+            task: Selects only tasks with this name.
+
+        Raises:
+            QuorateError: Fails with `machine_not_found` or `task_not_found` if a name is unknown.
+        """
+        body = {"all": all, "cursor": cursor, "ids": ids, "task": task}
+        result = await self._call(
+            "POST",
+            path("machines", name_of(machine), "tasks", "retry"),
+            body=present(**body),
+            key=random_id(),
+        )
+        return cast(types.TasksRetried, result)
 
     async def list_workers(self, machine: AnyMachine | None = None) -> types.WorkerList:
         """Lists the workers that any node has heard from recently.

@@ -53,6 +53,8 @@ Proposed = (
     types.ProposalResponseCommitted | types.ProposalResponseIgnored | types.ProposalResponseDeferred
 )
 
+_MAX_INPUT_CHANGES = 10
+
 
 class Operations(Generated):
     """The methods of a client that map to requests."""
@@ -591,7 +593,8 @@ class Operations(Generated):
 
         Returns:
             The number of incidents that are `repaired`. The others are not raised, but listed in
-            `failed`, each with its `id` and `error`.
+            `failed`, each with its `id` and `error`. `new_inputs` counts the tasks whose input a
+            migration has changed. A dry run shows the first ten in `input_changes`.
         """
         body = present(action="retry", ids=ids, filter=filter, rerun=rerun, dry_run=dry_run)
         return self._repair(machine, body)
@@ -635,6 +638,9 @@ class Operations(Generated):
             step = self._write("POST", route, {**body, "cursor": cursor})
             total["repaired"] += step["repaired"]
             total["failed"] += step["failed"]
+            total["new_inputs"] += step["new_inputs"]
+            if changes := total.get("input_changes", []) + step.get("input_changes", []):
+                total["input_changes"] = changes[:_MAX_INPUT_CHANGES]
             cursor = step.get("cursor")
         return total
 
@@ -656,6 +662,32 @@ class Operations(Generated):
         headers = {**self._headers, "Content-Type": kind, "Idempotency-Key": random_id()}
         request = Request("PUT", _machine(machine), body=text, headers=headers)
         return cast(types.DefinitionApplied, self._json(request))
+
+    def apply_all(
+        self,
+        definitions: Iterable[str | Mapping[str, Any]],
+        *,
+        force: bool = False,
+        dry_run: bool = False,
+        rollback: bool = False,
+    ) -> types.Deployment:
+        """Applies definitions as one step: all of them, or none.
+
+        Args:
+            definitions: Each is TOML or JSON text, or a mapping.
+            force: Apply them in spite of `breaks`. What then does not fit becomes an incident.
+            dry_run: Only return the plan. Its `breaks` are then not raised.
+            rollback: Add each superseded definition again, as the next version of its machine.
+
+        Raises:
+            QuorateError: As for `apply`, or with the code `refused` if they would break a
+                version in use.
+        """
+        if isinstance(definitions, (str, Mapping)):
+            raise TypeError("definitions must be a list, even if there is only one")
+        texts = [it if isinstance(it, str) else encode(it).decode() for it in definitions]
+        body = {"definitions": texts, "force": force, "dry_run": dry_run, "rollback": rollback}
+        return cast(types.Deployment, self._write("POST", path("deployments"), body))
 
     def list_machines(self) -> Iterator[types.MachineSummary]:
         """Yields the machines that the caller may read."""
@@ -696,31 +728,59 @@ class Operations(Generated):
         )
         return cast(types.Simulated, self._json(request))
 
-    def delete_machine(self, machine: AnyMachine) -> types.DeletionDeletedMachineDeleted:
-        """Deletes a machine. Raises `ConflictError` if it has instances."""
-        result = self._write("DELETE", _machine(machine))
+    def delete_machine(
+        self, machine: AnyMachine, *, force: bool = False
+    ) -> types.DeletionDeletedMachineDeleted:
+        """Deletes a machine.
+
+        Raises:
+            ConflictError: It has instances. Without `force`, also if another machine names it,
+                or its messages are on their way.
+        """
+        result = self._write("DELETE", _machine(machine), force=force or None)
         return cast(types.DeletionDeletedMachineDeleted, result)
 
-    def plan_migration(self, machine: AnyMachine) -> Iterator[types.MigrationRow]:
-        """Yields what `migrate` would do with the instances of each version and state."""
-        route = _machine(machine, "migration")
-        return Pager(lambda cursor: self._read(route, cursor=cursor), "rows")
+    def migrate(
+        self,
+        machine: AnyMachine,
+        *,
+        version: int | None = None,
+        where: str | None = None,
+        limit: int | None = None,
+        allow_restart: bool = False,
+        allow_drop: bool = False,
+        dry_run: bool = False,
+    ) -> types.MigrationStep:
+        """Migrates instances to the latest version.
 
-    def migrate(self, machine: AnyMachine, *, version: int | None = None) -> types.MigrationBatch:
-        """Migrates all instances to the latest version. Returns the sum of all batches.
+        It needs a definer, and works in steps. The timeout applies to each.
 
-        Instances that cannot be migrated are counted in `failed`, and `failure` has the first.
-        With `version`, it fails with `version_conflict` as soon as that is not the latest version.
+        Args:
+            machine: The machine.
+            version: The version that must be the latest. By default, that of the first step.
+            where: An expression that an instance must satisfy in its old version.
+            limit: The most instances to migrate. Unfinished ones come first.
+            allow_restart: Whether an invocation that cannot continue may start again, which
+                repeats its work.
+            allow_drop: Whether work that does not fit may be cancelled, or become an incident.
+            dry_run: Whether only to find out what would happen.
+
+        Returns:
+            The sum of all steps. An instance that cannot migrate is not raised, but stays as it is
+            and counts as `failed`. Its entry in `rows` has a `refusal`.
+
+        Raises:
+            ConflictError: `version` is not the latest. Earlier steps remain applied.
         """
         route = _machine(machine, "migration")
-        total: types.MigrationBatch = self._write("POST", route, version=version)
-        while cursor := total.get("cursor"):
-            step: types.MigrationBatch = self._write("POST", route, cursor=cursor, version=version)
-            step["moved"] += total["moved"]
-            step["failed"] += total["failed"]
-            if failure := total.get("failure"):
-                step["failure"] = failure
-            total = step
+        body = present(version=version, where=where, limit=limit, dry_run=dry_run)
+        body.update(allow_restart=allow_restart, allow_drop=allow_drop)
+        total: types.MigrationStep = self._write("POST", route, body)
+        while (cursor := total.pop("cursor", None)) and total["moved"] != limit:
+            body.update(cursor=cursor, version=total["version"])
+            if limit is not None:
+                body["limit"] = limit - total["moved"]
+            total = _add_migration_step(total, self._write("POST", route, body))
         return total
 
     # Webhooks
@@ -786,6 +846,24 @@ class Operations(Generated):
         """Runs the readiness checks. Raises `UnavailableError` if no node passes in time."""
         query = {"verbose": True, "exclude": ",".join(exclude) or None}
         return cast(types.Health, self._json(Request("GET", "/readyz", query)))
+
+
+def _add_migration_step(
+    total: types.MigrationStep, step: types.MigrationStep
+) -> types.MigrationStep:
+    rows: dict[tuple[int, str, str | None], types.MigrationRow] = {}
+    for row in total["rows"] + step["rows"]:
+        first = rows.setdefault((row["version"], row["state"], row.get("to")), row)
+        if first is not row:
+            first["instances"] += row["instances"]
+            for count in ("kept", "changed", "cancelled", "started"):
+                first["items"][count] += row["items"][count]
+    return {
+        **step,
+        "moved": total["moved"] + step["moved"],
+        "failed": total["failed"] + step["failed"],
+        "rows": list(rows.values()),
+    }
 
 
 def _named(line: Mapping[str, Any]) -> Mapping[str, Any]:

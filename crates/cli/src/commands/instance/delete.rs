@@ -18,8 +18,9 @@ pub(crate) struct DeleteArgs {
     /// The instance or machine to delete
     #[arg(value_name = "MACHINE[/ID]")]
     target: String,
-    /// Delete the instance even if it is not in a final state (operators only)
-    #[arg(long, requires = "reason")]
+    /// Delete an instance even if it is not in a final state (operators only; needs --reason), or a
+    /// machine even if others name it
+    #[arg(long)]
     force: bool,
     /// Why --force is needed; written to the node's log
     #[arg(long, value_name = "TEXT", requires = "force")]
@@ -37,8 +38,8 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
     let (machine, id) = target::split(&target)?;
     let key = write.choose_key();
     let Some(id) = id else {
-        if force || purge {
-            let flag = if force { "--force" } else { "--purge" };
+        if reason.is_some() || purge {
+            let flag = if purge { "--purge" } else { "--reason" };
             let hint = format!(
                 "use {machine}/ID, or omit {flag} to delete a machine that has no instances"
             );
@@ -47,7 +48,10 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
             ))
             .hint(hint));
         }
-        let request = with_args!(context.client.delete_machine(&machine), write, &key);
+        let mut request = with_args!(context.client.delete_machine(&machine), write, &key);
+        if force {
+            request = request.force();
+        }
         return delete_machine(context, &machine, request)
             .await
             .map_err(|failure| with_key(failure, &key));
@@ -55,6 +59,8 @@ pub(crate) async fn run(context: &mut Context, args: DeleteArgs) -> Result<Exit,
     let mut request = with_args!(context.client.delete(&machine, &id), write, &key);
     if let Some(reason) = reason {
         request = request.force(reason);
+    } else if force {
+        return Err(CliError::usage("--force needs --reason TEXT to delete an instance"));
     }
     if purge {
         request = request.purge();

@@ -1,100 +1,145 @@
-//! `quorate apply`: uploads machine definitions.
+//! `quorate apply`: adds machine definitions in one atomic step, or shows what that would do.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
+use quorate_api::deployment::{
+    DefinitionChangeKind, DeployedMachine, Deployment, DeploymentFinding, DeploymentResult,
+};
 use quorate_api::status_codes::Exit;
-use quorate_machine::Definition;
 
 use super::{migration_warnings, short};
-use crate::commands::machine::file::{DefinitionFile, link_files};
+use crate::commands::machine::file::DefinitionFile;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::OutputFormat;
-use crate::output::stderr::warn;
+use crate::output::stderr::{self, note, warn};
+use crate::output::{Output, OutputFormat, pluralize};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct ApplyArgs {
-    /// Definition files, in TOML or JSON; machines are applied before those that name them
+    /// Definition files, in TOML or JSON; all are applied, or none
     #[arg(required = true)]
     files: Vec<PathBuf>,
+    /// Only show what would change and what would break; exit with 3 if it would be refused
+    #[arg(long)]
+    dry_run: bool,
+    /// With --dry-run, also exit with 3 if there are warnings
+    #[arg(long, requires = "dry_run")]
+    strict: bool,
+    /// Apply the files even if they break versions in use; what does not fit becomes an incident
+    #[arg(long)]
+    force: bool,
+    /// Go back: add each superseded definition again, as the next version of its machine
+    #[arg(long)]
+    rollback: bool,
 }
 
 pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, CliError> {
-    let ApplyArgs { files } = args;
-    let mut sources =
+    let ApplyArgs { files, dry_run, strict, force, rollback } = args;
+    let sources =
         files.iter().map(|path| DefinitionFile::read(path)).collect::<Result<Vec<_>, _>>()?;
-    // The cluster checks them against the machines that are not among them.
-    link_files(&mut sources);
     sources.iter().for_each(DefinitionFile::print_diagnostics);
-    let definitions = sources.iter().map(|source| source.checked.definition.clone());
-    let Some(definitions) = definitions.collect::<Option<Vec<Arc<Definition>>>>() else {
+    if sources.iter().any(|source| source.checked.definition.is_none()) {
         return Err(CliError::new(Exit::Error, "a definition is invalid; nothing was applied")
             .hint("use `quorate check FILE` to validate definitions without a cluster"));
-    };
-    let mut all = Vec::new();
-    let order = apply_order(&definitions);
-    for (done, position) in order.iter().enumerate() {
-        let source = &sources[*position];
-        let definition = &definitions[*position];
-        let pending: Vec<_> = order[done + 1..].iter().map(|it| definitions[*it].name()).collect();
-        let applied = context
-            .client
-            .apply_before(definition.name(), &source.text, &pending)
-            .await
-            .map_err(|error| CliError::from_write(error).context(source.path.display()))?;
-        // The others were printed above. These are about the machines that reach this one.
-        for warning in applied.warnings.iter().skip(source.checked.warnings.len()) {
-            warn(&warning.message);
-        }
-        if applied.created && applied.version > 1 {
-            let checked = match context.client.migration(&applied.machine).await {
-                Ok(plan) => migration_warnings::warn_about(&context.client, &plan).await,
-                Err(error) => Err(error.into()),
-            };
-            // The definition has been applied, so the command must not fail.
-            if let Err(error) = checked {
-                warn(&format!("cannot check what a migration would lose: {}", error.message));
-            }
-        }
-        // With `jsonl`, print each result at once, so that the user sees the applied definitions
-        // even if a later file is refused.
-        if context.output.format == OutputFormat::Jsonl {
-            context.output.value(&applied)?;
-        }
-        all.push(applied);
     }
-    match context.output.format {
-        OutputFormat::Json => context.output.value(&all)?,
-        OutputFormat::Jsonl => {}
-        OutputFormat::Table => {
-            let rows = all.into_iter().map(|applied| {
-                let result = if applied.created { "new" } else { "unchanged" };
-                let version = applied.version.to_string();
-                vec![applied.machine, version, result.to_owned(), short(&applied.hash)]
-            });
-            context.output.table(&["MACHINE", "VERSION", "RESULT", "HASH"], rows.collect())?;
-        }
+    let mut request = context.client.apply_all(sources.into_iter().map(|source| source.text));
+    if dry_run {
+        request = request.dry_run();
+    }
+    if force {
+        request = request.force();
+    }
+    if rollback {
+        request = request.rollback();
+    }
+    let deployment = request.await.map_err(|error| match error.problem() {
+        Some(problem) if !problem.breaks.is_empty() => refusal(&problem.breaks, "was"),
+        Some(_) | None => CliError::from_write(error),
+    })?;
+
+    let printed = print(&mut context.output, &deployment);
+    if dry_run { printed } else { printed.map_err(CliError::after_applied) }?;
+    for finding in &deployment.notes {
+        note(&format!("note: {}", finding.message));
+        stderr::hint(&finding.hint);
+    }
+    for finding in deployment.warnings.iter().chain(deployment.breaks.iter().filter(|_| force)) {
+        warn(&finding.message);
+        stderr::hint(&finding.hint);
+    }
+    if !dry_run {
+        warn_about_migrations(context, &deployment).await;
+    } else if !force && !deployment.breaks.is_empty() {
+        return Err(refusal(&deployment.breaks, "would be"));
+    } else if strict && has_warnings(&deployment) {
+        return Err(CliError::new(Exit::Rejected, "the plan has warnings"));
     }
     Ok(Exit::Ok)
 }
 
-/// Returns the positions of the definitions, with each after those that it names, unless they form
-/// a cycle. Otherwise a new parent could run before its children exist.
-pub(crate) fn apply_order(definitions: &[Arc<Definition>]) -> Vec<usize> {
-    let mut left: Vec<usize> = (0..definitions.len()).collect();
-    let mut order = Vec::new();
-    while !left.is_empty() {
-        let is_ready = |position: &usize| {
-            let definition = &definitions[*position];
-            let reached = definition.reached_machines();
-            left.iter().all(|other| match definitions[*other].name() {
-                name if name == definition.name() => other >= position,
-                name => !reached.contains(name),
-            })
-        };
-        let next = left.iter().position(is_ready).unwrap_or(0);
-        order.push(left.remove(next));
+fn has_warnings(Deployment { machines, breaks, warnings, .. }: &Deployment) -> bool {
+    !breaks.is_empty() || !warnings.is_empty() || machines.iter().any(|it| !it.warnings.is_empty())
+}
+
+/// Prints the breaks, and returns the error that sums them up.
+fn refusal(breaks: &[DeploymentFinding], verb: &str) -> CliError {
+    breaks.iter().for_each(|finding| stderr::error(&finding.message, Some(&finding.hint)));
+    let message = format!("the definitions do not fit the versions in use; nothing {verb} applied");
+    CliError::new(Exit::Rejected, message)
+        .hint("--force applies them anyway, and what then does not fit becomes an incident")
+}
+
+async fn warn_about_migrations(context: &Context, deployment: &Deployment) {
+    for applied in deployment.machines.iter().filter(|it| it.result == DeploymentResult::Changed) {
+        let versions = applied.in_use.iter().filter(|it| it.instances > 0).map(|it| it.version);
+        let checked =
+            migration_warnings::warn_about(&context.client, &applied.machine, versions).await;
+        // The definition has been applied, so the command must not fail.
+        if let Err(error) = checked {
+            warn(&format!("cannot check what a migration would lose: {}", error.message));
+        }
     }
-    order
+}
+
+fn print(output: &mut Output, deployment: &Deployment) -> Result<(), CliError> {
+    if output.format != OutputFormat::Table {
+        return output.value(deployment);
+    }
+    let rows = deployment.machines.iter().map(|it| {
+        let result = match it.result {
+            DeploymentResult::New => "new",
+            DeploymentResult::Changed => "changed",
+            DeploymentResult::Unchanged => "unchanged",
+            DeploymentResult::Superseded => "superseded",
+        };
+        vec![it.machine.clone(), it.version.to_string(), result.to_owned(), short(&it.hash)]
+    });
+    output.table(&["MACHINE", "VERSION", "RESULT", "HASH"], rows.collect())?;
+    if deployment.applied {
+        return Ok(());
+    }
+    let mut changed =
+        deployment.machines.iter().filter(|it| it.result == DeploymentResult::Changed);
+    changed.try_for_each(|machine| print_changes(output, machine))
+}
+
+fn print_changes(output: &mut Output, machine: &DeployedMachine) -> Result<(), CliError> {
+    output.line("")?;
+    output.line(&format!("{} version {}:", machine.machine, machine.version))?;
+    for change in &machine.changes {
+        let sign = match change.kind {
+            DefinitionChangeKind::Added => '+',
+            DefinitionChangeKind::Removed => '-',
+            DefinitionChangeKind::Changed => '~',
+        };
+        output.line(&format!("  {sign} {}", change.path.escape_debug()))?;
+    }
+    for used in &machine.in_use {
+        let mut usage = pluralize(used.instances, "unfinished instance", "unfinished instances");
+        if used.work > 0 {
+            usage = format!("{usage} and {} of open work", pluralize(used.work, "piece", "pieces"));
+        }
+        output.line(&format!("  version {} has {usage}", used.version))?;
+    }
+    Ok(())
 }

@@ -70,7 +70,11 @@ impl Field {
         let is_alike =
             self.kind == other.kind && self.values == other.values && self.parts == other.parts;
         let field = if is_alike {
-            self.clone()
+            let mut field = self.clone();
+            field.min.take_if(|_| self.min != other.min);
+            field.max.take_if(|_| self.max != other.max);
+            field.max_length.take_if(|_| self.max_length != other.max_length);
+            field
         } else {
             let kind = self.kind.unify(&other.kind, &Meter::default());
             Field::of_type(&self.name, &kind.unwrap_or(Type::Json))

@@ -2,6 +2,7 @@
 //!
 //! Fields are sorted by name. A context is a slice of [`Data`] in the same order.
 
+pub(crate) mod compare;
 mod conform;
 mod derive;
 

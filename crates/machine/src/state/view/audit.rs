@@ -3,7 +3,7 @@
 use super::View;
 use crate::blocked::Blocked;
 use crate::instance::{Instance, audit_deferred};
-use crate::invocation::audit_runs;
+use crate::invocation::{audit_runs, recount_closed_runs};
 use crate::job::Job;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
@@ -45,11 +45,14 @@ impl View {
             blocked.iter().filter(|it| it.hold.is_waiting()).filter_map(|it| it.job.as_ref());
         let channels: Vec<_> = waiting.clone().filter_map(Job::channel).collect();
         let queued = self.db.jobs.audit(storage, &channels, audit);
+        let mut open_work = recount_closed_runs(storage);
         for job in &queued {
+            open_work.count_job(job, 1);
             if let Job::DropDeferred(receiver) = job {
                 audit_deferred(storage, receiver.created, audit);
             }
         }
+        audit.compare("open work of versions", &self.db.jobs.open_work, &open_work);
         let tasks = self.read_tasks(|tasks| tasks.audit(audit));
         let jobs: Vec<&Job> = queued.iter().chain(waiting).collect();
         let mut holds = audit_runs(storage, instances, &tasks, &jobs, audit);

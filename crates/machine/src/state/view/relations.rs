@@ -2,19 +2,32 @@
 
 use std::sync::Arc;
 
+use quorate_api::deployment::Deployment;
 use quorate_api::relations::ChildList;
 use quorate_definition::Definition;
 
 use super::View;
+use crate::access::principal_of;
+use crate::deployment::{DefineCommand, Defined};
 use crate::error::{QueryError, reading};
 use crate::invocation::list_items;
 
 impl View {
-    /// Returns the latest versions of the other machines that invoke `machine` or send it messages.
-    pub fn definitions_reaching(&self, machine: &str) -> Vec<Arc<Definition>> {
-        let latest = self.db.catalog.machines().map(|it| it.latest());
-        let others = latest.filter(|it| it.name() != machine);
-        others.filter(|it| it.reached_machines().contains(machine)).cloned().collect()
+    /// Returns the versions in use of the other machines that invoke `machine` or send it messages.
+    pub fn dependents(&self, machine: &str) -> Vec<Arc<Definition>> {
+        self.db.dependents(machine)
+    }
+
+    /// A dry run of `command` by `actor`. Returns the reply that it would get, with 0 as its index and
+    /// term, and a plan that says nothing about the machines that the caller may not read. The plan
+    /// is empty if a single definition or a limit rules the command out.
+    pub fn plan_deployment(
+        &self,
+        command: &DefineCommand,
+        actor: Option<&str>,
+        may_read: &dyn Fn(&str) -> bool,
+    ) -> (Defined, Deployment) {
+        self.db.plan_deployment(command, actor.map(principal_of), may_read)
     }
 
     /// Returns at most `limit` of the children and tasks that the invocations of an instance have

@@ -2,7 +2,9 @@
 //! queries return.
 
 use quorate_api::history::{HistoryKind, HistoryRecord};
-use quorate_machine::{Command, Filter, Limits, QueryError, Registry};
+use quorate_machine::{
+    CanonicalDefinition, Command, DefineCommand, Filter, Limits, QueryError, Registry,
+};
 use quorate_replica::state_machine::Codec;
 
 use crate::support::{Driver, definition, summary};
@@ -80,9 +82,9 @@ fn a_version_never_changes_and_versions_rise() {
 fn apply_verifies_the_definition_hash() {
     let mut driver = Driver::new(Limits::default());
     let good = definition(&job(1, V1));
-    let define = |canonical_json: &str, hash| Command::Define {
-        canonical_json: canonical_json.to_owned(),
-        hash,
+    let define = |text: &str, hash| {
+        let definitions = vec![CanonicalDefinition { canonical_json: text.to_owned(), hash }];
+        Command::Define(DefineCommand { definitions, force: false })
     };
     let changed = good.canonical_json().replace("Old", "New");
     assert_eq!(summary(&driver.apply(&define(&changed, good.hash()))), " 0: hash mismatch");

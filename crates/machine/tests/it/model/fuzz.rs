@@ -61,9 +61,7 @@ fn play(random: &mut Random) -> bool {
         let timestamp_ms = index * 7;
         registry.apply(&Context::new(entry, timestamp_ms).with_level(1), command)
     };
-    let canonical_json = definition.canonical_json().to_owned();
-    let hash = definition.hash();
-    apply(&mut registry, Command::Define { canonical_json, hash });
+    apply(&mut registry, Command::force_define(&definition));
     for id in ["1", "2", "3", "4"] {
         let machine = definition.name().to_owned();
         let id = id.to_owned();
@@ -276,9 +274,7 @@ fn chart_number(random: &mut fastrand::Rng) -> &'static str {
 fn play_chart(random: &mut fastrand::Rng, definition: &Definition) {
     let mut registry = Registry::new();
     let mut now_ms = 0;
-    let canonical_json = definition.canonical_json().to_owned();
-    let hash = definition.hash();
-    registry.apply(&Context::new(EntryId::new(1, 1), 0), Command::Define { canonical_json, hash });
+    registry.apply(&Context::new(EntryId::new(1, 1), 0), Command::force_define(definition));
     for index in 2..20 {
         now_ms += random.u64(..6);
         let context = Context::new(EntryId::new(1, index), now_ms).with_level(1);

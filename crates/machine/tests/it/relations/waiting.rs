@@ -141,7 +141,10 @@ fn a_message_waits_for_room_to_create_its_receiver_even_if_its_sender_is_gone() 
             machines.report("order", &task, json!({ "action": "complete" }));
         }
         machines.wait(3_600_000);
-        assert_eq!(machines.apply(&Command::Drop { machine: "order".into() }), "dropped");
+        assert_eq!(
+            machines.apply(&Command::Drop { machine: "order".into(), force: true }),
+            "dropped"
+        );
         assert_eq!(machines.waiting("order").matches("message note: quota").count(), 20);
         assert_eq!(machines.count("room"), 0);
 

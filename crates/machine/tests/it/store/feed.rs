@@ -197,7 +197,7 @@ fn deleted_machines_do_not_pile_up_in_the_feed() {
         let machine = format!("m{number}");
         let source = ORDER.replace(r#"machine = "order""#, &format!("machine = '{machine}'"));
         assert!(driver.define(&source).ends_with("new"));
-        driver.apply(&Command::Drop { machine });
+        driver.apply(&Command::Drop { machine, force: true });
     }
     assert!(driver.registry.storage_usage().feed_bytes < 1_000);
     assert_eq!(driver.registry.feed_start(&of_machine("lifecycle")).unwrap().log.index, 1);
@@ -325,7 +325,7 @@ fn deleted_machines_do_not_evict_the_events_of_a_quiet_one() {
     for number in 0..100 {
         let machine = format!("m{number}");
         driver.define(&ORDER.replace(r#"machine = "order""#, &format!("machine = '{machine}'")));
-        driver.apply(&Command::Drop { machine });
+        driver.apply(&Command::Drop { machine, force: true });
     }
     assert_eq!(read(&driver.registry, first, &of_machine("lifecycle")).len(), 8);
 }

@@ -157,7 +157,7 @@ fn series_beyond_the_limits_are_summed_up_and_a_deletion_makes_room() {
         force: true,
         etag: None,
     });
-    driver.apply(&Command::Drop { machine: "m0".into() });
+    driver.apply(&Command::Drop { machine: "m0".into(), force: true });
     driver.line("propose m6/a go");
     let after = counters(&driver);
     assert!(after.iter().all(|line| !line.starts_with("m0")));

@@ -215,7 +215,8 @@ pub struct PollRequest {
     /// The names of the tasks that the worker handles.
     #[prost(string, repeated, tag = "3")]
     pub tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The most tasks to lease, from 1 (the default) to 1,000.
+    /// The most tasks to lease, from 1 (the default) to 1,000. A poll without reports can also ask
+    /// for 0, to wait until a task is `ready`.
     #[prost(uint32, optional, tag = "4")]
     pub max: ::core::option::Option<u32>,
     /// Leases only tasks with this key.
@@ -244,6 +245,12 @@ pub struct PollResponse {
     /// One for each report, in the same order.
     #[prost(message, repeated, tag = "5")]
     pub results: ::prost::alloc::vec::Vec<ReportResult>,
+    /// Only for a poll with a `max` of 0: whether a task could start now. It is not reserved.
+    #[prost(bool, tag = "6")]
+    pub ready: bool,
+    /// The names that the machine does not have. Only a poll without reports lists them.
+    #[prost(string, repeated, tag = "7")]
+    pub unknown_tasks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How an attempt has ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -398,6 +405,9 @@ pub struct LeasedTask {
     /// The last progress that an earlier attempt recorded.
     #[prost(string, optional, tag = "12")]
     pub progress: ::core::option::Option<::prost::alloc::string::String>,
+    /// The version of the definition to which the input belongs.
+    #[prost(uint64, tag = "13")]
+    pub version: u64,
 }
 /// What became of one report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -475,6 +485,12 @@ pub struct Task {
     pub output: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "19")]
     pub attempts: ::prost::alloc::vec::Vec<Attempt>,
+    /// The version of the definition to which the input belongs.
+    #[prost(uint64, tag = "20")]
+    pub version: u64,
+    /// Whether a worker has gone silent while it held the task.
+    #[prost(bool, tag = "21")]
+    pub suspect: bool,
 }
 /// An attempt that has ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

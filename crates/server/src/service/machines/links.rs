@@ -1,31 +1,17 @@
-//! Checks a new definition against the machines that it reaches, and those that reach it.
-//!
-//! These checks read the cluster before the definition is proposed, so they can be outdated. That is
-//! harmless, because what they miss fails at run time with an event (`docs/reference/children.md`).
-//! The check of the author's roles is the only one that protects anything, and it reads no
-//! definition.
+//! The machines that a definition reaches, and those that reach it.
 
 use std::sync::Arc;
 
 use quorate_api::access::Role;
-use quorate_machine::{
-    Checked, Definition, Diagnostic, Format, Registry, Severity, Span, View, link,
-};
+use quorate_machine::{Definition, View};
 
 use crate::error::{ApiError, Result};
 use crate::service::{RequestContext, Service};
 
 /// The most machines that take part in a simulation beside the simulated one.
 const MAX_SIMULATED_MACHINES: usize = 32;
-
-/// The machines against which a new definition is checked.
-#[derive(Default)]
-pub(super) struct Linked {
-    /// Those that it names, with their latest versions.
-    reached: Vec<(String, Option<Arc<Definition>>)>,
-    /// Those that name it, as far as its author may read them.
-    reaching: Vec<Arc<Definition>>,
-}
+/// The most versions that the refusal of a deletion names.
+const MAX_NAMED_DEPENDENTS: usize = 10;
 
 impl Service {
     /// Keeps a definition from doing to other machines what its author may not do.
@@ -47,64 +33,14 @@ impl Service {
         Ok(())
     }
 
-    /// Reads the machines against which `definition` is checked, except those in `pending`.
-    pub(super) async fn read_linked(
-        &self,
-        context: &RequestContext,
-        definition: &Arc<Definition>,
-        pending: Vec<String>,
-    ) -> Result<Linked> {
-        if definition.reached_machines().is_empty() && definition.version() == 1 {
-            return Ok(Linked::default());
-        }
-        let new = Arc::clone(definition);
-        let caller = context.clone();
-        let query = move |registry: &Registry, _| {
-            // Applying a definition again must succeed, whatever has become of the others.
-            if registry.definition(new.name(), Some(new.version())).is_ok() {
-                return Ok(Linked::default());
-            }
-            let is_settled = |machine: &str| !pending.iter().any(|it| it == machine);
-            let latest = |machine: &str| {
-                let own = (machine == new.name()).then(|| Arc::clone(&new));
-                (machine.to_owned(), own.or_else(|| registry.definition(machine, None).ok()))
-            };
-            let names = new.reached_machines().into_iter().filter(|machine| is_settled(machine));
-            let mut reaching = registry.definitions_reaching(new.name());
-            reaching.retain(|it| is_settled(it.name()) && caller.has_role(Role::Reader, it.name()));
-            Ok(Linked { reached: names.map(latest).collect(), reaching })
-        };
-        Ok(self.read(context, query).await?.value)
-    }
-}
-
-impl Linked {
-    /// Adds an error for each expectation of the definition that another machine does not meet.
-    /// The reverse is only a warning, or two machines that name each other could never change.
-    pub(super) fn check(self, checked: &mut Checked, source: &str, format: Format) {
-        let Some(definition) = checked.definition.clone() else { return };
-        for other in &self.reaching {
-            let broken = link::check(other, &definition).into_iter();
-            checked.warnings.extend(broken.map(|error| Diagnostic {
-                severity: Severity::Warning,
-                message: format!(
-                    "`{}` of {:?} will fail: {}",
-                    error.path,
-                    other.name(),
-                    error.message
-                ),
-                hint: Some(format!("apply a new version of {:?} too", other.name())),
-                path: String::new(),
-                span: Span::default(),
-                line: 1,
-                column: 1,
-            }));
-        }
-        let errors = self.reached.iter().flat_map(|(machine, latest)| match latest {
-            Some(other) => link::check(&definition, other),
-            None => link::missing(&definition, machine),
-        });
-        checked.add_link_errors(source, format, errors.collect());
+    /// Lists the versions in use that name `machine`, as far as the caller may read them. The list only
+    /// explains a rejection, so it is empty if the read fails.
+    pub(super) async fn dependents(&self, context: &RequestContext, machine: String) -> String {
+        let read = self.scan(context, move |view, _| Ok(view.dependents(&machine))).await;
+        let all = read.map(|read| read.value).unwrap_or_default();
+        let visible = all.iter().filter(|it| context.has_role(Role::Reader, it.name()));
+        let names = visible.map(|it| format!("{} version {}", it.name(), it.version()));
+        names.take(MAX_NAMED_DEPENDENTS).collect::<Vec<_>>().join(", ")
     }
 }
 

@@ -300,11 +300,8 @@ mod tests {
         let states: String = (0..1_000).map(|state| format!("[states.s{state}]\n")).collect();
         let source = format!("format = 1\nmachine = 'm'\nversion = 1\ninitial = 's0'\n{states}");
         let definition = quorate_machine::parse(&source, Format::Toml).definition.unwrap();
-        let expensive = Command::Define {
-            canonical_json: definition.canonical_json().to_owned(),
-            hash: definition.hash(),
-        };
-        let cheap = Command::Drop { machine: "none".into() };
+        let expensive = Command::force_define(&definition);
+        let cheap = Command::Drop { machine: "none".into(), force: true };
 
         // How many commands it takes depends on the host.
         for burst in (4..12).map(|exponent| 1 << exponent) {

@@ -1,0 +1,236 @@
+//! Compares the versions that can meet, and rates their misfits.
+//!
+//! A misfit is *known* if it is also there when each new version is replaced with the one that is the
+//! latest now. An earlier deployment has let it in, so it counts for less.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_definition::Definition;
+use quorate_definition::link::{self, Cause, Contact, Effect, Misfit, Pair};
+use quorate_definition::meter::Meter;
+
+use super::usage::{InUse, Usage};
+use crate::catalog::Catalog;
+use crate::cost::LOOKUP_COST;
+use crate::instance::Database;
+use crate::job::{Errand, ErrandKind};
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Severity {
+    Break,
+    Warning,
+    Note,
+}
+
+/// A misfit between two versions in use.
+pub(super) struct Finding {
+    pub(super) severity: Severity,
+    pub(super) is_known: bool,
+    pub(super) misfit: Misfit,
+    /// The parent or the sender, or the old version of a task.
+    pub(super) from: Party,
+    pub(super) to: Party,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Party {
+    pub(super) machine: Arc<str>,
+    /// `None` if the machine does not exist.
+    pub(super) version: Option<u64>,
+    pub(super) is_latest: bool,
+    pub(super) unfinished: u64,
+}
+
+impl From<InUse<'_>> for Party {
+    fn from(InUse { definition, is_latest, unfinished, .. }: InUse<'_>) -> Party {
+        let version = Some(definition.version());
+        Party { machine: definition.shared_name(), version, is_latest, unfinished }
+    }
+}
+
+struct Checker<'a> {
+    before: &'a Catalog,
+    after: &'a Catalog,
+    meter: &'a Meter,
+    findings: Vec<Finding>,
+}
+
+/// Checks the machines of the `deployed` definitions in both directions. `after` is the catalog that
+/// has them. The result is incomplete if `meter` is exhausted.
+pub(super) fn findings(
+    db: &Database,
+    after: &Catalog,
+    deployed: &[Arc<Definition>],
+    meter: &Meter,
+) -> Vec<Finding> {
+    let usage = Usage::new(db, meter);
+    let mut checker = Checker { before: &db.catalog, after, meter, findings: Vec::new() };
+    let mut targets = BTreeMap::new();
+    let names: BTreeSet<&str> = deployed.iter().map(|it| it.name()).collect();
+    for name in names.iter().take_while(|_| !meter.is_exhausted()) {
+        let own = usage.versions(after.known(name), |_| true);
+        let outgoing = own.iter().flat_map(|from| {
+            from.definition.reached_machines().into_iter().map(move |target| (*from, target))
+        });
+        let incoming = usage.reaching(after, name).into_iter();
+        let incoming = incoming.filter(|from| !names.contains(from.definition.name()));
+        let links = outgoing.chain(incoming.map(|from| (from, *name)));
+        for (from, target) in links.take_while(|_| !meter.is_exhausted()) {
+            meter.charge(LOOKUP_COST);
+            let Some(machine) = after.get(target) else {
+                checker.check_missing(from, target);
+                continue;
+            };
+            let all = targets.entry(target).or_insert_with(|| usage.versions(machine, |_| true));
+            for to in all.iter().take_while(|_| !meter.is_exhausted()) {
+                checker.check_pair(from, *to);
+            }
+        }
+        if let (Some(machine), Some(new)) = (db.catalog.get(name), own.last())
+            && checker.is_new(new.definition)
+        {
+            for old in usage.versions(machine, |_| true).into_iter().filter(InUse::can_move) {
+                checker.check_tasks(old, machine.latest(), *new);
+            }
+        }
+    }
+    checker.findings
+}
+
+fn misfits(
+    catalog: &Catalog,
+    definition: &Definition,
+    other: &Definition,
+    meets: &dyn Fn(&Contact) -> bool,
+    meter: &Meter,
+) -> BTreeSet<Misfit> {
+    let roles =
+        &catalog.current_send_roles(definition.name(), other.name(), definition.send_roles());
+    Pair { definition, other, roles, versions: Some(catalog), meets, meter }.misfits()
+}
+
+fn causes(misfits: impl IntoIterator<Item = Misfit>) -> BTreeSet<(Effect, Cause)> {
+    misfits.into_iter().map(|misfit| (misfit.effect, misfit.cause)).collect()
+}
+
+impl<'a> Checker<'a> {
+    fn is_new(&self, definition: &Definition) -> bool {
+        self.before
+            .get(definition.name())
+            .is_none_or(|it| it.version(definition.version()).is_none())
+    }
+
+    /// The version whose place `definition` takes. Unless it is new, that is itself.
+    fn predecessor(&self, definition: &Definition) -> Option<&'a Arc<Definition>> {
+        let machine = self.before.get(definition.name())?;
+        Some(machine.version(definition.version()).map_or(machine.latest(), |it| &it.definition))
+    }
+
+    fn check_pair(&mut self, from: InUse<'_>, to: InUse<'_>) {
+        let meets = &|contact: &Contact| from.meets(&to, contact);
+        let found = misfits(self.after, from.definition, to.definition, meets, self.meter);
+        if found.is_empty() {
+            return;
+        }
+        let earlier = self.predecessor(from.definition).zip(self.predecessor(to.definition));
+        let known =
+            earlier.map(|(from, to)| causes(misfits(self.before, from, to, meets, self.meter)));
+        let is_from_new = self.is_new(from.definition);
+        let is_pair_new = is_from_new || self.is_new(to.definition);
+        for misfit in found {
+            let is_known = match &known {
+                Some(known) => known.contains(&(misfit.effect, misfit.cause.clone())),
+                // While the other machine was missing, everything failed.
+                None => !is_from_new && misfit.effect != Effect::MayFail,
+            };
+            let severity = match (misfit.effect, is_known) {
+                (Effect::Fails, false) => Severity::Break,
+                (Effect::Fails, true) | (Effect::MayFail, false) => Severity::Warning,
+                // A child need not be cancellable, but running parents may rely on it.
+                (Effect::FailsForOperators, false) if !is_from_new => Severity::Warning,
+                (Effect::MayFail | Effect::LeftOut, _) if is_pair_new => Severity::Note,
+                (Effect::MayFail | Effect::LeftOut | Effect::FailsForOperators, _) => continue,
+            };
+            self.findings.push(Finding {
+                severity,
+                is_known,
+                misfit,
+                from: from.into(),
+                to: to.into(),
+            });
+        }
+    }
+
+    fn check_missing(&mut self, from: InUse<'_>, machine: &str) {
+        if !from.needs(machine) {
+            return;
+        }
+        let earlier = self.predecessor(from.definition).into_iter();
+        let known = causes(earlier.flat_map(|it| link::missing(it, machine, self.meter)));
+        for misfit in link::missing(from.definition, machine, self.meter) {
+            let is_known = known.contains(&(misfit.effect, misfit.cause.clone()));
+            let severity = if is_known { Severity::Warning } else { Severity::Break };
+            let to =
+                Party { machine: machine.into(), version: None, is_latest: true, unfinished: 0 };
+            self.findings.push(Finding { severity, is_known, misfit, from: from.into(), to });
+        }
+    }
+
+    fn check_tasks(&mut self, old: InUse<'_>, latest: &Definition, new: InUse<'_>) {
+        let found = link::compare_tasks(old.definition, new.definition, self.meter);
+        if found.is_empty() {
+            return;
+        }
+        let known = causes(link::compare_tasks(old.definition, latest, self.meter));
+        for misfit in found {
+            let is_known = known.contains(&(misfit.effect, misfit.cause.clone()));
+            let severity =
+                if misfit.effect == Effect::LeftOut { Severity::Note } else { Severity::Warning };
+            if !is_known && (severity == Severity::Warning || old.unfinished > 0) {
+                self.findings.push(Finding {
+                    severity,
+                    is_known,
+                    misfit,
+                    from: old.into(),
+                    to: new.into(),
+                });
+            }
+        }
+    }
+}
+
+impl Database {
+    /// Finds messages that are on their way to the machine of `old`, and that fit `old` but not
+    /// `new`. Returns the machine and the version of their sender, and their event. Incidents do not
+    /// count. Messages that are too expensive to check are taken not to fit.
+    pub(crate) fn misfit_of_messages(
+        &self,
+        old: &Definition,
+        new: &Definition,
+        meter: &Meter,
+    ) -> Option<(String, u64, String)> {
+        // With a budget of its own, the result does not depend on the work before it.
+        let own = &Meter::new(super::BUDGET);
+        let all = [&self.jobs.open_work, &self.blocked.waiting_work];
+        let found =
+            all.into_iter().flat_map(|work| work.to(old.shared_name())).find_map(|errand| {
+                own.charge(LOOKUP_COST);
+                let Errand { machine, version, kind: ErrandKind::Message(event), .. } = errand
+                else {
+                    return None;
+                };
+                let sender = &self.catalog.get(machine)?.version(*version)?.definition;
+                let meets =
+                    &|contact: &Contact| matches!(contact, Contact::Message(it) if it == event);
+                let [before, after] =
+                    [old, new].map(|to| causes(misfits(&self.catalog, sender, to, meets, own)));
+                let is_worse =
+                    after.difference(&before).any(|(effect, _)| *effect != Effect::LeftOut);
+                (is_worse || own.is_exhausted())
+                    .then(|| (machine.to_string(), *version, event.to_string()))
+            });
+        meter.charge(own.spent());
+        found
+    }
+}

@@ -1,0 +1,205 @@
+//! Describes a decision. Nothing here runs in `apply`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use quorate_api::deployment::{
+    DefinitionChange, DefinitionChangeKind, DeployedMachine, Deployment, DeploymentFinding,
+    DeploymentResult, MAX_LISTED, VersionInUse,
+};
+use quorate_definition::Definition;
+use quorate_definition::link::{Contact, Effect, Misfit};
+use quorate_definition::meter::Meter;
+use serde_json::Value;
+
+use super::check::{Finding, Party, Severity};
+use super::usage::Usage;
+use super::{Decision, DefineCommand, Defined};
+use crate::catalog::DefineOutcome;
+use crate::instance::Database;
+
+impl Database {
+    /// See [`View::plan_deployment`](crate::View::plan_deployment).
+    pub(crate) fn plan_deployment(
+        &self,
+        command: &DefineCommand,
+        author: Option<&str>,
+        may_read: &dyn Fn(&str) -> bool,
+    ) -> (Defined, Deployment) {
+        let mut plan = Deployment::default();
+        let valid = command.check().map_err(|_| Defined::new(DefineOutcome::Invalid, None).into());
+        let Decision { reply, definitions, findings, is_complete, .. } =
+            match valid.and_then(|()| self.decide(command, author)) {
+                Ok(decision) => decision,
+                Err(refusal) => return (*refusal, plan),
+            };
+        let meter = Meter::new(usize::MAX);
+        let usage = Usage::new(self, &meter);
+        plan.machines = definitions.iter().map(|it| self.describe_definition(it, &usage)).collect();
+        for machine in plan.machines.iter().filter(|it| it.result == DeploymentResult::Superseded) {
+            let DeployedMachine { machine, version, .. } = machine;
+            plan.notes.push(DeploymentFinding {
+                machine: Some(machine.clone()),
+                version: Some(*version),
+                ..general(
+                    &format!("{machine} version {version} is superseded, so it changes nothing"),
+                    "to go back to it, use `quorate apply --rollback`",
+                )
+            });
+        }
+        if !is_complete {
+            plan.warnings.push(general(
+                "checking all versions in use takes too much work, so some were not checked",
+                "apply fewer definitions at once, or migrate the instances of old versions",
+            ));
+        }
+        for finding in &findings {
+            let is_visible = may_read(&finding.from.machine) && may_read(&finding.to.machine);
+            let list = match finding.severity {
+                Severity::Break => &mut plan.breaks,
+                Severity::Warning => &mut plan.warnings,
+                Severity::Note if is_visible => &mut plan.notes,
+                Severity::Note => continue,
+            };
+            let described = if is_visible {
+                finding.describe()
+            } else {
+                general(
+                    "a machine that you may not read does not fit these definitions",
+                    "ask someone who may read all machines to run `quorate apply --dry-run`",
+                )
+            };
+            if list.len() < MAX_LISTED && !list.contains(&described) {
+                list.push(described);
+            }
+        }
+        (reply, plan)
+    }
+
+    fn describe_definition(&self, definition: &Definition, usage: &Usage<'_>) -> DeployedMachine {
+        let mut described = DeployedMachine {
+            machine: definition.name().to_owned(),
+            version: definition.version(),
+            hash: definition.hash().to_string(),
+            result: DeploymentResult::New,
+            changes: Vec::new(),
+            in_use: Vec::new(),
+            warnings: Vec::new(),
+        };
+        let Some(machine) = self.catalog.get(definition.name()) else { return described };
+        described.result = match definition.version().cmp(&machine.latest().version()) {
+            std::cmp::Ordering::Less => DeploymentResult::Superseded,
+            std::cmp::Ordering::Equal => DeploymentResult::Unchanged,
+            std::cmp::Ordering::Greater => {
+                let [old, new] = [&**machine.latest(), definition]
+                    .map(|it| serde_json::from_str(it.canonical_json()).unwrap_or(Value::Null));
+                add_changes("", Some(&old), Some(&new), &mut described.changes);
+                DeploymentResult::Changed
+            }
+        };
+        described.in_use.extend(usage.versions(machine, |_| true).iter().map(|it| VersionInUse {
+            version: it.definition.version(),
+            instances: it.unfinished,
+            work: it.work(),
+        }));
+        described
+    }
+}
+
+fn general(message: &str, hint: &str) -> DeploymentFinding {
+    DeploymentFinding { message: message.into(), hint: hint.into(), ..Default::default() }
+}
+
+fn add_changes(
+    path: &str,
+    old: Option<&Value>,
+    new: Option<&Value>,
+    changes: &mut Vec<DefinitionChange>,
+) {
+    if changes.len() == MAX_LISTED || path == "version" || old == new {
+        return;
+    }
+    let kind = match (old, new) {
+        (Some(Value::Object(old)), Some(Value::Object(new))) => {
+            for key in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+                let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
+                add_changes(&path, old.get(key), new.get(key), changes);
+            }
+            return;
+        }
+        (None, _) => DefinitionChangeKind::Added,
+        (_, None) => DefinitionChangeKind::Removed,
+        (Some(_), Some(_)) => DefinitionChangeKind::Changed,
+    };
+    changes.push(DefinitionChange { path: path.to_owned(), kind });
+}
+
+impl Finding {
+    fn describe(&self) -> DeploymentFinding {
+        let Finding { misfit: Misfit { path, message, cause, .. }, from, to, .. } = self;
+        let place = if path.is_empty() { "the top level" } else { path };
+        DeploymentFinding {
+            machine: Some(from.machine.to_string()),
+            version: from.version,
+            other_machine: Some(to.machine.to_string()),
+            other_version: to.version,
+            path: Some(path.clone()),
+            field: cause.field.clone(),
+            instances: from.unfinished + if from == to { 0 } else { to.unfinished },
+            message: format!("{from} with {to}, at {place}: {message}"),
+            hint: self.way_forward(),
+        }
+    }
+
+    fn way_forward(&self) -> String {
+        let Finding { misfit: Misfit { hint, effect, cause, .. }, from, to, .. } = self;
+        if self.is_known && *effect != Effect::LeftOut {
+            return format!("this was so before; {hint}");
+        }
+        // If neither version is in use for its past, correcting a definition is enough.
+        let is_running = |party: &Party| !party.is_latest || party.unfinished > 0;
+        if *effect != Effect::Fails || !(is_running(from) || is_running(to)) {
+            return hint.clone();
+        }
+        // The version that cannot be edited is a superseded one, or else one with instances.
+        let is_from_old = !from.is_latest || (to.is_latest && from.unfinished > 0);
+        let (old, new) = if is_from_old { (from, to) } else { (to, from) };
+        let is_reader_old = is_from_old == (cause.contact == Contact::Output);
+        let first = match (&cause.field, is_reader_old) {
+            (Some(field), false) => format!(
+                "let {} accept both forms (make {field:?} and its counterpart optional, and use a \
+                 new name for a new type), and let {} pass the new one",
+                new.machine, old.machine
+            ),
+            (Some(field), true) => format!(
+                "let {} accept both forms (make the old and the new field optional, and use a new \
+                 name for a new type), while {} passes {field:?} only as before",
+                old.machine, new.machine
+            ),
+            (None, _) => format!(
+                "let {} offer both the old and the new, and keep what the running instances of {} \
+                 rely on ({hint})",
+                to.machine, old.machine
+            ),
+        };
+        format!(
+            "take two steps. First, {first}. Then, once version {} of {machine} is no longer in use \
+             (its instances have finished, or after `quorate migrate {machine}`), apply this change",
+            old.version.unwrap_or_default(),
+            machine = old.machine,
+        )
+    }
+}
+
+impl fmt::Display for Party {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(version) = self.version else { return f.write_str(&self.machine) };
+        write!(f, "{} version {version}", self.machine)?;
+        match self.unfinished {
+            0 if self.is_latest => Ok(()),
+            0 => f.write_str(" (open work)"),
+            1 => f.write_str(" (1 unfinished instance)"),
+            count => write!(f, " ({count} unfinished instances)"),
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Which versions are in use, and what they can still do.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_definition::Definition;
+use quorate_definition::link::Contact;
+use quorate_definition::meter::{ITEMS_PER_UNIT, Meter};
+
+use crate::catalog::{Catalog, Machine};
+use crate::cost::{LOOKUP_COST, VERSION_COST};
+use crate::error::Reason;
+use crate::instance::Database;
+use crate::job::{Errand, ErrandKind};
+
+/// Finds the versions in use. It reads only metadata, so its work does not grow with the instances.
+pub(super) struct Usage<'a> {
+    db: &'a Database,
+    /// The open work of each machine and version.
+    work: BTreeMap<(&'a str, u64), Work<'a>>,
+    meter: &'a Meter,
+}
+
+/// How much there is of each kind of errand to each machine.
+type Work<'a> = BTreeMap<(&'a str, &'a ErrandKind), u64>;
+
+/// A version that is the latest, or has unfinished instances or open work.
+#[derive(Copy, Clone)]
+pub(super) struct InUse<'a> {
+    pub(super) definition: &'a Arc<Definition>,
+    pub(super) is_latest: bool,
+    pub(super) unfinished: u64,
+    work: Option<&'a Work<'a>>,
+}
+
+impl<'a> Usage<'a> {
+    pub(super) fn new(db: &'a Database, meter: &'a Meter) -> Usage<'a> {
+        let mut work: BTreeMap<_, Work<'_>> = BTreeMap::new();
+        let all = [&db.jobs.open_work, &db.blocked.waiting_work, &db.blocked.failed_work];
+        for (errand, count) in all.into_iter().flat_map(|work| work.iter()) {
+            meter.charge(LOOKUP_COST);
+            if meter.is_exhausted() {
+                break;
+            }
+            let Errand { peer, machine, version, kind } = errand;
+            let of_version = work.entry((&**machine, *version)).or_default();
+            *of_version.entry((&**peer, kind)).or_default() += count;
+        }
+        Usage { db, work, meter }
+    }
+
+    /// Returns the versions in use that are `wanted`, oldest first. `machine` may have versions that
+    /// the database does not have yet.
+    pub(super) fn versions(
+        &'a self,
+        machine: &'a Machine,
+        is_wanted: impl Fn(&Definition) -> bool,
+    ) -> Vec<InUse<'a>> {
+        self.meter.charge(VERSION_COST * machine.versions().len());
+        let wanted = machine.versions().map(|it| &it.definition).filter(|it| is_wanted(it));
+        let all = wanted.map(|definition| InUse {
+            definition,
+            is_latest: definition.version() == machine.latest().version(),
+            unfinished: self.unfinished(definition),
+            work: self.work.get(&(definition.name(), definition.version())),
+        });
+        all.filter(|it| it.can_move() || it.work.is_some()).collect()
+    }
+
+    /// Returns the versions in use of all machines that can still do something to `target`.
+    pub(super) fn reaching(&'a self, catalog: &'a Catalog, target: &str) -> Vec<InUse<'a>> {
+        let all = catalog.machines().flat_map(|it| self.versions(it, |it| it.reaches(target)));
+        all.filter(|it| it.needs(target)).collect()
+    }
+
+    fn unfinished(&self, definition: &Definition) -> u64 {
+        let Some(machine) = self.db.catalog.get(definition.name()) else { return 0 };
+        self.meter.charge(LOOKUP_COST + definition.state_count() / ITEMS_PER_UNIT);
+        let population = self.db.population(machine);
+        let leaves = population.occupied_in_version(definition.version()).into_iter();
+        let unfinished = leaves.filter(|leaf| !definition.is_final(leaf.state));
+        unfinished.map(|leaf| population.occupants(leaf).count).sum()
+    }
+}
+
+impl InUse<'_> {
+    /// Whether an instance of this version can still take a transition.
+    pub(super) fn can_move(&self) -> bool {
+        self.is_latest || self.unfinished > 0
+    }
+
+    pub(super) fn work(&self) -> u64 {
+        self.work.map_or(0, |work| work.values().sum())
+    }
+
+    /// Whether this version, which names `machine`, can still invoke it or send it a message.
+    pub(super) fn needs(&self, machine: &str) -> bool {
+        let next =
+            self.work.and_then(|work| work.range((machine, &ErrandKind::ClosedRun)..).next());
+        self.can_move() || next.is_some_and(|((peer, _), _)| *peer == machine)
+    }
+
+    /// Whether this version of a parent or a sender can have a `contact` with `other`.
+    pub(super) fn meets(&self, other: &InUse<'_>, contact: &Contact) -> bool {
+        let invokes = || self.can_do(&ErrandKind::ClosedRun, other);
+        let sends = |event: &Arc<str>| self.can_do(&ErrandKind::Message(event.clone()), other);
+        match contact {
+            // A new instance always has the latest version.
+            Contact::Input => other.is_latest && invokes(),
+            Contact::Create(event) => other.is_latest && sends(event),
+            // A migration can give a new parent the running children of an old one.
+            Contact::Output => other.can_do(&ErrandKind::Report, self) && invokes(),
+            Contact::Cancel(_) => other.can_move() && invokes(),
+            Contact::Message(event) => other.can_move() && sends(event),
+            Contact::Task(_) => false,
+        }
+    }
+
+    fn can_do(&self, kind: &ErrandKind, peer: &InUse<'_>) -> bool {
+        self.can_move()
+            || self.work.is_some_and(|work| work.contains_key(&(peer.definition.name(), kind)))
+    }
+}
+
+impl Database {
+    /// Returns the versions in use of other machines that invoke `machine` or send it messages.
+    pub(crate) fn dependents(&self, machine: &str) -> Vec<Arc<Definition>> {
+        // The limits on definitions bound this work.
+        let meter = Meter::new(usize::MAX);
+        let usage = Usage::new(self, &meter);
+        let reaching = usage.reaching(&self.catalog, machine).into_iter().map(|it| it.definition);
+        reaching.filter(|it| it.name() != machine).cloned().collect()
+    }
+
+    /// Checks that nothing else needs a machine that is to be deleted. Its messages and outcomes need
+    /// it too: without its definitions, no later deployment could be checked against them.
+    pub(crate) fn check_unneeded(&self, machine: &str) -> Result<(), Reason> {
+        let versions = self.dependents(machine).len() as u64;
+        let on_their_way = self.jobs.open_work.iter().chain(self.blocked.waiting_work.iter());
+        let messages = on_their_way
+            .filter(|(it, _)| *it.machine == *machine && it.kind != ErrandKind::ClosedRun)
+            .map(|(_, count)| count)
+            .sum::<u64>();
+        if versions + messages == 0 { Ok(()) } else { Err(Reason::Needed { versions, messages }) }
+    }
+}

@@ -209,3 +209,23 @@ test("the simulator completes, fails and cancels tasks", async ({ page, cluster 
     "no worker",
   );
 });
+
+test("an operator runs a waiting retry now, and pauses a machine", async ({ page, cluster }) => {
+  const { client } = cluster;
+  await failedJobs(cluster, "later", "first");
+  await client.proposeAll([{ machine: "later", id: "second", context: { to: "a@example.com" } }]);
+  const poll = async () =>
+    (await client.tasks.poll("later", { worker: "w", tasks: ["send"] })).tasks;
+  await client.tasks.report(
+    "later",
+    (await poll()).map(({ lease }) => ({ lease, action: "release", delay_ms: 3_600_000 })),
+  );
+  await page.goto(cluster.url(routes.tasks("later")));
+  await click(page, "Pause all");
+  await expect(button(page, "Resume all")).toBeVisible();
+  await click(page, "Run now");
+  await expect(page.getByText("ready for")).toBeVisible();
+  expect(await poll()).toEqual([]);
+  await click(page, "Resume all");
+  await expect.poll(poll).toHaveLength(1);
+});

@@ -57,6 +57,10 @@ pub struct Limits {
     /// The maximum number of ready tasks that the record of their key lists. More of them save
     /// seeks, but are copied with every change to a task of the key. At least 1.
     pub max_tasks_in_key_record: usize,
+    /// If no entry comes within this many milliseconds after a timer entry is due, the cluster
+    /// counts as frozen, and each lease gets its time again. Set it where timer entries follow a
+    /// real clock. With `None`, the default, the caller may skip time.
+    pub max_timer_lag_ms: Option<u64>,
     /// The work that one timer entry does for all machines together, in the units of a
     /// [`Meter`](crate::Meter). A timer, a message or a small child costs about 100. At least 1.
     pub background_budget: usize,
@@ -100,6 +104,7 @@ impl Default for Limits {
             max_tasks_per_step: 1_000,
             task_budget: 200_000,
             max_tasks_in_key_record: 16,
+            max_timer_lag_ms: None,
             background_budget: 200_000,
             max_items_per_step: 1_000,
             max_retries_per_step: 100,

@@ -51,7 +51,7 @@ impl Scheduler {
         running
             .map(|(_, at_ms)| at_ms)
             .chain(deadline_ms)
-            .chain(db.tasks.wake_at_ms(&db.suspensions))
+            .chain(db.tasks.wake_at_ms(&db.suspensions, db.limits()))
             .min()
     }
 

@@ -102,7 +102,8 @@ impl Server {
         let cache = config.limits.cache_bytes();
         let table_cache = cache / 3;
         let store = LsmStore::new(cache - table_cache).with_tree_per_first_byte();
-        start(config, listeners, Registry::with_store(store, table_cache, Limits::default())).await
+        let limits = Limits { max_timer_lag_ms: Some(1_000), ..Limits::default() };
+        start(config, listeners, Registry::with_store(store, table_cache, limits)).await
     }
 }
 

@@ -13,6 +13,7 @@ import { Values } from "../../components/Values";
 import { routes } from "../../routes";
 import { IncidentDetails, Target, WaitingDetails } from "../incidents/details";
 import { type Repair, RepairButtons, RepairDialog } from "../incidents/RepairDialog";
+import { RunNow } from "../tasks/RunNow";
 import { Attempts, TaskDetails } from "../tasks/TaskDetails";
 
 /** The number of incidents that a card shows. Those of a fan-out mostly have the same cause. */
@@ -90,6 +91,7 @@ export function Work({ instance, now }: { instance: Schemas["Instance"]; now: nu
               <WholeTask summary="Input" machine={machine} id={task.id}>
                 {({ input }) => <Values values={input ?? {}} />}
               </WholeTask>
+              <RunNow machine={machine} task={task} />
             </TaskDetails>
           ))}
         </Card>

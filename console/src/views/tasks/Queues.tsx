@@ -37,9 +37,23 @@ export function Queues(props: { machine: string; queues: TaskQueue[]; now: numbe
   const { machine, queues, now } = props;
   const isOperator = useRole("operator", machine);
   const update = useQueueUpdate(machine);
+  const client = useClient();
+  const isPaused = queues.some((queue) => queue.machine_paused);
+  const pause = useWrite(["pause-tasks", machine], (paused: boolean, identity) =>
+    paused ? client.tasks.pause(machine, identity) : client.tasks.resume(machine, identity),
+  );
   const [toLimit, setToLimit] = useState<TaskQueue>();
   return (
-    <Card title="Queues">
+    <Card
+      title="Queues"
+      actions={
+        isOperator && (
+          <button type="button" onClick={({ detail }) => detail > 1 || pause.mutate(!isPaused)}>
+            {isPaused ? "Resume all" : "Pause all"}
+          </button>
+        )
+      }
+    >
       <Table label="Task queues" columns={isOperator ? [...COLUMNS, "Actions"] : COLUMNS}>
         {queues.map((queue) => (
           <tr key={queue.task}>
@@ -68,8 +82,9 @@ export function Queues(props: { machine: string; queues: TaskQueue[]; now: numbe
       <p className="hint">
         A scheduled task waits for its next attempt. Wait and run are the median times until an
         attempt starts, and until it ends.
+        {isPaused && " The machine is paused, so the tasks of later versions will be too."}
       </p>
-      <ErrorNotice error={update.error} />
+      <ErrorNotice error={update.error ?? pause.error} />
       {toLimit && <LimitsDialog queue={toLimit} onClose={() => setToLimit(undefined)} />}
     </Card>
   );
@@ -84,6 +99,7 @@ function QueueCells({ queue, now }: { queue: TaskQueue; now: number }) {
         {queue.paused && (
           <Badge tone="warn">paused{queue.paused === "restore" && " by a restore"}</Badge>
         )}
+        {queue.has_suspects && <Badge tone="warn">suspects run one per worker</Badge>}
         {isUnpolled(queue, now) && <Badge tone="warn">no worker</Badge>}
         <p className="hint">
           {describeLimits(queue)}

@@ -12,6 +12,7 @@ import { Card, Table } from "../../components/parts";
 import { plural } from "../../format";
 import { routes } from "../../routes";
 import { Queues } from "./Queues";
+import { RunNow } from "./RunNow";
 import { Activity, StatusBadge } from "./TaskDetails";
 
 const PAGE_SIZE = 50;
@@ -135,6 +136,7 @@ function TaskTable(props: {
                   ) : (
                     <Activity task={task} now={now} />
                   )}
+                  <RunNow machine={machine} task={task} />
                 </td>
               </tr>
             ))}

@@ -29,6 +29,12 @@ pub struct TaskQueue {
     /// Why no task starts; absent unless the queue is paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<PauseReason>,
+    /// Whether the machine is paused as a whole, so that the tasks of later versions will be too.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub machine_paused: bool,
+    /// Whether ready suspects wait for a worker that holds no other suspect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_suspects: bool,
     /// Whether the tasks of a key run strictly in the order of their creation.
     pub ordered: bool,
     /// The limits in effect: those of the definition, with the overrides applied.

@@ -16,10 +16,16 @@ pub struct Task {
     pub task: String,
     /// The id of the instance that invoked it.
     pub instance: String,
+    /// The version of the instance, to which the input belongs. Once a task has been attempted, it keeps
+    /// its version and its input in a migration, until an operator retries its incident.
+    pub version: u64,
     /// The path of the invoking state.
     pub state: String,
     /// What the task is waiting for.
     pub status: TaskStatus,
+    /// Whether a worker has gone silent while it held the task. A worker gets one suspect at a time.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspect: bool,
     /// The value of the task's `key`, if it declares one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -211,4 +217,52 @@ pub struct TaskList {
     /// The value of `?cursor=` for the next page; absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
+}
+
+/// The most ids in a [`RetryTasks`].
+pub const MAX_RETRIED_IDS: usize = 1_000;
+
+/// The body of `POST /v1/machines/{machine}/tasks/retry`. It needs either `ids` or `all`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RetryTasks {
+    /// The ids of up to 1,000 tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ids: Option<Vec<TaskId>>,
+    /// Selects all tasks that wait for a retry.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
+    /// Selects only tasks with this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<String>,
+    /// With `all`, the `cursor` of the previous response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<u64>,
+}
+
+/// The response to `POST /v1/machines/{machine}/tasks/retry`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct TasksRetried {
+    /// The number of tasks whose wait has ended.
+    pub retried: u64,
+    /// Those of the `ids` that did not wait for a retry.
+    pub skipped: Vec<SkippedTask>,
+    /// With `all`, send this in another request to continue. Absent after the last step.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<u64>,
+}
+
+/// A task that did not wait for a retry.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct SkippedTask {
+    /// The task id.
+    pub id: TaskId,
+    /// Its status; absent if there is no such open task. To run a `failed` one, retry its incident.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<TaskStatus>,
 }

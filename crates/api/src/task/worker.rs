@@ -198,6 +198,8 @@ pub enum ReportStatus {
     /// Earlier reports used up the budget of the log entry, the instance is still busy with its
     /// overdue timers, or the machine is suspended. Send this one again, with a new idempotency key.
     Unprocessed,
+    /// A transaction had completed the task under this lease, so the report changed nothing.
+    AlreadyCompleted,
 }
 
 impl ReportStatus {
@@ -212,6 +214,7 @@ impl ReportStatus {
             ReportStatus::Cancelled => "cancelled",
             ReportStatus::LeaseLost => "lease_lost",
             ReportStatus::Unprocessed => "unprocessed",
+            ReportStatus::AlreadyCompleted => "already_completed",
         }
     }
 }
@@ -272,6 +275,8 @@ pub enum LeaseStatus {
     Cancelled,
     /// The lease has ended, and another worker may be running the task.
     Lost,
+    /// A transaction has completed the task under this lease. Stop renewing, but let the handler end.
+    Completed,
 }
 
 impl LeaseStatus {
@@ -281,6 +286,7 @@ impl LeaseStatus {
             LeaseStatus::Held => "held",
             LeaseStatus::Cancelled => "cancelled",
             LeaseStatus::Lost => "lost",
+            LeaseStatus::Completed => "completed",
         }
     }
 }

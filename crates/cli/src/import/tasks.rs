@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use quorate_api::task::UpdateTaskQueue;
+use quorate_machine::Definition;
 
 use super::parse_definition;
 use crate::error::CliError;
+use crate::import::scan::Scan;
 use crate::import::session::Session;
 use crate::output::stderr::note;
 
@@ -17,6 +18,29 @@ pub(super) enum TaskChoice {
     Start,
     /// First pause all tasks of the machine and its children, until `quorate task resume`
     Pause,
+}
+
+/// Fails if the rows could start children. A pause would not stop their timers and messages, and they
+/// would run beside any children that are imported as rows of their own.
+pub(super) fn refuse_children(definition: &Definition, scan: &Scan) -> Result<(), CliError> {
+    let states: Vec<_> = if scan.has_all_states {
+        scan.targets.keys().filter_map(|path| definition.state(path)).collect()
+    } else {
+        definition.states().collect()
+    };
+    let machines: BTreeSet<&str> = states
+        .into_iter()
+        .flat_map(|state| definition.active_invocations(definition.initial_leaf(state)))
+        .filter_map(|id| Some(&*definition.invocation(id).work.child()?.machine))
+        .collect();
+    if machines.is_empty() || scan.rows == 0 {
+        return Ok(());
+    }
+    let machines = Vec::from_iter(machines).join(", ");
+    let what = format!(
+        "the import could start new children ({machines}), which repeat the work of the old ones; nothing was proposed"
+    );
+    Err(CliError::usage(what).hint("add --start-children, and do not import the old children too"))
 }
 
 /// Carries out the user's choice for the machine and for those of its children, at any depth.
@@ -48,12 +72,11 @@ async fn prepare_machine(
     match choice {
         Some(TaskChoice::Start) => Ok(()),
         Some(TaskChoice::Pause) => {
-            let pause = UpdateTaskQueue { paused: Some(true), overrides: None };
+            let paused = session.client.pause_tasks(machine).await;
+            paused.map_err(|error| {
+                CliError::from(error).context(format!("cannot pause {machine}"))
+            })?;
             for name in &names {
-                let paused = session.client.update_task_queue(machine, name, &pause).await;
-                paused.map_err(|error| {
-                    CliError::from(error).context(format!("cannot pause {name}"))
-                })?;
                 note(&format!("paused {machine}/{name} until `quorate task resume {machine}`"));
             }
             Ok(())

@@ -298,7 +298,10 @@ fn undeclared_output_is_ignored_at_any_depth() {
     let output = done(r#"{"user": {"id": 1, "name": "ann"}, "extra": [1, "a"]}"#);
     assert_eq!(output, r#"{"paid":true,"user":{"id":1}}"#);
     assert_eq!(done(r#"{"user": {"id": "1"}}"#), r#"field "output.user.id" must be an integer"#);
-    for empty in ["", "{}", "null", "[1]"] {
+    for unreadable in ["", "[1]"] {
+        assert!(done(unreadable).starts_with("invalid output"));
+    }
+    for empty in ["{}", "null"] {
         assert_eq!(done(empty), r#"field "output.user" is required and must be an object"#);
     }
 }

@@ -135,7 +135,7 @@ impl Failure {
         }
     }
 
-    /// Whether the attempt ended without a word from its worker.
+    /// Whether the attempt was cut short, so that its effect is unknown.
     pub(crate) fn is_lost_lease(&self) -> bool {
         matches!(self, Failure::LeaseExpired | Failure::Timeout)
     }
@@ -144,7 +144,7 @@ impl Failure {
 /// Words a reason for a task. Its own message assumes a proposal, which has `data` and a `context`.
 fn explain(reason: &Reason) -> String {
     if *reason == Reason::Malformed {
-        return "the output is not JSON that can be stored".into();
+        return "the output is not a JSON object that can be stored".into();
     }
     let Reason::InvalidField { source, error } = reason else { return reason.to_string() };
     match source {

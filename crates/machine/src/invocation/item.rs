@@ -56,11 +56,15 @@ impl Apply<'_> {
         })
     }
 
+    pub(crate) fn declares_output(&self, run: &Run) -> bool {
+        self.declaration_of(run).is_some_and(|it| !it.output().is_empty())
+    }
+
     /// Returns what a worker or an operator has reported, as JSON.
     pub(super) fn output_text(&self, run: &Run, output: &Output) -> Result<String, Failure> {
         // Undeclared output is ignored, whatever its size.
         if let Output::TooLarge(bytes) = *output
-            && self.declaration_of(run).is_some_and(|it| !it.output().is_empty())
+            && self.declares_output(run)
         {
             return Err(Failure::Output(Reason::OutputTooLarge { bytes }.into()));
         }

@@ -142,7 +142,9 @@ impl Simulation {
         let reply = self.task_command(poll.into())?;
         let leases = if let TaskReply::Polled { leases, .. } = reply { leases } else { Vec::new() };
         let Some(lease) = leases.first() else {
-            let detail = format!("`concurrency`, `rate` or `ordered` holds back the task {name:?}");
+            let detail = format!(
+                "`concurrency`, `rate`, `ordered` or a running suspect holds back the task {name:?}"
+            );
             return Err(Rejection::new(RejectionCode::LimitReached, detail).into());
         };
         self.open_tasks(id).into_iter().find(|task| task.lease == Some(*lease)).ok_or_else(|| {

@@ -230,9 +230,17 @@ impl Registry {
         Ok(())
     }
 
+    /// Whether the cluster has stood still before `entry`, as on a host that was paused.
+    fn was_frozen(&self, entry: &Context) -> bool {
+        let Some(max_lag_ms) = self.db.limits().max_timer_lag_ms else { return false };
+        let is_long_ago = |time_ms| entry.timestamp_ms.saturating_sub(time_ms) > max_lag_ms;
+        is_long_ago(self.db.now_ms()) && self.wake_at_ms().is_some_and(is_long_ago)
+    }
+
     fn begin(&mut self, entry: &Context) {
+        let was_frozen = self.was_frozen(entry);
+        self.view.db.tasks.advance(entry, was_frozen);
         self.view.db.events.begin(entry);
-        self.view.db.tasks.advance(entry.timestamp_ms);
         self.view.upgrade.begin(entry);
     }
 

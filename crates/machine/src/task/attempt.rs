@@ -1,15 +1,14 @@
-//! Ends attempts, and extends their leases.
+//! Ends attempts.
 
 use std::sync::Arc;
 
-use quorate_api::task::{AttemptOutcome, LeaseStatus, ReportStatus, error_code};
+use quorate_api::task::{AttemptOutcome, ReportStatus, error_code};
 use quorate_definition::invocation::OutcomeKind;
 
-use super::command::{Output, Renewal};
+use super::TaskWriter;
+use super::command::Output;
 use super::keys::Part;
-use super::record::{Phase, Task};
-use super::reply::RenewalResult;
-use super::{Target, TaskWriter};
+use super::record::Task;
 use crate::error::Failure;
 use crate::events::Attempt;
 use crate::storage::record::to_slice;
@@ -54,30 +53,11 @@ impl Task {
 }
 
 impl TaskWriter<'_> {
-    pub(crate) fn renew(&mut self, target: Target<'_>, renewal: &Renewal) -> RenewalResult {
-        let Some(old) = self.read().held_task(target, renewal.lease) else {
-            return RenewalResult { status: LeaseStatus::Lost, expires_in_ms: 0 };
-        };
-        let now_ms = self.tasks.now_ms();
-        let mut new = old.clone();
-        let (Phase::Running(terms) | Phase::Cancelling(terms)) = &mut new.phase else {
-            unreachable!("a task that is held has a lease");
-        };
-        terms.expires_ms = now_ms.saturating_add(terms.lease_ms).min(terms.timeout_at_ms);
-        let expires_in_ms = terms.expires_ms - now_ms;
-        if let Some(progress) = &renewal.progress {
-            self.write_part(&mut new, Part::Progress, progress.as_bytes());
-        }
-        self.write_task(Some(&old), Some(&new));
-        let status = if old.is_cancelling() { LeaseStatus::Cancelled } else { LeaseStatus::Held };
-        RenewalResult { status, expires_in_ms }
-    }
-
     /// Counts the attempt that is ending, and returns it after the other recent ones.
     pub(crate) fn close_attempt(&mut self, task: &Task, ending: Ending<'_>) -> Vec<Attempt> {
         let terms = task.terms().expect("an attempt has a lease");
         let tasks = &mut *self.tasks;
-        let ended_ms = tasks.now_ms().min(terms.expires_ms);
+        let ended_ms = tasks.now_ms().min(tasks.lease_end_ms(task.queue, terms));
         let attempt = Attempt {
             attempt: task.attempt,
             worker: Arc::clone(&terms.worker),
@@ -124,6 +104,12 @@ impl TaskWriter<'_> {
                 if old.attempt < retry.attempts =>
             {
                 self.write_part(&mut new, Part::Error, &to_slice(failure));
+                // A report or a late renewal shows that the worker has survived the attempt.
+                new.is_suspect = old.terms().is_some_and(|terms| {
+                    let has_run_out =
+                        self.tasks.lease_end_ms(old.queue, terms) <= self.tasks.now_ms();
+                    has_run_out && !terms.is_renewed_late
+                });
                 (
                     ReportStatus::Retrying,
                     delay_ms.unwrap_or(with_jitter(retry.delay_after(old.attempt), old)),

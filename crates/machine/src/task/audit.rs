@@ -1,5 +1,7 @@
 //! Recounts the queues and indexes of tasks.
 
+use std::collections::BTreeSet;
+
 use quorate_api::task::TaskCounts;
 
 use super::TaskReader;
@@ -14,15 +16,21 @@ impl TaskReader<'_> {
     pub(crate) fn audit(&self, audit: &mut Audit) -> Vec<Task> {
         let records = audit.records(self.storage, &keys::all_tasks());
         let tasks: Vec<Task> = records.iter().map(|(_, record)| decode(record)).collect();
+        let mut workers_of_suspects = BTreeSet::new();
         for task in &tasks {
             let has_queue = self.tasks.all_queues().any(|(id, _)| id == task.queue);
             audit.require("a task has a queue", has_queue, task);
             audit.quota_bytes += task.size();
             audit.expect_key(task.status_entry());
             audit.expect_key(keys::open(task.queue, &task.key).number(task.number));
-            if let Some(entry) = task.cancellation_entry() {
-                audit.expect_key(entry);
+            if has_queue {
+                task.for_each_rare_entry(self.tasks.machine_of(task), |entry| {
+                    audit.expect_key(entry)
+                });
             }
+            let is_alone =
+                task.worker_of_suspect().is_none_or(|worker| workers_of_suspects.insert(worker));
+            audit.require("a worker holds one suspect at most", is_alone, task);
             for part in Part::ALL.into_iter().filter(|part| task.bytes_of(*part) > 0) {
                 audit.expect_key(keys::part(part, task.number));
             }
@@ -31,6 +39,7 @@ impl TaskReader<'_> {
             let own: Vec<&Task> = tasks.iter().filter(|task| task.queue == id).collect();
             self.audit_queue(id, queue, &own, audit);
         }
+        self.audit_receipts(audit);
         tasks
     }
 
@@ -40,6 +49,8 @@ impl TaskReader<'_> {
         recounted.states.clear();
         for task in tasks {
             recounted.count(&task.state, task.phase.status(), 1);
+            let is_covered = task.terms().is_none_or(|it| it.lease_ms >= queue.shortest_lease_ms);
+            audit.require("a queue knows its shortest lease", is_covered, task);
         }
         audit.compare("tasks of a queue", &queue.counts, &recounted.counts);
         audit.compare("tasks of a queue by state", &queue.states, &recounted.states);

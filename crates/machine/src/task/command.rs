@@ -6,7 +6,7 @@
 use std::fmt;
 
 use quorate_api::task as api;
-use quorate_api::task::{Lease, error_code};
+use quorate_api::task::{Lease, TaskId, error_code};
 use quorate_definition::task::{MAX_COUNT, MAX_KEY_BYTES};
 use quorate_definition::{MAX_NAME_BYTES, check_name};
 use serde::{Deserialize, Serialize};
@@ -71,6 +71,18 @@ pub enum Operation {
     /// Propose this before a definition if [`View::task_cluster`](crate::View::task_cluster) is
     /// another number; otherwise its new queues start out paused.
     Identify,
+    /// Pauses (`true`) or resumes all queues of the machine, and those that later versions add.
+    Pause(bool),
+    /// Makes tasks ready that wait for a delay or as suspects. They keep their inputs and their
+    /// counts of attempts.
+    Retry {
+        /// Selects only the tasks with this name.
+        task: Option<String>,
+        /// At most [`api::MAX_RETRIED_IDS`] tasks. `None` selects all that wait.
+        ids: Option<Vec<TaskId>>,
+        /// Without `ids`, the cursor of the previous step.
+        cursor: Option<u64>,
+    },
 }
 
 /// The tasks that a worker asks for.
@@ -78,7 +90,7 @@ pub enum Operation {
 pub struct LeaseRequest {
     /// The worker's id: 1 to [`api::MAX_WORKER_BYTES`] bytes, without control characters.
     pub worker: String,
-    /// The names of 1 to [`api::MAX_POLL_NAMES`] tasks, which take turns.
+    /// The names of 1 to [`api::MAX_POLL_NAMES`] tasks, which take turns. At least one must exist.
     pub tasks: Vec<String>,
     /// The most tasks to start, from 1 to [`api::MAX_POLL_TASKS`].
     pub max: u32,
@@ -179,7 +191,11 @@ impl TaskCommand {
                 check_task(task)?;
                 overrides.iter().try_for_each(FlowLimits::check)
             }
-            Operation::Identify => Ok(()),
+            Operation::Retry { task, ids, .. } => {
+                task.iter().try_for_each(|task| check_task(task))?;
+                check_count("ids", ids.as_ref().map_or(0, Vec::len), 0, api::MAX_RETRIED_IDS)
+            }
+            Operation::Identify | Operation::Pause(_) => Ok(()),
         }
     }
 

@@ -21,11 +21,13 @@ struct Expiring {
     len: u64,
     /// How long after the time in its key an entry expires.
     after_ms: u64,
+    /// No entry expires before this.
+    earliest_ms: u64,
 }
 
 impl Expiring {
     fn expiry_ms(&self, entry: &[u8]) -> u64 {
-        second_last_number(entry).saturating_add(self.after_ms)
+        second_last_number(entry).saturating_add(self.after_ms).max(self.earliest_ms)
     }
 }
 
@@ -40,13 +42,15 @@ impl TaskReader<'_> {
 
     fn with_status(&self, id: QueueId, status: TaskStatus) -> Expiring {
         let len = self.tasks.queue(id).counts.get(status);
-        Expiring { prefix: keys::status(id, status), len, after_ms: 0 }
+        let earliest_ms =
+            if status == TaskStatus::Scheduled { 0 } else { self.tasks.grace_end_ms(id) };
+        Expiring { prefix: keys::status(id, status), len, after_ms: 0, earliest_ms }
     }
 
     fn recent_starts(&self, id: QueueId) -> Expiring {
         let queue = self.tasks.queue(id);
         let after_ms = queue.limits().rate.map_or(0, |rate| rate.per_ms);
-        Expiring { prefix: keys::starts(id), len: queue.recent_starts, after_ms }
+        Expiring { prefix: keys::starts(id), len: queue.recent_starts, after_ms, earliest_ms: 0 }
     }
 
     /// Reads as many expired entries as one step handles. In a deleted machine, all have expired.
@@ -79,7 +83,7 @@ impl TaskWriter<'_> {
             self.write_task(Some(task), Some(&Task { phase, ..task.clone() }));
         }
         let terms = task.terms()?;
-        Some(if terms.expires_ms == terms.timeout_at_ms {
+        Some(if terms.timeout_at_ms <= self.tasks.lease_end_ms(task.queue, terms) {
             Failure::Timeout
         } else {
             Failure::LeaseExpired

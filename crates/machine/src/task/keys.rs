@@ -7,14 +7,18 @@
 //! | `STATUS` queue, status, [rank](super::record::Phase::rank), task | nothing |
 //! | `KEY` queue, key | the counts of a key, and its first ready tasks |
 //! | `OPEN` queue, key, task | nothing; the order of creation, for `ordered` |
-//! | `READY` queue, key, priority, sequence | one of its further ready tasks |
+//! | `READY` queue, [lane](Lane), key, priority, sequence | one of its further ready tasks |
 //! | `ROTATION` queue, priority, sequence | a key that may start a task |
+//! | `SUSPECT_ROTATION` queue, priority, sequence | a key that may start a suspect |
 //! | `START` queue, time, sequence | the key of a start that still counts towards the rate |
 //! | `BY_WORKER` queue, worker, task | nothing; the task is cancelling |
+//! | `SUSPECT` worker | nothing; the worker holds the lease of a suspect |
+//! | `RETRY` machine, task | nothing; the task waits for a delay, or as a suspect |
 //!
 //! A task is given by its number.
 
 use std::cmp::Reverse;
+use std::ops::{Index, IndexMut};
 
 use quorate_api::task::TaskStatus;
 use serde::{Deserialize, Serialize};
@@ -30,6 +34,9 @@ const READY: u8 = kind::TASKS + 5;
 const ROTATION: u8 = kind::TASKS + 6;
 const START: u8 = kind::TASKS + 7;
 const BY_WORKER: u8 = kind::TASKS + 8;
+const SUSPECT: u8 = kind::TASKS + 9;
+const RETRY: u8 = kind::TASKS + 10;
+const SUSPECT_ROTATION: u8 = kind::TASKS + 11;
 
 /// Stands for a queue in keys. It is never reused.
 pub(crate) type QueueId = u64;
@@ -53,6 +60,36 @@ pub(super) enum Part {
 impl Part {
     pub(super) const ALL: [Part; 5] =
         [Part::Input, Part::Progress, Part::Output, Part::Error, Part::Attempts];
+}
+
+/// Ready suspects wait apart from the other ready tasks. So a poll that may not take one never has
+/// to step over them.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Lane {
+    Regular,
+    Suspects,
+}
+
+impl Lane {
+    pub(super) const ALL: [Lane; 2] = [Lane::Regular, Lane::Suspects];
+}
+
+/// One value for each [`Lane`].
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct PerLane<T>([T; Lane::ALL.len()]);
+
+impl<T> Index<Lane> for PerLane<T> {
+    type Output = T;
+
+    fn index(&self, lane: Lane) -> &T {
+        &self.0[lane as usize]
+    }
+}
+
+impl<T> IndexMut<Lane> for PerLane<T> {
+    fn index_mut(&mut self, lane: Lane) -> &mut T {
+        &mut self.0[lane as usize]
+    }
 }
 
 /// A position among those that wait: higher priorities first, and then first in, first out.
@@ -94,12 +131,25 @@ pub(super) fn open(queue: QueueId, key: &str) -> Key {
     Key::new(OPEN).short_number(queue).text(key)
 }
 
-pub(super) fn ready(queue: QueueId, key: &str) -> Key {
-    Key::new(READY).short_number(queue).text(key)
+pub(super) fn ready(queue: QueueId, lane: Lane, key: &str) -> Key {
+    Key::new(READY).short_number(queue).bytes(&[lane as u8]).text(key)
 }
 
-pub(super) fn rotation(queue: QueueId) -> Key {
-    Key::new(ROTATION).short_number(queue)
+/// The lane is in the kind, because one more byte would make the entries too long to be inline.
+pub(super) fn rotation(queue: QueueId, lane: Lane) -> Key {
+    let kind = match lane {
+        Lane::Regular => ROTATION,
+        Lane::Suspects => SUSPECT_ROTATION,
+    };
+    Key::new(kind).short_number(queue)
+}
+
+pub(super) fn suspect_of(worker: &str) -> Key {
+    Key::new(SUSPECT).text(worker)
+}
+
+pub(super) fn retries(machine: &str) -> Key {
+    Key::new(RETRY).text(machine)
 }
 
 pub(super) fn starts(queue: QueueId) -> Key {

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_definition::expr::Scope;
-use quorate_definition::invocation::OutcomeKind;
+use quorate_definition::invocation::{Argument, Formulas, OutcomeKind, Template};
 use quorate_definition::task::InputError;
 
 use super::TaskWriter;
@@ -11,7 +10,7 @@ use super::keys::Part;
 use super::record::{Phase, Task};
 use crate::error::Failure;
 use crate::events::Address;
-use crate::job::ItemKey;
+use crate::job::{Declaration, ItemKey};
 use crate::storage::broken_invariant;
 
 /// A task that is to be created.
@@ -25,28 +24,51 @@ pub(crate) struct NewTask<'a> {
     /// The wait before the task is ready.
     pub(crate) delay_ms: u64,
     pub(crate) item: ItemKey,
+    pub(crate) declaration: Declaration,
 }
 
 /// What the expressions of a task have yielded.
 pub(crate) struct Arguments {
     key: Arc<str>,
     priority: i64,
-    input: Result<String, Failure>,
+    pub(crate) input: Result<String, Failure>,
+}
+
+/// The arguments that a task has from an earlier version.
+pub(crate) struct EarlierArguments<'a> {
+    pub(crate) formulas: Formulas<'a>,
+    pub(crate) task: &'a Task,
+    pub(crate) input: String,
 }
 
 impl Arguments {
+    /// Evaluates the arguments, except those of `earlier` whose expressions have not changed.
+    ///
     /// The key is evaluated first, so that a task with a bad input still holds up the later tasks of
     /// its key if they are `ordered`.
     pub(crate) fn evaluate(
-        task: &quorate_definition::task::Task,
-        scope: &Scope<'_>,
-        eval_input: impl FnOnce() -> Result<String, InputError>,
+        templates: &[Template<'_>],
+        earlier: Option<&EarlierArguments<'_>>,
     ) -> Arguments {
-        let key = match task.eval_key(scope) {
-            Ok(key) => key.into(),
-            Err(error) => return Arguments::failed(Arc::default(), error),
+        let choose = |argument| {
+            let template = Template::choose(templates, argument);
+            let kept = earlier.filter(|it| it.formulas.agree_on(&template.formulas(), argument));
+            (kept, template.declared.work.task().expect("the items are tasks"), &template.scope)
         };
-        match task.eval_priority(scope).and_then(|priority| Ok((priority, eval_input()?))) {
+        let key = match choose(Argument::Key) {
+            (Some(kept), ..) => Arc::clone(&kept.task.key),
+            (None, task, scope) => match task.eval_key(scope) {
+                Ok(key) => key.into(),
+                Err(error) => return Arguments::failed(Arc::default(), error),
+            },
+        };
+        let priority = match choose(Argument::Priority) {
+            (Some(kept), ..) => Ok(kept.task.priority),
+            (None, task, scope) => task.eval_priority(scope),
+        };
+        let input = earlier.map(|it| (&it.formulas, it.input.as_str()));
+        match priority.and_then(|priority| Ok((priority, Template::eval_input(templates, input)?)))
+        {
             Ok((priority, input)) => Arguments { key, priority, input: Ok(input) },
             Err(error) => Arguments::failed(key, error),
         }
@@ -79,9 +101,11 @@ impl TaskWriter<'_> {
             attempt: 0,
             starts: 0,
             phase: self.tasks.ready_in(new.delay_ms),
+            is_suspect: false,
             effect: OutcomeKind::NotStarted,
             part_bytes: [0; Part::ALL.len()],
             item: new.item,
+            declaration: new.declaration,
         };
         match arguments.input {
             Ok(input) => self.write_part(&mut task, Part::Input, input.as_bytes()),
@@ -91,10 +115,38 @@ impl TaskWriter<'_> {
         task.number
     }
 
-    /// Counts a task under the path that its state has after a migration.
-    pub(crate) fn move_to_state(&mut self, number: u64, state: Arc<str>) {
-        let old = self.read().indexed_task(number);
-        self.write_task(Some(&old), Some(&Task { state, ..old.clone() }));
+    /// Counts a task under the path that its state has after a migration, and returns it.
+    pub(crate) fn move_to_state(&mut self, old: &Task, state: Arc<str>) -> Task {
+        let new = Task { state, ..old.clone() };
+        self.write_task(Some(old), Some(&new));
+        new
+    }
+
+    /// Gives a task that no worker holds the `arguments` of a declaration, and returns it. `None` keeps
+    /// those that it has. Without valid arguments, it waits for an operator.
+    pub(crate) fn redeclare(
+        &mut self,
+        old: &Task,
+        declaration: Declaration,
+        arguments: Option<Arguments>,
+    ) -> Task {
+        let mut new = Task { declaration, ..old.clone() };
+        if let Some(Arguments { key, priority, input }) = arguments {
+            if key != old.key
+                && let Phase::Ready { sequence, .. } = &mut new.phase
+            {
+                // The old key keeps its turn, which may be this number. No two keys can share one.
+                *sequence = self.tasks.next_sequence();
+            }
+            new.key = key;
+            new.priority = priority;
+            self.write_part(&mut new, Part::Input, input.as_deref().unwrap_or_default().as_bytes());
+            if let Err(failure) = input {
+                self.mark_failed(&mut new, &failure);
+            }
+        }
+        self.write_task(Some(old), Some(&new));
+        new
     }
 
     /// Asks the worker of a task to stop. Returns false if no worker holds the task.
@@ -106,24 +158,14 @@ impl TaskWriter<'_> {
         true
     }
 
-    /// Makes a failed task ready, with a fresh set of attempts. A task that has no input needs new
-    /// `arguments`.
-    pub(crate) fn retry(
-        &mut self,
-        old: &Task,
-        arguments: Option<Arguments>,
-    ) -> Result<(), Failure> {
+    /// Makes a failed task ready, with a fresh set of attempts.
+    pub(crate) fn retry(&mut self, old: &Task) {
         let mut new = old.clone();
-        if let Some(Arguments { key, priority, input }) = arguments {
-            new.key = key;
-            new.priority = priority;
-            self.write_part(&mut new, Part::Input, input?.as_bytes());
-        }
         self.write_part(&mut new, Part::Output, &[]);
         new.attempt = 0;
+        new.is_suspect = false;
         new.phase = self.tasks.ready_in(0);
         self.write_task(Some(old), Some(&new));
-        Ok(())
     }
 
     /// Adds a success to the statistics of the task's queue.

@@ -27,7 +27,7 @@
 //! let mail = parse(source, Format::Toml).definition.ok_or("invalid definition")?;
 //! let mut registry = Registry::new();
 //! let mut apply = |command| registry.apply(&Context::new(EntryId::new(1, 1), 0), command);
-//! apply(Command::Define { canonical_json: mail.canonical_json().into(), hash: mail.hash() });
+//! apply(Command::force_define(&mail));
 //! apply(Command::Create { machine: "mail".into(), id: "1".into(), context: None });
 //!
 //! let mut send = |operation| {
@@ -52,6 +52,8 @@
 //! | `write` | the one function that changes a task, with all its indexes and counts |
 //! | `lifecycle` | creates, cancels, retries and removes a task |
 //! | `poll`, `attempt` | start an attempt, and end one |
+//! | `lease` | when a lease ends, also after an outage |
+//! | `retry` | ends the wait of a retry for an operator |
 //! | `expiry` | what the passing of time does |
 //! | `query` | reads |
 //! | `audit` | recounts, for tests |
@@ -61,12 +63,15 @@ mod audit;
 mod command;
 mod expiry;
 mod keys;
+mod lease;
 mod lifecycle;
 mod poll;
 mod query;
 mod queue;
+mod receipt;
 mod record;
 mod reply;
+mod retry;
 mod rotation;
 mod write;
 
@@ -78,11 +83,11 @@ pub use self::command::{
     MAX_STACK_BYTES, Operation, Output, RateLimit, Renewal, Report, TaskCommand,
 };
 pub(crate) use self::keys::QueueId;
-pub(crate) use self::lifecycle::{Arguments, NewTask};
+pub(crate) use self::lifecycle::{Arguments, EarlierArguments, NewTask};
 pub use self::query::{TaskChanges, Turn};
 pub(crate) use self::queue::Tasks;
 pub(crate) use self::record::{TIMED_STATUSES, Task};
-pub use self::reply::{RenewalResult, ReportResult, TaskReply};
+pub use self::reply::{RenewalResult, ReportResult, RetryStep, TaskReply};
 pub use crate::error::{Failure, HandlerError, MAX_OUTPUT_BYTES};
 use crate::quota::Quota;
 use crate::storage::Storage;

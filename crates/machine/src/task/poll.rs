@@ -6,7 +6,7 @@ use std::sync::Arc;
 use quorate_api::task::Lease;
 
 use super::command::LeaseRequest;
-use super::keys::{Part, Position, QueueId};
+use super::keys::{Lane, Part, Position, QueueId};
 use super::queue::Tasks;
 use super::record::{LeaseTerms, Phase, Task};
 use super::rotation::{KeyState, KeyWriter};
@@ -76,12 +76,12 @@ impl TaskWriter<'_> {
             let source =
                 (0..poll.sources.len()).min_by_key(|index| poll.sources[*index].last_start)?;
             let id = poll.sources[source].queue;
-            let Some(key) = self.read().next_key(poll, source) else {
+            let Some((lane, key)) = self.read().next_key(poll, source) else {
                 poll.sources.remove(source);
                 continue;
             };
             if let Some(mut key_state) = self.read().key_state(id, &key)
-                && let Some(candidate) = self.read().candidate(id, &key, &mut key_state)
+                && let Some(candidate) = self.read().candidate(id, lane, &key, &mut key_state)
             {
                 return Some((
                     self.read().indexed_task(candidate.number),
@@ -116,6 +116,7 @@ impl TaskWriter<'_> {
 
         let wait_ms = self.tasks.now_ms().saturating_sub(ready.phase.rank());
         let queue = self.tasks.queue_mut(source.queue);
+        queue.note_new_lease();
         queue.statistics.wait_ms.record(wait_ms);
         source.changed = queue.changed;
         source.last_start = queue.changed;
@@ -166,7 +167,7 @@ impl TaskReader<'_> {
     }
 
     /// Takes the key whose turn it is from one source of a poll.
-    fn next_key(&self, poll: &mut Poll<'_>, source: usize) -> Option<Arc<str>> {
+    fn next_key(&self, poll: &mut Poll<'_>, source: usize) -> Option<(Lane, Arc<str>)> {
         let share = (poll.request.max as usize - poll.leases.len()).div_ceil(poll.sources.len());
         let source = &mut poll.sources[source];
         let queue = self.tasks.queue(source.queue);
@@ -174,16 +175,26 @@ impl TaskReader<'_> {
         if capacity == 0 {
             return None;
         }
+        let only = poll.request.key.as_deref();
         if source.starts_left == 0 || source.changed != queue.changed {
             source.starts_left = share.min(usize::try_from(capacity).unwrap_or(usize::MAX));
             source.changed = queue.changed;
-            let front =
-                self.rotation_front(source.queue, poll.request.key.as_deref(), source.starts_left);
+            let front = self.rotation_front(source.queue, Lane::Regular, only, source.starts_left);
             source.front = front.into_iter().collect();
+        }
+        // A suspect has few chances to start, so it goes first within its priority.
+        if self.has_suspect_for(source.queue, &poll.worker)
+            && let Some((position, key)) =
+                self.rotation_front(source.queue, Lane::Suspects, only, 1).pop()
+            && source.front.keys().next().is_none_or(|first| position.priority <= first.priority)
+        {
+            // Its start may take its key out of the regular rotation too.
+            source.starts_left = 0;
+            return Some((Lane::Suspects, key));
         }
         let (_, key) = source.front.pop_first()?;
         source.starts_left -= 1;
-        Some(key)
+        Some((Lane::Regular, key))
     }
 
     fn with_new_lease(&self, task: &Task, poll: &Poll<'_>) -> Task {
@@ -195,8 +206,9 @@ impl TaskReader<'_> {
             cluster: poll.cluster,
             started_ms: now_ms,
             lease_ms: settings.lease_ms,
-            expires_ms: now_ms.saturating_add(settings.lease_ms.min(settings.timeout_ms)),
+            expires_ms: now_ms.saturating_add(settings.lease_ms),
             timeout_at_ms: now_ms.saturating_add(settings.timeout_ms),
+            is_renewed_late: false,
         };
         Task {
             attempt: task.attempt + 1,

@@ -9,7 +9,7 @@ use quorate_definition::{Definition, did_you_mean};
 use serde_json::{Map, Value};
 
 use super::command::LeaseRequest;
-use super::keys::{Part, Position, QueueId};
+use super::keys::{Lane, Part, Position, QueueId};
 use super::queue::Queue;
 use super::record::{Phase, Task};
 use super::{Target, TaskReader, keys};
@@ -77,6 +77,9 @@ impl TaskReader<'_> {
         let mut changes = TaskChanges::default();
         for (_, queue) in self.tasks.of_machine(machine) {
             changes.queues = changes.queues.max(queue.changed);
+            if queue.eligible_keys[Lane::Suspects] > 0 {
+                changes.queues = changes.queues.max(self.tasks.suspects_changed);
+            }
             changes.cancellations = changes.cancellations.max(queue.cancellations_changed);
         }
         changes
@@ -99,8 +102,8 @@ impl TaskReader<'_> {
             if !is_shared || queue.capacity(cluster) == 0 {
                 return None;
             }
-            let (position, _) = self.rotation_front(id, Some(key), 1).pop()?;
-            let (first, _) = self.rotation_front(id, None, 1).pop()?;
+            let (position, _) = self.rotation_front(id, Lane::Regular, Some(key), 1).pop()?;
+            let (first, _) = self.rotation_front(id, Lane::Regular, None, 1).pop()?;
             Some(Turn { is_behind: position != first, position })
         };
         reading(|| Ok(request.tasks.iter().filter_map(turn_in).min()))
@@ -113,32 +116,63 @@ impl TaskReader<'_> {
         request: &LeaseRequest,
         cluster: u32,
     ) -> Result<u32, QueryError> {
-        let queues = request.tasks.iter().map(|task| self.queue_named(machine, task));
-        let queues = queues.collect::<Result<BTreeSet<QueueId>, QueryError>>()?;
+        let queues = self.tasks.find_any(machine.name(), &request.tasks);
+        let queues = queues.map_err(|_| task_not_found(machine, &request.tasks[0]))?;
         let key = request.key.as_deref();
         if key.is_some_and(|key| key.len() > MAX_KEY_BYTES) {
             return Ok(0);
         }
         reading(|| {
             let mut found = 0;
+            let mut has_suspect = false;
             for id in queues {
                 let wanted = at_most(self.tasks.queue(id).capacity(cluster), request.max - found);
-                found += self.startable_in(id, key, wanted);
+                let regular = self.startable_in(id, key, wanted);
+                found += regular;
+                if !has_suspect && regular < wanted && self.can_add_suspect(id, request) {
+                    has_suspect = true;
+                    found += 1;
+                }
             }
             Ok(found)
         })
     }
 
+    /// Whether a poll could start a suspect in addition to the other tasks of its key.
+    fn can_add_suspect(&self, id: QueueId, request: &LeaseRequest) -> bool {
+        if !self.has_suspect_for(id, &request.worker) {
+            return false;
+        }
+        let first = self.rotation_front(id, Lane::Suspects, request.key.as_deref(), 1).pop();
+        let Some((_, key)) = first else { return false };
+        let Some(mut state) = self.key_state(id, &key) else { return false };
+        let queue = self.tasks.queue(id);
+        self.candidate(id, Lane::Suspects, &key, &mut state).is_some()
+            && (queue.settings.ordered
+                || state.capacity(queue, Lane::Regular) < state.free_places(queue))
+    }
+
+    /// Implements [`View::has_suspect_for`](crate::View::has_suspect_for).
+    pub(crate) fn machine_has_suspect_for(
+        &self,
+        machine: &str,
+        worker: &str,
+    ) -> Result<bool, QueryError> {
+        reading(|| {
+            Ok(self.tasks.of_machine(machine).any(|(id, _)| self.has_suspect_for(id, worker)))
+        })
+    }
+
     fn startable_in(&self, id: QueueId, only: Option<&str>, max: u32) -> u32 {
         let mut found = 0;
-        for (_, key) in self.rotation_front(id, only, max as usize) {
+        for (_, key) in self.rotation_front(id, Lane::Regular, only, max as usize) {
             if found == max {
                 break;
             }
             if let Some(mut state) = self.key_state(id, &key)
-                && self.candidate(id, &key, &mut state).is_some()
+                && self.candidate(id, Lane::Regular, &key, &mut state).is_some()
             {
-                found += at_most(state.capacity(self.tasks.queue(id)), max - found);
+                found += at_most(state.capacity(self.tasks.queue(id), Lane::Regular), max - found);
             }
         }
         found
@@ -155,7 +189,7 @@ impl TaskReader<'_> {
         let now_ms = self.tasks.time_at(now_ms);
         let describe = |lease: &Lease| {
             let task = self.held_task(Target { machine, cluster }, *lease)?;
-            let terms = task.terms().filter(|terms| now_ms < terms.expires_ms)?;
+            let terms = task.terms()?;
             let queue = self.tasks.queue(task.queue);
             Some(LeasedTask {
                 id: task.id(),
@@ -163,12 +197,13 @@ impl TaskReader<'_> {
                 instance: task.instance.to_string(),
                 key: shown_key(&task),
                 input: self.input_of(&task)?,
+                version: task.declaration.version,
                 attempt: task.attempt,
                 max_attempts: queue.settings.retry.attempts.max(task.attempt),
                 lease: *lease,
                 lease_ms: terms.lease_ms,
-                expires_in_ms: terms.expires_ms - now_ms,
-                timeout_ms: terms.timeout_at_ms - now_ms,
+                expires_in_ms: self.tasks.lease_end_ms(task.queue, terms).saturating_sub(now_ms),
+                timeout_ms: terms.timeout_at_ms.saturating_sub(now_ms),
                 progress: self.json_part(&task, Part::Progress),
             })
         };
@@ -283,6 +318,8 @@ impl TaskReader<'_> {
             machine: queue.machine.to_string(),
             task: queue.name.to_string(),
             paused: queue.pause(cluster),
+            machine_paused: self.tasks.is_machine_paused(&queue.machine),
+            has_suspects: queue.eligible_keys[Lane::Suspects] > 0,
             ordered: queue.settings.ordered,
             limits: queue.limits().into(),
             overrides: queue.overrides.into(),
@@ -308,8 +345,10 @@ impl TaskReader<'_> {
             instance: task.instance.to_string(),
             state: task.state.to_string(),
             status: task.phase.status(),
+            suspect: task.is_suspect,
             key: shown_key(task),
             priority: task.priority,
+            version: task.declaration.version,
             attempt: task.attempt,
             max_attempts: queue.settings.retry.attempts.max(task.attempt),
             created_ms: tasks.log_time(task.created_ms),
@@ -322,7 +361,8 @@ impl TaskReader<'_> {
             worker: terms.map(|terms| terms.worker.to_string()),
             lease: task.lease(),
             started_ms: terms.map(|terms| tasks.log_time(terms.started_ms)),
-            lease_expires_ms: terms.map(|terms| tasks.log_time(terms.expires_ms)),
+            lease_expires_ms: terms
+                .map(|terms| tasks.log_time(tasks.lease_end_ms(task.queue, terms))),
             progress: self.json_part(task, Part::Progress),
             error: self.last_failure(task).map(Into::into),
             output: self.json_part(task, Part::Output),
@@ -343,16 +383,16 @@ impl TaskReader<'_> {
     }
 
     fn queue_named(&self, machine: &Machine, task: &str) -> Result<QueueId, QueryError> {
-        let latest = machine.latest();
-        let machine = machine.name();
-        self.tasks.find(machine, task).map_err(|_| {
-            let names = latest.tasks().iter().take(MAX_SUGGESTION_CANDIDATES).map(|it| &*it.name);
-            QueryError::TaskNotFound {
-                machine: machine.to_owned(),
-                task: task.to_owned(),
-                suggestion: did_you_mean(task, names).map(str::to_owned),
-            }
-        })
+        self.tasks.find(machine.name(), task).map_err(|_| task_not_found(machine, task))
+    }
+}
+
+fn task_not_found(machine: &Machine, task: &str) -> QueryError {
+    let names = machine.latest().tasks().iter().take(MAX_SUGGESTION_CANDIDATES).map(|it| &*it.name);
+    QueryError::TaskNotFound {
+        machine: machine.name().to_owned(),
+        task: task.to_owned(),
+        suggestion: did_you_mean(task, names).map(str::to_owned),
     }
 }
 

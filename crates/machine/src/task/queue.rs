@@ -3,18 +3,20 @@
 //! A *queue* is all open tasks with one name in one machine. It lives as long as the machine, so a
 //! worker that still polls for the task of an old version keeps working.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_api::task::{PauseReason, TaskCounts, TaskDurations, TaskStatus};
 use quorate_definition::Definition;
 use quorate_definition::task::{self as declared, Retry};
+use quorate_replica::state_machine::Context;
 use serde::{Deserialize, Serialize};
 
 use super::command::{FlowLimits, RateLimit};
-use super::keys::QueueId;
+use super::keys::{PerLane, QueueId};
 use super::record::{Phase, TIMED_STATUSES, Task};
 use crate::error::Reason;
+use crate::limits::Limits;
 use crate::statistics::Histogram;
 use crate::storage::key::Feature;
 use crate::storage::record::to_slice;
@@ -38,6 +40,14 @@ pub(crate) struct Tasks {
     now_ms: u64,
     /// How far `now_ms` is ahead of log time.
     offset_ms: u64,
+    /// The epoch of the last entry. Each leader has its own.
+    epoch: u64,
+    /// The time of the first entry after the last election or freeze.
+    outage_end_ms: u64,
+    /// The sequence number at which a worker has last taken a suspect, or got rid of one.
+    pub(super) suspects_changed: u64,
+    /// The machines whose new queues start out paused.
+    paused_machines: Arc<BTreeSet<String>>,
     /// The machines and ids of the instances for which the current command has made
     /// `invoke.stopped` due. It is empty between commands.
     #[serde(skip)]
@@ -60,8 +70,12 @@ pub(super) struct Queue {
     pub(super) counts: TaskCounts,
     /// `counts` by the path of the invoking state. States without tasks are left out.
     pub(super) states: BTreeMap<Arc<str>, TaskCounts>,
-    /// The number of keys in the rotation.
-    pub(super) eligible_keys: usize,
+    /// The number of keys in each rotation.
+    pub(super) eligible_keys: PerLane<usize>,
+    /// No lease that is held is shorter than this.
+    pub(super) shortest_lease_ms: u64,
+    /// The last time at which its machine is known to have been suspended.
+    suspended_ms: u64,
     /// The number of starts that still count towards the rate.
     pub(super) recent_starts: u64,
     /// The sequence number of the last start by a poll for all keys.
@@ -181,6 +195,14 @@ impl Queue {
         by_leases.min(by_rate)
     }
 
+    /// Call this once a new lease has been counted.
+    pub(super) fn note_new_lease(&mut self) {
+        let is_only_one = self.counts.running + self.counts.cancelling == 1;
+        if is_only_one || self.settings.lease_ms < self.shortest_lease_ms {
+            self.shortest_lease_ms = self.settings.lease_ms;
+        }
+    }
+
     /// Adds `change` to the number of tasks with this state and status.
     pub(super) fn count(&mut self, state: &Arc<str>, status: TaskStatus, change: i64) {
         let of_state = self.states.entry(Arc::clone(state)).or_default();
@@ -242,10 +264,19 @@ impl Tasks {
         self.now_ms
     }
 
-    /// Follows the timestamp of an entry.
-    pub(crate) fn advance(&mut self, log_ms: u64) {
-        self.now_ms = self.time_at(log_ms);
-        self.offset_ms = self.now_ms - log_ms;
+    /// Follows the timestamp of an entry, and notes if the entry ends an outage.
+    pub(crate) fn advance(&mut self, entry: &Context, was_frozen: bool) {
+        self.now_ms = self.time_at(entry.timestamp_ms);
+        self.offset_ms = self.now_ms - entry.timestamp_ms;
+        if was_frozen || self.epoch != entry.epoch {
+            self.epoch = entry.epoch;
+            self.outage_end_ms = self.now_ms;
+        }
+    }
+
+    /// The last time at which the workers of a queue may have been unable to report.
+    pub(super) fn outage_end_ms(&self, id: QueueId) -> u64 {
+        self.outage_end_ms.max(self.queue(id).suspended_ms)
     }
 
     /// What the clock would show for a next entry with this timestamp.
@@ -302,6 +333,21 @@ impl Tasks {
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
     }
 
+    /// Finds the queues of a poll. A worker may be newer than the definition, so this fails only if
+    /// none of the names is known.
+    pub(crate) fn find_any(
+        &self,
+        machine: &str,
+        tasks: &[String],
+    ) -> Result<BTreeSet<QueueId>, Reason> {
+        let known: BTreeSet<_> =
+            tasks.iter().filter_map(|task| self.find(machine, task).ok()).collect();
+        match tasks.first() {
+            Some(task) if known.is_empty() => Err(Reason::TaskNotFound { task: task.clone() }),
+            Some(_) | None => Ok(known),
+        }
+    }
+
     pub(crate) fn machine_of(&self, task: &Task) -> &Arc<str> {
         self.machine_of_queue(task.queue)
     }
@@ -340,17 +386,22 @@ impl Tasks {
 
     fn add_queue(&mut self, machine: Arc<str>, task: &declared::Task) {
         let id = self.next_sequence();
+        // If nothing of the machine has been resumed since a restore, that pause covers this task too.
+        let clusters = || self.of_machine(&machine).map(|(_, queue)| queue.cluster);
+        let restored = clusters().next().filter(|_| clusters().all(|it| it != self.cluster));
         let queue = Queue {
             machine: Arc::clone(&machine),
             name: Arc::clone(&task.name),
             settings: Settings::of(task),
             overrides: FlowLimits::default(),
-            is_paused: false,
-            cluster: self.cluster,
+            is_paused: self.is_machine_paused(&machine),
+            cluster: restored.unwrap_or(self.cluster),
             is_dropped: false,
             counts: TaskCounts::default(),
             states: BTreeMap::new(),
-            eligible_keys: 0,
+            eligible_keys: PerLane::default(),
+            shortest_lease_ms: task.lease_ms,
+            suspended_ms: 0,
             recent_starts: 0,
             last_start: 0,
             recheck_from: None,
@@ -364,6 +415,24 @@ impl Tasks {
         match self.by_machine.get_mut(&machine) {
             Some(by_name) => drop(by_name.insert(name, id)),
             None => self.by_machine.insert_mut(machine, [(name, id)].into()),
+        }
+    }
+
+    pub(super) fn is_machine_paused(&self, machine: &str) -> bool {
+        self.paused_machines.contains(machine)
+    }
+
+    /// Pauses or resumes all queues of a machine, including those that later versions add.
+    pub(crate) fn pause_machine(&mut self, machine: &str, cluster: u32, is_paused: bool) {
+        let machines = Arc::make_mut(&mut self.paused_machines);
+        if is_paused {
+            machines.insert(machine.to_owned());
+        } else {
+            machines.remove(machine);
+        }
+        let ids: Vec<QueueId> = self.of_machine(machine).map(|(id, _)| id).collect();
+        for id in ids {
+            self.update_queue(id, cluster, Some(is_paused), None);
         }
     }
 
@@ -399,6 +468,7 @@ impl Tasks {
 
     /// Forgets a deleted machine. Later entries remove its cancelling tasks and its recent starts.
     pub(crate) fn drop_machine(&mut self, machine: &str) {
+        Arc::make_mut(&mut self.paused_machines).remove(machine);
         let Some(queues) = self.by_machine.get(machine).cloned() else { return };
         self.by_machine.remove_mut(machine);
         for id in queues.values() {
@@ -413,16 +483,22 @@ impl Tasks {
     }
 
     /// The log time at which a queue needs a timer entry.
-    pub(crate) fn wake_at_ms(&self, suspensions: &Suspensions) -> Option<u64> {
-        let first = self.due.iter().find(|(_, id)| !suspensions.contains(&self.queue(*id).machine));
-        first.map(|(due_ms, _)| self.log_time(*due_ms))
+    pub(crate) fn wake_at_ms(&self, suspensions: &Suspensions, limits: &Limits) -> Option<u64> {
+        let (due_ms, _) =
+            self.due.iter().find(|(_, id)| !suspensions.contains(&self.queue(*id).machine))?;
+        // A freeze shows only in an entry that is late. Without this earlier one, a freeze that ends
+        // together with a lease would go unnoticed, and leave its worker no time to renew.
+        let probe_ms =
+            due_ms.saturating_sub(limits.max_timer_lag_ms.unwrap_or(0).saturating_mul(2));
+        Some(self.log_time(if self.now_ms < probe_ms { probe_ms } else { *due_ms }))
     }
 
-    /// Marks the queues of a machine as changed, so that the polls that wait look at them again.
-    pub(crate) fn touch(&mut self, machine: &str) {
+    /// Notes that a machine has been suspended until now, which is an outage for its leases. The
+    /// polls that wait also look at its queues again.
+    pub(crate) fn note_suspension(&mut self, machine: &str) {
         let ids: Vec<QueueId> = self.of_machine(machine).map(|(id, _)| id).collect();
         for id in ids {
-            self.queue_mut(id);
+            self.queue_mut(id).suspended_ms = self.now_ms;
         }
     }
 

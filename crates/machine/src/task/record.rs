@@ -13,7 +13,7 @@ use super::{Target, TaskReader, keys};
 use crate::cost::LOOKUP_COST;
 use crate::error::Failure;
 use crate::events::{Attempt, EndedTask};
-use crate::job::ItemKey;
+use crate::job::{Declaration, ItemKey};
 use crate::storage::broken_invariant;
 use crate::storage::key::{last_number, text_of};
 use crate::storage::record::{decode, shared_text};
@@ -33,7 +33,7 @@ pub(crate) struct Task {
 
     /// The path of the invoking state.
     #[serde(deserialize_with = "shared_text")]
-    pub(super) state: Arc<str>,
+    pub(crate) state: Arc<str>,
     #[serde(deserialize_with = "shared_text")]
     pub(super) key: Arc<str>,
     pub(super) priority: i64,
@@ -43,12 +43,17 @@ pub(crate) struct Task {
     /// The number of leases that it has had.
     pub(super) starts: u32,
     pub(super) phase: Phase,
+    /// Whether its worker has gone silent, so that the task may have killed it. A worker holds at
+    /// most one suspect at a time.
+    pub(super) is_suspect: bool,
     /// What is known about the effect of all attempts on the outside world. It only ever rises: a failure
     /// of the second attempt does not prove that a silent first one did nothing.
     pub(crate) effect: OutcomeKind,
     /// The size of each [`Part`], or 0 if the task does not have it.
     pub(super) part_bytes: [usize; Part::ALL.len()],
     pub(crate) item: ItemKey,
+    /// The invocation that has computed its input, key and priority.
+    pub(crate) declaration: Declaration,
 }
 
 /// The status of a task, with what belongs to it.
@@ -71,9 +76,12 @@ pub(super) struct LeaseTerms {
     /// By how much a renewal extends it. The worker paces its renewals by this length, so a new
     /// version must not shorten it during the attempt.
     pub(super) lease_ms: u64,
-    /// The first time at which it no longer holds. Never after `timeout_at_ms`.
+    /// The first time at which it no longer holds, unless an outage has extended it. See
+    /// [`Tasks::lease_end_ms`](super::Tasks::lease_end_ms).
     pub(super) expires_ms: u64,
     pub(super) timeout_at_ms: u64,
+    /// Whether a renewal has shown that the worker was still alive after the timeout.
+    pub(super) is_renewed_late: bool,
 }
 
 impl Phase {
@@ -126,6 +134,11 @@ impl Task {
         self.phase.status()
     }
 
+    /// Whether a worker may have seen the input.
+    pub(crate) fn was_attempted(&self) -> bool {
+        self.starts > 0
+    }
+
     /// Whether the input could be evaluated.
     pub(crate) fn has_input(&self) -> bool {
         self.bytes_of(Part::Input) > 0
@@ -136,7 +149,7 @@ impl Task {
     }
 
     /// What the task adds to the quota. A cancelling task adds nothing: it is gone within its
-    /// timeout, and its instance may be deleted before that.
+    /// timeout and a lease, and its instance may be deleted before that.
     pub(super) fn size(&self) -> u64 {
         if self.is_cancelling() {
             return 0;
@@ -170,7 +183,7 @@ impl TaskReader<'_> {
         let terms = task.terms()?;
         let holds = task.lease() == Some(lease)
             && terms.cluster == target.cluster
-            && self.tasks.now_ms() < terms.expires_ms;
+            && self.tasks.now_ms() < self.tasks.lease_end_ms(task.queue, terms);
         holds.then_some(task)
     }
 
@@ -200,6 +213,10 @@ impl TaskReader<'_> {
     ) -> EndedTask {
         let name = Arc::clone(&self.tasks.queue(task.queue).name);
         EndedTask { number: task.number, epoch: task.epoch, task: name, outcome, attempts }
+    }
+
+    pub(crate) fn input_text(&self, task: &Task) -> Option<String> {
+        self.read_part(task, Part::Input).map(|bytes| text_of(&bytes).to_owned())
     }
 
     /// The JSON that a worker has reported, if it could not be applied.

@@ -2,7 +2,7 @@
 //! hold no inputs, and no messages whose wording a release could change.
 
 use quorate_api::task as api;
-use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
+use quorate_api::task::{Lease, LeaseStatus, ReportStatus, TaskStatus};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Failure;
@@ -23,8 +23,21 @@ pub enum TaskReply {
     /// The reply to `Renew`: the result for each lease, in order.
     Renewed(Vec<RenewalResult>),
 
-    /// The reply to `Update` and `Identify`.
+    /// The reply to `Update`, `Pause` and `Identify`.
     Done,
+    /// The reply to `Retry`.
+    Retried(RetryStep),
+}
+
+/// What one `Retry` command has done.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RetryStep {
+    /// The number of tasks whose wait has ended.
+    pub retried: u64,
+    /// The index of each id whose task did not wait, with its status if the task is open.
+    pub skipped: Vec<(usize, Option<TaskStatus>)>,
+    /// Where the next step continues, unless this was the last.
+    pub cursor: Option<u64>,
 }
 
 /// What became of a report.

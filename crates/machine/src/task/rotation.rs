@@ -8,6 +8,8 @@
 //! A seek in the table costs more than all else in a start, and with many keys every start would
 //! need one. So the record of a key holds the front of its list, and only the rest has `READY`
 //! entries. One seek refills the front when it has run empty.
+//!
+//! Each [`Lane`] has its own lists and its own rotation. The limits of a key cover both.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use quorate_store::Slice;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::keys::{Position, QueueId};
+use super::keys::{Lane, PerLane, Position, QueueId};
 use super::queue::{Queue, room};
 use super::record::{Phase, Task};
 use super::{TaskReader, TaskWriter, keys};
@@ -30,14 +32,20 @@ use crate::storage::record::{decode, to_slice};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct KeyState {
     open: u64,
-    ready: usize,
     leased: u64,
     recent_starts: u64,
-    /// The sequence number of its last start, or else of its first task.
+    /// The sequence number of its last start, or else of its first task. A moved task renews it too.
     pub(super) last_start: u64,
     /// No open task has a lower number. The search for the oldest one continues from here, and so
     /// never crosses the tombstones that finished tasks have left in the store.
     oldest: u64,
+    lanes: PerLane<ReadyList>,
+}
+
+/// The ready tasks of one key in one lane.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct ReadyList {
+    len: usize,
     /// The first of its ready tasks, in order. It is empty only if there are none.
     #[serde(serialize_with = "write_front", deserialize_with = "read_front")]
     front: VecDeque<ReadyTask>,
@@ -84,20 +92,26 @@ pub(super) struct Candidate {
 }
 
 impl KeyState {
-    /// How many tasks the limits for one key allow to start now.
-    pub(super) fn capacity(&self, queue: &Queue) -> u64 {
+    /// How many tasks of a lane the limits for one key allow to start now.
+    pub(super) fn capacity(&self, queue: &Queue, lane: Lane) -> u64 {
+        (self.lanes[lane].len as u64).min(self.free_places(queue))
+    }
+
+    /// How many more starts the limits for one key allow.
+    pub(super) fn free_places(&self, queue: &Queue) -> u64 {
         let limits = queue.limits();
         let max_running = if queue.settings.ordered { Some(1) } else { limits.max_running_per_key };
         let by_leases = room(max_running, self.leased);
         let by_rate = room(limits.rate.and_then(|rate| rate.per_key), self.recent_starts);
-        (self.ready as u64).min(by_leases).min(by_rate)
+        by_leases.min(by_rate)
     }
 }
 
 impl Task {
-    fn ready_position(&self) -> Option<Position> {
+    fn ready_position(&self, lane: Lane) -> Option<Position> {
         let Phase::Ready { sequence, .. } = self.phase else { return None };
-        Some(Position { priority: Reverse(self.priority), sequence })
+        let own_lane = if self.is_suspect { Lane::Suspects } else { Lane::Regular };
+        (lane == own_lane).then_some(Position { priority: Reverse(self.priority), sequence })
     }
 }
 
@@ -111,16 +125,17 @@ impl TaskReader<'_> {
     pub(super) fn rotation_front(
         &self,
         queue: QueueId,
+        lane: Lane,
         only: Option<&str>,
         max: usize,
     ) -> Vec<(Position, Arc<str>)> {
         if let Some(key) = only {
-            let position = self.key_state(queue, key).and_then(|state| state.position);
+            let position = self.key_state(queue, key).and_then(|state| state.lanes[lane].position);
             return position.map(|position| (position, key.into())).into_iter().collect();
         }
-        let len = max.min(self.tasks.queue(queue).eligible_keys);
+        let len = max.min(self.tasks.queue(queue).eligible_keys[lane]);
         self.meter.charge(SEEK_COST + len);
-        let entries = self.storage.scan(&keys::rotation(queue)).take(len);
+        let entries = self.storage.scan(&keys::rotation(queue, lane)).take(len);
         entries.map(|(entry, key)| (keys::position_of(&entry), text_of(&key).into())).collect()
     }
 
@@ -128,23 +143,33 @@ impl TaskReader<'_> {
     pub(super) fn candidate(
         &self,
         id: QueueId,
+        lane: Lane,
         key: &str,
         state: &mut KeyState,
     ) -> Option<Candidate> {
+        let first = *state.lanes[lane].front.front()?;
         let queue = self.tasks.queue(id);
-        if state.capacity(queue) == 0 {
+        if state.free_places(queue) == 0 {
             return None;
         }
         if !queue.settings.ordered {
-            let first = state.front.front()?;
             let position = Position { priority: first.position.priority, sequence: first.turn };
             return Some(Candidate { number: first.number, position });
         }
         let oldest = self.oldest_task(id, key, state.oldest);
         state.oldest = oldest.number;
-        let mut position = oldest.ready_position()?;
+        let mut position = oldest.ready_position(lane)?;
         position.sequence = position.sequence.max(state.last_start);
         Some(Candidate { number: oldest.number, position })
+    }
+
+    /// Whether the queue has a suspect that may start, and the worker holds none.
+    pub(super) fn has_suspect_for(&self, id: QueueId, worker: &str) -> bool {
+        if self.tasks.queue(id).eligible_keys[Lane::Suspects] == 0 {
+            return false;
+        }
+        self.meter.charge(LOOKUP_COST);
+        self.storage.get(&keys::suspect_of(worker)).is_none()
     }
 
     /// Whether other tasks may have to wait for this one, because they share an `ordered` key.
@@ -172,36 +197,40 @@ impl TaskReader<'_> {
         let started_keys = starts.iter().map(|(_, key)| text_of(key));
         let all_keys: BTreeSet<&str> =
             tasks.iter().map(|task| &*task.key).chain(started_keys.clone()).collect();
-        let mut eligible_keys = 0;
+        let mut eligible_keys = PerLane::<usize>::default();
         for key in all_keys {
             audit.expect_key(keys::key_states(id).text(key));
             let Some(mut state) = self.key_state(id, key) else { continue };
             let own = tasks.iter().filter(|task| *task.key == *key);
-            let ready: BTreeSet<_> = own.clone().filter_map(|task| task.ready_position()).collect();
             let leased = own.clone().filter(|task| task.terms().is_some()).count();
             let started = started_keys.clone().filter(|started| *started == key).count();
-            audit.compare("open tasks of a key", state.open, own.count() as u64);
-            audit.compare("ready tasks of a key", state.ready, ready.len());
+            audit.compare("open tasks of a key", state.open, own.clone().count() as u64);
             audit.compare("leased tasks of a key", state.leased, leased as u64);
             audit.compare("recent starts of a key", state.recent_starts, started as u64);
 
-            let mut ready = ready.into_iter();
-            for task in &state.front {
-                audit.compare("the front of a key", Some(task.position), ready.next());
-            }
-            for position in ready {
-                audit.expect_key(keys::ready(id, key).bytes(&position.to_bytes()));
-            }
-            if let Some(position) = state.position {
-                audit.expect_key(keys::rotation(id).bytes(&position.to_bytes()));
-                eligible_keys += 1;
-            }
-            if queue.recheck_from.is_none() {
-                let may_start = self.candidate(id, key, &mut state).is_some();
-                audit.compare("a key is in the rotation", state.position.is_some(), may_start);
+            for lane in Lane::ALL {
+                let list = state.lanes[lane].clone();
+                let ready: BTreeSet<_> =
+                    own.clone().filter_map(|task| task.ready_position(lane)).collect();
+                audit.compare("ready tasks of a key", list.len, ready.len());
+                let mut ready = ready.into_iter();
+                for task in &list.front {
+                    audit.compare("the front of a key", Some(task.position), ready.next());
+                }
+                for position in ready {
+                    audit.expect_key(keys::ready(id, lane, key).bytes(&position.to_bytes()));
+                }
+                if let Some(position) = list.position {
+                    audit.expect_key(keys::rotation(id, lane).bytes(&position.to_bytes()));
+                    eligible_keys[lane] += 1;
+                }
+                if queue.recheck_from.is_none() {
+                    let may_start = self.candidate(id, lane, key, &mut state).is_some();
+                    audit.compare("a key is in the rotation", list.position.is_some(), may_start);
+                }
             }
         }
-        audit.compare("keys in the rotation", queue.eligible_keys, eligible_keys);
+        audit.compare("keys in the rotation", &queue.eligible_keys, &eligible_keys);
     }
 }
 
@@ -213,6 +242,8 @@ pub(super) struct KeyWriter<'a> {
     key: &'a str,
     state: KeyState,
     is_new: bool,
+    /// Whether the task to update comes from another key or priority.
+    pub(super) is_task_moved: bool,
 }
 
 impl<'a> KeyWriter<'a> {
@@ -234,7 +265,7 @@ impl<'a> KeyWriter<'a> {
             // Otherwise a key that keeps running empty would always seem to have waited longest.
             state.last_start = writer.tasks.next_sequence();
         }
-        KeyWriter { writer, queue, key, state, is_new }
+        KeyWriter { writer, queue, key, state, is_new, is_task_moved: false }
     }
 
     /// Follows a task from `old` to `new`. `None` means that it does not belong to the key.
@@ -263,18 +294,20 @@ impl<'a> KeyWriter<'a> {
             self.state.leased -= 1;
         }
 
-        let old_position = old.and_then(Task::ready_position);
-        let new_position = new.and_then(Task::ready_position);
-        if old_position != new_position {
+        for lane in Lane::ALL {
+            let old_position = old.and_then(|task| task.ready_position(lane));
+            let new_position = new.and_then(|task| task.ready_position(lane));
+            if old_position == new_position {
+                continue;
+            }
             if let Some(position) = old_position {
-                self.remove_ready(position, is_leased);
+                self.remove_ready(lane, position, is_leased);
             }
             if let Some((task, position)) = new.zip(new_position) {
-                self.add_ready(ReadyTask {
-                    number: task.number,
-                    position,
-                    turn: position.sequence,
-                });
+                self.add_ready(
+                    lane,
+                    ReadyTask { number: task.number, position, turn: position.sequence },
+                );
             }
         }
     }
@@ -299,37 +332,49 @@ impl<'a> KeyWriter<'a> {
         self.writer.storage.delete(entry);
     }
 
-    fn ready_entry(&self, position: Position) -> Slice {
-        keys::ready(self.queue, self.key).bytes(&position.to_bytes()).into()
+    fn ready_entry(&self, lane: Lane, position: Position) -> Slice {
+        keys::ready(self.queue, lane, self.key).bytes(&position.to_bytes()).into()
     }
 
-    fn add_ready(&mut self, task: ReadyTask) {
-        let front = &mut self.state.front;
-        let has_rest = self.state.ready > front.len();
-        self.state.ready += 1;
+    fn add_ready(&mut self, lane: Lane, mut task: ReadyTask) {
+        let ReadyList { len, front, .. } = &mut self.state.lanes[lane];
+        let has_rest = *len > front.len();
+        *len += 1;
         let index = front.partition_point(|other| other.position < task.position);
+        if self.is_task_moved {
+            // It has left its turn to its old key, and two keys must never stand in the same position.
+            self.state.last_start = self.writer.tasks.next_sequence();
+            task.turn = self.writer.tasks.next_sequence();
+            // If it overtakes younger tasks here, their key keeps the turn that it has.
+            if let Some(next) = front.get_mut(index)
+                && next.position.priority == task.position.priority
+            {
+                std::mem::swap(&mut task.turn, &mut next.turn);
+            }
+        }
         // A task that comes after all of the front may also come after some of the rest.
         let belongs_to_rest = has_rest && index == front.len();
         front.insert(index, task);
         if belongs_to_rest || front.len() > self.writer.storage.limits.max_tasks_in_key_record {
             let last = front.pop_back().expect("one was just added");
-            let entry = self.ready_entry(last.position);
+            let entry = self.ready_entry(lane, last.position);
             self.writer.storage.insert(entry, to_slice(&last));
         }
     }
 
-    fn remove_ready(&mut self, position: Position, has_started: bool) {
-        self.state.ready -= 1;
-        let index = self.state.front.iter().position(|task| task.position == position);
-        let Some(removed) = index.and_then(|index| self.state.front.remove(index)) else {
-            let entry = self.ready_entry(position);
+    fn remove_ready(&mut self, lane: Lane, position: Position, has_started: bool) {
+        self.state.lanes[lane].len -= 1;
+        let index = self.state.lanes[lane].front.iter().position(|task| task.position == position);
+        let Some(removed) = index.and_then(|index| self.state.lanes[lane].front.remove(index))
+        else {
+            let entry = self.ready_entry(lane, position);
             return self.writer.storage.delete(entry);
         };
-        if self.state.front.is_empty() && self.state.ready > 0 {
-            self.refill_front(position);
+        if self.state.lanes[lane].front.is_empty() && self.state.lanes[lane].len > 0 {
+            self.refill_front(lane, position);
         }
         if index == Some(0)
-            && let Some(next) = self.state.front.front_mut()
+            && let Some(next) = self.state.lanes[lane].front.front_mut()
             && next.position.priority == position.priority
         {
             // A start uses up the turn of the key. A cancelled task leaves it to the next one.
@@ -338,34 +383,41 @@ impl<'a> KeyWriter<'a> {
     }
 
     /// Moves the tasks that follow `after` from their `READY` entries to the front.
-    fn refill_front(&mut self, after: Position) {
-        let len = self.state.ready.min(self.writer.storage.limits.max_tasks_in_key_record);
+    fn refill_front(&mut self, lane: Lane, after: Position) {
+        let len =
+            self.state.lanes[lane].len.min(self.writer.storage.limits.max_tasks_in_key_record);
         self.writer.meter.charge(SEEK_COST + len);
-        let rest = keys::ready(self.queue, self.key);
-        let from = self.ready_entry(after);
+        let rest = keys::ready(self.queue, lane, self.key);
+        let from = self.ready_entry(lane, after);
         let entries: Vec<_> = self.writer.storage.scan_from(&rest, &from).take(len).collect();
         for (entry, task) in entries {
-            self.state.front.push_back(decode(&task));
+            self.state.lanes[lane].front.push_back(decode(&task));
             self.writer.storage.delete(entry);
         }
     }
 
-    /// Returns the key's position in the rotation, if it may start a task.
+    /// Returns the key's position in the regular rotation, if it may start a task.
     pub(super) fn finish(self) -> Option<Position> {
-        let KeyWriter { writer, queue, key, mut state, is_new } = self;
+        let KeyWriter { writer, queue, key, mut state, is_new, .. } = self;
         writer.meter.charge(3 * INDEX_ENTRY_COST);
-        let position = writer.read().candidate(queue, key, &mut state).map(|it| it.position);
-        if position != state.position {
-            let eligible_keys = &mut writer.tasks.queue_mut(queue).eligible_keys;
-            if let Some(old) = state.position {
+        for lane in Lane::ALL {
+            let position =
+                writer.read().candidate(queue, lane, key, &mut state).map(|it| it.position);
+            if position == state.lanes[lane].position {
+                continue;
+            }
+            let eligible_keys = &mut writer.tasks.queue_mut(queue).eligible_keys[lane];
+            if let Some(old) = state.lanes[lane].position {
                 *eligible_keys -= 1;
-                writer.storage.delete(keys::rotation(queue).bytes(&old.to_bytes()));
+                writer.storage.delete(keys::rotation(queue, lane).bytes(&old.to_bytes()));
             }
             if let Some(new) = position {
                 *eligible_keys += 1;
-                writer.storage.insert(keys::rotation(queue).bytes(&new.to_bytes()), key.into());
+                writer
+                    .storage
+                    .insert(keys::rotation(queue, lane).bytes(&new.to_bytes()), key.into());
             }
-            state.position = position;
+            state.lanes[lane].position = position;
         }
         let entry = keys::key_states(queue).text(key);
         if state.open == 0 && state.recent_starts == 0 {
@@ -375,6 +427,6 @@ impl<'a> KeyWriter<'a> {
         } else {
             writer.storage.put(entry, to_slice(&state));
         }
-        position
+        state.lanes[Lane::Regular].position
     }
 }

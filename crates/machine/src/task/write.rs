@@ -19,10 +19,22 @@ impl Task {
         of_status.number(self.phase.rank()).number(self.number).into()
     }
 
-    /// The entry by which its worker finds a cancelling task.
-    pub(super) fn cancellation_entry(&self) -> Option<Key> {
-        let Phase::Cancelling(terms) = &self.phase else { return None };
-        Some(keys::by_worker(self.queue, &terms.worker).number(self.number))
+    /// Passes on its entries in the indexes that hold only a few tasks.
+    pub(super) fn for_each_rare_entry(&self, machine: &str, mut visit: impl FnMut(Key)) {
+        if let Phase::Cancelling(terms) = &self.phase {
+            visit(keys::by_worker(self.queue, &terms.worker).number(self.number));
+        }
+        if let Some(worker) = self.worker_of_suspect() {
+            visit(keys::suspect_of(worker));
+        }
+        if self.awaits_retry() {
+            visit(keys::retries(machine).number(self.number));
+        }
+    }
+
+    /// The worker that holds the task, if the task is a suspect.
+    pub(super) fn worker_of_suspect(&self) -> Option<&str> {
+        self.terms().filter(|_| self.is_suspect).map(|terms| &*terms.worker)
     }
 }
 
@@ -65,14 +77,16 @@ impl TaskWriter<'_> {
         self.write_task_record(old, new);
         self.index_task(old, new);
 
-        // The key changes if an operator retries a task whose key could not be evaluated.
-        if let Some(old) = old.filter(|old| old.key != task.key) {
+        // A migration or an operator's retry can change the key and the priority.
+        let has_new_key = old.is_some_and(|old| old.key != task.key);
+        if let Some(old) = old.filter(|_| has_new_key) {
             let mut key = KeyWriter::new(self.reborrow(), old.queue, &old.key);
             key.update(Some(old), None);
             key.finish();
         }
         let mut key = KeyWriter::with_state(self.reborrow(), task.queue, &task.key, key_state);
-        key.update(old.filter(|old| old.key == task.key), new);
+        key.is_task_moved = has_new_key || old.is_some_and(|old| old.priority != task.priority);
+        key.update(old.filter(|_| !has_new_key), new);
         let position = key.finish();
 
         self.quota.resize(old.map_or(0, Task::size), new.map_or(0, Task::size));
@@ -101,6 +115,9 @@ impl TaskWriter<'_> {
 
     fn index_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let Some(task) = new.or(old) else { return };
+        if old.and_then(Task::worker_of_suspect) != new.and_then(Task::worker_of_suspect) {
+            self.tasks.suspects_changed = self.tasks.next_sequence();
+        }
         let queue = self.tasks.queue_mut(task.queue);
         if old.is_some_and(Task::is_cancelling) != new.is_some_and(Task::is_cancelling) {
             queue.cancellations_changed = queue.changed;
@@ -108,16 +125,14 @@ impl TaskWriter<'_> {
         if let Some(old) = old {
             queue.count(&old.state, old.phase.status(), -1);
             self.storage.delete(old.status_entry());
-            if let Some(entry) = old.cancellation_entry() {
-                self.storage.delete(entry);
-            }
+            old.for_each_rare_entry(&queue.machine, |entry| self.storage.delete(entry));
         }
         if let Some(new) = new {
             queue.count(&new.state, new.phase.status(), 1);
             self.storage.insert(new.status_entry(), Slice::new(&[]));
-            if let Some(entry) = new.cancellation_entry() {
-                self.storage.insert(entry, Slice::new(&[]));
-            }
+            new.for_each_rare_entry(&queue.machine, |entry| {
+                self.storage.insert(entry, Slice::new(&[]))
+            });
             if TIMED_STATUSES.contains(&new.phase.status()) {
                 self.tasks.wake_by(new.queue, new.phase.rank());
             }

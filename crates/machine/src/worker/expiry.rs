@@ -29,9 +29,12 @@ impl Apply<'_> {
     }
 
     fn expire_task(&mut self, number: u64) {
-        (self.on_step)(Choice::Expire(number));
         // The expiry of another task of the instance may have cancelled this one.
         let Some(task) = self.tasks().read_task(number) else { return };
+        if self.tasks_mut().postpone_expiry(&task) {
+            return;
+        }
+        (self.on_step)(Choice::Expire(number));
         // If its instance must catch up first, the task stays due.
         let Ok(Some(task)) = self.current_task(task) else { return };
         if let Some(failure) = self.tasks_mut().expire(&task) {

@@ -42,7 +42,25 @@ impl Apply<'_> {
             Operation::Poll { reports, request } => {
                 self.with_meter(&self.task_meter()).poll(target, reports, request.as_ref())
             }
+            Operation::Pause(is_paused) => {
+                self.db.tasks.pause_machine(target.machine, target.cluster, is_paused);
+                Ok(TaskReply::Done)
+            }
+            Operation::Retry { task, ids, cursor } => {
+                let only = task.map(|task| self.db.tasks.find(target.machine, &task)).transpose();
+                let meter = self.task_meter();
+                let mut apply = self.with_meter(&meter);
+                let step = only.map(|only| match ids {
+                    Some(ids) => apply.tasks_mut().retry_listed(target.machine, only, &ids),
+                    None => apply.tasks_mut().retry_all(target.machine, only, cursor.unwrap_or(0)),
+                });
+                step.map(TaskReply::Retried)
+            }
             Operation::Renew(renewals) => {
+                // No worker can report meanwhile, so its lease must outlast even its timeout.
+                if self.db.suspensions.contains(target.machine) {
+                    self.db.tasks.note_suspension(target.machine);
+                }
                 let results =
                     renewals.iter().map(|renewal| self.tasks_mut().renew(target, renewal));
                 Ok(TaskReply::Renewed(results.collect()))
@@ -70,10 +88,10 @@ impl Apply<'_> {
     fn current_task(&mut self, task: Task) -> Result<Option<Task>, Reason> {
         let machine = self.db.tasks.machine_of(&task);
         if !self.db.has_due_timer(machine, self.entry.timestamp_ms) {
-            return Ok(self.cancel_if_stopping(task));
+            return Ok(self.follow_run(task));
         }
         let machine = Arc::clone(machine);
         self.catch_up(&machine, &task.instance)?;
-        Ok(self.tasks().read_task(task.number).and_then(|task| self.cancel_if_stopping(task)))
+        Ok(self.tasks().read_task(task.number).and_then(|task| self.follow_run(task)))
     }
 }

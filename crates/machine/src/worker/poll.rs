@@ -1,6 +1,6 @@
 //! Applies a poll: ends attempts, and then starts new ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quorate_api::task::{Lease, ReportStatus};
 
@@ -17,9 +17,8 @@ impl Apply<'_> {
         request: Option<&LeaseRequest>,
     ) -> Result<TaskReply, Reason> {
         // This comes first, because a rejected command must not have applied any report.
-        let names = request.iter().flat_map(|request| &request.tasks);
-        let queues = names.map(|name| self.db.tasks.find(target.machine, name));
-        let queues = queues.collect::<Result<BTreeSet<QueueId>, Reason>>()?;
+        let names = request.map(|request| request.tasks.as_slice()).unwrap_or_default();
+        let queues = self.db.tasks.find_any(target.machine, names)?;
 
         // A poll for one key bypasses the rotation, and one with reports also bypasses the polls
         // that wait. It must leave them a place, and those that it frees, or their keys would

@@ -1,6 +1,6 @@
 //! Applies the outcome of an attempt to the task and to its run.
 
-use quorate_api::task::{Lease, ReportStatus};
+use quorate_api::task::{Lease, ReportStatus, error_code};
 
 use crate::error::{Applied, Failure, Reason, Rejected};
 use crate::instance::{Apply, Committed};
@@ -11,20 +11,38 @@ impl Apply<'_> {
         let held = self.tasks().held_task(target, report.lease);
         let task = match held.map_or(Ok(None), |task| self.current_task(task)) {
             Ok(Some(task)) => task,
+            Ok(None) if self.tasks().has_receipt(report.lease) => {
+                return ReportStatus::AlreadyCompleted.into();
+            }
             Ok(None) => return ReportStatus::LeaseLost.into(),
             Err(_) => return ReportStatus::Unprocessed.into(),
         };
-        let mut end = |ending: Ending<'_>| self.end_attempt(&task, ending);
+        // A timeout interrupts the handler, so that its error or its release says nothing about the work.
+        let has_timed_out = self.db.tasks.has_timed_out(&task);
         match report.action {
-            Action::Complete(output) => end(Ending::Completed(&output)),
+            Action::Complete(output) => self.end_attempt(&task, Ending::Completed(&output)),
             Action::Fail { error, permanent, delay_ms } => {
+                let is_done = error.code == error_code::OUTPUT_INVALID;
                 let delay_ms = delay_ms.map(|delay_ms| delay_ms.min(MAX_DELAY_MS));
-                end(Ending::Failed { failure: &Failure::Handler(error), permanent, delay_ms })
+                if is_done && !self.declares_output(&self.known_run(task.item.run)) {
+                    self.end_attempt(&task, Ending::Completed(&Output::None))
+                } else if has_timed_out && !permanent && !is_done {
+                    self.time_out(&task, delay_ms)
+                } else {
+                    let failure = &Failure::Handler(error);
+                    self.end_attempt(&task, Ending::Failed { failure, permanent, delay_ms })
+                }
             }
+            Action::Release { .. } if has_timed_out => self.time_out(&task, None),
             Action::Release { delay_ms } => {
-                end(Ending::Released { delay_ms: delay_ms.min(MAX_DELAY_MS) })
+                self.end_attempt(&task, Ending::Released { delay_ms: delay_ms.min(MAX_DELAY_MS) })
             }
         }
+    }
+
+    fn time_out(&mut self, task: &Task, delay_ms: Option<u64>) -> ReportResult {
+        let ending = Ending::Failed { failure: &Failure::Timeout, permanent: false, delay_ms };
+        ReportResult { error: Some(Failure::Timeout), ..self.end_attempt(task, ending) }
     }
 
     /// Ends the attempt of a task that [`current_task`](Self::current_task) has returned.
@@ -78,9 +96,10 @@ impl Apply<'_> {
             Ok(()) => self.conclude_run(run),
             Err(failure) => Some(failure.reason().cloned().unwrap_or(Reason::Malformed)),
         };
-        match refusal {
-            Some(reason) => Err(before.reject(entry, reason)),
-            None => Ok(self.committed(&load(self), event, before.state_name().to_owned())),
+        if let Some(reason) = refusal {
+            return Err(before.reject(entry, reason));
         }
+        self.tasks_mut().write_receipt(lease);
+        Ok(self.committed(&load(self), event, before.state_name().to_owned()))
     }
 }

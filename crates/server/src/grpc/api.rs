@@ -218,6 +218,7 @@ impl Quorate for GrpcApi {
             condition: message.r#where,
             order: message.order,
             with_context: message.context,
+            with_open_work: false,
         };
         let page = Page { limit: message.limit.map(i64::from), cursor: message.cursor };
         read_reply(self.0.list_instances(&context, message.machine, filter, page).await?)

@@ -418,7 +418,7 @@ impl From<Instance> for pb::Instance {
 }
 
 impl From<ListPage> for pb::InstanceList {
-    fn from(ListPage { machine, instances, cursor, position }: ListPage) -> Self {
+    fn from(ListPage { machine, instances, cursor, position, open_work: _ }: ListPage) -> Self {
         let row = |row: InstanceSummary| {
             let InstanceSummary {
                 id,

@@ -3,9 +3,9 @@
 use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
 use quorate_api::task::{
-    Cancellations, Lease, Poll, Polled, Renew, Renewed, Report, ReportTasks, Reported, Task,
-    TaskList, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus, UpdateTaskQueue,
-    WaitForCancellations, WorkerList,
+    Cancellations, Lease, Poll, Polled, Renew, Renewed, Report, ReportTasks, Reported, RetryTasks,
+    Task, TaskList, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus, TasksRetried,
+    UpdateTaskQueue, WaitForCancellations, WorkerList,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -31,6 +31,9 @@ pub(super) fn routes() -> OpenApiRouter<Service> {
         .routes(routes!(get_task))
         .routes(routes!(list_task_queues))
         .routes(routes!(update_task_queue))
+        .routes(routes!(pause_tasks))
+        .routes(routes!(resume_tasks))
+        .routes(routes!(retry_tasks))
         .routes(routes!(list_workers))
 }
 
@@ -219,6 +222,64 @@ async fn update_task_queue(
         .update_task_queue(&context, &path.machine, path.task, request)
         .await
         .map(|body| respond(&body))
+}
+
+/// Pause all tasks of a machine
+///
+/// This covers the tasks that later versions add. Running tasks can finish.
+///
+/// Fails with `machine_not_found` if there is no such machine.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/pause", tag = "tasks", params(MachinePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The change is in effect.", body = TaskQueueUpdated)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("tasks.pause"))),
+)]
+async fn pause_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Json<TaskQueueUpdated>> {
+    service.pause_tasks(&context, &path.machine, true).await.map(Json)
+}
+
+/// Resume all tasks of a machine
+///
+/// This also ends the pauses of single queues, and the pause after a restore.
+///
+/// Fails with `machine_not_found` if there is no such machine.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/resume", tag = "tasks", params(MachinePath, Timeout, WriteHeaders),
+    responses((status = 200, description = "The change is in effect.", body = TaskQueueUpdated)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("tasks.resume"))),
+)]
+async fn resume_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+) -> Result<Json<TaskQueueUpdated>> {
+    service.pause_tasks(&context, &path.machine, false).await.map(Json)
+}
+
+/// Run tasks now that wait for a retry
+///
+/// This ends their delays, and lets suspects run together again. They keep their inputs and their
+/// counts of attempts. With `all`, repeat the request until there is no `cursor`. To run a failed
+/// task, retry its incident.
+///
+/// Fails with `machine_not_found` or `task_not_found` if a name is unknown.
+#[utoipa::path(
+    post, path = "/v1/machines/{machine}/tasks/retry", tag = "tasks",
+    params(MachinePath, Timeout, WriteHeaders), request_body = RetryTasks,
+    responses((status = 200, description = "The result of this step.", body = TasksRetried)),
+    extensions(("x-role" = json!("operator")), ("x-method" = json!("tasks.retry"))),
+)]
+async fn retry_tasks(
+    State(service): State<Service>,
+    context: RequestContext,
+    Path(path): Path<MachinePath>,
+    Json(request): Json<RetryTasks>,
+) -> Result<Json<TasksRetried>> {
+    service.retry_tasks(&context, &path.machine, request).await.map(Json)
 }
 
 /// List the workers that any node has heard from recently

@@ -38,6 +38,8 @@ pub enum Kind {
     Resolve,
     Discard,
     UpdateQueue,
+    PauseTasks,
+    RetryTasks,
     Identify,
     AddPrincipal,
     RevokePrincipal,
@@ -64,9 +66,9 @@ impl Kind {
     /// new kind does not compile until the generator draws it.
     pub(crate) fn of(command: &Command) -> Kind {
         match command {
-            Command::Define { .. } => Kind::Define,
+            Command::Define(_) => Kind::Define,
             Command::Drop { .. } => Kind::Drop,
-            Command::Migrate { .. } => Kind::Migrate,
+            Command::Migrate(_) => Kind::Migrate,
             Command::Create { .. } => Kind::Create,
             Command::Propose(proposal) => match proposal.trigger {
                 Trigger::Event(_) => Kind::ProposeEvent,
@@ -126,6 +128,8 @@ impl Kind {
             Operation::Renew(_) => Kind::Renew,
             Operation::Complete { .. } => Kind::Complete,
             Operation::Update { .. } => Kind::UpdateQueue,
+            Operation::Pause(_) => Kind::PauseTasks,
+            Operation::Retry { .. } => Kind::RetryTasks,
             Operation::Identify => Kind::Identify,
         }
     }
@@ -141,9 +145,15 @@ impl Kind {
 
     /// What tends to follow in real use. Long chains of rare commands would not come up by chance.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most commands stand alone")]
-    pub(crate) fn usual_successors(self) -> &'static [Kind] {
+    pub(crate) fn usual_successors(self, has_team: bool) -> &'static [Kind] {
         match self {
-            Kind::ReportFail | Kind::ReportRelease | Kind::Retry | Kind::Rerun => &[Kind::Poll],
+            Kind::ReportFail
+            | Kind::ReportRelease
+            | Kind::Retry
+            | Kind::Rerun
+            | Kind::RetryTasks => &[Kind::Poll],
+            Kind::Define if has_team => &[Kind::Migrate],
+            Kind::Migrate => &[Kind::Poll, Kind::Retry],
             Kind::AddPrincipal | Kind::SetKey => &[Kind::Signed],
             Kind::WebhookSet => &[Kind::WebhookFailed],
             Kind::WebhookFailed => &[Kind::WebhookFailed, Kind::WebhookRedeliver],

@@ -1,7 +1,7 @@
 //! Draws the commands of workers, and those of operators about tasks and incidents.
 
 use quorate_api::incident::IncidentFilter;
-use quorate_api::task::Lease;
+use quorate_api::task::{Lease, TaskId};
 use quorate_machine::task::{
     Action, FlowLimits, HandlerError, LeaseRequest, Operation, Output, RateLimit, Renewal, Report,
     TaskCommand,
@@ -30,8 +30,13 @@ impl Draft<'_> {
     pub(super) fn output(&mut self) -> Output {
         match self.rng.below(20) {
             0 => Output::TooLarge(1 << 20),
-            1..6 => Output::None,
-            _ => Output::Json(self.data()),
+            1 => Output::Json(self.one_of(&["null", "7", "[]"]).to_owned()),
+            2..6 => Output::None,
+            _ => {
+                let latest = self.view.definition(self.subject.machine, None).ok();
+                let task = self.subject.tasks().find_map(|it| latest.as_ref()?.task(&it.task));
+                Output::Json(self.data_for(task.map(|it| it.output()).unwrap_or_default()))
+            }
         }
     }
 
@@ -40,6 +45,7 @@ impl Draft<'_> {
         if self.rng.chance(800) && self.subject.tasks().next().is_some() {
             tasks = self.subject.tasks().map(|task| task.task.clone()).collect();
         }
+        tasks.extend(self.maybe(50, |_| "unknown".to_owned()));
         let request = LeaseRequest {
             worker: self.one_of(&["w1", "w2"]).to_owned(),
             tasks,
@@ -122,6 +128,26 @@ impl Draft<'_> {
             dry_run: self.rng.chance(100),
             cursor: None,
         }))
+    }
+
+    pub(super) fn pause_tasks(&mut self) -> Command {
+        let operation = Operation::Pause(self.rng.chance(200));
+        self.task_command(operation)
+    }
+
+    pub(super) fn retry_tasks(&mut self) -> Command {
+        let ids = self
+            .subject
+            .tasks()
+            .map(|task| task.id)
+            .chain([TaskId { number: 1, epoch: 0 }])
+            .collect();
+        let operation = Operation::Retry {
+            task: self.maybe(300, |it| it.one_of(&TASKS).to_owned()),
+            ids: self.rng.chance(500).then_some(ids),
+            cursor: self.maybe(100, |it| it.one_of(&[3, u64::MAX])),
+        };
+        self.task_command(operation)
     }
 
     pub(super) fn update_queue(&mut self) -> Command {

@@ -56,6 +56,7 @@ impl Settings {
             skip_pointer_interval: draw_limit(rng, 8, ordinary.skip_pointer_interval),
             // A key has a few tasks, which would never outgrow the ordinary limit.
             max_tasks_in_key_record: draw_limit(rng, 4, 2),
+            max_timer_lag_ms: Some(1_000),
             ..ordinary
         };
         // The ordinary proportion. With small blocks, even the generated contexts count as large.

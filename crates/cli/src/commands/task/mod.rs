@@ -5,6 +5,7 @@
 
 mod process;
 mod queue;
+mod retry;
 pub(crate) mod show;
 mod worker;
 
@@ -34,6 +35,8 @@ pub(crate) enum TaskCommand {
     List(show::ListArgs),
     /// Show an open task with its input, attempts and last error
     Get(show::GetArgs),
+    /// Run tasks now that wait for a retry
+    Retry(retry::RetryArgs),
     /// Stop starting tasks; those that are running can finish
     Pause(queue::PauseArgs),
     /// Start tasks again after a pause or a restore
@@ -52,6 +55,7 @@ pub(crate) async fn run(global: &GlobalArgs, command: TaskCommand) -> Result<Exi
         }
         TaskCommand::List(args) => show::list(&mut context()?, args).await,
         TaskCommand::Get(args) => show::get(&mut context()?, args).await,
+        TaskCommand::Retry(args) => retry::run(&mut context()?, args).await,
         TaskCommand::Pause(args) => queue::set_paused(&mut context()?, args, true).await,
         TaskCommand::Resume(args) => queue::set_paused(&mut context()?, args, false).await,
         TaskCommand::Limit(args) => queue::limit(&mut context()?, args).await,
@@ -66,6 +70,10 @@ struct TaskTarget {
 }
 
 impl TaskTarget {
+    fn includes(&self, task: &str) -> bool {
+        self.task.as_deref().is_none_or(|only| only == task)
+    }
+
     /// The name of the task, for the commands that need one.
     fn require_task(&self) -> Result<&str, CliError> {
         let machine = &self.machine;

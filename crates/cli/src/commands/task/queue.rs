@@ -13,11 +13,12 @@ use super::TaskTarget;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::options::duration;
+use crate::output::stderr::note;
 use crate::output::{Output, OutputFormat, number, timestamp};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct PauseArgs {
-    /// The task, or all tasks of a machine
+    /// The task, or all tasks of a machine, including those that later versions add
     #[arg(value_name = "MACHINE[/TASK]")]
     target: TaskTarget,
 }
@@ -52,6 +53,12 @@ pub(crate) struct LimitArgs {
 pub(super) async fn list(context: &mut Context, machine: Option<&str>) -> Result<Exit, CliError> {
     let list = context.client.task_queues(machine).await?;
     print_queues(&mut context.output, &list)?;
+    for TaskQueue { machine, task, .. } in list.queues.iter().filter(|queue| queue.has_suspects) {
+        note(&format!(
+            "tasks of {machine}/{task} have lost their leases, so each worker runs them one at a time; \
+             if they are not to blame, run `quorate task retry {machine}/{task} --all`"
+        ));
+    }
     Ok(Exit::Ok)
 }
 
@@ -87,11 +94,21 @@ pub(super) async fn set_paused(
     args: PauseArgs,
     paused: bool,
 ) -> Result<Exit, CliError> {
-    update(context, &args.target, UpdateTaskQueue { paused: Some(paused), overrides: None }).await
+    let machine = args.target.machine.as_str();
+    let changed = match &args.target.task {
+        Some(task) => {
+            let change = UpdateTaskQueue { paused: Some(paused), overrides: None };
+            context.client.update_task_queue(machine, task, &change).await
+        }
+        None if paused => context.client.pause_tasks(machine).await.map(drop),
+        None => context.client.resume_tasks(machine).await.map(drop),
+    };
+    changed.map_err(CliError::from_write)?;
+    print_changed(context, &args.target).await
 }
 
 pub(super) async fn limit(context: &mut Context, args: LimitArgs) -> Result<Exit, CliError> {
-    args.target.require_task()?;
+    let task = args.target.require_task()?;
     let concurrency = ConcurrencyLimit { max: args.concurrency, per_key: args.concurrency_per_key };
     let per_ms = u64::try_from(args.per.as_millis()).unwrap_or(u64::MAX);
     let rate = RateLimit { max: args.rate, per_key: args.rate_per_key, per_ms };
@@ -104,40 +121,19 @@ pub(super) async fn limit(context: &mut Context, args: LimitArgs) -> Result<Exit
         return Err(CliError::usage("no limit was given")
             .hint("add --concurrency or --rate, or --reset to remove the overrides"));
     }
-    update(context, &args.target, UpdateTaskQueue { paused: None, overrides: Some(overrides) })
-        .await
+    let change = UpdateTaskQueue { paused: None, overrides: Some(overrides) };
+    let changed = context.client.update_task_queue(&args.target.machine, task, &change).await;
+    changed.map_err(CliError::from_write)?;
+    print_changed(context, &args.target).await
 }
 
-/// Changes the queues of `target` one after another, and prints them as they then are.
-async fn update(
-    context: &mut Context,
-    target: &TaskTarget,
-    change: UpdateTaskQueue,
-) -> Result<Exit, CliError> {
-    let machine = target.machine.as_str();
-    let names = match &target.task {
-        Some(task) => vec![task.clone()],
-        None => {
-            let list = context.client.task_queues(Some(machine)).await?;
-            list.queues.into_iter().map(|queue| queue.task).collect()
-        }
-    };
-    if names.is_empty() {
-        return Err(CliError::new(Exit::NotFound, format!("{machine} has no tasks")));
-    }
-    for (changed, name) in names.iter().enumerate() {
-        match context.client.update_task_queue(machine, name, &change).await {
-            Ok(()) => {}
-            Err(error) if changed == 0 => return Err(CliError::from_write(error)),
-            Err(error) => {
-                let done = names[..changed].join(", ");
-                return Err(CliError::from(error).after_partly_applied(&format!("changing {done}")));
-            }
-        }
-    }
-    let list = context.client.task_queues(Some(machine)).await;
+async fn print_changed(context: &mut Context, target: &TaskTarget) -> Result<Exit, CliError> {
+    let list = context.client.task_queues(Some(&target.machine)).await;
     let mut list = list.map_err(|error| CliError::from(error).after_applied())?;
-    list.queues.retain(|queue| names.contains(&queue.task));
+    list.queues.retain(|queue| target.includes(&queue.task));
+    if list.queues.is_empty() && target.task.is_none() {
+        note(&format!("{} has no tasks, so this affects only later versions", target.machine));
+    }
     print_queues(&mut context.output, &list).map_err(CliError::after_applied)?;
     Ok(Exit::Ok)
 }
@@ -145,6 +141,7 @@ async fn update(
 fn print_queues(output: &mut Output, list: &TaskQueueList) -> Result<(), CliError> {
     let row = |queue: &TaskQueue| {
         let status = match queue.paused {
+            None if queue.machine_paused => "active in a paused machine",
             None => "active",
             Some(PauseReason::Operator) => "paused",
             Some(PauseReason::Restore) => "paused by a restore",

@@ -53,7 +53,7 @@ pub(crate) fn parse_output(
         return Ok(Data::Map(Arc::default()));
     }
     let object = match output {
-        Some(text) if text.trim_start().starts_with('{') => parse_object(text, meter)?,
+        Some(text) if text.trim() != "null" => parse_object(text, meter)?,
         Some(_) | None => Object::new(),
     };
     let members = object.into_iter().map(|(name, value)| (name.into(), value));

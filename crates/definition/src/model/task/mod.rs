@@ -64,8 +64,8 @@ pub struct Task {
     pub retry: Retry,
     /// The longest that one attempt may run, in milliseconds.
     pub timeout_ms: u64,
-    /// How long a worker keeps the task without renewing its lease, in milliseconds. It may exceed
-    /// `timeout_ms`, which then ends the attempt first.
+    /// How long a worker keeps the task without renewing its lease, in milliseconds. A handler
+    /// also has this long to stop after its timeout.
     pub lease_ms: u64,
     /// An integer expression; see [`Task::eval_priority`].
     pub priority: Option<Arc<Expression>>,

@@ -42,10 +42,24 @@ impl View {
         self.read_tasks(|tasks| tasks.turn(machine, request, cluster))
     }
 
+    /// Returns whether any version of the machine has had a task with this name.
+    pub fn has_task_queue(&self, machine: &str, task: &str) -> bool {
+        self.db.tasks.find(machine, task).is_ok()
+    }
+
+    /// Returns whether the machine has a ready suspect, and the worker holds none. This is all that
+    /// [`startable_tasks`](Self::startable_tasks) reads about a worker.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn has_suspect_for(&self, machine: &str, worker: &str) -> Result<bool, QueryError> {
+        self.read_tasks(|tasks| tasks.machine_has_suspect_for(machine, worker))
+    }
+
     /// Returns how many tasks a poll could start now, up to its `max`.
     ///
     /// # Errors
-    /// If the machine or one of the tasks does not exist, or the store fails.
+    /// If the machine does not exist or has none of the tasks, or the store fails.
     pub fn startable_tasks(
         &self,
         machine: &str,
@@ -58,7 +72,8 @@ impl View {
     }
 
     /// Returns what a worker needs to run the tasks of a poll's reply, in the same order. Those
-    /// whose lease no longer holds at the log time `now_ms` are left out.
+    /// whose lease had ended by the last entry are left out. The remaining times count from the log
+    /// time `now_ms`. They can be 0, because the next entry may extend the leases after an outage.
     ///
     /// # Errors
     /// If the store fails.

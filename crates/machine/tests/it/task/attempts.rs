@@ -164,7 +164,8 @@ fn a_lease_ends_on_time_even_if_no_timer_entry_has_noticed() {
     jobs.wait(2_999);
     assert_eq!(jobs.renew(old, Some(json!({ "page": 7 }))), "held 3000");
     jobs.driver.clock_offset_ms += 3_000;
-    assert_eq!(jobs.driver.registry.leased_tasks("m", &[old], 0, jobs.driver.now_ms()), Ok(vec![]));
+    let shown = jobs.driver.registry.leased_tasks("m", &[old], 0, jobs.driver.now_ms()).unwrap();
+    assert_eq!(shown[0].expires_in_ms, 0);
     assert_eq!(jobs.renew(old, None), "lost 0");
     assert_eq!(jobs.complete(old), "lease_lost");
 
@@ -181,15 +182,16 @@ fn a_lease_ends_on_time_even_if_no_timer_entry_has_noticed() {
 
 #[test]
 fn a_hung_handler_loses_its_task_however_often_it_renews() {
-    let chart = queue("lease = '3s'\ntimeout = '5s'\nretry.delay = '0ms'");
+    let chart = queue("lease = '3s'\ntimeout = '2s'\nretry.delay = '0ms'");
     let mut jobs = Jobs::new(&format!("states.A.after.6s = 'Cancelled'\n{chart}"));
     jobs.add("a");
     let lease = jobs.start();
-    for expected in ["held 3000", "held 3000", "held 2000", "held 1000", "lost 0"] {
+    for expected in ["held 3000", "cancelled 3000", "cancelled 2000", "cancelled 1000", "lost 0"] {
         jobs.wait(1_000);
         assert_eq!(jobs.renew(lease, None), expected);
     }
     assert_eq!(jobs.status("a"), "A ready timeout");
+    assert!(!jobs.get("a").tasks[0].suspect);
     jobs.start();
     jobs.wait(1_000);
     assert_eq!(jobs.get("a").state, "Cancelled");
@@ -223,11 +225,27 @@ fn attempts_and_renewals_leave_the_instance_alone_and_copy_no_payload() {
 #[test]
 fn undeclared_output_is_ignored_whatever_it_is() {
     let mut jobs = Jobs::new(&queue(""));
-    jobs.add("a b c");
+    jobs.add("a b c d");
+    let lease = jobs.start();
+    assert_eq!(jobs.report(lease, permanent("output_invalid")), "completed");
     for output in [json!({ "messageId": 1 }), json!("m-1"), json!("x".repeat(MAX_OUTPUT_BYTES))] {
         let lease = jobs.start();
         assert_eq!(jobs.report(lease, success(output)), "completed");
     }
+}
+
+#[test]
+fn defaults_replace_a_missing_output_but_never_an_unreadable_one() {
+    let mut jobs = Jobs::new(&queue("output.infected = { type = 'bool', default = false }"));
+    jobs.add("a b c d");
+    for report in [success(json!(true)), success(json!([])), failure("output_invalid")] {
+        let lease = jobs.start();
+        assert!(jobs.report(lease, report).starts_with("failed"));
+    }
+    let lease = jobs.start();
+    assert_eq!(jobs.report(lease, success(json!(null))), "completed");
+    assert_eq!(jobs.repair(json!({ "action": "retry", "filter": {} })).failed.len(), 3);
+    assert_eq!(jobs.poll(9), []);
 }
 
 #[test]
@@ -237,7 +255,7 @@ fn a_success_that_cannot_be_applied_waits_and_never_runs_again() {
     let id = |bytes| success(json!({ "id": "x".repeat(bytes) }));
     for (report, start, end) in [
         (success(json!({ "id": 7 })), "failed output_invalid", "string"),
-        (success(json!("ch")), "failed output_invalid", "output.id"),
+        (success(json!("ch")), "failed output_invalid", "not a JSON object"),
         (id(300_000), "failed output_invalid", "pass a reference"),
         (id(MAX_OUTPUT_BYTES), "failed output_invalid", "pass a reference"),
         (failure("output_invalid"), "failed", ""),
@@ -302,7 +320,7 @@ fn a_long_stack_trace_keeps_both_ends() {
 }
 
 #[test]
-fn one_entry_reports_first_and_then_polls_unless_a_name_is_unknown() {
+fn one_entry_reports_first_and_then_polls_unless_no_name_is_known() {
     let mut jobs = Jobs::new(&queue("concurrency.max = 1"));
     jobs.add("a b");
     let reports = json!([{ "lease": jobs.start(), "action": "complete" }]);
@@ -311,7 +329,10 @@ fn one_entry_reports_first_and_then_polls_unless_a_name_is_unknown() {
     let expected = r#"task_not_found: unknown task "wrok"; did you mean "work"?"#;
     assert_eq!(jobs.driver.describe(&reply), expected);
     assert_eq!(jobs.status("a"), "A running");
-    assert_eq!(instances(&jobs.poll_with(json!({ "tasks": ["work"], "reports": reports }))), "b");
+    assert_eq!(
+        instances(&jobs.poll_with(json!({ "tasks": ["later", "work"], "reports": reports }))),
+        "b"
+    );
 }
 
 #[test]

@@ -184,7 +184,10 @@ fn a_deleted_machine_leaves_nothing_behind() {
     let lease = jobs.poll(2)[0].lease;
     jobs.delete("a");
     jobs.delete("b");
-    assert_eq!(summary(&jobs.driver.apply(&Command::Drop { machine: "m".into() })), "dropped");
+    assert_eq!(
+        summary(&jobs.driver.apply(&Command::Drop { machine: "m".into(), force: true })),
+        "dropped"
+    );
     jobs.define(&chart);
     assert_eq!(jobs.complete(lease), "lease_lost");
     jobs.wait(0);

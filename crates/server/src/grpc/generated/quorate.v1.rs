@@ -412,7 +412,8 @@ pub struct LeasedTask {
 /// What became of one report.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportResult {
-    /// `completed`, `retrying`, `released`, `handled`, `failed`, `cancelled`, `lease_lost`, or
+    /// `completed`, `retrying`, `released`, `handled`, `failed`, `cancelled`, `lease_lost`,
+    /// `already_completed` if a transaction has completed the task, or
     /// `unprocessed`, in which case the report must be sent again.
     #[prost(string, tag = "1")]
     pub result: ::prost::alloc::string::String,
@@ -422,7 +423,7 @@ pub struct ReportResult {
 /// A lease after its renewal.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RenewalResult {
-    /// `held`, `cancelled` or `lost`.
+    /// `held`, `cancelled`, `lost` or `completed`.
     #[prost(string, tag = "1")]
     pub status: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use quorate_api::access::Role;
+use quorate_api::outcome::RejectionCode;
+use quorate_api::problem::ProblemCode;
 use quorate_api::task::{
-    Task, TaskId, TaskList, TaskQueue, TaskQueueList, TaskQueueUpdated, TaskResponse, TaskStatus,
-    UpdateTaskQueue, WorkerList,
+    RetryTasks, SkippedTask, Task, TaskId, TaskList, TaskQueue, TaskQueueList, TaskQueueUpdated,
+    TaskResponse, TaskStatus, TasksRetried, UpdateTaskQueue, WorkerList,
 };
-use quorate_machine::task::Operation;
+use quorate_machine::task::{Operation, TaskReply};
 use quorate_machine::{QueryError, View};
 
-use super::respond;
+use super::{Failure, respond};
 use crate::error::{ApiError, Result};
 use crate::query;
 use crate::service::admin::cluster::status_timeout;
@@ -59,6 +61,47 @@ impl Service {
         self.authorize_machine(context, Role::Operator, machine)?;
         let command = self.task_command(machine, Operation::update(task, request))?;
         respond(self.execute_task(context, command).await.map(|_| TaskQueueUpdated {}))
+    }
+
+    /// Pauses or resumes all queues of a machine, and those that later versions add.
+    pub(crate) async fn pause_tasks(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        is_paused: bool,
+    ) -> Result<TaskQueueUpdated> {
+        self.authorize_machine(context, Role::Operator, machine)?;
+        let command = self.task_command(machine, Operation::Pause(is_paused))?;
+        self.execute_task(context, command).await.map_err(into_error)?;
+        Ok(TaskQueueUpdated {})
+    }
+
+    /// Makes tasks ready that wait for a retry.
+    pub(crate) async fn retry_tasks(
+        &self,
+        context: &RequestContext,
+        machine: &str,
+        request: RetryTasks,
+    ) -> Result<TasksRetried> {
+        self.authorize_machine(context, Role::Operator, machine)?;
+        let RetryTasks { ids, all, task, cursor } = request;
+        if ids.is_some() == all {
+            return Err(ApiError::invalid_argument(
+                "a retry needs either `ids` or `all`",
+                "list the ids of the tasks, or set `all` to true",
+            ));
+        }
+        let command =
+            self.task_command(machine, Operation::Retry { task, ids: ids.clone(), cursor })?;
+        let TaskReply::Retried(step) =
+            self.execute_task(context, command).await.map_err(into_error)?
+        else {
+            return Err(ApiError::unexpected_reply());
+        };
+        let ids = ids.unwrap_or_default();
+        let describe = |(index, status)| ids.get(index).map(|&id| SkippedTask { id, status });
+        let skipped = step.skipped.into_iter().filter_map(describe).collect();
+        Ok(TasksRetried { retried: step.retried, skipped, cursor: step.cursor })
     }
 
     /// Lists the queues of one machine, or of all that the caller may read.
@@ -135,6 +178,26 @@ impl Service {
             None => self.authorize(context, Role::Reader),
         }
     }
+}
+
+/// Administrative operations have no outcomes, so they report a rejection as an error.
+fn into_error(failure: Failure) -> ApiError {
+    let rejection = match failure {
+        Failure::Error(error) => return error,
+        Failure::Rejected(rejection) => rejection,
+    };
+    let code = if rejection.code == RejectionCode::MachineNotFound {
+        ProblemCode::MachineNotFound
+    } else if rejection.code == RejectionCode::TaskNotFound {
+        ProblemCode::TaskNotFound
+    } else {
+        return ApiError::invalid_argument(rejection.detail, "correct the request");
+    };
+    ApiError::new(
+        code,
+        rejection.detail,
+        "`quorate task queues` lists the machines and their tasks",
+    )
 }
 
 /// How long to wait for the workers of other members. One that hangs must not fail the request.

@@ -86,8 +86,9 @@ enum Verdict {
 }
 
 /// The most tasks that a poll for these names and this key can get. Most workers of a machine ask
-/// for the same, and one lookup in a round then answers them all.
-type Supply = HashMap<(Vec<String>, Option<String>), u32>;
+/// for the same, and one lookup in a round then answers them all. The flag says whether the worker
+/// may take a suspect.
+type Supply = HashMap<(Vec<String>, Option<String>, bool), u32>;
 
 impl Want {
     /// The counter that moves whenever the answer to this want may have changed.
@@ -219,8 +220,9 @@ impl Round {
                 return Ok(if has_news { Verdict::Wake } else { empty });
             }
         };
+        let has_suspect = view.has_suspect_for(&self.machine, &request.worker)?;
         let mut startable = |key: &Option<String>| {
-            let selection = (request.tasks.clone(), key.clone());
+            let selection = (request.tasks.clone(), key.clone(), has_suspect);
             if let Some(count) = supply.get(&selection) {
                 return Ok::<_, QueryError>(*count);
             }

@@ -7,11 +7,12 @@ use quorate_machine::task::{Action, Output, Renewal, Report};
 use super::{Effect, LeaseTerms, Phase, Task};
 use crate::declared::random::data::parse_payload;
 use crate::declared::random::model::coverage::{
-    ATTEMPT_TIMED_OUT, LATE_OUTCOME, LEASE_EXPIRED, LEASE_RENEWED, STALE_LEASE, TASK_COMPLETED,
-    TASK_IN_TRANSACTION, TASK_RETRIED,
+    ATTEMPT_TIMED_OUT, LATE_OUTCOME, LEASE_EXPIRED, LEASE_RENEWED, LEASE_SAVED, STALE_LEASE,
+    TASK_COMPLETED, TASK_IN_TRANSACTION, TASK_RETRIED,
 };
 use crate::declared::random::model::invocation::Ending;
 use crate::declared::random::model::{Model, Outcome, text};
+use crate::declared::random::observe::Entry;
 
 /// Why an attempt has failed, and what its handler wants to happen next.
 #[derive(Copy, Clone)]
@@ -19,6 +20,13 @@ struct Failure<'a> {
     code: &'a str,
     is_permanent: bool,
     delay_ms: Option<u64>,
+    may_have_killed_worker: bool,
+}
+
+impl Failure<'_> {
+    fn new(code: &str) -> Failure<'_> {
+        Failure { code, is_permanent: false, delay_ms: None, may_have_killed_worker: false }
+    }
 }
 
 /// The one field that all generated tasks declare as their output. `None` if it is invalid.
@@ -28,6 +36,24 @@ pub(in crate::declared::random::model) fn value_of(output: &Output) -> Option<u6
 }
 
 impl Model {
+    /// Gives each lease its time again if `entry` is the first after an election or a freeze.
+    pub(in crate::declared::random::model) fn extend_leases_after_outage(&mut self, entry: &Entry) {
+        let lag_ms =
+            self.wake_at_ms.map_or(0, |at_ms| entry.now_ms.saturating_sub(at_ms.max(self.now_ms)));
+        if entry.epoch == self.epoch && self.limits.max_timer_lag_ms.is_none_or(|max| lag_ms <= max)
+        {
+            return;
+        }
+        let mut has_saved = false;
+        for task in self.tasks.open.values_mut() {
+            if let Phase::Leased(terms) = &mut task.phase {
+                has_saved |= terms.expires_ms <= entry.now_ms;
+                terms.expires_ms = entry.now_ms + terms.lease_ms;
+            }
+        }
+        self.count(LEASE_SAVED, has_saved);
+    }
+
     /// The terms of `lease`, if it is the one valid lease of a task of `machine`.
     fn grant_of(&mut self, machine: &str, lease: Lease) -> Option<LeaseTerms> {
         let task = self.tasks.open.get(&lease.number).filter(|it| it.queue.machine == machine);
@@ -37,13 +63,22 @@ impl Model {
     }
 
     pub(super) fn renew(&mut self, machine: &str, renewal: &Renewal) -> LeaseStatus {
+        if self.tasks.receipts.contains(&renewal.lease) {
+            return LeaseStatus::Completed;
+        }
         let Some(terms) = self.grant_of(machine, renewal.lease) else { return LeaseStatus::Lost };
         self.count(LEASE_RENEWED, true);
         let task = self.tasks.open.get_mut(&renewal.lease.number).expect("it has a lease");
-        let expires_ms = terms.timeout_at_ms.min(self.now_ms + terms.lease_ms);
-        task.phase = Phase::Leased(LeaseTerms { expires_ms, ..terms });
+        let expires_ms =
+            terms.expires_ms.max(terms.timeout_at_ms.min(self.now_ms) + terms.lease_ms);
+        let is_renewed_late = terms.timeout_at_ms <= self.now_ms;
+        task.phase = Phase::Leased(LeaseTerms { expires_ms, is_renewed_late, ..terms });
         task.progress = renewal.progress.clone().or(task.progress.take());
-        if task.is_cancelled { LeaseStatus::Cancelled } else { LeaseStatus::Held }
+        if task.is_cancelled || is_renewed_late {
+            LeaseStatus::Cancelled
+        } else {
+            LeaseStatus::Held
+        }
     }
 
     fn held_task(&mut self, machine: &str, lease: Lease) -> Option<Task> {
@@ -52,10 +87,19 @@ impl Model {
     }
 
     pub(super) fn report(&mut self, machine: &str, report: &Report) -> ReportStatus {
+        if self.tasks.receipts.contains(&report.lease) {
+            return ReportStatus::AlreadyCompleted;
+        }
         let Some(mut task) = self.held_task(machine, report.lease) else {
             return ReportStatus::LeaseLost;
         };
+        let is_timeout = task.terms().is_some_and(|terms| terms.timeout_at_ms <= self.now_ms)
+            && matches!(
+                report.action,
+                Action::Fail { permanent: false, .. } | Action::Release { .. }
+            );
         task.effect = task.effect.max(match report.action {
+            _ if is_timeout => Effect::Unknown,
             Action::Complete(_) => Effect::Completed,
             Action::Fail { .. } => Effect::Failed,
             Action::Release { .. } => Effect::NotStarted,
@@ -72,8 +116,14 @@ impl Model {
                 if has_ended { ReportStatus::Completed } else { ReportStatus::Failed }
             }
             Action::Fail { error, permanent, delay_ms } => {
-                let code = &error.code;
-                self.fail(task, Failure { code, is_permanent: *permanent, delay_ms: *delay_ms })
+                let code = if is_timeout { error_code::TIMEOUT } else { &error.code };
+                self.fail(
+                    task,
+                    Failure { is_permanent: *permanent, delay_ms: *delay_ms, ..Failure::new(code) },
+                )
+            }
+            Action::Release { .. } if is_timeout => {
+                self.fail(task, Failure::new(error_code::TIMEOUT))
             }
             Action::Release { delay_ms } => {
                 task.attempt -= 1;
@@ -99,6 +149,7 @@ impl Model {
             return Err(code);
         }
         self.count(TASK_IN_TRANSACTION, true);
+        self.tasks.receipts.insert(lease);
         let instance = &self.instances[&task.instance.key];
         Ok(text::moved(&instance.leaf, instance.revision))
     }
@@ -122,6 +173,7 @@ impl Model {
         {
             self.count(TASK_RETRIED, true);
             let delay_ms = failure.delay_ms.unwrap_or_else(|| self.backoff_ms(&task));
+            task.is_suspect = failure.may_have_killed_worker;
             task.error = Some(failure.code.to_owned());
             self.schedule(task, delay_ms);
             return ReportStatus::Retrying;
@@ -153,9 +205,12 @@ impl Model {
         if task.is_cancelled {
             return self.confirm_cancellation(&task);
         }
-        let is_timeout = terms.expires_ms == terms.timeout_at_ms;
+        let is_timeout = terms.expires_ms >= terms.timeout_at_ms;
         self.count(if is_timeout { ATTEMPT_TIMED_OUT } else { LEASE_EXPIRED }, true);
         let code = if is_timeout { error_code::TIMEOUT } else { error_code::LEASE_EXPIRED };
-        self.fail(task, Failure { code, is_permanent: false, delay_ms: None });
+        self.fail(
+            task,
+            Failure { may_have_killed_worker: !terms.is_renewed_late, ..Failure::new(code) },
+        );
     }
 }

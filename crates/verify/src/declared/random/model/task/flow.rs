@@ -10,10 +10,10 @@ use super::{LeaseTerms, NOTHING_STARVES, Phase, QueueName, Task};
 use crate::declared::random::chart::{Chart, TaskSettings};
 use crate::declared::random::model::Model;
 use crate::declared::random::model::coverage::{
-    HELD_BY_CONCURRENCY, HELD_BY_ORDER, HELD_BY_PAUSE, HELD_BY_RATE, KEYS_TOOK_TURNS,
-    PLACE_YIELDED, PRIORITY_DECIDED,
+    HELD_AS_SUSPECT, HELD_BY_CONCURRENCY, HELD_BY_ORDER, HELD_BY_PAUSE, HELD_BY_RATE,
+    KEYS_TOOK_TURNS, PLACE_YIELDED, PRIORITY_DECIDED,
 };
-use crate::declared::random::observe::Step;
+use crate::declared::random::observe::{Step, WORKERS};
 
 /// The most tasks that a poll may still start, for the queues in which that is limited.
 pub(super) type Allowances = BTreeMap<QueueName, usize>;
@@ -46,6 +46,7 @@ enum Obstacle {
     Order,
     Concurrency,
     Rate,
+    OtherSuspect,
 }
 
 impl Obstacle {
@@ -57,6 +58,7 @@ impl Obstacle {
             Obstacle::Order => "ordered tasks run one after another",
             Obstacle::Concurrency => "tasks keep their concurrency limits",
             Obstacle::Rate => "tasks keep their rate limits",
+            Obstacle::OtherSuspect => "a worker holds one suspect at most",
         }
     }
 }
@@ -96,11 +98,19 @@ impl Model {
             self.tasks.queues.entry(name).or_insert(Queue {
                 settings,
                 overrides: FlowLimits::default(),
-                is_paused: false,
+                is_paused: self.tasks.paused_machines.contains(chart.machine),
                 starts: Vec::new(),
                 last_served: 0,
             });
             self.reconfigure(name).settings = settings;
+        }
+    }
+
+    pub(super) fn pause_machine(&mut self, machine: &'static str, is_paused: bool) {
+        self.tasks.paused_machines.remove(machine);
+        self.tasks.paused_machines.extend(is_paused.then_some(machine));
+        for name in self.queues().filter(|name| name.machine == machine).collect::<Vec<_>>() {
+            self.update_queue(name, Some(is_paused), None);
         }
     }
 
@@ -138,7 +148,7 @@ impl Model {
 
 /// # Starts
 impl Model {
-    fn obstacle(&self, task: &Task) -> Option<Obstacle> {
+    fn obstacle(&self, task: &Task, worker: &str) -> Option<Obstacle> {
         let queue = &self.tasks.queues[&task.queue];
         let FlowLimits { max_running, max_running_per_key, .. } = queue.limits();
         let others = || self.tasks.of_queue(task.queue);
@@ -147,6 +157,8 @@ impl Model {
         };
         let leased = others().filter(|other| other.terms().is_some());
         let leased: Vec<&str> = leased.map(|other| other.key.as_str()).collect();
+        let is_held_suspect =
+            |it: &Task| it.is_suspect && it.terms().is_some() && it.worker == worker;
         if !matches!(task.phase, Phase::Ready { .. }) {
             Some(Obstacle::NotReady)
         } else if queue.is_paused {
@@ -157,14 +169,16 @@ impl Model {
             Some(Obstacle::Concurrency)
         } else if queue.is_throttled(&task.key, self.now_ms, |start| !start.has_lapsed) {
             Some(Obstacle::Rate)
+        } else if task.is_suspect && self.tasks.open.values().any(is_held_suspect) {
+            Some(Obstacle::OtherSuspect)
         } else {
             None
         }
     }
 
     /// Whether nothing can excuse a registry without background work from offering the task.
-    fn is_available(&self, task: &Task) -> bool {
-        self.obstacle(task).is_none()
+    fn is_available(&self, task: &Task, worker: &str) -> bool {
+        self.obstacle(task, worker).is_none()
             && !self.is_cancelled(task.item)
             && !self.tasks.queues[&task.queue].is_throttled(&task.key, self.now_ms, |_| true)
     }
@@ -198,7 +212,7 @@ impl Model {
         }
         let all = queues.iter().flat_map(|name| self.tasks.of_queue(*name));
         let requested = all.filter(|task| request.key.as_ref().is_none_or(|key| *key == task.key));
-        requested.filter(|task| self.is_available(task)).cloned().collect()
+        requested.filter(|task| self.is_available(task, &request.worker)).cloned().collect()
     }
 
     /// Follows the steps of a poll after its reports, and returns the leases that it has granted.
@@ -246,7 +260,7 @@ impl Model {
             self.count(PLACE_YIELDED, !yielded.is_empty());
             self.require(left.is_empty(), NOTHING_STARVES, left);
         }
-        self.count_obstacles(queues);
+        self.count_obstacles(queues, &request.worker);
         leases
     }
 
@@ -260,6 +274,8 @@ impl Model {
             self.count(PRIORITY_DECIDED, true);
             let is_higher = task.priority > rival.priority;
             self.require(is_higher, "higher priorities start first", [task, &rival]);
+        } else if rival.is_suspect != task.is_suspect {
+            self.require(task.is_suspect, "a suspect goes first in its priority", [task, &rival]);
         } else if rival.key != task.key {
             self.count(KEYS_TOOK_TURNS, true);
             let is_first_time = rival.passed_by.insert(task.key.clone());
@@ -273,7 +289,7 @@ impl Model {
     }
 
     fn start(&mut self, mut task: Task, lease: Lease, request: &LeaseRequest) {
-        if let Some(obstacle) = self.obstacle(&task) {
+        if let Some(obstacle) = self.obstacle(&task, &request.worker) {
             self.require(false, obstacle.rule(), &task);
         }
         let now_ms = self.now_ms;
@@ -297,10 +313,13 @@ impl Model {
         }
         let TaskSettings { lease_ms, timeout_ms, .. } = queue.settings;
         task.attempt += 1;
+        task.was_attempted = true;
+        task.worker.clone_from(&request.worker);
         task.phase = Phase::Leased(LeaseTerms {
             lease,
             lease_ms,
-            expires_ms: now_ms + lease_ms.min(timeout_ms),
+            expires_ms: now_ms + lease_ms,
+            is_renewed_late: false,
             timeout_at_ms: now_ms + timeout_ms,
         });
         self.tasks.store(task.clone());
@@ -311,9 +330,11 @@ impl Model {
         }
     }
 
-    fn count_obstacles(&mut self, queues: &[QueueName]) {
+    fn count_obstacles(&mut self, queues: &[QueueName], worker: &str) {
         let tasks = queues.iter().flat_map(|name| self.tasks.of_queue(*name));
-        let obstacles: Vec<Obstacle> = tasks.filter_map(|task| self.obstacle(task)).collect();
+        let obstacles: Vec<Obstacle> =
+            tasks.filter_map(|task| self.obstacle(task, worker)).collect();
+        self.count(HELD_AS_SUSPECT, obstacles.contains(&Obstacle::OtherSuspect));
         self.count(HELD_BY_PAUSE, obstacles.contains(&Obstacle::Paused));
         self.count(HELD_BY_ORDER, obstacles.contains(&Obstacle::Order));
         self.count(HELD_BY_CONCURRENCY, obstacles.contains(&Obstacle::Concurrency));
@@ -326,14 +347,15 @@ impl Model {
         for name in self.queues().collect::<Vec<_>>() {
             if startable.contains(&name) {
                 let obstacles: Option<Vec<Obstacle>> =
-                    self.tasks.of_queue(name).map(|task| self.obstacle(task)).collect();
+                    self.tasks.of_queue(name).map(|task| self.obstacle(task, WORKERS[0])).collect();
                 if let Some(obstacles) = obstacles {
                     // The registry most likely means the task that has passed the most checks.
                     let obstacle = obstacles.into_iter().max().unwrap_or(Obstacle::NotReady);
                     self.require(false, obstacle.rule(), name);
                 }
             } else if !self.has_backlog {
-                let missed = self.tasks.of_queue(name).find(|it| self.is_available(it)).cloned();
+                let missed =
+                    self.tasks.of_queue(name).find(|it| self.is_available(it, WORKERS[0])).cloned();
                 self.require(missed.is_none(), NOTHING_STARVES, missed);
             }
         }

@@ -9,13 +9,14 @@ mod flow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
-use quorate_machine::task::{LeaseRequest, Operation, Report, TaskCommand, TaskReply};
+use quorate_machine::task::{LeaseRequest, Operation, Report, RetryStep, TaskCommand, TaskReply};
 use quorate_machine::{RejectionCode, Reply};
 
 pub(super) use self::attempt::value_of;
 use self::flow::Queue;
-use super::coverage::REPORT_UNPROCESSED;
-use super::invocation::ItemId;
+use super::coverage::MIGRATED_BY_POLL;
+use super::coverage::{REPORT_UNPROCESSED, RETRIED_NOW};
+use super::invocation::{Expressions, ItemId};
 use super::{Address, Model, Outcome, text};
 use crate::declared::random::Key;
 use crate::declared::random::data::Effect;
@@ -29,6 +30,9 @@ pub(super) struct Tasks {
     /// By number, which is the order of creation.
     open: BTreeMap<u64, Task>,
     queues: BTreeMap<QueueName, Queue>,
+    paused_machines: BTreeSet<&'static str>,
+    /// The leases under which transactions have completed their tasks.
+    receipts: BTreeSet<Lease>,
     created: u64,
     /// Counts the tasks that became ready or started, and so orders those events.
     sequence: u64,
@@ -47,13 +51,20 @@ pub(super) struct Task {
     instance: Address,
     item: ItemId,
     state: String,
+    version: u64,
+    expressions: Expressions,
     key: String,
     priority: u64,
     /// `None` if it could not be evaluated.
     input: Option<u64>,
     attempt: u32,
+    /// Whether a worker has ever had it. Neither a release nor a retry resets this.
+    was_attempted: bool,
     phase: Phase,
     is_cancelled: bool,
+    is_suspect: bool,
+    /// The worker of its latest attempt.
+    worker: String,
     effect: Effect,
     /// The code of the last error.
     error: Option<String>,
@@ -76,10 +87,13 @@ struct LeaseTerms {
     lease_ms: u64,
     expires_ms: u64,
     timeout_at_ms: u64,
+    is_renewed_late: bool,
 }
 
 /// What the expressions of a task have yielded.
 pub(super) struct Arguments {
+    pub(super) version: u64,
+    pub(super) expressions: Expressions,
     pub(super) key: String,
     pub(super) priority: u64,
     /// `None` if it could not be evaluated.
@@ -131,27 +145,42 @@ impl Tasks {
         self.open.insert(task.id.number, task);
     }
 
-    pub(super) fn has_input(&self, number: u64) -> bool {
-        self.open[&number].input.is_some()
+    pub(super) fn was_attempted(&self, number: u64) -> bool {
+        self.open[&number].was_attempted
+    }
+
+    pub(super) fn arguments(&self, number: u64) -> Arguments {
+        let Task { version, expressions, key, priority, input, .. } = self.open[&number].clone();
+        Arguments { version, expressions, key, priority, input }
+    }
+
+    pub(super) fn set_arguments(&mut self, number: u64, arguments: Arguments) {
+        let Arguments { version, expressions, key, priority, input } = arguments;
+        let mut task = self.open[&number].clone();
+        if task.key != key && task.status() == TaskStatus::Ready {
+            task.phase = self.ready();
+        }
+        if task.key != key || task.priority != priority {
+            task.passed_by.clear();
+        }
+        self.store(Task { version, expressions, key, priority, input, ..task });
     }
 
     pub(super) fn remove(&mut self, number: u64) {
         self.open.remove(&number);
     }
 
-    /// A task that is an incident stays in its queue.
+    /// A task that is an incident stays in its queue. A retry that cannot start it leaves it the error of
+    /// its last attempt.
     pub(super) fn mark_failed(&mut self, number: u64, code: &str) {
-        self.store(Task {
-            phase: Phase::Failed,
-            error: Some(code.to_owned()),
-            ..self.open[&number].clone()
-        });
+        let task = self.open[&number].clone();
+        if !matches!(task.phase, Phase::Failed) {
+            self.store(Task { phase: Phase::Failed, error: Some(code.to_owned()), ..task });
+        }
     }
 
-    pub(super) fn move_to_state(&mut self, run: u64, state: &str) {
-        for task in self.open.values_mut().filter(|task| task.item.run == run) {
-            state.clone_into(&mut task.state);
-        }
+    pub(super) fn move_to_state(&mut self, number: u64, state: &str) {
+        self.store(Task { state: state.to_owned(), ..self.open[&number].clone() });
     }
 
     fn find_queue(&self, machine: &str, task: &str) -> Result<QueueName, RejectionCode> {
@@ -172,8 +201,10 @@ impl Model {
             id: task.id,
             instance: task.instance.key,
             task: task.queue.task.to_owned(),
+            version: task.version,
             state: task.state.clone(),
             status: task.status(),
+            is_suspect: task.is_suspect,
             key: task.key.clone(),
             priority: task.priority,
             attempt: task.attempt,
@@ -188,6 +219,32 @@ impl Model {
 
     pub(in crate::declared::random) fn queues(&self) -> impl Iterator<Item = QueueName> {
         self.tasks.queues.keys().copied()
+    }
+
+    /// Whether a task of a version up to `version` is an incident, or is a later item of its run and has
+    /// yet to start. A migration has more to do for those.
+    pub(in crate::declared::random) fn has_idle_tasks(&self, machine: &str, version: u64) -> bool {
+        let mut old = self.tasks.open.values().filter(|it| {
+            it.queue.machine == machine
+                && self.instance_at(it.instance).is_some_and(|it| it.chart.version <= version)
+        });
+        old.any(|it| {
+            if it.was_attempted { it.status() == TaskStatus::Failed } else { it.item.index > 0 }
+        })
+    }
+
+    /// Whether a task has yet to follow a migration.
+    pub(in crate::declared::random) fn has_unmigrated_tasks(&self, machine: &str) -> bool {
+        self.tasks.open.values().any(|it| it.queue.machine == machine && self.must_migrate(it.item))
+    }
+
+    /// Whether the retry of an incident would change the input of its task.
+    pub(in crate::declared::random) fn has_corrected_input(&self, machine: &str) -> bool {
+        self.tasks.open.values().any(|it| {
+            it.queue.machine == machine
+                && it.status() == TaskStatus::Failed
+                && self.gets_new_input(it.item, true)
+        })
     }
 
     /// When the next delay or lease ends.
@@ -212,10 +269,52 @@ impl Model {
                 self.update_queue(name, *paused, *overrides);
                 Ok(text::UPDATED.to_owned())
             }
+            Operation::Pause(is_paused) => {
+                self.pause_machine(machine, *is_paused);
+                Ok(text::UPDATED.to_owned())
+            }
+            Operation::Retry { task, ids, .. } => {
+                let only =
+                    task.as_ref().map(|task| self.tasks.find_queue(machine, task)).transpose()?;
+                let is_selected = |it: &Task| {
+                    it.queue.machine == machine && only.is_none_or(|only| only == it.queue)
+                };
+                Ok(format!("{:?}", self.retry_now(is_selected, ids.as_deref(), reply)))
+            }
             Operation::Complete { .. } | Operation::Identify => {
                 unreachable!("clients do not send {command:?} by itself")
             }
         }
+    }
+
+    fn retry_now(
+        &mut self,
+        is_selected: impl Fn(&Task) -> bool,
+        ids: Option<&[TaskId]>,
+        reply: &Reply,
+    ) -> RetryStep {
+        let mut step = RetryStep::default();
+        if let Reply::Task(TaskReply::Retried(found)) = reply {
+            step.cursor = found.cursor.filter(|_| ids.is_none() && self.has_small_steps());
+        }
+        let all = self.tasks.open.range(..step.cursor.unwrap_or(u64::MAX));
+        let all: Vec<TaskId> = all.map(|(_, task)| task.id).collect();
+        for (index, id) in ids.unwrap_or(&all).iter().enumerate() {
+            let task = self.tasks.open.get(&id.number).filter(|it| it.id == *id && is_selected(it));
+            let status = task.map(Task::status);
+            let waits = |it: &&Task| {
+                status == Some(TaskStatus::Scheduled)
+                    || (status == Some(TaskStatus::Ready) && it.is_suspect)
+            };
+            if let Some(task) = task.filter(waits).cloned() {
+                self.schedule(Task { is_suspect: false, passed_by: BTreeSet::new(), ..task }, 0);
+                step.retried += 1;
+            } else if ids.is_some() {
+                step.skipped.push((index, status));
+            }
+        }
+        self.count(RETRIED_NOW, step.retried > 0);
+        step
     }
 
     fn poll(
@@ -226,8 +325,11 @@ impl Model {
         reply: &Reply,
     ) -> Outcome {
         let names = request.iter().flat_map(|request| &request.tasks);
-        let queues = names.map(|task| self.tasks.find_queue(machine, task));
-        let queues = queues.collect::<Result<Vec<_>, _>>()?;
+        let queues: Vec<_> =
+            names.filter_map(|task| self.tasks.find_queue(machine, task).ok()).collect();
+        if request.is_some() && queues.is_empty() {
+            return Err(RejectionCode::TaskNotFound);
+        }
         let must_yield = !reports.is_empty() && request.is_some_and(|it| it.key.is_some());
         let allowances = self.allowances(if must_yield { &queues } else { &[] });
 
@@ -257,7 +359,7 @@ impl Model {
         state: &str,
         arguments: Arguments,
     ) -> TaskId {
-        let Arguments { key, priority, input } = arguments;
+        let Arguments { version, expressions, key, priority, input } = arguments;
         self.tasks.created += 1;
         let id = TaskId { number: self.tasks.created, epoch: self.epoch };
         let task = Task {
@@ -266,12 +368,17 @@ impl Model {
             instance,
             item,
             state: state.to_owned(),
+            version,
+            expressions,
             key,
             priority,
             input,
             attempt: 0,
+            was_attempted: false,
             phase: self.tasks.ready(),
             is_cancelled: false,
+            is_suspect: false,
+            worker: String::new(),
             effect: Effect::NotStarted,
             error: None,
             progress: None,
@@ -281,14 +388,10 @@ impl Model {
         id
     }
 
-    /// Gives a failed task a fresh set of attempts, and the `arguments` if it has none.
-    pub(super) fn retry_task(&mut self, number: u64, arguments: Arguments) {
-        let mut task = self.tasks.open[&number].clone();
-        if task.input.is_none() {
-            let Arguments { key, priority, input } = arguments;
-            task = Task { key, priority, input, ..task };
-        }
-        self.schedule(Task { attempt: 0, ..task }, 0);
+    /// Gives a failed task a fresh set of attempts.
+    pub(super) fn retry_task(&mut self, number: u64) {
+        let task = self.tasks.open[&number].clone();
+        self.schedule(Task { attempt: 0, is_suspect: false, ..task }, 0);
     }
 
     /// A task that a worker holds ends with that attempt, unless its instance is purged.
@@ -312,13 +415,16 @@ impl Model {
         !numbers.is_empty()
     }
 
-    /// Fires the overdue timers of a task's instance, cancels the task if its run is cancelled, and
+    /// Fires the overdue timers of a task's instance, cancels or migrates the task with its run, and
     /// returns the task as it is then.
     pub(super) fn current_task(&mut self, number: u64) -> Option<Task> {
         self.fire_timers(self.tasks.open.get(&number)?.instance.key);
         let item = self.tasks.open.get(&number)?.item;
         if self.is_cancelled(item) {
             self.cancel_item(item);
+        } else if self.must_migrate(item) && !self.tasks.was_attempted(number) {
+            self.count(MIGRATED_BY_POLL, true);
+            self.migrate_item(item);
         }
         self.tasks.open.get(&number).cloned()
     }

@@ -1,0 +1,46 @@
+//! Remembers the leases under which transactions have completed their tasks (ADR 102).
+//!
+//! Such a task is gone while its handler still runs, just as after a purge or a restore. The receipt
+//! lets a renewal or a report tell the worker which of the two has happened.
+//!
+//! The receipts are a direct-mapped cache, so they need no timer and no cleanup. If one has been
+//! overwritten, its lease counts as lost. That signals a handler in vain, but repeats no work.
+
+use quorate_api::task::Lease;
+
+use super::{TaskReader, TaskWriter};
+use crate::cost::{INDEX_ENTRY_COST, LOOKUP_COST};
+use crate::storage::audit::Audit;
+use crate::storage::key::{Key, kind};
+use crate::storage::record::{decode, to_slice};
+
+/// A receipt must last until the next renewal. By default that comes within 10 s, so this suffices
+/// for about 25,000 tasks a second.
+const SLOTS: u64 = 1 << 18;
+
+fn slot_of(lease: Lease) -> Key {
+    Key::new(kind::RECEIPT).short_number(lease.number % SLOTS)
+}
+
+impl TaskWriter<'_> {
+    pub(crate) fn write_receipt(&mut self, lease: Lease) {
+        self.meter.charge(INDEX_ENTRY_COST);
+        self.storage.put(slot_of(lease), to_slice(&lease));
+    }
+}
+
+impl TaskReader<'_> {
+    pub(crate) fn has_receipt(&self, lease: Lease) -> bool {
+        self.meter.charge(LOOKUP_COST);
+        self.storage.get(&slot_of(lease)).is_some_and(|record| decode::<Lease>(&record) == lease)
+    }
+
+    pub(super) fn audit_receipts(&self, audit: &mut Audit) {
+        for (_, record) in self.storage.scan(&Key::new(kind::RECEIPT)) {
+            let lease: Lease = decode(&record);
+            audit.expect_key(slot_of(lease));
+            let has_ended = self.read_task(lease.number).is_none();
+            audit.require("the task of a receipt has ended", has_ended, &lease);
+        }
+    }
+}

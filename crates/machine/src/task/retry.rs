@@ -1,0 +1,79 @@
+//! Ends the wait of a retry, because an operator wants it to run now.
+
+use quorate_api::task::TaskId;
+
+use super::keys::QueueId;
+use super::record::{Phase, Task};
+use super::reply::RetryStep;
+use super::{TaskWriter, keys};
+use crate::cost::SEEK_COST;
+use crate::storage::key::last_number;
+
+impl Task {
+    /// Whether it waits for a delay, or for a worker that holds no other suspect.
+    pub(super) fn awaits_retry(&self) -> bool {
+        match self.phase {
+            Phase::Scheduled { .. } => true,
+            Phase::Ready { .. } => self.is_suspect,
+            Phase::Running(_) | Phase::Failed { .. } | Phase::Cancelling(_) => false,
+        }
+    }
+}
+
+impl TaskWriter<'_> {
+    /// Retries the tasks with these ids, if they are in the `only` queue or there is none.
+    pub(crate) fn retry_listed(
+        &mut self,
+        machine: &str,
+        only: Option<QueueId>,
+        ids: &[TaskId],
+    ) -> RetryStep {
+        let mut step = RetryStep::default();
+        for (index, id) in ids.iter().enumerate() {
+            let task = self.read().task_of(machine, id.number);
+            match task.filter(|it| it.id() == *id && only.is_none_or(|only| only == it.queue)) {
+                Some(task) if task.awaits_retry() => {
+                    self.end_wait(&task);
+                    step.retried += 1;
+                }
+                other => step.skipped.push((index, other.map(|task| task.status()))),
+            }
+        }
+        step
+    }
+
+    /// Does one step of retrying all tasks that wait, from the number `from`. Going by number
+    /// visits each task once, even if it fails again between two steps.
+    pub(crate) fn retry_all(
+        &mut self,
+        machine: &str,
+        only: Option<QueueId>,
+        from: u64,
+    ) -> RetryStep {
+        let max_tasks = self.storage.limits.max_tasks_per_step;
+        let prefix = keys::retries(machine);
+        let entries = self.storage.scan_from(&prefix, &prefix.clone().number(from));
+        let numbers: Vec<u64> =
+            entries.take(max_tasks + 1).map(|(entry, _)| last_number(&entry)).collect();
+        self.meter.charge(SEEK_COST + numbers.len());
+
+        let mut step = RetryStep::default();
+        for (index, number) in numbers.into_iter().enumerate() {
+            if index == max_tasks || (index > 0 && self.meter.is_exhausted()) {
+                step.cursor = Some(number);
+                break;
+            }
+            let task = self.read().task_of(machine, number);
+            if let Some(task) = task.filter(|it| only.is_none_or(|only| only == it.queue)) {
+                self.end_wait(&task);
+                step.retried += 1;
+            }
+        }
+        step
+    }
+
+    fn end_wait(&mut self, old: &Task) {
+        let new = Task { phase: self.tasks.ready_in(0), is_suspect: false, ..old.clone() };
+        self.write_task(Some(old), Some(&new));
+    }
+}

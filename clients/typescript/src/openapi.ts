@@ -4811,7 +4811,7 @@ export interface components {
          * @description Whether a worker still has a task.
          * @enum {string}
          */
-        LeaseStatus: "held" | "cancelled" | "lost";
+        LeaseStatus: "held" | "cancelled" | "lost" | "completed";
         /** @description An attempt at a task, which the worker must now run. */
         LeasedTask: {
             /**
@@ -6658,7 +6658,7 @@ export interface components {
          * @description The effect of a report.
          * @enum {string}
          */
-        ReportStatus: "completed" | "retrying" | "released" | "handled" | "failed" | "cancelled" | "lease_lost" | "unprocessed";
+        ReportStatus: "completed" | "retrying" | "released" | "handled" | "failed" | "cancelled" | "lease_lost" | "unprocessed" | "already_completed";
         /** @description The body of `POST /v1/machines/{machine}/tasks/report`. */
         ReportTasks: {
             /** @description The outcomes of up to 1,000 tasks. */

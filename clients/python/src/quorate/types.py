@@ -950,7 +950,7 @@ ItemStatus: TypeAlias = Literal[
 What has become of an item of an invocation.
 """
 Lease: TypeAlias = str
-LeaseStatus: TypeAlias = Literal["held", "cancelled", "lost"]
+LeaseStatus: TypeAlias = Literal["held", "cancelled", "lost", "completed"]
 """
 Whether a worker still has a task.
 """
@@ -1927,6 +1927,7 @@ ReportStatus: TypeAlias = Literal[
     "cancelled",
     "lease_lost",
     "unprocessed",
+    "already_completed",
 ]
 """
 The effect of a report.

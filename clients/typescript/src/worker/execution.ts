@@ -39,14 +39,6 @@ export class Execution {
     this.timeoutAt = performance.now() + leased.timeout_ms;
   }
 
-  /**
-   * Whether a lease that the cluster no longer knows has ended before it could run out. Then the
-   * handler has used it, as in a transaction.
-   */
-  get hasEndedEarly(): boolean {
-    return (this.endedAt ?? performance.now()) < this.heldUntil;
-  }
-
   /** It is created on demand, because a signal costs more than all the rest of a task. */
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();

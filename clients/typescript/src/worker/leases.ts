@@ -151,9 +151,9 @@ export class Leases {
     });
   }
 
-  #onEnd(execution: Execution): void {
+  #onLost(execution: Execution): void {
     execution.endedAt ??= performance.now();
-    if (!execution.hasEndedEarly) execution.cancel("the lease has ended");
+    execution.cancel("the lease has ended");
   }
 
   /** Renews all leases, unless a renewal is under way. Never rejects. */
@@ -186,7 +186,11 @@ export class Leases {
         const lease = leases[index];
         if (execution.unsentProgress === progress) execution.unsentProgress = undefined;
         if (!lease || lease.status === "lost") {
-          this.#onEnd(execution);
+          this.#onLost(execution);
+          continue;
+        }
+        if (lease.status === "completed") {
+          execution.endedAt = performance.now();
           continue;
         }
         execution.heldUntil = request.sentAt + lease.expires_in_ms;
@@ -198,10 +202,7 @@ export class Leases {
       const withProgress = renewals.filter(({ progress }) => progress !== undefined);
       if (!isRefusedBody(error) || withProgress.length === 0) {
         // The cluster will never renew these leases.
-        for (const { execution } of renewals) {
-          execution.heldUntil = 0;
-          this.#onEnd(execution);
-        }
+        for (const { execution } of renewals) this.#onLost(execution);
         if (!hasCode(error, "machine_not_found")) this.#holder.fail(error);
         return;
       }

@@ -204,7 +204,7 @@ export class MachineRun {
         new Error(`the task has failed, and waits for an operator${reason}`),
         execution,
       );
-    } else if (result.result === "lease_lost" && !execution.hasEndedEarly) {
+    } else if (result.result === "lease_lost") {
       this.#owner.warn(new Error("the outcome came after the lease had ended"), execution);
     }
   }

@@ -63,11 +63,13 @@ export function invalidOutput(execution: Execution, reason: string): Report {
 /** The report for a handler that has thrown `thrown`. */
 export function failure(execution: Execution, thrown: unknown): Report {
   const own = thrown instanceof TaskError ? thrown : undefined;
+  const code = own?.code || classOf(thrown) || "error";
   return new Report(execution, {
     lease: execution.task.lease,
     action: "fail",
     error: {
-      code: clip(own?.code || classOf(thrown) || "error"),
+      // The code `output_invalid` would tell the cluster that the work is done.
+      code: code === "output_invalid" ? "handler_output_invalid" : clip(code),
       message: clip(messageOf(thrown)),
       stack: clip(stackOf(thrown)) || null,
     },

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use super::attempt::{Outcome, attempt};
 use super::exchange::{Answered, Exchange, POLL_WAIT, is_unknown_machine, is_unknown_task};
-use super::leases::{HeldLease, LeaseEnd};
+use super::leases::HeldLease;
 use super::{MachineRun, TaskError, WorkerError};
 use crate::{ClientError, ErrorKind, MAX_BATCH_BYTES};
 
@@ -276,7 +276,7 @@ impl<'a> MachineState<'a> {
     fn on_result(&self, outcome: Outcome, result: ReportResult) {
         let Outcome { held, report, .. } = outcome;
         self.run.leases.remove(held.lease);
-        if result.result == ReportStatus::LeaseLost && held.cause_of_end() == LeaseEnd::Lost {
+        if result.result == ReportStatus::LeaseLost {
             return self.warn_of_loss(&held);
         }
         let error = match report {
@@ -285,7 +285,7 @@ impl<'a> MachineState<'a> {
             // The output could not be sent, but the task declares none or is already complete.
             _ if result.result == ReportStatus::Completed => None,
             Report::Fail { error, .. }
-                if result.result == ReportStatus::LeaseLost
+                if result.result == ReportStatus::AlreadyCompleted
                     && error.code == task::error_code::OUTPUT_INVALID =>
             {
                 None

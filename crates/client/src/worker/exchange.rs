@@ -111,7 +111,7 @@ pub(super) fn is_unknown_task(error: &ClientError) -> bool {
 }
 
 /// Whether the same request may succeed later.
-fn is_temporary(error: &ClientError) -> bool {
+pub(super) fn is_temporary(error: &ClientError) -> bool {
     match error {
         ClientError::NotAccepted { .. }
         | ClientError::Unknown { .. }

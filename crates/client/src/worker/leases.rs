@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::exchange::is_unknown_machine;
+use super::exchange::{is_temporary, is_unknown_machine};
 use super::{MachineRun, WorkerError, back_off, json_bytes};
 use crate::http::lock;
 use crate::{ClientError, ErrorKind, MAX_BATCH_BYTES};
@@ -50,7 +50,7 @@ impl Leases {
         // The response may have been on its way for long, as when this process was paused. The
         // renewal is then due at once, and the handler does not start before its result.
         let renew_at = sent + length.min(left) / 3;
-        let validity = Validity { fresh_until: renew_at, held_until: sent + left, end: None };
+        let validity = Validity { fresh_until: renew_at, has_ended: false };
         let held = Arc::new(HeldLease {
             lease: task.lease,
             length,
@@ -109,17 +109,7 @@ pub(super) struct HeldLease {
 struct Validity {
     /// Until then, a handler may start without a renewal.
     fresh_until: Instant,
-    /// Until then, the lease certainly has not run out.
-    held_until: Instant,
-    end: Option<LeaseEnd>,
-}
-
-/// Why the cluster no longer knows a lease.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum LeaseEnd {
-    /// It has ended before it could run out, so the handler has used it, as in a transaction.
-    Used,
-    Lost,
+    has_ended: bool,
 }
 
 impl Validity {
@@ -141,11 +131,11 @@ impl HeldLease {
     /// Takes the result of a renewal that was first sent at `sent_at`.
     fn on_renewal(&self, sent: &Renewal, sent_at: Instant, result: &RenewalResult) {
         lock(&self.unsent_progress).take_if(|newest| sent.progress.as_ref() == Some(newest));
-        if result.status == LeaseStatus::Lost {
-            return self.end(self.cause_of_end());
-        }
-        if result.status != LeaseStatus::Held {
-            self.cancellation.cancel();
+        match result.status {
+            LeaseStatus::Held => {}
+            LeaseStatus::Cancelled => self.cancellation.cancel(),
+            LeaseStatus::Lost => return self.lose(),
+            LeaseStatus::Completed => return self.end(),
         }
         let now = Instant::now();
         let left = Duration::from_millis(result.expires_in_ms);
@@ -154,34 +144,30 @@ impl HeldLease {
         let renew_at = sent_at + self.length / 3;
         let held_until = sent_at + left;
         let fresh_until = held_until.min(now + self.length / 3);
-        self.validity.send_replace(Validity { fresh_until, held_until, end: None });
+        self.validity.send_replace(Validity { fresh_until, has_ended: false });
         self.next_renewal.ring_by(renew_at);
     }
 
-    /// Why the lease has ended, given that the cluster has just said so.
-    pub(super) fn cause_of_end(&self) -> LeaseEnd {
-        let Validity { held_until, end, .. } = *self.validity.borrow();
-        end.unwrap_or(if Instant::now() < held_until { LeaseEnd::Used } else { LeaseEnd::Lost })
+    fn end(&self) {
+        self.validity.send_modify(|validity| validity.has_ended = true);
     }
 
-    fn end(&self, cause: LeaseEnd) {
-        self.validity.send_modify(|validity| validity.end = Some(cause));
-        if cause == LeaseEnd::Lost {
-            self.cancellation.cancel();
-        }
+    fn lose(&self) {
+        self.end();
+        self.cancellation.cancel();
     }
 
     /// Waits for a recent response about the lease, and returns whether it holds.
     pub(super) async fn confirmed(&self) -> bool {
         let mut validity = self.validity.subscribe();
-        let settled = validity.wait_for(|it| it.is_fresh() || it.end.is_some()).await;
-        settled.is_ok_and(|it| it.end.is_none())
+        let settled = validity.wait_for(|it| it.is_fresh() || it.has_ended).await;
+        settled.is_ok_and(|it| !it.has_ended)
     }
 
     /// Waits until the cluster has said that the lease has ended.
     pub(super) async fn ended(&self) {
         // This cannot fail, because `self` has the sender.
-        let _ = self.validity.subscribe().wait_for(|it| it.end.is_some()).await;
+        let _ = self.validity.subscribe().wait_for(|it| it.has_ended).await;
     }
 }
 
@@ -253,7 +239,7 @@ impl MachineRun {
     /// Renews all leases, in as few requests as their progress allows.
     async fn renew_all(&self) -> Result<(), ClientError> {
         let mut leases: Vec<_> = lock(&self.leases.table).held.values().cloned().collect();
-        leases.retain(|held| held.validity.borrow().end.is_none());
+        leases.retain(|held| !held.validity.borrow().has_ended);
         let mut rest = leases.as_slice();
         while !rest.is_empty() {
             let renewals = first_renewals(rest);
@@ -261,8 +247,12 @@ impl MachineRun {
             rest = later;
             let sent_at = Instant::now();
             let results = match self.renew(&renewals).await {
-                Err(error) if is_unknown_machine(&error) => {
-                    batch.iter().for_each(|held| held.end(LeaseEnd::Lost));
+                // The cluster will never renew these leases, as after the revocation of a token.
+                Err(error) if !is_temporary(&error) => {
+                    batch.iter().for_each(|held| held.lose());
+                    if !is_unknown_machine(&error) {
+                        self.worker.warn(WorkerError::Request(error));
+                    }
                     continue;
                 }
                 results => results?,
@@ -354,11 +344,7 @@ mod tests {
                 id: TaskId { number: 1, epoch: 1 },
                 instance: "a".to_owned(),
                 cancellation: CancellationToken::new(),
-                validity: watch::Sender::new(Validity {
-                    fresh_until: sent_at,
-                    held_until: sent_at,
-                    end: None,
-                }),
+                validity: watch::Sender::new(Validity { fresh_until: sent_at, has_ended: false }),
                 unsent_progress: Mutex::new(None),
                 next_renewal: Alarm::default(),
             };

@@ -131,13 +131,13 @@ impl TaskError {
     /// sees the code and the message.
     #[track_caller]
     pub fn new(code: impl Into<String>, message: impl Display) -> TaskError {
-        TaskError::failure(code, message, false).stack(caller_stack())
+        TaskError::failure(handler_code(code.into()), message, false).stack(caller_stack())
     }
 
     /// Fails the attempt, and makes it the last one.
     #[track_caller]
     pub fn permanent(code: impl Into<String>, message: impl Display) -> TaskError {
-        TaskError::failure(code, message, true).stack(caller_stack())
+        TaskError::failure(handler_code(code.into()), message, true).stack(caller_stack())
     }
 
     /// Gives the task back without using up an attempt. It is ready again after `delay`.
@@ -164,8 +164,9 @@ impl TaskError {
         TaskError::failure(code, message, false)
     }
 
-    /// The handler has succeeded, but its output cannot reach the cluster.
-    pub(super) fn output_invalid(reason: impl Display) -> TaskError {
+    /// The handler has succeeded, but its output cannot reach the cluster. The task is not retried: it
+    /// becomes an incident, or completes if it declares no output.
+    pub fn output_invalid(reason: impl Display) -> TaskError {
         let message = format!("cannot send the output: {reason}");
         TaskError::failure(error_code::OUTPUT_INVALID, message, true)
     }
@@ -199,6 +200,11 @@ impl TaskError {
             Kind::Release => Report::Release { lease, delay_ms },
         }
     }
+}
+
+/// The code `output_invalid` tells the cluster that the work is done, so a failure must not have it.
+fn handler_code(code: String) -> String {
+    if code == error_code::OUTPUT_INVALID { format!("handler_{code}") } else { code }
 }
 
 #[track_caller]

@@ -40,6 +40,8 @@ pub(crate) mod kind {
     pub(crate) const SIGNATURE: u8 = 34;
     pub(crate) const PARKED: u8 = 36;
     pub(crate) const TIME_ZONES: u8 = 40;
+    /// Apart from the kinds of tasks, because it outlasts them.
+    pub(crate) const RECEIPT: u8 = 44;
 
     /// The first of 16 kinds that belong to tasks.
     pub(crate) const TASKS: u8 = 48;

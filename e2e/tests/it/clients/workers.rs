@@ -12,13 +12,16 @@ use serde_json::{Value, json};
 use super::harness::driver::each;
 use super::harness::proxy;
 use super::harness::queue::{LONG_LEASE, Queue};
-use super::harness::server::{Server, stay_silent};
+use super::harness::server::{Server, respond, stay_silent};
 
 for_all_clients!(
     errors_progress_and_releases_reach_the_server,
     no_return_value_makes_a_handler_run_again,
     a_return_value_is_ignored_if_no_output_is_declared,
     a_task_that_its_handler_has_completed_is_no_lost_lease,
+    a_purge_is_a_lost_lease,
+    a_refused_renewal_is_a_lost_lease,
+    no_error_code_turns_a_failure_into_a_success,
     a_mistake_that_retries_cannot_fix_ends_the_worker,
     a_worker_waits_for_machines_and_tasks_that_do_not_exist,
     machines_share_the_slots_of_a_worker,
@@ -197,6 +200,59 @@ fn a_task_that_its_handler_has_completed_is_no_lost_lease(clients: &[&'static st
         queue.stop_at(worker, 3, "Done");
         assert_eq!(queue.client.events("cancelled"), [""; 0]);
         assert_eq!(queue.client.warnings(), [""; 0]);
+    });
+}
+
+fn a_purge_is_a_lost_lease(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let _renewals = FrequentRenewals::connect(queue, node);
+        queue.create_scripted("0", &json!([[{ "do": "hold" }]]));
+        let worker = queue.work(&json!({}));
+        queue.client.wait_event("started", "0");
+        let path =
+            format!("/v1/machines/{}/instances/0?purge=true&force=true&reason=test", queue.machine);
+        let response = http::request(node, "DELETE", &path, &[], "").unwrap();
+        assert_eq!(http::status(&response), Some(200), "{response}");
+        queue.client.wait_event("cancelled", "0");
+        queue.stop(worker);
+        assert_ne!(queue.client.warnings(), [""; 0]);
+    });
+}
+
+/// The only slot is in use, so no poll tells the worker that it has lost its role.
+fn a_refused_renewal_is_a_lost_lease(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, node| {
+        let node = node.to_owned();
+        let is_revoked = AtomicBool::new(false);
+        let proxy = Server::start(move |request, stream| {
+            is_revoked.fetch_or(request.path().ends_with("/renew"), Ordering::SeqCst);
+            if !is_revoked.load(Ordering::SeqCst) {
+                return proxy::pass(&node, request, stream);
+            }
+            let problem =
+                json!({ "code": "forbidden", "detail": "revoked", "hint": "h", "applied": "no" });
+            respond(stream, 403, "content-type: application/problem+json\r\n", &problem.to_string())
+        });
+        queue.client.connect(json!({ "endpoints": proxy.address }));
+        let script =
+            json!([[{ "do": "progress", "value": 1 }, { "do": "hold" }, { "do": "raise" }]]);
+        queue.create_scripted("0", &script);
+        let worker = queue.work(&json!({}));
+        queue.client.wait_event("cancelled", "0");
+        assert_eq!(queue.client.finish(worker).unwrap_err()["code"], "forbidden");
+    });
+}
+
+fn no_error_code_turns_a_failure_into_a_success(clients: &[&'static str]) {
+    with_queues(clients, LONG_LEASE, |queue, _| {
+        queue.replace_task("send");
+        queue.create_scripted(
+            "0",
+            &json!([[{ "do": "fail_permanently", "code": "output_invalid" }]]),
+        );
+        let worker = queue.work(&json!({ "tasks": ["send"] }));
+        assert_eq!(queue.wait_status("0", "failed")["error"]["code"], "handler_output_invalid");
+        queue.stop(worker);
     });
 }
 

@@ -46,14 +46,12 @@ class Execution:
         )
         self.lease_seconds = leased["lease_ms"] / 1000
         left = leased["expires_in_ms"] / 1000
-        #: Until then, the lease certainly holds. Only the cluster can say that it has ended,
-        #: because it grants all leases their time again after an outage.
-        self.held_until = response.sent + left
         #: A handler that has not started by then is released, because its lease is in doubt.
         self.start_by = response.time + left
         self.renewal_due = response.sent + min(self.lease_seconds, left) / 3
         self.timeout_at = monotonic() + leased["timeout_ms"] / 1000
-        #: When the cluster said that the lease had ended.
+        #: When the cluster said that the lease had ended. The local clock cannot tell, because all
+        #: leases get their time again after an outage.
         self.ended = math.inf
         #: When the handler was interrupted.
         self.interrupted = math.inf
@@ -62,10 +60,6 @@ class Execution:
 
     def is_held(self) -> bool:
         return self.ended == math.inf
-
-    def has_ended_early(self) -> bool:
-        """Whether the lease has ended before it could run out, as by the handler's transaction."""
-        return self.ended < self.held_until
 
     def is_hanging(self, now: float) -> bool:
         """Whether the handler has had a whole lease length to follow the loss of its task."""

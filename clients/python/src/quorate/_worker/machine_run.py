@@ -160,9 +160,7 @@ class MachineRun:
                     reason = f": {result['error']['message']}" if "error" in result else ""
                     self._warn(execution, f"the task waits for an operator{reason}")
                 elif result["result"] == "lease_lost":
-                    execution.ended = min(execution.ended, monotonic())
-                    if not execution.has_ended_early():
-                        self._warn(execution, "the outcome came after the lease had ended")
+                    self._warn(execution, "the outcome came after the lease had ended")
             if slots:
                 self._on_polled(slots, response)
 
@@ -252,9 +250,9 @@ class MachineRun:
         execution.task.cancellation.set()
         self._shared.runner.interrupt(execution)
 
-    def _on_lease_end(self, execution: Execution) -> None:
+    def _on_lease_lost(self, execution: Execution) -> None:
         execution.ended = min(execution.ended, monotonic())
-        if execution in self._running and not execution.has_ended_early():
+        if execution in self._running:
             self._warn(execution, "the lease has ended")
             self._interrupt(execution)
 
@@ -275,10 +273,12 @@ class MachineRun:
         def on_response(response: Response) -> None:
             for execution, result in zip(batch, response.body["leases"], strict=True):
                 if result["status"] == "lost":
-                    self._on_lease_end(execution)
+                    self._on_lease_lost(execution)
                     continue
-                execution.held_until = response.sent + result["expires_in_ms"] / 1000
-                execution.start_by = execution.held_until
+                if result["status"] == "completed":
+                    execution.ended = monotonic()
+                    continue
+                execution.start_by = response.sent + result["expires_in_ms"] / 1000
                 execution.renewal_due = now + execution.lease_seconds / 3
                 execution.saved_progress = progress[execution] or execution.saved_progress
                 if error := result.get("error"):
@@ -288,8 +288,7 @@ class MachineRun:
 
         def on_failure() -> None:
             for execution in batch:
-                execution.held_until = -math.inf
-                self._on_lease_end(execution)
+                self._on_lease_lost(execution)
 
         self._last_renewal = now
         call = partial(self._calls.renew, [it.task.lease for it in batch], renewals[: len(batch)])

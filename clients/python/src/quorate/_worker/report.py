@@ -52,10 +52,12 @@ def of_exception(lease: str, error: BaseException) -> Report:
     details = {"code": type(error).__name__, "message": message(error), "stack": _clean(stack)}
     if not isinstance(error, TaskError):
         return _report(lease, "fail", error=details)
+    # The code `output_invalid` would tell the cluster that the work is done.
+    code = "handler_output_invalid" if error.code == "output_invalid" else error.code
     return _report(
         lease,
         "fail",
-        error=details | {"code": _clean(error.code)},
+        error=details | {"code": _clean(code)},
         permanent=isinstance(error, PermanentError),
         delay_ms=_milliseconds(error.delay),
     )

@@ -187,7 +187,7 @@ impl Handler {
             return Err(failure(&finished, &printed.unwrap_or_default()));
         }
         // If the task declares no output, the cluster completes it despite this error.
-        printed.map_err(|reason| TaskError::permanent(error_code::OUTPUT_INVALID, reason).stack(""))
+        printed.map_err(TaskError::output_invalid)
     }
 
     fn command(&self, task: &Task) -> Command {

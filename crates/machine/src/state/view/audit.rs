@@ -86,6 +86,7 @@ impl View {
     /// If the store fails.
     pub fn data_keys(&self) -> Vec<Vec<u8>> {
         let keys = self.db.storage.all_keys().map(|key| key.to_vec());
-        keys.filter(|key| !matches!(key[0], kind::METADATA | kind::TIME_ZONES)).collect()
+        keys.filter(|key| !matches!(key[0], kind::METADATA | kind::TIME_ZONES | kind::RECEIPT))
+            .collect()
     }
 }

@@ -154,8 +154,11 @@ fn a_transaction_completes_the_second_attempt_of_an_item() {
         let operation = Operation::Complete { lease: task.lease, output: None.into() };
         Command::Task(TaskCommand { machine: "mailing".into(), cluster: 0, operation })
     };
-    let steps = machines.poll("mailing/send").iter().map(complete).collect();
-    machines.apply(&Command::Transact(steps));
+    // They are suspects now, so a worker gets one at a time.
+    for _ in 0..3 {
+        let steps = machines.poll("mailing/send").iter().map(complete).collect();
+        machines.apply(&Command::Transact(steps));
+    }
     assert_eq!(machines.state("mailing/m"), "Sent");
 }
 

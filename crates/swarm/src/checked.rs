@@ -15,6 +15,7 @@ use quorate_sim::MemoryStore;
 use quorate_sim::check::Violation;
 
 use crate::definitions::MACHINES;
+use crate::dry_run::Applied;
 use crate::ledger::Ledger;
 use crate::setup::Setup;
 use crate::twin::{Twin, check_as_transaction};
@@ -112,12 +113,16 @@ impl Checked {
         // A clone makes the next write slow, so only some proposals are repeated as transactions.
         let is_repeated =
             matches!(command, Command::Propose(_)) && entry.timestamp_ms.is_multiple_of(8);
-        let before =
-            (is_repeated || matches!(command, Command::Transact(_))).then(|| self.registry.clone());
+        let has_dry_run =
+            self.ledger.is_some() && matches!(command, Command::Define(_) | Command::Migrate(_));
+        let before = (is_repeated || has_dry_run || matches!(command, Command::Transact(_)))
+            .then(|| self.registry.clone());
         if let Some(ledger) = &mut self.ledger {
-            ledger.before_command(&self.registry, command);
+            ledger.before_command(&self.registry, &entry, command)?;
         }
+
         let reply = apply(&mut self.registry, &entry, decode(&encode(command)));
+
         assert_eq!(decode::<Reply>(&encode(&reply)), reply, "a reply survives its encoding");
         self.last = entry;
         match (command, &reply, before) {
@@ -126,6 +131,11 @@ impl Checked {
                     Some(_) => self.check_rolled_back(steps, before)?,
                     None => self.check_committed(steps, outcome)?,
                 }
+            }
+            (Command::Define(_) | Command::Migrate(_), reply, Some(before)) => {
+                let applied =
+                    Applied { before, after: &self.registry, entry: &self.last, command, reply };
+                applied.check(self.ledger.as_mut().expect("only such a run has kept the state"))?;
             }
             (_, _, Some(before)) => {
                 check_as_transaction(before, &self.registry, &self.last, command, &reply)?
@@ -298,7 +308,6 @@ impl Checked {
             view.list_tasks(machine, None, None, 10, None)?;
             view.task_queues(machine, 0)?;
             view.statistics(machine, now_ms)?;
-            view.migration(machine, now_ms, None)?;
         }
         let all = &EventFilter::default();
         if let Some(start) = view.feed_start(all) {
@@ -381,7 +390,7 @@ impl Checked {
                     cursor: None,
                 }))?;
             }
-            self.send(&Command::Drop { machine: machine.to_owned() })?;
+            self.send(&Command::Drop { machine: machine.to_owned(), force: true })?;
             self.send(&Command::Webhook {
                 name: machine.to_owned(),
                 change: WebhookChange::Remove,

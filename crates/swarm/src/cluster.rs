@@ -26,7 +26,7 @@ use quorate_sim::world::trace::TraceMode;
 use strum::VariantArray;
 
 use crate::checked::{self, Checked, decode, encode};
-use crate::commands::{Clients, Subject};
+use crate::commands::{Clients, Kind, Subject};
 use crate::definitions::MACHINES;
 use crate::ledger::{Counter, Ledger};
 use crate::pick;
@@ -58,6 +58,9 @@ const MAX_STATE_BYTES: u64 = 1 << 20;
 /// How much longer than usual a cluster may take to heal. With tiny chunks or a tiny queue of requests, the
 /// snapshot of such a state takes minutes to arrive.
 const HEALING_FACTOR: u64 = 10;
+
+/// No further edits are aimed at a machine with this many versions, because each restart compiles them all.
+const MAX_VERSIONS: u64 = 8;
 
 const ENTRIES_PER_AUDIT: usize = 100;
 
@@ -183,11 +186,17 @@ impl Extension for Swarm {
         limits: &profile::Limits,
         rng: &mut Rng,
     ) -> Option<Bytes> {
-        if limits.max_pending_bytes <= DEFINITION_BYTES {
+        let definitions = if self.setup.team.is_some() { MACHINES.len() } else { 1 };
+        if limits.max_pending_bytes <= definitions * DEFINITION_BYTES {
             return None;
         }
         let view = &self.reference.registry;
-        let intent = self.clients.next_intent(&self.setup, view, rng);
+        let mut intent = self.clients.next_intent(&self.setup, view, rng);
+        if intent.kind == Kind::Define
+            && view.definition(intent.machine, Some(MAX_VERSIONS)).is_ok()
+        {
+            intent.kind = Kind::ProposeEvent;
+        }
         let subject = Subject::read(view, intent.machine, &intent.id);
         let now_ms = self.reference.last.timestamp_ms;
         Some(encode(&self.clients.command(&self.setup, view, now_ms, &intent, &subject)))

@@ -1,6 +1,7 @@
 //! Counts each kind of command against each situation in which it has found its instance.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 
 use quorate_api::incident::{WaitReason, WorkKind};
 use quorate_api::instance::Instance;
@@ -11,7 +12,11 @@ use quorate_machine::{DefineOutcome, Reply, TableOutcome, View};
 use strum::VariantArray;
 
 use crate::commands::{Kind, Subject};
-use crate::ledger::{Counter, Ledger};
+use crate::edits::Edit;
+use crate::ledger::{Case, Counter, Ledger};
+
+/// How often each edit must be accepted, and each case of a deployment be met.
+const MIN_OCCURRENCES: u64 = 10;
 
 /// Something that is true of an instance, its machine or the cluster. Several can hold at once.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
@@ -122,6 +127,9 @@ pub struct Coverage {
     pairs: BTreeMap<(Kind, Situation), u64>,
     accepted_kinds: BTreeSet<Kind>,
     checked: BTreeMap<Counter, u64>,
+    cases: BTreeMap<Case, u64>,
+    /// The edits that `apply` has accepted without a break or a warning.
+    edits: BTreeMap<Edit, u64>,
 }
 
 impl Coverage {
@@ -141,7 +149,12 @@ impl Coverage {
         }
     }
 
-    pub(crate) fn count_reply(&mut self, kind: Kind, reply: &Reply) {
+    /// `edits` are those of the latest deployment.
+    pub(crate) fn count_reply(&mut self, kind: Kind, reply: &Reply, edits: &[Edit]) {
+        if is_accepted(reply) && matches!(reply, Reply::Defined(it) if it.breaks + it.warnings == 0)
+        {
+            edits.iter().for_each(|edit| *self.edits.entry(*edit).or_default() += 1);
+        }
         if is_accepted(reply) {
             self.accepted += 1;
             self.accepted_kinds.insert(kind);
@@ -149,6 +162,9 @@ impl Coverage {
     }
 
     pub(crate) fn count_ledger(&mut self, ledger: &Ledger) {
+        for (case, count) in &ledger.cases {
+            *self.cases.entry(*case).or_default() += count;
+        }
         for (counter, count) in &ledger.counters {
             *self.checked.entry(*counter).or_default() += count;
         }
@@ -159,11 +175,17 @@ impl Coverage {
         format!("{:?}", self.checked)
     }
 
-    /// Describes each pair that was never hit, each kind of command that was never accepted, and each kind
-    /// of work that the ledger has never checked.
+    /// Describes how often each edit was accepted without a warning, and each case of a deployment was met.
+    pub fn describe_deployments(&self) -> String {
+        format!("{:?} and {:?}", self.edits, self.cases)
+    }
+
+    /// Describes each pair that was never hit, each kind of command that was never accepted, each kind of
+    /// work that the ledger has never checked, and each rare edit or case of a deployment.
     pub fn gaps(&self) -> Vec<String> {
         let unchecked = Counter::VARIANTS.iter().filter(|it| !self.checked.contains_key(it));
         let mut gaps: Vec<_> = unchecked.map(|it| format!("the ledger never saw {it:?}")).collect();
+        gaps.extend(describe_rare(&self.edits).chain(describe_rare(&self.cases)));
         for kind in Kind::VARIANTS {
             let missed =
                 Situation::VARIANTS.iter().filter(|it| !self.pairs.contains_key(&(*kind, **it)));
@@ -179,6 +201,15 @@ impl Coverage {
     pub fn pairs_hit(&self) -> usize {
         self.pairs.len()
     }
+}
+
+fn describe_rare<T: VariantArray + Ord + Debug>(
+    counts: &BTreeMap<T, u64>,
+) -> impl Iterator<Item = String> {
+    T::VARIANTS.iter().filter_map(|variant| {
+        let count = counts.get(variant).copied().unwrap_or(0);
+        (count < MIN_OCCURRENCES).then(|| format!("{variant:?} occurred only {count} times"))
+    })
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other replies report a success")]

@@ -9,10 +9,12 @@
 //! |---|---|
 //! | [`setup`] | what a seed chooses before its run: features, limits and the mix of commands |
 //! | [`definitions`] | draws the versions of the machines |
+//! | `edits` | changes the definitions a little while their instances run |
 //! | [`commands`] | draws commands that suit the present state |
 //! | [`coverage`] | counts each kind of command against each situation of its instance |
 //! | `checked` | a registry that checks the invariants as it applies entries |
 //! | `ledger` | accounts for each piece of accepted work, from the outside |
+//! | `dry_run` | compares `apply` and `migrate` with their dry runs |
 //! | `twin` | a second registry, which differs in a way that must not change any result |
 //! | [`run`] | runs a seed on one registry, without Raft |
 //! | [`shrink`] | makes a failing run small enough to read |
@@ -20,11 +22,24 @@
 //!
 //! See `docs/internals/testing.md` for the command line.
 
+/// Fails with a rule and its evidence, unless the condition holds. The evidence must name the fault
+/// before its first colon, because that part identifies a failure while it shrinks.
+macro_rules! ensure {
+    ($condition:expr, $rule:expr, $($evidence:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(quorate_sim::check::Violation::safety($rule, format!($($evidence)+)));
+        }
+    };
+}
+
 mod checked;
 pub mod cluster;
 pub mod commands;
 pub mod coverage;
 pub mod definitions;
+mod dry_run;
+mod edits;
 mod ledger;
 pub mod run;
 pub mod setup;

@@ -8,7 +8,7 @@ use std::time::Instant;
 use clap::Parser;
 use quorate_swarm::coverage::Coverage;
 use quorate_swarm::run::{Cost, Runner};
-use quorate_swarm::setup::Scale;
+use quorate_swarm::setup::{Scale, Setup};
 use quorate_swarm::shrink;
 
 /// Every seed that is a multiple of this has large definitions and data. Such a run is slow.
@@ -26,6 +26,9 @@ struct Args {
     /// Use large definitions and data for all seeds, not only for every hundredth
     #[arg(long)]
     large: bool,
+    /// Run only the seeds that edit their definitions, which is every fourth
+    #[arg(long, conflicts_with = "large")]
+    edits: bool,
     /// List all seeds that fail, instead of shrinking the first one
     #[arg(long)]
     keep_going: bool,
@@ -47,12 +50,17 @@ fn main() -> ExitCode {
     let mut has_failed = false;
     let mut seed = args.from;
     while runner.coverage.commands < args.commands {
+        if args.edits && !Setup::has_team(seed) {
+            seed += 1;
+            continue;
+        }
         let is_large = args.large || seed.is_multiple_of(LARGE_SEED_INTERVAL);
         let result = runner.run(seed, if is_large { Scale::Large } else { Scale::Small });
         if let Err(failure) = result {
             has_failed = true;
             println!("seed {seed} failed after {:.1?}: {}", started.elapsed(), failure.signature());
             println!("    at {}", failure.last_step());
+            println!("    {:.2000}", failure.violation.what);
             if !args.keep_going {
                 // Shrinking repeats a panic hundreds of times.
                 std::panic::set_hook(Box::new(|_| {}));
@@ -73,6 +81,7 @@ fn main() -> ExitCode {
         max_cost.allocated_bytes >> 20
     );
     println!("the ledger has checked {}", coverage.describe_ledger());
+    println!("deployments have covered {}", coverage.describe_deployments());
     let gaps = if args.require_coverage { coverage.gaps() } else { Vec::new() };
     gaps.iter().for_each(|gap| println!("{gap}"));
     if has_failed || !gaps.is_empty() {

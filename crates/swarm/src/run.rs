@@ -145,7 +145,15 @@ impl Runner {
     pub fn run(&mut self, seed: u64, scale: Scale) -> Result<(), Box<Failure>> {
         let setup = Setup::draw(seed, scale);
         let rng = &mut Rng::stream(seed, "steps");
-        let len = pick(rng, if scale == Scale::Small { &[1_000, 4_000] } else { &[200, 400] });
+        let len = pick(
+            rng,
+            match (scale, setup.team) {
+                (Scale::Small, None) => &[1_000, 4_000],
+                // Each edit compiles definitions, which takes longer than many commands.
+                (Scale::Small, Some(_)) => &[500, 1_000],
+                (Scale::Large, _) => &[200, 400],
+            },
+        );
         // If timer entries are rare, they are late, and commands meet unfinished background work.
         let wakes_per_mille = pick(rng, &[50, 200, 400]);
         let mean_pause_ms = pick(rng, &[3, 20, 100]);
@@ -247,12 +255,17 @@ impl Runner {
         let subject = Subject::read(view, intent.machine, &intent.id);
         let command = run.clients.command(run.setup, view, entry.timestamp_ms, intent, &subject);
         self.coverage.count_command(intent.kind, view, &subject, entry.timestamp_ms);
-        if !matches!(command, Command::Define { .. }) {
+        let editor = &run.clients.editor;
+        if let Command::Define(define) = &command {
+            if !editor.edits.is_empty() {
+                self.note(|| editor.describe(define));
+            }
+        } else {
             self.note(|| format!("    {:.600}", format!("{command:?}")));
         }
         let reply = self.bounded(|| run.checked.apply(entry, &command))??;
         self.note(|| format!("    -> {:.300}", format!("{reply:?}")));
-        self.coverage.count_reply(intent.kind, &reply);
+        self.coverage.count_reply(intent.kind, &reply, &editor.edits);
         run.clients.on_reply(command, reply);
         run.is_entry_open = true;
         Ok(())

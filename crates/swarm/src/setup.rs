@@ -8,6 +8,7 @@ use strum::VariantArray;
 
 use crate::commands::Kind;
 use crate::definitions::{self, MACHINES, Version};
+use crate::edits::{self, Team};
 use crate::pick;
 use crate::twin::Variant;
 
@@ -70,9 +71,16 @@ pub struct Setup {
     pub(crate) is_focused: bool,
     /// How a second registry differs that must have the same results.
     pub(crate) twin: Option<Variant>,
+    /// Who edits the definitions during the run. Each machine then has only its first version here.
+    pub(crate) team: Option<Team>,
 }
 
 impl Setup {
+    /// Whether a small run of `seed` edits its definitions.
+    pub fn has_team(seed: u64) -> bool {
+        seed % 4 == 3
+    }
+
     /// Draws the setup of `seed`.
     pub fn draw(seed: u64, scale: Scale) -> Setup {
         let rng = &mut Rng::stream(seed, "setup");
@@ -80,11 +88,20 @@ impl Setup {
         let per_mille = if scale == Scale::Large { 850 } else { pick(rng, &[400, 600, 850]) };
         let mut features: BTreeSet<Feature> =
             Feature::VARIANTS.iter().copied().filter(|_| rng.chance(per_mille)).collect();
-        let has_ledger = scale == Scale::Small && rng.chance(800);
-        let focus = if has_ledger && rng.chance(600) { pick(rng, &FOCUSES) } else { &[] };
+        let team = (scale == Scale::Small && Setup::has_team(seed))
+            .then(|| pick(rng, &[Team::Careful, Team::Careful, Team::Reckless]));
+        let has_ledger = scale == Scale::Small && (team.is_some() || rng.chance(750));
+        let is_focused = has_ledger && (team.is_some() || rng.chance(600));
+        let focus = if is_focused { pick(rng, &FOCUSES) } else { &[] };
         features.extend(focus);
-        let is_focused = !focus.is_empty();
-        let twin = (scale == Scale::Small && rng.chance(250)).then(|| pick(rng, Variant::VARIANTS));
+        if team.is_some() {
+            features.extend([Feature::Tasks, Feature::FanOuts, Feature::Assignments]);
+            // Drawn machines lack the roles that they require of each other.
+            features.remove(&Feature::Roles);
+        }
+        // Only a twin with the same definitions can follow their edits.
+        let variants = if team.is_some() { &[Variant::Restart] } else { Variant::VARIANTS };
+        let twin = (scale == Scale::Small && rng.chance(250)).then(|| pick(rng, variants));
         let machines = MACHINES
             .map(|name| (name, definitions::draw(name, &features, focus, scale, has_ledger, rng)));
         let limits = if scale == Scale::Small { draw_limits(rng) } else { Limits::default() };
@@ -96,7 +113,16 @@ impl Setup {
             is_focused,
             has_ledger,
             twin,
+            team,
         };
+        if team.is_some() {
+            setup
+                .machines
+                .values_mut()
+                .for_each(|versions| *versions = vec![edits::prepare(&versions[0])]);
+            setup.mix.extend([Kind::Define, Kind::Define, Kind::Migrate, Kind::Retry].repeat(10));
+            setup.mix.extend([Kind::ReportComplete, Kind::ReportFail].repeat(30));
+        }
         if let Some(variant) = twin {
             variant.restrict(&mut setup);
         }
@@ -146,6 +172,7 @@ fn draw_limits(rng: &mut Rng) -> Limits {
         max_tasks_per_step: draw(3, usual.max_tasks_per_step),
         task_budget: draw(400, usual.task_budget),
         max_tasks_in_key_record: draw(2, usual.max_tasks_in_key_record),
+        max_timer_lag_ms: Some(draw(2_000, usize::MAX) as u64),
         background_budget: draw(1_000, 5_000),
         max_items_per_step: draw(3, usual.max_items_per_step),
         max_retries_per_step: draw(3, usual.max_retries_per_step),

@@ -112,10 +112,12 @@ impl Shrinker {
     }
 
     fn is_defined(&self, machine: &str) -> bool {
-        self.failure.steps.iter().any(|step| {
-            matches!(&step.action, Action::Command(intent) | Action::GroupedCommand(intent)
+        // A team defines all its machines at once.
+        self.failure.setup.team.is_some()
+            || self.failure.steps.iter().any(|step| {
+                matches!(&step.action, Action::Command(intent) | Action::GroupedCommand(intent)
                 if intent.kind == Kind::Define && intent.machine == machine)
-        })
+            })
     }
 
     fn describe(mut self) -> String {

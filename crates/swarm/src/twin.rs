@@ -4,7 +4,7 @@
 use quorate_api::incident::WorkKind;
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
-use quorate_machine::{Command, Filter, Limits, Reason, Registry, Reply, View};
+use quorate_machine::{Command, Filter, Limits, MigrateCommand, Reason, Registry, Reply, View};
 use quorate_replica::state_machine::{Context, StateMachine};
 use quorate_sim::check::Violation;
 use serde_json::{Value, json};
@@ -51,7 +51,7 @@ impl Variant {
                     | Kind::BulkPurge
             )
         });
-        // A migration continues only those invocations whose form is unchanged.
+        // The twin numbers its own versions, and a `forEach` cannot continue a single task.
         setup.machines.values_mut().for_each(|versions| versions.truncate(1));
         setup.mix.retain(|kind| *kind != Kind::Migrate);
         if self == Variant::ForEach {
@@ -212,8 +212,10 @@ impl Twin {
         source["version"] = json!(latest.version() + 1);
         let next = Version::compile(source, false).expect("only the version has changed");
         self.checked.apply(entry.clone(), &next.define)?;
-        let migrate = Command::Migrate { machine: machine.to_owned(), after: None, version: None };
-        self.checked.apply(entry.clone(), &migrate)?;
+        let reply =
+            self.checked.apply(entry.clone(), &Command::Migrate(MigrateCommand::new(machine)))?;
+        let is_refused = matches!(&reply, Reply::Migrated(it) if matches!(it.failure(), Some((_, Reason::Hazard(_)))));
+        ensure!(!is_refused, EQUAL, "an identical version is refused: {reply:?}");
         // The deferred events are due again. A refused command offers them without a turn of the scheduler.
         let deferring: Vec<_> = instances(&self.checked.registry, machine)
             .filter(|it| !it.deferred.is_empty())
@@ -226,7 +228,7 @@ impl Twin {
     }
 }
 
-fn instances(view: &View, machine: &str) -> impl Iterator<Item = Instance> {
+pub(crate) fn instances(view: &View, machine: &str) -> impl Iterator<Item = Instance> {
     let (rows, _) = view.list(machine, &Filter::default(), usize::MAX, None).unwrap_or_default();
     rows.into_iter().map(|row| view.instance(machine, &row.id).expect("it is listed"))
 }

@@ -22,6 +22,7 @@ use quorate_sim::rng::Rng;
 pub(crate) use self::admin::PRINCIPALS;
 pub use self::kind::Kind;
 use crate::definitions::MACHINES;
+use crate::edits::{Edit, Editor};
 use crate::pick;
 use crate::setup::{Scale, Setup};
 
@@ -44,6 +45,37 @@ pub(crate) struct Intent {
 }
 
 impl Intent {
+    /// Aims an edit or a migration at an instance with open work. If it finds none, it causes some.
+    fn aim_at_release(&mut self, view: &View, rng: &mut Rng) {
+        let Ok(latest) = view.definition(self.machine, None) else { return };
+        let (rows, _) = view
+            .list(self.machine, &Filter { newest_first: true, ..Filter::default() }, 6, None)
+            .unwrap_or_default();
+        let mut busy: Vec<_> =
+            rows.iter().filter_map(|row| view.instance(self.machine, &row.id).ok()).collect();
+        busy.retain(|it| {
+            !it.deferred.is_empty()
+                || it.invocations.iter().any(|run| run.status == InvocationStatus::Running)
+        });
+        let is_old = |instance: &Instance| instance.version < latest.version();
+        if self.kind == Kind::Migrate && busy.iter().any(is_old) {
+            return;
+        }
+        let rare =
+            busy.iter().find(|it| it.invocations.iter().any(|run| Edit::suited_to(run).is_some()));
+        let Some(instance) = rare.filter(|_| rng.chance(700)).or(rng.pick(&busy)) else {
+            self.kind = Kind::ProposeEvent;
+            return;
+        };
+        self.id.clone_from(&instance.id);
+        // Instances that every migration refuses must make room for new ones.
+        self.kind = if is_old(instance) {
+            pick(rng, &[Kind::Define, Kind::Migrate, Kind::Delete])
+        } else {
+            Kind::Define
+        };
+    }
+
     /// Changes an intent that would find nothing to do.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other commands cause little work")]
     fn aim_at_work(&mut self, view: &View, rng: &mut Rng) {
@@ -109,6 +141,7 @@ impl Subject {
 pub(crate) struct Clients {
     /// The number of restores so far; see [`quorate_machine::task::TaskCommand::cluster`].
     pub(crate) cluster: u32,
+    pub(crate) editor: Editor,
     previous: Option<Intent>,
     /// How many more times `previous` is sent. Such bursts fill buffers and queues to their limits.
     repetitions: u64,
@@ -136,7 +169,7 @@ impl Clients {
         if let Some(previous) = self.previous.take().filter(|_| rng.chance(600)) {
             intent.machine = previous.machine;
             intent.id = previous.id;
-            if let Some(kind) = rng.pick(previous.kind.usual_successors())
+            if let Some(kind) = rng.pick(previous.kind.usual_successors(setup.team.is_some()))
                 && rng.chance(600)
             {
                 intent.kind = *kind;
@@ -150,6 +183,12 @@ impl Clients {
         }
         if setup.is_focused && rng.chance(800) {
             intent.aim_at_work(view, rng);
+        }
+        if setup.team.is_some()
+            && matches!(intent.kind, Kind::Define | Kind::Migrate)
+            && rng.chance(900)
+        {
+            intent.aim_at_release(view, rng);
         }
         if view.definition(intent.machine, None).is_err() && rng.chance(500) {
             intent.kind = Kind::Define;
@@ -170,6 +209,9 @@ impl Clients {
         subject: &Subject,
     ) -> Command {
         let rng = &mut Rng::new(intent.seed);
+        if intent.kind == Kind::Define && setup.team.is_some() {
+            return self.editor.define(setup, view, subject, rng);
+        }
         let next_step = self.continuations.remove(&(intent.kind, intent.machine.to_owned()));
         let command = next_step.unwrap_or_else(|| {
             Draft { setup, clients: self, view, now_ms, subject, rng }.command(intent.kind)
@@ -190,11 +232,9 @@ impl Clients {
                 bulk.cursor = reply.cursor;
                 bulk.machine.clone()
             }
-            (Command::Migrate { machine, after, .. }, Reply::Migrated(reply))
-                if reply.next.is_some() =>
-            {
-                *after = reply.next;
-                machine.clone()
+            (Command::Migrate(migrate), Reply::Migrated(reply)) if reply.next.is_some() => {
+                migrate.after = reply.next;
+                migrate.machine.clone()
             }
             (Command::Repair(repair), Reply::Repaired(reply)) if reply.cursor.is_some() => {
                 repair.cursor = reply.cursor;
@@ -223,11 +263,11 @@ impl Draft<'_> {
         let force = self.rng.chance(600);
         match kind {
             Kind::Define => self.define(),
-            Kind::Drop => Command::Drop { machine },
-            Kind::Migrate => {
-                Command::Migrate { machine, after: None, version: self.maybe(100, |_| 2) }
+            Kind::Drop => Command::Drop { machine, force: self.must_force() },
+            Kind::Migrate => self.migrate(),
+            Kind::Create => {
+                Command::Create { machine, id, context: self.maybe(800, Self::context) }
             }
-            Kind::Create => Command::Create { machine, id, context: self.maybe(800, Self::data) },
             Kind::ProposeEvent => Command::Propose(self.proposal(Self::event)),
             Kind::ProposeState => Command::Propose(self.proposal(|it| Trigger::State(it.state()))),
             Kind::Force => Command::Propose(self.proposal(|it| Trigger::Force(it.state()))),
@@ -252,6 +292,8 @@ impl Draft<'_> {
             Kind::Resolve => self.repair(|it| Remedy::Resolve(it.output())),
             Kind::Discard => self.repair(|_| Remedy::Discard),
             Kind::UpdateQueue => self.update_queue(),
+            Kind::PauseTasks => self.pause_tasks(),
+            Kind::RetryTasks => self.retry_tasks(),
             Kind::Identify => self.task_command(Operation::Identify),
             Kind::AddPrincipal => Command::Access(self.add_principal()),
             Kind::RevokePrincipal => Command::Access(self.revoke_principal()),

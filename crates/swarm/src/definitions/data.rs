@@ -17,21 +17,33 @@ pub(super) fn shared_fields() -> Value {
 /// The `json` fields of a large context.
 const JSON_FIELDS: [&str; 4] = ["j0", "j1", "j2", "j3"];
 
+/// Expressions for a small integer that never fail.
+pub(crate) const NUMBERS: [&str; 4] = ["ctx.n", "(ctx.n + 1) % 5", "size(ctx.list)", "3"];
+
+/// Evaluates a result of [`Author::number`], which may be converted to a string. Returns `None` if it
+/// fails in this context, or reads the variables of `forEach`.
+pub(crate) fn value_of(expression: &str, context: &Map<String, Value>) -> Option<i64> {
+    let n = || context.get("n")?.as_i64();
+    let list = || context.get("list")?.as_array();
+    let converted = expression.strip_prefix("string(").and_then(|it| it.strip_suffix(')'));
+    match converted.unwrap_or(expression) {
+        "item" | "index" | "outcome.output.n" => None,
+        "ctx.n" => n(),
+        "(ctx.n + 1) % 5" => Some((n()? + 1) % 5),
+        "size(ctx.list)" => list()?.len().try_into().ok(),
+        "4 / ctx.n" => 4_i64.checked_div(n()?),
+        "(ctx.n - 2)" => Some(n()? - 2),
+        "ctx.list[ctx.n]" => list()?.get(usize::try_from(n()?).ok()?)?.as_i64(),
+        constant => Some(constant.parse().expect("all generated expressions are listed here")),
+    }
+}
+
 /// Evaluates a generated `forEach` to its items. Returns `None` if it fails in this context.
 pub(crate) fn items_of(expression: &str, context: &Map<String, Value>) -> Option<Vec<i64>> {
-    let n = || context.get("n")?.as_i64();
-    let list =
-        || context.get("list")?.as_array()?.iter().map(Value::as_i64).collect::<Option<Vec<_>>>();
-    let count = match expression {
-        "ctx.list" => return list(),
-        "ctx.n" => n()?,
-        "(ctx.n + 1) % 5" => (n()? + 1) % 5,
-        "size(ctx.list)" => list()?.len().try_into().ok()?,
-        "4 / ctx.n" => 4_i64.checked_div(n()?)?,
-        "(ctx.n - 2)" => n()? - 2,
-        "ctx.list[ctx.n]" => *list()?.get(usize::try_from(n()?).ok()?)?,
-        constant => constant.parse().expect("all results of `Author::number` are listed here"),
-    };
+    if expression == "ctx.list" {
+        return context.get("list")?.as_array()?.iter().map(Value::as_i64).collect();
+    }
+    let count = value_of(expression, context)?;
     (count >= 0).then(|| (0..count).collect())
 }
 
@@ -101,7 +113,7 @@ impl Author<'_> {
         if self.has(Feature::FailingExpressions) && self.rng.chance(200) {
             return pick(self.rng, &["4 / ctx.n", "(ctx.n - 2)", "ctx.list[ctx.n]"]);
         }
-        pick(self.rng, &["ctx.n", "(ctx.n + 1) % 5", "size(ctx.list)", "3"])
+        pick(self.rng, &NUMBERS)
     }
 
     /// An expression for the id of an instance that clients use too.

@@ -103,7 +103,7 @@ fn append(assignments: &mut Value, note: &str) {
 }
 
 /// Converts a key that is absent, a table or a list of tables to the last form.
-fn as_list(value: &mut Value) -> &mut Vec<Value> {
+pub(crate) fn as_list(value: &mut Value) -> &mut Vec<Value> {
     if !value.is_array() {
         *value = if value.is_null() { json!([]) } else { json!([value.take()]) };
     }

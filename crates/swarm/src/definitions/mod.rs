@@ -11,12 +11,13 @@ mod states;
 mod work;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use quorate_machine::{Command, Diagnostic, Format, parse};
+use quorate_machine::{Command, Definition, Diagnostic, Format, parse};
 use quorate_sim::rng::Rng;
 use serde_json::{Value, json};
 
-pub(crate) use self::data::items_of;
+pub(crate) use self::data::{NUMBERS, items_of, value_of};
 use crate::pick;
 use crate::setup::{Feature, Scale};
 
@@ -50,17 +51,23 @@ pub struct Version {
 }
 
 impl Version {
-    /// The journal is not part of the source, so shrinking cannot remove it.
     pub(crate) fn compile(source: Value, has_journal: bool) -> Result<Version, Vec<Diagnostic>> {
-        let mut complete = source.clone();
-        if has_journal {
-            journal::add_to(&mut complete);
-        }
-        let checked = parse(&complete.to_string(), Format::Json);
-        let definition = checked.definition.ok_or(checked.errors)?;
-        let canonical_json = definition.canonical_json().to_owned();
-        Ok(Version { source, define: Command::Define { canonical_json, hash: definition.hash() } })
+        let definition = compile(&source, has_journal)?;
+        Ok(Version { source, define: Command::force_define(&definition) })
     }
+}
+
+/// The journal is not part of the source, so shrinking cannot remove it.
+pub(crate) fn compile(
+    source: &Value,
+    has_journal: bool,
+) -> Result<Arc<Definition>, Vec<Diagnostic>> {
+    let mut complete = source.clone();
+    if has_journal {
+        journal::add_to(&mut complete);
+    }
+    let checked = parse(&complete.to_string(), Format::Json);
+    checked.definition.ok_or(checked.errors)
 }
 
 /// Draws all versions of a machine.
@@ -151,6 +158,10 @@ impl Author<'_> {
         root["version"] = json!(version);
         root["context"] = self.context();
         root["events"] = json!({ "set": { "payload": data::shared_fields() } });
+        if version > 1 {
+            // A message with this field arrives without it at an instance of the first version.
+            root["events"]["set"]["payload"]["extra"] = json!({ "type": "int", "optional": true });
+        }
         root["history"] = self.with(Feature::HistoryLimit, 700, |it| it.one_of(&[1, 2, 5]));
         root["indexes"] = self.with(Feature::Indexes, 800, |it| {
             it.one_of(&[vec!["ctx.n"], vec!["ctx.peer", "ctx.text"], vec!["ctx.due"]])
@@ -176,6 +187,10 @@ impl Author<'_> {
                 json!({ old: pick(it.rng, &it.paths) })
             }),
         });
+        if !self.invoked.is_empty() && self.rng.chance(300) {
+            let old = pick(self.rng, &["work", "check", "bottom"]);
+            migration["invocations"][old] = pick(self.rng, &self.invoked);
+        }
         if self.rng.chance(300) {
             migration["context"] = json!({ "legacy": { "type": "int", "optional": true } });
             migration["assign"] = json!({ "n": "has(ctx.legacy) ? ctx.legacy : 1" });
@@ -222,7 +237,7 @@ impl Author<'_> {
     }
 }
 
-fn remove_nulls(value: &mut Value) {
+pub(crate) fn remove_nulls(value: &mut Value) {
     if let Value::Object(members) = value {
         members.retain(|_, member| !member.is_null());
         members.values_mut().for_each(remove_nulls);

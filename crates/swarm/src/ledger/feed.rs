@@ -29,6 +29,10 @@ pub(super) struct Change<'a> {
 }
 
 impl Change<'_> {
+    pub(super) fn is_by_operator(&self) -> bool {
+        matches!(self.record.kind, HistoryKind::Forced { .. } | HistoryKind::Migrated { .. })
+    }
+
     pub(super) fn is_migration(&self) -> bool {
         matches!(self.record.kind, HistoryKind::Migrated { .. })
     }
@@ -83,7 +87,7 @@ impl Ledger {
                         self.follow_deletion(address, record, *purged)
                     }
                     HistoryKind::Incident { action, incident, work, name, .. } => {
-                        self.follow_incident(view, address, *action, *incident, *work, name)
+                        self.follow_incident(view, address, *action, *incident, *work, name)?
                     }
                     HistoryKind::Forced { .. }
                     | HistoryKind::Migrated { .. }
@@ -132,6 +136,7 @@ impl Ledger {
             active: Vec::new(),
             closed: Vec::new(),
             latest: BTreeMap::new(),
+            invoked: Default::default(),
             steps: Default::default(),
         };
         self.instances.insert(address.clone(), account);
@@ -151,11 +156,15 @@ impl Ledger {
             Some(cause) if cause.kind == EventCauseKind::Parent => {
                 (Counter::ChildCancelled, self.check_cancellation(address))
             }
-            Some(cause) => (
-                Counter::MessageDelivered,
-                self.messages.deliver(cause, address, &self.instances[address], event, record),
-            ),
+            Some(cause) => {
+                self.count_left_out_fields(address, event, record);
+                (
+                    Counter::MessageDelivered,
+                    self.messages.deliver(cause, address, &self.instances[address], event, record),
+                )
+            }
             None if event == SEND_REJECTED_EVENT => {
+                self.check_rejection_fits(record)?;
                 (Counter::MessageRejected, self.messages.note_return(address, record))
             }
             None if event == STOPPED_EVENT => {
@@ -231,7 +240,7 @@ impl Ledger {
             || matches!(&record.kind, HistoryKind::Committed { event, .. } if event == STOPPED_EVENT);
         account.is_imported = is_imported || (account.is_imported && continues_import);
         account.update_timers(&change);
-        self.update_runs(address, &change);
+        self.follow_runs(view, address, &change)?;
         if is_final {
             self.note_child(address, |child| {
                 child.has_failed |= has_failed;
@@ -244,6 +253,22 @@ impl Ledger {
         self.messages.note_state(address, &self.instances[address]);
         self.deferred.note_state(address, &self.instances[address]);
         self.touched.insert(address.clone());
+        Ok(())
+    }
+
+    fn follow_runs(&mut self, view: &View, address: &Address, change: &Change<'_>) -> Check {
+        if change.is_migration() {
+            return self.migrate_runs(view, address, change);
+        }
+        if change.is_by_operator() {
+            self.account(address).invoked.clear();
+            // Deployments do not check a version whose instances have all finished.
+            let is_old = view
+                .definition(address.0, None)
+                .is_ok_and(|it| it.version() > change.record.version);
+            self.may_misfit |= is_old && change.old_definition.is_final(change.old_leaf);
+        }
+        self.update_runs(address, change);
         Ok(())
     }
 
@@ -261,6 +286,7 @@ impl Ledger {
         }
         for id in self.instances.remove(address).into_iter().flat_map(|it| it.active) {
             self.runs[id].closed_at = Some(self.step);
+            self.runs[id].is_closed_by_operator = true;
         }
         if is_purged || address.1.is_empty() {
             let is_erased = |owner: &Address| {
@@ -282,21 +308,22 @@ impl Ledger {
         id: u64,
         kind: WorkKind,
         name: &str,
-    ) {
+    ) -> Check {
         self.touched.insert(address.clone());
+        // The same entry may have left the state after the failure.
+        let page = view.incidents(address.0, &Default::default(), 1, Some(&id.to_string()));
+        let open = page.ok().and_then(|page| page.incidents.into_iter().find(|it| it.id == id));
+        open.iter().try_for_each(|it| self.check_incident_fits(it))?;
         if kind == WorkKind::Timer
             && let Some(account) = self.instances.get_mut(address)
         {
-            // The same entry may have left the state after the failure.
-            let page = view.incidents(address.0, &Default::default(), 1, Some(&id.to_string()));
-            let is_open = page.is_ok_and(|page| page.incidents.iter().any(|it| it.id == id));
-            account.steps.set_incident(name, is_open.then_some(id));
+            account.steps.set_incident(name, open.map(|it| it.id));
         }
         if action != IncidentAction::Raised {
             self.count(Counter::IncidentRepaired);
         }
         if action != IncidentAction::Discarded {
-            return;
+            return Ok(());
         }
         match kind {
             WorkKind::Message => self.messages.discard(
@@ -313,6 +340,7 @@ impl Ledger {
             }
             WorkKind::Task | WorkKind::Child => {}
         }
+        Ok(())
     }
 }
 

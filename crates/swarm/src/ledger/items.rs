@@ -5,10 +5,12 @@ use quorate_api::instance::Instance;
 use quorate_api::relations::{InvocationItem, ItemStatus};
 use quorate_api::task::{Lease, ReportStatus, TaskId, TaskStatus};
 use quorate_definition::invocation::OutcomeKind;
-use quorate_machine::task::{Action, Operation, TaskCommand, TaskReply};
+use quorate_machine::task::{Action, Failure, Operation, Output, TaskCommand, TaskReply};
 use quorate_machine::{Command, Reply, View};
 use quorate_sim::check::Violation;
+use serde_json::Value;
 
+use super::arguments::Input;
 use super::feed::steps_of;
 use super::runs::{Run, TOLD_ONCE};
 use super::{
@@ -46,8 +48,13 @@ pub(super) struct Child {
 /// What the workers know about a task.
 #[derive(Clone, Debug)]
 pub(super) struct Task {
-    run: RunId,
-    index: u32,
+    pub(super) id: TaskId,
+    pub(super) run: RunId,
+    pub(super) index: u32,
+    /// The input with which it has been attempted.
+    pub(super) input: Option<Input>,
+    /// The field `n` of the output that was reported last.
+    output: Option<i64>,
     /// The latest lease, until its worker has reported.
     lease: Option<Lease>,
     /// The greatest effect of the other attempts.
@@ -88,6 +95,10 @@ impl Ledger {
             || item.child.as_ref().is_some_and(|it| it.has_completed)
     }
 
+    pub(super) fn reported_number(&self, item: &Item) -> Option<i64> {
+        self.tasks[&item.task?.number].output
+    }
+
     pub(super) fn check_items_ended(&self, view: &View, id: RunId) -> Check {
         let run = &self.runs[id];
         for item in run.items.values().filter(|_| !run.abandons()) {
@@ -122,8 +133,11 @@ impl Ledger {
         );
         if let Some(task) = task {
             self.tasks.entry(task.number).or_insert(Task {
+                id: task,
                 run: id,
                 index: listed.index,
+                input: None,
+                output: None,
                 lease: None,
                 effect: OutcomeKind::NotStarted,
                 is_done: false,
@@ -171,6 +185,11 @@ fn check_queued_task(view: &View, run: &Run, listed: &InvocationItem, id: TaskId
     Ok(())
 }
 
+fn number_in(output: &Output) -> Option<i64> {
+    let Output::Json(text) = output else { return None };
+    text.parse::<Value>().ok()?["n"].as_i64()
+}
+
 /// # Tasks
 impl Ledger {
     pub(super) fn note_reports(&mut self, command: &Command, reply: &Reply) -> Check {
@@ -179,9 +198,12 @@ impl Ledger {
         for step in steps_of(command) {
             let Command::Task(TaskCommand { operation, .. }) = step else { continue };
             match (operation, reply) {
-                (Operation::Complete { lease, .. }, _) if is_committed => {
-                    self.note_report(*lease, OutcomeKind::Completed, ReportStatus::Completed)?
-                }
+                (Operation::Complete { lease, output }, _) if is_committed => self.note_report(
+                    *lease,
+                    OutcomeKind::Completed,
+                    Some(output),
+                    ReportStatus::Completed,
+                )?,
                 (
                     Operation::Poll { reports, .. },
                     Reply::Task(TaskReply::Polled { results, .. }),
@@ -192,10 +214,18 @@ impl Ledger {
                             Action::Fail { error, .. } if error.code == "output_invalid" => {
                                 OutcomeKind::Completed
                             }
+                            // The reference model checks when an attempt times out.
+                            Action::Fail { permanent: false, .. } | Action::Release { .. }
+                                if result.error == Some(Failure::Timeout) =>
+                            {
+                                OutcomeKind::Unknown
+                            }
                             Action::Fail { .. } => OutcomeKind::Failed,
                             Action::Release { .. } => OutcomeKind::NotStarted,
                         };
-                        self.note_report(report.lease, effect, result.result)?;
+                        let output =
+                            if let Action::Complete(it) = &report.action { Some(it) } else { None };
+                        self.note_report(report.lease, effect, output, result.result)?;
                     }
                 }
                 _ => {}
@@ -204,8 +234,17 @@ impl Ledger {
         Ok(())
     }
 
-    fn note_report(&mut self, lease: Lease, effect: OutcomeKind, status: ReportStatus) -> Check {
-        if matches!(status, ReportStatus::LeaseLost | ReportStatus::Unprocessed) {
+    fn note_report(
+        &mut self,
+        lease: Lease,
+        effect: OutcomeKind,
+        output: Option<&Output>,
+        status: ReportStatus,
+    ) -> Check {
+        if matches!(
+            status,
+            ReportStatus::LeaseLost | ReportStatus::AlreadyCompleted | ReportStatus::Unprocessed
+        ) {
             return Ok(());
         }
         let Some(task) = self.tasks.get_mut(&lease.number).filter(|it| it.lease == Some(lease))
@@ -216,6 +255,9 @@ impl Ledger {
             ));
         };
         task.lease = None;
+        if let Some(output) = output {
+            task.output = number_in(output);
+        }
         task.effect = task.effect.max(effect);
         task.is_done = effect == OutcomeKind::Completed;
         let run = &self.runs[task.run];
@@ -259,6 +301,7 @@ impl Ledger {
             task.effect = task.outcome();
             task.lease = Some(*lease);
             task.is_done = false;
+            self.check_arguments(view, lease.number)?;
         }
         Ok(())
     }
@@ -367,7 +410,7 @@ impl Ledger {
             is_at_work || waits_to_reach(backlog, &child.address, &run.parent)
         });
         // An item that an operator has retried counts as running while it waits for a place.
-        let waits_for_place = run.is_repaired && backlog.has(&run.parent, &run.declared().name);
+        let waits_for_place = run.is_repaired && run.is_blocked(backlog);
         ensure!(
             will_report || waits_for_place,
             TOLD_ONCE,

@@ -11,28 +11,24 @@
 //! | `steps` | timers and `invoke.stopped` |
 //! | `messages`, `deferred` | messages, and the deferred events of callers |
 //! | `rest` | the reasons for waiting |
+//! | `migration`, `arguments` | what a migration does to runs, and to the inputs of their tasks |
+//! | `types` | the promise of a deployment without a warning |
+//! | `cases` | the situations of deployments that count for the coverage |
 //!
 //! Some endings leave no trace, such as that of an ignored message. Work that may have ended in such a
 //! way is *excused*: it need not be found, but must still not be done twice.
 
-/// Fails with a rule and its evidence, unless the condition holds. The evidence must name the fault
-/// before its first colon, because that part identifies a failure while it shrinks.
-macro_rules! ensure {
-    ($condition:expr, $rule:expr, $($evidence:tt)+) => {
-        let holds: bool = $condition;
-        if !holds {
-            return Err(quorate_sim::check::Violation::safety($rule, format!($($evidence)+)));
-        }
-    };
-}
-
+mod arguments;
+mod cases;
 mod deferred;
 mod feed;
 mod items;
 mod messages;
+mod migration;
 mod rest;
 mod runs;
 mod steps;
+mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,11 +36,12 @@ use std::sync::Arc;
 use quorate_api::incident::{Incident, IncidentFilter, WaitingWork, WorkKind};
 use quorate_api::instance::Instance;
 use quorate_definition::Handler;
-use quorate_machine::{Command, Definition, LogPosition, Remedy, Reply, StateId, View};
+use quorate_machine::{Command, Definition, LogPosition, Registry, Remedy, Reply, StateId, View};
 use quorate_replica::state_machine::Context;
 use quorate_sim::check::Violation;
 use strum::{IntoStaticStr, VariantArray};
 
+pub(crate) use self::cases::Case;
 use crate::definitions::{MACHINES, journal};
 
 type Check = Result<(), Violation>;
@@ -88,8 +85,14 @@ pub(crate) struct Ledger {
     tasks: BTreeMap<u64, items::Task>,
     messages: messages::Messages,
     deferred: deferred::DeferredEvents,
+    migration: migration::Migration,
+    /// The previews of the current command, if it is a retry.
+    previews: Vec<arguments::Preview>,
+    /// Whether an operator has overridden a refusal or a warning, so that work may fail on its types.
+    may_misfit: bool,
 
     pub(crate) counters: BTreeMap<Counter, u64>,
+    pub(crate) cases: BTreeMap<Case, u64>,
 }
 
 /// What the ledger knows about an instance that exists.
@@ -111,6 +114,8 @@ struct Account {
     closed: Vec<RunId>,
     /// The latest run of each name.
     latest: BTreeMap<Arc<str>, RunId>,
+    /// The names of its runs since an operator has last forced or migrated it.
+    invoked: BTreeSet<Arc<str>>,
     steps: steps::Steps,
 }
 
@@ -202,9 +207,17 @@ fn parse_address(text: Option<&str>) -> Option<Address> {
 }
 
 impl Ledger {
-    pub(crate) fn before_command(&mut self, view: &View, command: &Command) {
-        let Command::Repair(repair) = command else { return };
-        self.repairable = incidents(view, &repair.machine, &repair.filter);
+    pub(crate) fn before_command(
+        &mut self,
+        registry: &Registry,
+        entry: &Context,
+        command: &Command,
+    ) -> Check {
+        if let Command::Migrate(migrate) = command {
+            return self.before_migration(registry, migrate);
+        }
+        let Command::Repair(repair) = command else { return Ok(()) };
+        self.repairable = incidents(registry, &repair.machine, &repair.filter);
         self.repairable
             .retain(|it| !repair.dry_run && (repair.ids.is_empty() || repair.ids.contains(&it.id)));
         for incident in self.repairable.clone() {
@@ -213,12 +226,18 @@ impl Ledger {
                     self.messages.note_retry(&incident)
                 }
                 WorkKind::Task | WorkKind::Child => self.note_repair(&incident, &repair.remedy),
+                // Resolving a failed `onDone` replaces the output of its item.
+                WorkKind::Transition if matches!(repair.remedy, Remedy::Resolve(_)) => {
+                    self.note_repair(&incident, &repair.remedy)
+                }
                 WorkKind::Message
                 | WorkKind::Timer
                 | WorkKind::DeferredEvent
                 | WorkKind::Transition => {}
             }
         }
+        self.preview_retry(registry, entry, repair);
+        Ok(())
     }
 
     pub(crate) fn after_command(
@@ -234,9 +253,17 @@ impl Ledger {
         if let (Command::Abandon { machine, id }, Reply::Abandoned) = (command, reply) {
             self.note_child(&address(machine, id), |child| child.is_detached = true);
         }
+        self.may_misfit |= matches!(command, Command::Drop { force: true, .. })
+            && !matches!(reply, Reply::Rejected(_));
         self.follow_feed(view, Some(command))?;
+
+        self.check_previews(view)?;
         self.check_leases(view, command, reply)?;
-        self.check_touched(view)
+        self.check_touched(view)?;
+        let (Command::Migrate(migrate), Reply::Migrated(migrated)) = (command, reply) else {
+            return Ok(());
+        };
+        self.check_migrated(migrate, migrated)
     }
 
     pub(crate) fn after_wake(&mut self, view: &View, entry: &Context) -> Check {
@@ -248,6 +275,10 @@ impl Ledger {
 
     fn count(&mut self, counter: Counter) {
         *self.counters.entry(counter).or_default() += 1;
+    }
+
+    pub(crate) fn count_case(&mut self, case: Case) {
+        *self.cases.entry(case).or_default() += 1;
     }
 
     fn begin(&mut self, entry: &Context) {
@@ -292,6 +323,10 @@ impl Ledger {
             self.identify_runs(address, instance)?;
             self.check_runs(view, address, instance, 0)?;
             self.instances[address].check_timers(address, instance, backlog)?;
+        }
+        if !self.may_misfit {
+            backlog.incidents.iter().try_for_each(|it| self.check_incident_fits(it))?;
+            self.check_cancellations_fit(backlog)?;
         }
         self.messages.balance(&described, backlog)?;
         self.deferred.balance(&self.instances, &described, backlog)?;

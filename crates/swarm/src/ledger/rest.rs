@@ -63,9 +63,7 @@ impl Ledger {
     /// Proposes the event that cancels a child to a copy of the registry.
     fn rejects_cancellation(&self, registry: &Registry, entry: &Context, child: &Address) -> bool {
         let parent = self.instances.get(child).and_then(|it| it.parent);
-        let Some(event) =
-            parent.and_then(|(id, _)| self.runs[id].declared().work.child()?.cancel_event.as_ref())
-        else {
+        let Some(event) = parent.and_then(|(id, _)| self.runs[id].cancel_event.as_ref()) else {
             return false;
         };
         let proposal = ProposeCommand {

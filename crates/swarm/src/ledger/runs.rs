@@ -12,10 +12,11 @@ use quorate_definition::invocation::{ForEach, Invocation, InvocationId};
 use quorate_machine::{Definition, Remedy, View};
 use quorate_sim::check::Violation;
 
+use super::arguments::Arguments;
 use super::feed::{Change, Record};
 use super::items::{Item, outcome_of};
 use super::messages::data_of;
-use super::{Address, Backlog, Check, Described, Ledger, RunId, address, all_pages};
+use super::{Address, Backlog, Case, Check, Described, Ledger, RunId, address, all_pages};
 use crate::definitions::items_of;
 
 pub(super) const TOLD_ONCE: &str = "each parent is told once, after its items have ended";
@@ -25,11 +26,17 @@ const NO_WAIT: &str = "no parent waits without a reason";
 #[derive(Clone)]
 pub(super) struct Run {
     pub(super) parent: Address,
-    /// The declaration with which it was opened.
-    definition: Arc<Definition>,
-    id: InvocationId,
-    /// The path of its state, or empty at the top level.
-    state: String,
+    /// Its present declaration.
+    pub(super) definition: Arc<Definition>,
+    pub(super) id: InvocationId,
+    /// All names that it has had, oldest first. An incident keeps the name under which it was raised.
+    pub(super) names: Vec<Arc<str>>,
+    /// The `forEach` with which it was opened.
+    for_each: Option<ForEach>,
+    pub(super) cancel_event: Option<Arc<str>>,
+    pub(super) arguments: Arguments,
+    /// How many items were running when it was last listed.
+    running: u32,
     /// The registry's number. It stays unknown if one step opens and closes the run.
     pub(super) number: Option<u64>,
     /// The value of each item, unless that is not known.
@@ -41,6 +48,7 @@ pub(super) struct Run {
     pub(super) is_told: bool,
     /// The step in which the parent has left the state.
     pub(super) closed_at: Option<u64>,
+    pub(super) is_closed_by_operator: bool,
     /// Whether it has been seen to stop.
     pub(super) is_stopping: bool,
     pub(super) is_migrated: bool,
@@ -63,13 +71,35 @@ impl fmt::Debug for Run {
     }
 }
 
+/// The path of the invoking state, or an empty one at the top level.
+pub(super) fn path_of<'a>(definition: &'a Definition, declared: &Invocation) -> &'a str {
+    declared.state.map_or("", |it| definition.state_name(it))
+}
+
+pub(super) fn cancel_event_of(declared: &Invocation) -> Option<Arc<str>> {
+    declared.work.child()?.cancel_event.clone()
+}
+
 impl Run {
     pub(super) fn declared(&self) -> &Invocation {
         self.definition.invocation(self.id)
     }
 
+    pub(super) fn state(&self) -> &str {
+        path_of(&self.definition, self.declared())
+    }
+
+    fn was_called(&self, name: &str) -> bool {
+        self.names.iter().any(|it| **it == *name)
+    }
+
+    /// Whether some of its work waits or is an incident.
+    pub(super) fn is_blocked(&self, backlog: &Backlog) -> bool {
+        self.names.iter().any(|name| backlog.has(&self.parent, name))
+    }
+
     pub(super) fn abandons(&self) -> bool {
-        self.declared().work.child().is_some_and(|it| it.cancel_event.is_none())
+        self.declared().work.child().is_some() && self.cancel_event.is_none()
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -88,19 +118,13 @@ impl Ledger {
         let account = self.instances.get_mut(address).expect("it has just moved");
         let definition = Arc::clone(&account.definition);
         let mut closed = std::mem::take(&mut account.active);
-        if change.is_migration() {
-            // Whether the new version can read earlier outcomes depends on what the old one has kept.
-            account.latest.clear();
-        }
         for id in definition.active_invocations(account.leaf) {
             let declared = definition.invocation(id);
-            let state = declared.state.map_or("", |it| definition.state_name(it)).to_owned();
-            let kept =
-                closed.iter().position(|it| self.runs[*it].declared().is_continued_by(declared));
+            account.invoked.insert(declared.name.clone());
+            let is_declared =
+                |run: &Run| run.id == id && run.definition.version() == definition.version();
+            let kept = closed.iter().position(|it| is_declared(&self.runs[*it]));
             if let Some(index) = kept.filter(|_| !change.entered.contains(&declared.state)) {
-                let run = &mut self.runs[closed[index]];
-                run.state = state;
-                run.is_migrated |= change.is_migration();
                 account.active.push(closed.remove(index));
                 continue;
             }
@@ -114,17 +138,24 @@ impl Ledger {
             let source = declared.source().and_then(|name| account.latest.get(name)).copied();
             account.active.push(self.runs.len());
             account.latest.insert(declared.name.clone(), self.runs.len());
+            let mut arguments = Arguments::default();
+            arguments.update(declared, change.record);
             self.runs.push(Run {
                 parent: address.clone(),
                 definition: Arc::clone(&definition),
                 id,
-                state,
+                names: vec![declared.name.clone()],
+                for_each: declared.for_each.clone(),
+                cancel_event: cancel_event_of(declared),
+                arguments,
+                running: 0,
                 number: None,
                 values,
                 source,
                 items: BTreeMap::new(),
                 is_told: false,
                 closed_at: None,
+                is_closed_by_operator: false,
                 is_stopping: false,
                 is_migrated: false,
                 is_imported: account.is_imported,
@@ -133,7 +164,10 @@ impl Ledger {
                 may_lack_items: false,
             });
         }
-        closed.iter().for_each(|id| self.runs[*id].closed_at = Some(self.step));
+        for id in &closed {
+            self.runs[*id].closed_at = Some(self.step);
+            self.runs[*id].is_closed_by_operator = change.is_by_operator();
+        }
         let runs = || closed.iter().map(|id| &self.runs[*id]);
         let tasks = runs()
             .filter(|run| run.declared().work.task().is_some())
@@ -167,10 +201,10 @@ impl Ledger {
         self.runs[id].is_told = true;
         let run = &self.runs[id];
         if event == run.declared().error_name() {
-            let has_left = matches!(&record.kind, HistoryKind::Committed { from, to, .. } if *from == run.state && from != to);
+            let has_left = matches!(&record.kind, HistoryKind::Committed { from, to, .. } if *from == run.state() && from != to);
             if has_left && !account.definition.may_continue(account.leaf) {
                 let mut siblings =
-                    account.active.iter().filter(|id| self.runs[**id].state == run.state);
+                    account.active.iter().filter(|id| self.runs[**id].state() == run.state());
                 siblings.try_for_each(|id| self.check_items_ended(view, *id))?;
             }
             return Ok(());
@@ -193,6 +227,21 @@ impl Ledger {
             TOLD_ONCE,
             "`onDone` reports work that nobody did: {data} for {run:?}"
         );
+        let reported = run
+            .items
+            .get(&0)
+            .and_then(|it| self.reported_number(it))
+            .filter(|_| !run.may_be_resolved);
+        if let (Some(reported), Some(received)) = (reported, data["output"]["n"].as_i64()) {
+            ensure!(
+                received == reported,
+                TOLD_ONCE,
+                "`onDone` has another result: {data}, not {reported} for {run:?}"
+            );
+            if run.is_migrated {
+                self.count_case(Case::ResultAfterMigration);
+            }
+        }
         Ok(())
     }
 
@@ -203,8 +252,11 @@ impl Ledger {
             let namesakes = instance
                 .invocations
                 .iter()
-                .filter(|it| *it.name == *run.declared().name && it.state == run.state);
-            let Some(listed) = namesakes.max_by_key(|it| it.number) else {
+                .filter(|it| *it.name == *run.declared().name && it.state == run.state());
+            // A migration can give a run the name of a later one that it has closed.
+            let Some(listed) =
+                namesakes.max_by_key(|it| (Some(it.number) == run.number, it.number))
+            else {
                 return Err(Violation::safety(
                     ONE_RUN,
                     format!("a run is missing: {run:?} in {instance:?}"),
@@ -253,6 +305,7 @@ impl Ledger {
             let Some(id) = id else { continue };
             let run = &mut self.runs[id];
             run.is_stopping |= listed.status == InvocationStatus::Stopping;
+            let has_grown = std::mem::replace(&mut run.running, listed.running) < listed.running;
             // A run that is cancelled while its source still runs has no items.
             if run.is_told || (run.is_open() && !run.is_stopping) {
                 self.select_outcomes(id);
@@ -266,8 +319,10 @@ impl Ledger {
                 ONE_RUN,
                 "a run has the wrong number of items: {listed:?} for {run:?}"
             );
-            // A retried task needs no place if it holds up an ordered key.
+            // A retried task needs no place if it holds up an ordered key. A migration that lowers the
+            // limit cancels nothing.
             let is_within_limit = listed.machine.is_some()
+                || (run.is_migrated && !has_grown)
                 || (run.is_repaired && has_ordered_tasks(view, address.0))
                 || run.declared().max_concurrency.is_none_or(|max| listed.running <= max);
             ensure!(is_within_limit, ONE_RUN, "more than `maxConcurrency` tasks run: {listed:?}");
@@ -279,7 +334,7 @@ impl Ledger {
     fn select_outcomes(&mut self, id: RunId) {
         let run = &self.runs[id];
         let (Some(ForEach::Outcomes { outcomes, .. }), Some(source), None) =
-            (&run.declared().for_each, run.source, &run.values)
+            (&run.for_each, run.source, &run.values)
         else {
             return;
         };
@@ -303,10 +358,8 @@ impl Ledger {
     /// Notes what an operator may be about to do to a task or a child.
     pub(super) fn note_repair(&mut self, incident: &Incident, remedy: &Remedy) {
         let parent = address(&incident.machine, &incident.instance);
-        for run in self
-            .runs
-            .iter_mut()
-            .filter(|it| it.parent == parent && *it.declared().name == incident.name)
+        for run in
+            self.runs.iter_mut().filter(|it| it.parent == parent && it.was_called(&incident.name))
         {
             run.is_repaired = true;
             run.may_be_resolved |= matches!(remedy, Remedy::Resolve(_));
@@ -328,14 +381,15 @@ impl Ledger {
             for listed in
                 instance.invocations.iter().filter(|it| it.status != InvocationStatus::Ended)
             {
-                let is_blocked = backlog.has(address, &listed.name);
+                let run = self.runs_by_number.get(&listed.number).map(|id| &self.runs[*id]);
+                let is_blocked = backlog.has(address, &listed.name)
+                    || run.is_some_and(|it| it.is_blocked(backlog));
                 ensure!(
                     listed.running > 0 || is_blocked,
                     NO_WAIT,
                     "a run is idle: {listed:?} in {instance:?}"
                 );
-                let Some(run) = self.runs_by_number.get(&listed.number).map(|id| &self.runs[*id])
-                else {
+                let Some(run) = run else {
                     continue;
                 };
                 let started = listed.running + listed.completed + listed.failed + listed.incidents;
@@ -344,7 +398,7 @@ impl Ledger {
                 let waits = backlog
                     .waiting
                     .iter()
-                    .any(|it| it.name == listed.name && it.instance == instance.id);
+                    .any(|it| run.was_called(&it.name) && it.instance == instance.id);
                 ensure!(
                     started == listed.total || is_full || waits,
                     NO_WAIT,
@@ -368,8 +422,7 @@ impl Ledger {
         }) {
             let created = run.items.values().filter(|it| it.child.is_some()).count();
             ensure!(
-                run.values.as_ref().is_none_or(|it| it.len() == created)
-                    || backlog.has(&run.parent, &run.declared().name),
+                run.values.as_ref().is_none_or(|it| it.len() == created) || run.is_blocked(backlog),
                 ONE_RUN,
                 "an abandoned child was not created: {run:?}"
             );
@@ -382,7 +435,7 @@ impl Ledger {
                 .flat_map(|it| &it.active)
                 .map(|id| &self.runs[*id]);
             ensure!(
-                active.any(|run| run.is_open() && *run.declared().name == incident.name),
+                active.any(|run| run.is_open() && run.was_called(&incident.name)),
                 "cancelled work ends",
                 "an incident is left: {incident:?}"
             );

@@ -149,5 +149,5 @@ fn ready_tasks_that_move_to_another_key_can_all_start() {
     let fan_out = invoke("task = 't', forEach = '3', input.n = 'item'");
     let mut machines = start(&format!("{fan_out}tasks.t.key = 'ctx.x'"));
     assert_eq!(machines.migrate_to(&format!("{fan_out}tasks.t.key = 'id'")), "3 kept, 3 changed");
-    assert_eq!(inputs(&machines.work_off("t")), json!([{ "n": 0 }, { "n": 1 }, { "n": 2 }]));
+    assert_eq!(inputs(&machines.work_off("m/t")), json!([{ "n": 0 }, { "n": 1 }, { "n": 2 }]));
 }

@@ -1,0 +1,311 @@
+//! Edits the definitions while their instances run, as a team does from one release to the next.
+//!
+//! Two versions that are drawn separately have little in common, so nearly all their migrations are
+//! refused. An edit changes one thing in the versions that the registry has now. It need not be wise,
+//! because finding that out is the job of `apply` and `migrate`.
+
+mod chart;
+mod fields;
+mod invocations;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_api::deployment::Deployment;
+use quorate_api::relations::{Invocation, InvocationStatus};
+use quorate_machine::{Command, DefineCommand, Definition, Hash, View};
+use quorate_sim::rng::Rng;
+use serde_json::{Value, json};
+use strum::VariantArray;
+
+pub(crate) use self::fields::{EDITED_FIELDS, value_for};
+use crate::commands::Subject;
+use crate::definitions::journal::{as_list, for_each_table};
+use crate::definitions::{EVENTS, Version, compile, remove_nulls};
+use crate::pick;
+use crate::setup::Setup;
+
+/// How many releases are drawn for one command, until one is valid.
+const MAX_DRAFTS: usize = 8;
+
+/// How a team treats the objections of `apply` and `migrate`.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Team {
+    /// It heeds the warnings about other machines, forces no edit, and never allows dropping work.
+    Careful,
+    Reckless,
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
+pub(crate) enum Edit {
+    AddInvocation,
+    RemoveInvocation,
+    MoveInvocation,
+    RenameInvocation,
+    ReorderInvocations,
+    TaskName,
+    FailFast,
+    MaxConcurrency,
+    ForEach,
+    Input,
+    KeyOrPriority,
+    CollectOutputs,
+    CancelEvent,
+    RenameState,
+    MapState,
+    AddEvent,
+    RemoveEvent,
+    /// Adds a field, or gives it another type.
+    DeclareField,
+    RemoveField,
+    RenameField,
+    TightenField,
+    ExtendPayloads,
+    GoBack,
+}
+
+impl Edit {
+    /// Returns an edit that matters only to a run in a rare situation, if `run` is in one.
+    pub(crate) fn suited_to(run: &Invocation) -> Option<Edit> {
+        let edits = [
+            (run.failed, Edit::FailFast),
+            (run.incidents, Edit::Input),
+            (run.completed, Edit::CollectOutputs),
+        ];
+        edits
+            .into_iter()
+            .find(|(items, _)| {
+                *items > 0 && run.task.is_some() && run.status == InvocationStatus::Running
+            })
+            .map(|(_, edit)| edit)
+    }
+}
+
+/// The edits that are drawn more often, because they have many forms or matter only at rare moments.
+const COMMON_EDITS: [Edit; 4] =
+    [Edit::DeclareField, Edit::ExtendPayloads, Edit::Input, Edit::RenameInvocation];
+
+/// Makes a first version fit any other such version, so that `apply` has no objection to begin with.
+pub(crate) fn prepare(version: &Version) -> Version {
+    let mut source = version.source.clone();
+    EVENTS.into_iter().for_each(|event| chart::declare_event(&mut source, event));
+    for_each_table(&mut source, &mut |table| {
+        if let Some(invoke) = table.get_mut("invoke") {
+            as_list(invoke);
+        }
+    });
+    fields::prepare(&mut source);
+    remove_nulls(&mut source);
+    Version::compile(source, true).expect("these changes keep a definition valid")
+}
+
+/// Whether a plan warns of more than the workers of a task, which no message or child depends on.
+pub(crate) fn warns_of_machines(plan: &Deployment) -> bool {
+    plan.warnings.iter().any(|it| !it.path.as_ref().is_some_and(|path| path.starts_with("tasks.")))
+}
+
+/// Draws the releases of a run.
+#[derive(Default, Debug)]
+pub(crate) struct Editor {
+    /// The source of each definition that has been sent. The registry has it only with its journal.
+    sources: BTreeMap<Hash, Value>,
+    /// The edits in the latest command.
+    pub(crate) edits: Vec<Edit>,
+}
+
+impl Editor {
+    /// Defines the machines that are missing, or else edits that of `subject` and its partners.
+    pub(crate) fn define(
+        &mut self,
+        setup: &Setup,
+        view: &View,
+        subject: &Subject,
+        rng: &mut Rng,
+    ) -> Command {
+        self.edits.clear();
+        let missing =
+            setup.machines.iter().filter(|(name, _)| view.definition(name, None).is_err());
+        let first: Vec<_> = missing.map(|(_, versions)| versions[0].source.clone()).collect();
+        if !first.is_empty() {
+            return Command::Define(self.command(first, true).expect("first versions are valid"));
+        }
+        let edited = (0..MAX_DRAFTS).find_map(|_| self.draft(setup, view, subject, rng));
+        Command::Define(edited.unwrap_or_else(|| {
+            let latest = view.definition(subject.machine, None).expect("no machine is missing");
+            DefineCommand::new([&*latest], false)
+        }))
+    }
+
+    fn draft(
+        &mut self,
+        setup: &Setup,
+        view: &View,
+        subject: &Subject,
+        rng: &mut Rng,
+    ) -> Option<DefineCommand> {
+        let source_of = |machine, version| {
+            let mut source = self.sources[&view.definition(machine, version).ok()?.hash()].clone();
+            source.as_object_mut()?.remove("migrate");
+            Some(source)
+        };
+        let latest = setup.machines.keys().map(|it| Some((*it, source_of(*it, None)?)));
+        let latest: BTreeMap<_, _> = latest.collect::<Option<_>>()?;
+        let earlier =
+            latest[subject.machine]["version"].as_u64()?.saturating_sub(rng.between(1, 2));
+        let earlier = source_of(subject.machine, Some(earlier));
+        let all = [Edit::VARIANTS, &COMMON_EDITS, &COMMON_EDITS].concat();
+        let mut edits: Vec<_> = (0..pick(rng, &[1, 1, 2])).map(|_| pick(rng, &all)).collect();
+        let mut runs: Vec<_> = subject.instance.iter().flat_map(|it| &it.invocations).collect();
+        runs.retain(|it| it.status == InvocationStatus::Running);
+        if let Some((edit, run)) = runs.iter().find_map(|run| Some((Edit::suited_to(run)?, *run)))
+            && rng.chance(600)
+        {
+            edits = vec![edit];
+            runs = vec![run];
+        }
+        let mut release = Release { sources: latest.clone(), earlier, subject, runs, rng };
+        for edit in &edits {
+            release.edit(*edit)?;
+            release.sources.values_mut().for_each(remove_nulls);
+        }
+        let changed = release.sources.into_iter().filter(|(name, it)| *it != latest[name]);
+        let sources = changed.map(|(name, it)| finish(it, &latest[name])).collect::<Option<_>>()?;
+
+        let is_careful = setup.team == Some(Team::Careful);
+        let command = self.command(sources, !is_careful && rng.chance(600))?;
+        if is_careful {
+            let (defined, plan) = view.plan_deployment(&command, None, &|_| true);
+            if defined.breaks == 0 && warns_of_machines(&plan) {
+                return None;
+            }
+        }
+        self.edits = edits;
+        Some(command)
+    }
+
+    /// Returns `None` if there is no source, or one is invalid.
+    fn command(&mut self, sources: Vec<Value>, force: bool) -> Option<DefineCommand> {
+        let mut definitions = Vec::new();
+        for source in sources {
+            let definition = compile(&source, true).ok().filter(|it| has_distinct_names(it))?;
+            self.sources.insert(definition.hash(), source);
+            definitions.push(definition);
+        }
+        (!definitions.is_empty())
+            .then(|| DefineCommand::new(definitions.iter().map(AsRef::as_ref), force))
+    }
+
+    /// Describes the latest command, if it has edits.
+    pub(crate) fn describe(&self, command: &DefineCommand) -> String {
+        let sources = command.definitions.iter().map(|it| self.sources[&it.hash].to_string());
+        let sources = sources.collect::<Vec<_>>().join("\n    ");
+        format!("    {:?}, force: {}\n    {sources}", self.edits, command.force)
+    }
+}
+
+/// Makes `source` the version after `latest`.
+fn finish(mut source: Value, latest: &Value) -> Option<Value> {
+    source["version"] = json!(latest["version"].as_u64()? + 1);
+    if let Some(Value::Object(migrate)) = source.get_mut("migrate") {
+        migrate.entry("from").or_insert(latest["version"].clone());
+    }
+    // Only tasks that are invoked may be declared.
+    let text = source.to_string();
+    if let Some(Value::Object(tasks)) = source.get_mut("tasks") {
+        tasks.retain(|name, _| text.contains(&format!(r#""task":"{name}""#)));
+    }
+    Some(source)
+}
+
+/// The feed gives only the name of an invocation, so those that are active together must differ.
+fn has_distinct_names(definition: &Definition) -> bool {
+    definition.states().all(|state| {
+        let mut names = BTreeSet::new();
+        definition
+            .active_invocations(state)
+            .iter()
+            .all(|id| names.insert(&definition.invocation(*id).name))
+    })
+}
+
+/// The sources of all machines while they are edited. An edit returns `None` if it finds nothing to change.
+struct Release<'a> {
+    sources: BTreeMap<&'static str, Value>,
+    /// A recent version of the subject's machine.
+    earlier: Option<Value>,
+    subject: &'a Subject,
+    /// The runs at whose invocations most edits are aimed.
+    runs: Vec<&'a Invocation>,
+    rng: &'a mut Rng,
+}
+
+impl Release<'_> {
+    fn edit(&mut self, edit: Edit) -> Option<()> {
+        match edit {
+            Edit::AddInvocation => self.add_invocation(),
+            Edit::RemoveInvocation => self.take_invocation().map(drop),
+            Edit::MoveInvocation => self.move_invocation(),
+            Edit::RenameInvocation => self.rename_invocation(),
+            Edit::ReorderInvocations => self.reorder_invocations(),
+            Edit::TaskName => self.change_task(),
+            Edit::FailFast => self.change_fan_out("failFast", &[Value::Null, json!(false)]),
+            Edit::MaxConcurrency => {
+                self.change_fan_out("maxConcurrency", &[Value::Null, json!(1), json!(3)])
+            }
+            Edit::ForEach => self.change_items(),
+            Edit::Input => self.change_input(),
+            Edit::KeyOrPriority => self.change_key_or_priority(),
+            Edit::CollectOutputs => self.collect_outputs(),
+            Edit::CancelEvent => self.change_cancel_event(),
+            Edit::RenameState => self.rename_state(),
+            Edit::MapState => self.map_state(),
+            Edit::AddEvent => self.add_event(),
+            Edit::RemoveEvent => self.remove_event(),
+            Edit::DeclareField => self.declare_field(),
+            Edit::RemoveField => self.remove_field(),
+            Edit::RenameField => self.rename_field(),
+            Edit::TightenField => self.tighten_field(),
+            Edit::ExtendPayloads => self.extend_payloads(),
+            Edit::GoBack => self.go_back(),
+        }
+    }
+
+    /// Does what `quorate apply --rollback` does.
+    fn go_back(&mut self) -> Option<()> {
+        let mut source = self.earlier.take()?;
+        source["migrate"] = json!({ "from": source["version"] });
+        *self.own() = source;
+        Some(())
+    }
+
+    /// Half of the time, returns an event that the subject has deferred, if there is one.
+    fn deferred_event(&mut self) -> Option<&'static str> {
+        let deferred = self.rng.pick(&self.subject.instance.as_ref()?.deferred)?;
+        EVENTS.into_iter().find(|it| *it == deferred.event).filter(|_| self.rng.chance(500))
+    }
+
+    /// The source of the subject's machine.
+    fn own(&mut self) -> &mut Value {
+        self.sources.get_mut(self.subject.machine).expect("all machines have a source")
+    }
+}
+
+/// Returns the pointers (RFC 6901) of the objects within `value` that `selects` accepts.
+fn find(value: &Value, selects: &dyn Fn(&Value) -> bool) -> Vec<String> {
+    let mut found = Vec::from_iter((value.is_object() && selects(value)).then(String::new));
+    for (key, member) in value.as_object().into_iter().flatten() {
+        found.extend(find(member, selects).iter().map(|rest| format!("/{key}{rest}")));
+    }
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        found.extend(find(item, selects).iter().map(|rest| format!("/{index}{rest}")));
+    }
+    found
+}
+
+fn is_message(table: &Value) -> bool {
+    table["machine"].is_string() && table["event"].is_string()
+}
+
+fn is_invocation(table: &Value) -> bool {
+    table["task"].is_string()
+        || (table["machine"].is_string() && !is_message(table) && table["format"].is_null())
+}

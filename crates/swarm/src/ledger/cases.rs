@@ -1,0 +1,77 @@
+//! The situations of deployments that the checks must meet, or they would pass without testing anything.
+
+use quorate_machine::{Hazard, Mismatch, Reason};
+use strum::VariantArray;
+
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
+pub(crate) enum Case {
+    /// A machine with instances has changed, and no flag or warning excuses a misfit yet.
+    CleanDeployment,
+    /// Likewise, for several machines at once.
+    CleanJointDeployment,
+    DeploymentRefused,
+    /// A message has arrived with a field that only a newer version of its receiver knows.
+    FieldLeftOut,
+    /// Work has failed on its types after a flag or a warning. This shows that the ledger notices it.
+    MessageMisfitExcused,
+    ChildMisfitExcused,
+    DryRunCompared,
+    ItemsCounted,
+    /// A migration without flags has carried open items over.
+    OpenRunKept,
+    OpenRunRenamed,
+    OpenRunMoved,
+    /// The output of a task has reached `onDone` after a migration.
+    ResultAfterMigration,
+    /// A task has started with an argument from a changed expression.
+    ArgumentReevaluated,
+    /// A task has had another attempt with the input of an older version.
+    AttemptedInputKept,
+    InputChangedByRetry,
+    RefusedState,
+    RefusedContext,
+    RefusedCancel,
+    RefusedMissing,
+    RefusedOtherWork,
+    RefusedForEach,
+    RefusedFailFast,
+    RefusedStoredField,
+    RefusedAlreadyRun,
+    RefusedOutcomes,
+    RefusedDeferredEvent,
+    RefusedDeferredPayload,
+    RefusedMessages,
+}
+
+impl Case {
+    /// Classifies the reason for which a migration has refused an instance.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are not specific to migrations")]
+    pub(super) fn of_refusal(reason: &Reason) -> Option<Case> {
+        match reason {
+            Reason::StateNotMapped { .. } => Some(Case::RefusedState),
+            Reason::InvalidField { .. } => Some(Case::RefusedContext),
+            Reason::Hazard(hazard) => Case::of_hazard(hazard),
+            _ => None,
+        }
+    }
+
+    fn of_hazard(hazard: &Hazard) -> Option<Case> {
+        Some(match hazard {
+            Hazard::Restart { cause, .. } => match cause {
+                Mismatch::Missing => Case::RefusedMissing,
+                Mismatch::Work => Case::RefusedOtherWork,
+                Mismatch::ForEach => Case::RefusedForEach,
+                Mismatch::FailFast => Case::RefusedFailFast,
+                Mismatch::Field(_) => Case::RefusedStoredField,
+                Mismatch::AlreadyRun => Case::RefusedAlreadyRun,
+                // Generated runs are too small and too short for these limits.
+                Mismatch::TooManyItems | Mismatch::TooManyChanges => return None,
+            },
+            Hazard::Cancel { .. } => Case::RefusedCancel,
+            Hazard::Outcomes { .. } => Case::RefusedOutcomes,
+            Hazard::DeferredEvent { .. } => Case::RefusedDeferredEvent,
+            Hazard::DeferredPayload { .. } => Case::RefusedDeferredPayload,
+            Hazard::Messages { .. } => Case::RefusedMessages,
+        })
+    }
+}

@@ -1,0 +1,105 @@
+//! Checks that no work fails on its types, until an operator has overridden a refusal or a warning.
+
+use std::fmt::Debug;
+
+use quorate_api::deployment::Deployment;
+use quorate_api::incident::{Incident, WaitReason, WorkKind};
+use quorate_machine::{DefineOutcome, Defined};
+
+use super::feed::Record;
+use super::messages::data_of;
+use super::{Address, Backlog, Case, Check, Ledger, parse_address};
+use crate::edits::warns_of_machines;
+
+const FITS: &str = "without a flag or a warning, no work fails on its types";
+
+/// The codes with which a receiver rejects an event or a creation that it does not understand.
+const MISFIT_CODES: [&str; 3] = ["payload_invalid", "unknown_event", "machine_not_found"];
+
+impl Ledger {
+    pub(crate) fn note_deployment(&mut self, defined: &Defined, plan: &Deployment) {
+        if defined.outcome == DefineOutcome::Incompatible {
+            self.count_case(Case::DeploymentRefused);
+        }
+        if defined.outcome != DefineOutcome::New {
+            return;
+        }
+        self.may_misfit |= defined.breaks > 0 || warns_of_machines(plan);
+        let mut versions = plan.machines.iter().flat_map(|it| &it.in_use);
+        if !self.may_misfit && versions.any(|it| it.instances > 0) {
+            let is_joint = plan.machines.len() > 1;
+            self.count_case(if is_joint {
+                Case::CleanJointDeployment
+            } else {
+                Case::CleanDeployment
+            });
+        }
+    }
+
+    fn note_misfit(&mut self, kind: WorkKind, evidence: &dyn Debug) -> Check {
+        ensure!(self.may_misfit, FITS, "a {} does not fit: {evidence:?}", kind.as_str());
+        if kind == WorkKind::Message {
+            self.count_case(Case::MessageMisfitExcused);
+        } else if kind == WorkKind::Child {
+            self.count_case(Case::ChildMisfitExcused);
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_incident_fits(&mut self, incident: &Incident) -> Check {
+        // A failing expression has the same code as a value that does not fit, but names no field.
+        let message = &incident.error.message;
+        let is_misfit = match incident.kind {
+            WorkKind::Message | WorkKind::DeferredEvent => {
+                MISFIT_CODES.contains(&&*incident.error.code)
+            }
+            WorkKind::Child => {
+                message.contains("field \"") || MISFIT_CODES.contains(&&*incident.error.code)
+            }
+            // Workers may send anything, but stored items and outputs must stay readable.
+            WorkKind::Task | WorkKind::Transition => message.contains(": field \""),
+            WorkKind::Timer => false,
+        };
+        if is_misfit { self.note_misfit(incident.kind, incident) } else { Ok(()) }
+    }
+
+    pub(super) fn check_cancellations_fit(&mut self, backlog: &Backlog) -> Check {
+        for work in backlog.waiting.iter().filter(|it| it.reason == WaitReason::CancelRejected) {
+            // A child need not handle a cancellation that only an operator can cause.
+            let parent = parse_address(work.target.as_deref())
+                .and_then(|it| self.instances.get(&it)?.parent);
+            if parent.is_some_and(|(id, _)| !self.runs[id].is_closed_by_operator)
+                && MISFIT_CODES.iter().any(|code| work.message.contains(code))
+            {
+                self.note_misfit(work.kind, work)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the `send.rejected` that a sender has handled.
+    pub(super) fn check_rejection_fits(&mut self, record: &Record) -> Check {
+        let data = data_of(record);
+        let code = data["error"]["code"].as_str().expect("the event has a code");
+        if MISFIT_CODES.contains(&code) {
+            self.note_misfit(WorkKind::Message, record)
+        } else {
+            Ok(())
+        }
+    }
+
+    pub(super) fn count_left_out_fields(
+        &mut self,
+        receiver: &Address,
+        event: &str,
+        record: &Record,
+    ) {
+        let definition = &self.instances[receiver].definition;
+        if let Some(payload) = definition.event(event).and_then(|it| definition.payload(it))
+            && let Some(data) = data_of(record).as_object()
+            && data.keys().any(|name| payload.iter().all(|field| field.name != *name))
+        {
+            self.count_case(Case::FieldLeftOut);
+        }
+    }
+}

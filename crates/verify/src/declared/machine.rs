@@ -122,9 +122,11 @@ impl ExtensionMachine for ObservedRegistry {
         self.has_applied = true;
         let mut encoded = Vec::new();
         reply.encode(&mut encoded);
+        let observer = self.observer.get_mut();
         if let Some(command) = generated {
-            let observer = self.observer.get_mut();
             observer.on_entry(&self.registry, context, Some((command, reply)), feed_before);
+        } else {
+            observer.on_other_entry(&self.registry, context);
         }
         encoded.into()
     }

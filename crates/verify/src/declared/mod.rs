@@ -233,7 +233,7 @@ fn format_command(bytes: &Bytes) -> String {
         let (Trigger::Event(trigger) | Trigger::State(trigger) | Trigger::Force(trigger)) =
             &proposal.trigger;
         format!("{trigger} {}", proposal.id)
-    } else if let Command::Define { .. } = &command {
+    } else if let Command::Define(_) = &command {
         "define".into()
     } else {
         format!("{command:?}")
@@ -248,6 +248,11 @@ fn format_reply(bytes: &Bytes) -> String {
 mod tests {
     use super::*;
 
+    /// Seeds that hit the rarest counters. If a change makes them miss, the test only takes longer.
+    const RARE_SEEDS: [u64; 3] = [39, 43, 88];
+    /// Where the search for the missing counters gives up.
+    const MAX_SEED: u64 = 400;
+
     /// Applies random commands to one registry, and returns the coverage counters.
     fn run_without_cluster(seed: u64) -> Result<BTreeMap<&'static str, u64>, Violation> {
         let rng = &mut Rng::new(seed);
@@ -259,7 +264,7 @@ mod tests {
         for index in 1..500 {
             let max_pause_ms = if rng.chance(30) { 2_000 } else { 60 };
             now_ms += rng.below(max_pause_ms);
-            let context = Context::new(EntryId::new(1, index), now_ms);
+            let context = Context::new(EntryId::new(1, index), now_ms).with_epoch(index / 128);
             if machine.wake_at_ms().is_some_and(|at_ms| at_ms <= now_ms) && rng.chance(400) {
                 machine.wake(&context);
             } else {
@@ -276,9 +281,12 @@ mod tests {
     /// Without a cluster, many more definitions fit into a test. `MODEL_SEEDS` sets their number.
     #[test]
     fn one_registry_matches_the_model_and_every_counter_is_hit() {
-        let seeds = std::env::var("MODEL_SEEDS").map_or(32, |seeds| seeds.parse().unwrap());
+        let seeds = std::env::var("MODEL_SEEDS").map_or(29, |seeds| seeds.parse().unwrap());
         let mut missing = COUNTERS.to_vec();
-        for seed in 1..=seeds {
+        for seed in (1..=seeds).chain(RARE_SEEDS).chain(seeds + 1..=MAX_SEED) {
+            if seed > seeds && missing.is_empty() {
+                break;
+            }
             let counters =
                 run_without_cluster(seed).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
             missing.retain(|name| !counters.contains_key(name));

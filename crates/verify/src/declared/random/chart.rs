@@ -285,6 +285,8 @@ impl TaskSettings {
 pub(super) struct Migration {
     /// An old path and its new one.
     pub(super) rename: Option<(String, String)>,
+    /// The new names of invocations, by their old ones.
+    pub(super) invocations: BTreeMap<&'static str, &'static str>,
     pub(super) assign: Option<Assignment>,
 }
 
@@ -375,6 +377,31 @@ impl Chart {
         self.states.values().flat_map(|state| &state.invoke)
     }
 
+    pub(super) fn has_invocation(&self, name: &str) -> bool {
+        self.invocations().any(|it| it.name == name)
+    }
+
+    /// All transitions, each with its source.
+    pub(super) fn transitions(&self) -> impl Iterator<Item = (&str, &Transition)> {
+        self.states.iter().flat_map(move |(path, state)| {
+            let cancel = self
+                .cancel
+                .iter()
+                .filter(|(sources, _)| sources.contains(path))
+                .map(|(_, handler)| handler);
+            let of_events =
+                state.on.values().chain(cancel).filter_map(Handler::transitions).flatten();
+            let of_timers = state.timers.iter().flat_map(|timer| &timer.transitions);
+            let of_runs = state.invoke.iter().flat_map(|it| it.on_done.iter().chain(&it.on_error));
+            let all = of_events
+                .chain(of_timers)
+                .chain(of_runs)
+                .chain(&state.always)
+                .chain(&state.on_done);
+            all.map(|transition| (path.as_str(), transition))
+        })
+    }
+
     pub(super) fn invokes_children(&self) -> bool {
         self.invocations().any(|it| matches!(it.work, Invoked::Machine(_)))
     }
@@ -413,6 +440,9 @@ impl Chart {
         }
         if let Some((old, new)) = &self.migration.rename {
             json["migrate"]["states"][old] = json!(new);
+        }
+        for (old, new) in &self.migration.invocations {
+            json["migrate"]["invocations"][old] = json!(new);
         }
         if let Some(assignment) = self.migration.assign {
             json["migrate"]["assign"] = assignment.to_json();
@@ -588,6 +618,12 @@ impl Schedule {
 }
 
 impl Migration {
+    /// Translates the name of an invocation of the previous version. `None` if another takes it.
+    pub(super) fn translate_name(&self, name: &'static str) -> Option<&'static str> {
+        let is_free = self.invocations.values().all(|new| *new != name);
+        self.invocations.get(name).copied().or(is_free.then_some(name))
+    }
+
     /// Translates a path of the previous version.
     pub(super) fn translate(&self, path: &str) -> String {
         match &self.rename {

@@ -9,14 +9,16 @@ use quorate_machine::task::{
     Action, HandlerError, LeaseRequest, Operation, Output, Renewal, Report, TaskCommand, TaskReply,
 };
 use quorate_machine::{
-    BulkAction, BulkCommand, Command, Expect, ProposeCommand, Remedy, RepairCommand, Reply, Trigger,
+    BulkAction, BulkCommand, Command, DefineCommand, Expect, MigrateCommand, ProposeCommand,
+    Remedy, RepairCommand, Reply, Trigger,
 };
 use quorate_sim::rng::Rng;
 
-use super::chart::{CANCEL, FINISH, TASKS, lineage};
-use super::data::{Context, DECLINED, Field, Guard, MAX_TRIES};
-use super::generate::{DONE, FAILED, flow_limits};
+use super::chart::{CANCEL, Chart, FINISH, TASKS, lineage};
+use super::data::{CONDITIONS, Context, DECLINED, Field, Guard, MAX_TRIES};
+use super::generate::{DONE, FAILED, Version, flow_limits};
 use super::model::Model;
+use super::observe::WORKERS;
 use super::{CLIENT_IDS, Catalog, IDS, Key, MACHINES, pick};
 
 const EVENTS: [&str; 8] =
@@ -68,10 +70,10 @@ impl Client {
                 self.continuation =
                     Some(Command::Bulk(BulkCommand { cursor, limit, ..bulk.clone() }));
             }
-            (Command::Migrate { machine, .. }, Reply::Migrated(step)) if step.next.is_some() => {
+            (Command::Migrate(migration), Reply::Migrated(step)) if step.next.is_some() => {
                 let after = step.next.clone();
                 self.continuation =
-                    Some(Command::Migrate { machine: machine.clone(), after, version: None });
+                    Some(Command::Migrate(MigrateCommand { after, ..migration.clone() }));
             }
             _ => {}
         }
@@ -79,11 +81,8 @@ impl Client {
 
     pub(super) fn next_command(&mut self, catalog: &Catalog, model: &Model) -> Command {
         let machine = self.machine();
-        let defined = model.versions(machine).len();
-        if let Some(next) = catalog[machine].get(defined)
-            && self.rng.chance(if defined == 0 { 900 } else { 25 })
-        {
-            return next.define.clone();
+        if let Some(command) = self.deployment_step(machine, catalog, model) {
+            return command;
         }
         if let Some(continuation) = self.continuation.clone()
             && self.rng.chance(300)
@@ -123,10 +122,56 @@ impl Client {
                 force: self.rng.chance(600),
                 etag: None,
             },
-            78..81 => Command::Migrate { machine: machine.to_owned(), after: None, version: None },
+            78..81 => self.migration(machine, model),
             81..88 => self.bulk(machine, model),
             _ => Command::Transact((0..self.rng.between(1, 3)).map(|_| self.step(model)).collect()),
         }
+    }
+
+    /// Defines the next version, migrates, or uses the migrated tasks. Each is more likely while there is
+    /// work that it could get wrong, because such moments are short.
+    fn deployment_step(
+        &mut self,
+        machine: &'static str,
+        catalog: &Catalog,
+        model: &Model,
+    ) -> Option<Command> {
+        let versions = model.versions(machine);
+        let next = catalog[machine].get(versions.len());
+        let Some(newest) = versions.last() else {
+            return next.filter(|_| self.rng.chance(900)).map(|it| self.define(it, catalog, model));
+        };
+        if model.has_unmigrated_tasks(machine) && self.rng.chance(700) {
+            let request = LeaseRequest { max: 6, ..self.lease_request(machine, model) };
+            let operation = Operation::Poll { reports: Vec::new(), request: Some(request) };
+            return Some(Command::Task(TaskCommand {
+                machine: machine.to_owned(),
+                cluster: 0,
+                operation,
+            }));
+        }
+        if model.has_corrected_input(machine) && self.rng.chance(500) {
+            return Some(self.repair(machine, Vec::new(), model));
+        }
+        let is_delicate = |new: &Chart| {
+            model.has_idle_tasks(machine, new.version - 1)
+                || versions.iter().any(|old| model.may_drop_messages(old, new))
+        };
+        if model.has_old_instances(machine)
+            && self.rng.chance(if is_delicate(newest) { 400 } else { 50 })
+        {
+            return Some(self.migration(machine, model));
+        }
+        next.filter(|it| self.rng.chance(if is_delicate(&it.chart) { 120 } else { 15 }))
+            .map(|it| self.define(it, catalog, model))
+    }
+
+    fn define(&mut self, next: &Version, catalog: &Catalog, model: &Model) -> Command {
+        let other = self.machine();
+        let second = catalog[other].get(model.versions(other).len());
+        let all = [next].into_iter().chain(second.filter(|_| self.rng.chance(200)));
+        // The model knows what a misfit does at run time, but not which ones are refused.
+        Command::Define(DefineCommand::new(all.map(|it| &*it.definition), true))
     }
 
     /// The first machine gets most commands, so that its instances often meet.
@@ -235,6 +280,21 @@ impl Client {
         })
     }
 
+    fn migration(&mut self, machine: &'static str, model: &Model) -> Command {
+        let rng = &mut self.rng;
+        Command::Migrate(MigrateCommand {
+            version: rng
+                .chance(200)
+                .then(|| model.versions(machine).len() as u64 + u64::from(rng.chance(200))),
+            condition: rng.chance(200).then(|| pick(rng, &CONDITIONS).text()),
+            limit: rng.chance(200).then(|| rng.between(1, 2)),
+            allow_restart: rng.chance(400),
+            allow_drop: rng.chance(400),
+            dry_run: rng.chance(200),
+            ..MigrateCommand::new(machine)
+        })
+    }
+
     fn bulk_limit(&mut self) -> u32 {
         pick(&mut self.rng, &[0, 1, 2, 1_000])
     }
@@ -265,6 +325,16 @@ impl Client {
                 paused: self.rng.chance(800).then(|| self.rng.chance(150)),
                 overrides: self.rng.chance(500).then(|| flow_limits(&mut self.rng, true)),
             },
+            28..30 => Operation::Pause(self.rng.chance(250)),
+            30..33 => {
+                let ids = model.task_summaries().into_iter().map(|task| task.id);
+                let ids = ids.filter(|_| self.rng.chance(500)).collect();
+                Operation::Retry {
+                    task: self.rng.chance(300).then(|| pick(&mut self.rng, &TASKS).to_owned()),
+                    ids: self.rng.chance(500).then_some(ids),
+                    cursor: None,
+                }
+            }
             _ => Operation::Poll {
                 reports: leases.into_iter().map(|lease| self.report(lease)).collect(),
                 request: self.rng.chance(900).then(|| self.lease_request(machine, model)),
@@ -290,8 +360,9 @@ impl Client {
         if tasks.is_empty() || rng.chance(200) {
             tasks = vec![pick(rng, &TASKS).to_owned()];
         }
+        tasks.extend(rng.chance(50).then(|| "unknown".to_owned()));
         LeaseRequest {
-            worker: format!("worker {}", rng.below(2)),
+            worker: pick(rng, &WORKERS).to_owned(),
             tasks,
             max: pick(rng, &[1, 1, 1, 2, 6]),
             key: rng.chance(100).then(|| pick(rng, &["", "0", "owner 0", "owner 1"]).to_owned()),

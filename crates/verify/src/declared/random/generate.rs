@@ -1,10 +1,11 @@
 //! Draws the versions of a machine. The first is a random tree of states with random behavior. Each
 //! later one is a small edit of the one before, so that migrations have timers to carry over.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_machine::task::{FlowLimits, RateLimit};
-use quorate_machine::{Command, Format, parse};
+use quorate_machine::{Definition, Format, parse};
 use quorate_sim::rng::Rng;
 
 use super::chart::{
@@ -31,16 +32,23 @@ const KEYS: [(&str, u64); 7] = [
     ("*", 60),
 ];
 
+/// The events of messages.
+const SENT_EVENTS: [&str; 3] = ["start", "next", FINISH];
+
+/// The names of invocations that a new version may exchange.
+const NAME_PAIRS: [[&str; 2]; 4] =
+    [TASKS, ["each", "every"], ["undo", "revert"], [MACHINES[1].0, "part"]];
+
 /// Parts of the errors that a drawn definition may have. It is then drawn again, which is simpler
 /// than avoiding them.
 const EXPECTED_ERRORS: [&str; 4] =
     ["never end", "cannot have run", "unknown invocation", "cannot target a state with a `limit`"];
 
-/// A version, with the command that defines it.
+/// A version, with its compiled form.
 #[derive(Debug)]
 pub(super) struct Version {
     pub(super) chart: Arc<Chart>,
-    pub(super) define: Command,
+    pub(super) definition: Arc<Definition>,
 }
 
 /// Draws the first `len` versions of `machine`.
@@ -79,9 +87,7 @@ pub(super) fn versions(machine: &'static str, len: usize, rng: &mut Rng) -> Vec<
             "a generated definition is invalid: {errors:?} in {text}"
         );
         if let Some(definition) = checked.definition {
-            let canonical_json = definition.canonical_json().to_owned();
-            let define = Command::Define { canonical_json, hash: definition.hash() };
-            versions.push(Version { chart: Arc::new(chart), define });
+            versions.push(Version { chart: Arc::new(chart), definition });
         }
     }
     versions
@@ -146,7 +152,7 @@ impl Generator<'_> {
 
     fn next(&mut self, previous: &Chart) -> Chart {
         let assign = self.rng.chance(400).then(|| self.assignment());
-        let migration = Migration { rename: None, assign };
+        let migration = Migration { assign, ..Migration::default() };
         let mut chart = Chart { version: previous.version + 1, migration, ..previous.clone() };
         let path = self.live_state(previous);
         let is_replaceable = previous
@@ -165,7 +171,21 @@ impl Generator<'_> {
             1 | 2 => chart.states.retain(|other, _| *other == path || !is_within(other, &path)),
             _ => {}
         }
+        for invoke in chart.states.values_mut().flat_map(|state| &mut state.invoke) {
+            self.edit_invocation(invoke);
+        }
+        let mut renames = self.rename_invocations(&mut chart);
+        if self.rng.chance(250) {
+            // Such an event may be deferred, or on its way.
+            let event = pick(self.rng, &SENT_EVENTS);
+            for state in chart.states.values_mut() {
+                state.on.remove(event);
+            }
+        }
         self.draw_behavior(&mut chart, 200);
+        // Sometimes the author forgets to declare a new name.
+        renames.retain(|_, new| chart.has_invocation(new) && self.rng.chance(650));
+        chart.migration.invocations = renames;
         chart
     }
 
@@ -324,6 +344,39 @@ impl Generator<'_> {
         }
     }
 
+    /// Makes changes that a run can usually survive.
+    fn edit_invocation(&mut self, invoke: &mut Invoke) {
+        let rng = &mut *self.rng;
+        if rng.chance(500) {
+            invoke.input =
+                pick(rng, &[Field::Trail, Field::Priority, Field::Tries, Field::Account]);
+        }
+        invoke.abandon ^= matches!(invoke.work, Invoked::Machine(_)) && rng.chance(200);
+        if invoke.for_each.is_some() && rng.chance(400) {
+            invoke.max_concurrency = pick(rng, &[None, None, Some(1), Some(2)]);
+            invoke.fail_fast ^= invoke.on_error.is_empty();
+        }
+        if let Some(ForEach::Count(field)) = &mut invoke.for_each {
+            *field = pick(rng, &[*field, Field::Priority, Field::Trail]);
+        }
+    }
+
+    /// Returns the new names by the old ones.
+    fn rename_invocations(&mut self, chart: &mut Chart) -> BTreeMap<&'static str, &'static str> {
+        let pairs = NAME_PAIRS.into_iter().filter(|_| self.rng.chance(400));
+        let mut renames: BTreeMap<_, _> =
+            pairs.flat_map(|[one, other]| [(one, other), (other, one)]).collect();
+        renames.retain(|old, _| chart.has_invocation(old));
+        let rename = |name: &mut &'static str| *name = renames.get(name).copied().unwrap_or(*name);
+        for invoke in chart.states.values_mut().flat_map(|state| &mut state.invoke) {
+            rename(&mut invoke.name);
+            if let Some(ForEach::Outcomes(source, _)) = &mut invoke.for_each {
+                rename(source);
+            }
+        }
+        renames
+    }
+
     fn for_each(&mut self, chart: &Chart) -> ForEach {
         let sources: Vec<_> =
             chart.invocations().filter(|it| it.reads().is_none()).map(|it| it.name).collect();
@@ -374,7 +427,7 @@ impl Generator<'_> {
         let send = |_| SendAction {
             machine,
             id,
-            event: pick(rng, &["start", "next", FINISH]),
+            event: pick(rng, &SENT_EVENTS),
             creates: rng.chance(300),
         };
         (0..len).map(send).collect()

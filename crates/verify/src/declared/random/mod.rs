@@ -39,7 +39,7 @@ use self::observe::{Change, Entry, FeedPart, Observation};
 pub(super) use self::zones::time_zones;
 
 /// The name of each machine, in ascending order, and how many versions it gets.
-const MACHINES: [(&str, usize); 2] = [("first", 6), ("second", 2)];
+const MACHINES: [(&str, usize); 2] = [("first", 8), ("second", 3)];
 /// The ids of the instances, in ascending order. There are few, so that commands often meet.
 const IDS: [&str; 9] = ["1", "2", "3", "4", "5", "6", "7", "8", "9"];
 /// How many of them clients create. The others are left to children and messages.
@@ -128,6 +128,11 @@ impl Generated {
     pub(super) fn check(&mut self, observer: &mut Observer) -> Result<(), Violation> {
         observer.observations.drain(..).try_for_each(|observation| match observation {
             Observation::Entry(entry) => self.check_entry(&entry),
+            Observation::OtherEntry(timing) => {
+                self.compared.store(timing.index, Ordering::Relaxed);
+                self.model.advance(timing);
+                Ok(())
+            }
             Observation::Feed(part) => self.check_feed(&part),
             Observation::Violation(violation) => Err(violation),
         })

@@ -79,8 +79,10 @@ pub(super) struct TaskSummary {
     pub(super) id: TaskId,
     pub(super) instance: Key,
     pub(super) task: String,
+    pub(super) version: u64,
     pub(super) state: String,
     pub(super) status: TaskStatus,
+    pub(super) is_suspect: bool,
     pub(super) key: String,
     pub(super) priority: u64,
     pub(super) attempt: u32,
@@ -228,6 +230,15 @@ pub(super) struct FeedPart {
     pub(super) events: Vec<(LogPosition, Change)>,
 }
 
+/// When an entry was applied, and when the registry wants to wake after it.
+#[derive(Copy, Clone, Debug)]
+pub(super) struct Timing {
+    pub(super) index: u64,
+    pub(super) epoch: u64,
+    pub(super) now_ms: u64,
+    pub(super) wake_at_ms: Option<u64>,
+}
+
 /// A command or a call of `wake`, and the registry after it.
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -240,7 +251,7 @@ pub(super) struct Entry {
     pub(super) steps: Vec<Step>,
     pub(super) tasks: Vec<TaskSummary>,
     pub(super) blocked: Vec<BlockedSummary>,
-    /// The queues for which the registry would wake a poll.
+    /// The queues for which the registry would wake a poll of the first worker.
     pub(super) startable: Vec<QueueName>,
     /// The end of the feed before the entry.
     pub(super) feed_before: LogPosition,
@@ -252,6 +263,8 @@ pub(super) struct Entry {
 pub(super) enum Observation {
     /// An entry that no node had applied before.
     Entry(Box<Entry>),
+    /// Likewise, with a command for another machine. It can still end an outage.
+    OtherEntry(Timing),
     /// All that a node's feed has about a machine.
     Feed(FeedPart),
     Violation(Violation),
@@ -314,6 +327,23 @@ impl Observer {
         self.entries += 1;
         if self.entries.is_multiple_of(AUDIT_INTERVAL) {
             self.audit(registry);
+        }
+    }
+
+    /// Observes `registry` after a command that is not for a generated machine.
+    pub(in crate::declared) fn on_other_entry(
+        &mut self,
+        registry: &Registry,
+        context: &state_machine::Context,
+    ) {
+        let index = context.entry.index.0;
+        if index > self.compared.load(Ordering::Relaxed) {
+            self.observations.push(Observation::OtherEntry(Timing {
+                index,
+                epoch: context.epoch,
+                now_ms: context.timestamp_ms,
+                wake_at_ms: registry.wake_at_ms(),
+            }));
         }
     }
 
@@ -382,8 +412,10 @@ fn read_tasks(registry: &Registry) -> Result<Vec<TaskSummary>, QueryError> {
                 id: task.id,
                 instance: Key::new(machine, &task.instance),
                 task: task.task,
+                version: task.version,
                 state: task.state,
                 status: task.status,
+                is_suspect: task.suspect,
                 key: task.key.unwrap_or_default(),
                 priority: task.priority.cast_unsigned(),
                 attempt: task.attempt,
@@ -422,12 +454,14 @@ fn read_blocked(registry: &Registry) -> Result<Vec<BlockedSummary>, QueryError> 
     Ok(BlockedSummary::sorted(summaries))
 }
 
+pub(super) const WORKERS: [&str; 2] = ["worker 0", "worker 1"];
+
 fn read_startable(registry: &Registry) -> Result<Vec<QueueName>, QueryError> {
     let mut names = Vec::new();
     for name in defined(registry).flat_map(|machine| TASKS.map(|task| QueueName { machine, task }))
     {
         let tasks = vec![name.task.to_owned()];
-        let request = LeaseRequest { worker: String::new(), tasks, max: 1, key: None };
+        let request = LeaseRequest { worker: WORKERS[0].to_owned(), tasks, max: 1, key: None };
         match registry.startable_tasks(name.machine, &request, 0) {
             Ok(0) | Err(QueryError::TaskNotFound { .. }) => {}
             Ok(_) => names.push(name),

@@ -3,9 +3,13 @@
 
 use quorate_api::incident::WorkKind;
 
+use super::migration::Hazard;
+
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 82] = [
+pub const COUNTERS: [&str; 100] = [
     ALREADY_PAST,
+    ARGUMENTS_KEPT,
+    ARGUMENTS_MIGRATED,
     ASSIGNMENT_FAILED,
     ATTEMPT_TIMED_OUT,
     BULK_RESUMED,
@@ -27,6 +31,7 @@ pub const COUNTERS: [&str; 82] = [
     DISCARDED,
     FAILED_AGAIN,
     FAILURE_WAS_OUTCOME,
+    HELD_AS_SUSPECT,
     HELD_BY_CONCURRENCY,
     HELD_BY_ORDER,
     HELD_BY_PAUSE,
@@ -38,6 +43,7 @@ pub const COUNTERS: [&str; 82] = [
     LATE_OUTCOME,
     LEASE_EXPIRED,
     LEASE_RENEWED,
+    LEASE_SAVED,
     LIMIT_REACHED,
     LIST_DONE,
     MESSAGE_AWAITED_CHILD,
@@ -46,10 +52,15 @@ pub const COUNTERS: [&str; 82] = [
     MESSAGE_INCIDENT,
     MESSAGE_WAITED,
     MIGRATED_AND_SETTLED,
+    MIGRATED_BY_JOB,
+    MIGRATED_BY_POLL,
     MIGRATED_SPENT_TIMER,
     MIGRATED_TIMER,
     MIGRATED_TWICE,
     MIGRATION_FAILED,
+    MIGRATION_FORCED,
+    MIGRATION_LIMITED,
+    MIGRATION_PREVIEWED,
     MIGRATION_RESUMED,
     NEIGHBOR_CANCELLED,
     ON_ERROR_TAKEN,
@@ -64,9 +75,12 @@ pub const COUNTERS: [&str; 82] = [
     REPORT_UNPROCESSED,
     RESOLVED,
     RETRIED,
+    RETRIED_NOW,
+    RETRIED_WITH_NEW_INPUT,
     REVIVED,
     ROLLED_BACK,
     RUN_MIGRATED,
+    RUN_RENAMED,
     SEVERAL_TIMERS,
     STALE_LEASE,
     STOPPED_DELIVERED,
@@ -87,9 +101,17 @@ pub const COUNTERS: [&str; 82] = [
     TRANSITION_INCIDENT,
     TRANSITION_WAITED,
     WAIT_ENDED,
+    WOULD_CANCEL,
+    WOULD_DROP_DEFERRED,
+    WOULD_DROP_MESSAGE,
+    WOULD_DROP_OUTCOMES,
+    WOULD_REPEAT,
+    WOULD_REPLACE,
 ];
 
 pub(super) const ALREADY_PAST: &str = "machine: `at` already past on entry";
+pub(super) const ARGUMENTS_KEPT: &str = "machine: attempted task kept its arguments";
+pub(super) const ARGUMENTS_MIGRATED: &str = "machine: task got new arguments in a migration";
 pub(super) const ASSIGNMENT_FAILED: &str = "machine: assignment failed";
 pub(super) const ATTEMPT_TIMED_OUT: &str = "machine: attempt timed out";
 pub(super) const BULK_RESUMED: &str = "machine: bulk operation resumed";
@@ -111,6 +133,7 @@ pub(super) const DEFERRED_WAITED: &str = "machine: deferred event waited";
 pub(super) const DISCARDED: &str = "machine: incident discarded";
 pub(super) const FAILED_AGAIN: &str = "machine: retried item failed again";
 pub(super) const FAILURE_WAS_OUTCOME: &str = "machine: item failed without `failFast`";
+pub(super) const HELD_AS_SUSPECT: &str = "machine: suspect held by another one";
 pub(super) const HELD_BY_CONCURRENCY: &str = "machine: task held by a concurrency limit";
 pub(super) const HELD_BY_ORDER: &str = "machine: task held by `ordered`";
 pub(super) const HELD_BY_PAUSE: &str = "machine: task held by a pause";
@@ -122,6 +145,7 @@ pub(super) const KEYS_TOOK_TURNS: &str = "machine: poll chose among keys";
 pub(super) const LATE_OUTCOME: &str = "machine: outcome of a cancelled task";
 pub(super) const LEASE_EXPIRED: &str = "machine: lease expired";
 pub(super) const LEASE_RENEWED: &str = "machine: lease renewed";
+pub(super) const LEASE_SAVED: &str = "machine: lease outlasted an outage";
 pub(super) const LIMIT_REACHED: &str = "machine: limit reached";
 pub(super) const LIST_DONE: &str = "machine: all invocations of a list ended";
 pub(super) const MESSAGE_AWAITED_CHILD: &str = "machine: message waited for a child";
@@ -130,10 +154,15 @@ pub(super) const MESSAGE_HELD: &str = "machine: message held up by an earlier on
 pub(super) const MESSAGE_INCIDENT: &str = "machine: message became an incident";
 pub(super) const MESSAGE_WAITED: &str = "machine: message waited";
 pub(super) const MIGRATED_AND_SETTLED: &str = "machine: migration followed by `always` or `onDone`";
+pub(super) const MIGRATED_BY_JOB: &str = "machine: task migrated by the job of its run";
+pub(super) const MIGRATED_BY_POLL: &str = "machine: task migrated by a poll";
 pub(super) const MIGRATED_SPENT_TIMER: &str = "machine: migrated with a spent timer";
 pub(super) const MIGRATED_TIMER: &str = "machine: migrated with a running timer";
 pub(super) const MIGRATED_TWICE: &str = "machine: migrated across several versions";
 pub(super) const MIGRATION_FAILED: &str = "machine: instance could not migrate";
+pub(super) const MIGRATION_FORCED: &str = "machine: migration needed a flag";
+pub(super) const MIGRATION_LIMITED: &str = "machine: migration reached its limit";
+pub(super) const MIGRATION_PREVIEWED: &str = "machine: dry run of a migration";
 pub(super) const MIGRATION_RESUMED: &str = "machine: migration resumed";
 pub(super) const NEIGHBOR_CANCELLED: &str = "machine: `onError` cancelled another invocation";
 pub(super) const ON_ERROR_TAKEN: &str = "machine: `onError` taken";
@@ -148,9 +177,12 @@ pub(super) const REPAIR_FAILED: &str = "machine: incident outlasted a remedy";
 pub(super) const REPORT_UNPROCESSED: &str = "machine: report left for a later entry";
 pub(super) const RESOLVED: &str = "machine: incident resolved";
 pub(super) const RETRIED: &str = "machine: incident retried";
+pub(super) const RETRIED_NOW: &str = "machine: waiting retry run now";
+pub(super) const RETRIED_WITH_NEW_INPUT: &str = "machine: retry changed an input";
 pub(super) const REVIVED: &str = "machine: forced out of a final state";
 pub(super) const ROLLED_BACK: &str = "machine: transaction rolled back";
 pub(super) const RUN_MIGRATED: &str = "machine: run kept by a migration";
+pub(super) const RUN_RENAMED: &str = "machine: run renamed by a migration";
 pub(super) const SEVERAL_TIMERS: &str = "machine: several timers overdue at once";
 pub(super) const STALE_LEASE: &str = "machine: lease of an earlier attempt";
 pub(super) const STOPPED_DELIVERED: &str = "machine: `invoke.stopped` with outcomes";
@@ -171,6 +203,23 @@ pub(super) const TIMER_WAITED: &str = "machine: timer waited";
 pub(super) const TRANSITION_INCIDENT: &str = "machine: transition became an incident";
 pub(super) const TRANSITION_WAITED: &str = "machine: transition waited";
 pub(super) const WAIT_ENDED: &str = "machine: waiting work went on";
+pub(super) const WOULD_CANCEL: &str = "machine: migration would cancel a run";
+pub(super) const WOULD_DROP_DEFERRED: &str = "machine: migration would drop a deferred event";
+pub(super) const WOULD_DROP_MESSAGE: &str = "machine: migration might drop a message";
+pub(super) const WOULD_DROP_OUTCOMES: &str = "machine: migration would forget outcomes";
+pub(super) const WOULD_REPEAT: &str = "machine: migration would repeat an invocation";
+pub(super) const WOULD_REPLACE: &str = "machine: migration would replace a run";
+
+pub(super) fn of_hazard(hazard: Hazard) -> &'static str {
+    match hazard {
+        Hazard::Replaced => WOULD_REPLACE,
+        Hazard::Repeated => WOULD_REPEAT,
+        Hazard::Cancelled => WOULD_CANCEL,
+        Hazard::Outcomes => WOULD_DROP_OUTCOMES,
+        Hazard::DeferredEvent => WOULD_DROP_DEFERRED,
+        Hazard::Message => WOULD_DROP_MESSAGE,
+    }
+}
 
 pub(super) fn of_blocked(kind: WorkKind, is_waiting: bool) -> &'static str {
     match kind {

@@ -51,6 +51,20 @@ impl Deferred {
     }
 }
 
+impl Instance {
+    /// Whether it has deferred an event for which it has no use once it has migrated to `new`.
+    pub(super) fn would_drop_deferred(&self, new: &Instance) -> bool {
+        self.deferred.names().iter().any(|event| {
+            let defers = self
+                .chart
+                .handlers(&self.leaf, event)
+                .iter()
+                .any(|(_, it)| matches!(it, Handler::Defer));
+            !new.chart.knows(event) || (defers && new.chart.handlers(&new.leaf, event).is_empty())
+        })
+    }
+}
+
 impl Model {
     pub(super) fn defer(
         &mut self,

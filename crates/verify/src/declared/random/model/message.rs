@@ -7,7 +7,7 @@ use super::blocked::Work;
 use super::coverage::{MESSAGE_AWAITED_CHILD, MESSAGE_DELIVERED, MESSAGE_HELD, REJECTION_HANDLED};
 use super::{Address, Instance, Model, Selected, Source};
 use crate::declared::random::Key;
-use crate::declared::random::chart::{Handler, REJECTED, ROOT, lineage};
+use crate::declared::random::chart::{Chart, Handler, REJECTED, ROOT, lineage};
 use crate::declared::random::data::{Context, payload_text};
 use crate::declared::random::observe::{Cause, ChosenMessage, Envelope, Step, Subject};
 
@@ -88,6 +88,16 @@ impl Model {
             || self.reports.iter().any(|(number, it)| {
                 it.child == from && it.parent == to && self.is_waiting(&Work::Report(*number))
             })
+    }
+
+    /// Whether a message is on its way to the machine of `old` or back, with an event that `new` no
+    /// longer knows.
+    pub(in crate::declared::random) fn may_drop_messages(&self, old: &Chart, new: &Chart) -> bool {
+        self.messages.iter().any(|(number, it)| {
+            let Envelope { receiver, event, .. } = &it.envelope;
+            let is_under_way = !it.is_from_caller() && !self.is_incident(&Work::Message(*number));
+            is_under_way && receiver.machine == old.machine && old.knows(event) && !new.knows(event)
+        })
     }
 
     /// Checks that the message or report with this sequence number overtakes no other.

@@ -1,59 +1,168 @@
 //! Migrations, as `docs/reference/machines.md` describes them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_machine::{RejectionCode, Reply};
+use quorate_api::migration::ItemCounts;
+use quorate_machine::{MigrateCommand, RejectionCode, Reply};
 
 use super::blocked::Work;
 use super::coverage::{
-    MIGRATED_AND_SETTLED, MIGRATED_SPENT_TIMER, MIGRATED_TIMER, MIGRATED_TWICE, MIGRATION_FAILED,
-    MIGRATION_RESUMED,
+    self, MIGRATED_AND_SETTLED, MIGRATED_SPENT_TIMER, MIGRATED_TIMER, MIGRATED_TWICE,
+    MIGRATION_FAILED, MIGRATION_FORCED, MIGRATION_LIMITED, MIGRATION_PREVIEWED, MIGRATION_RESUMED,
 };
 use super::macrostep::Macrostep;
+use super::text::{MigrationCounts, MigrationGroup};
 use super::{Instance, Model, Outcome, RunningTimer, text};
 use crate::declared::random::chart::{Chart, RETAIN, Schedule, Timer, lineage, parent};
+use crate::declared::random::data::Guard;
 
-/// Where a migration continues: after the instance of this version with this `entered`.
-pub(super) type MigrationCursor = (u64, u64);
+/// The place of an instance in the order of a migration. As a cursor, the last place that was visited.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(super) struct MigrationCursor {
+    has_ended: bool,
+    version: u64,
+    entered: u64,
+}
+
+/// A way in which a migration would repeat or drop work.
+#[derive(Copy, Clone)]
+pub(super) enum Hazard {
+    /// No invocation continues a run, and another one starts in its place.
+    Replaced,
+    /// An invocation starts that may have run already.
+    Repeated,
+    Cancelled,
+    /// The outcomes that a `forEach` reads are forgotten.
+    Outcomes,
+    DeferredEvent,
+    Message,
+}
+
+impl Hazard {
+    fn is_allowed(self, command: &MigrateCommand) -> bool {
+        if matches!(self, Hazard::Replaced | Hazard::Repeated) {
+            command.allow_restart
+        } else {
+            command.allow_drop
+        }
+    }
+}
+
+impl MigrationCounts {
+    fn add(&mut self, new: MigrationGroup) {
+        self.moved += u64::from(new.to.is_ok());
+        self.failed += u64::from(new.to.is_err());
+        let alike = self.groups.iter_mut().find(|it| {
+            it.version == new.version
+                && it.from == new.from
+                && it.to.as_ref().ok() == new.to.as_ref().ok()
+        });
+        let Some(group) = alike else { return self.groups.push(new) };
+        group.instances += 1;
+        group.items += new.items;
+    }
+}
 
 impl Model {
-    /// Migrates one batch: version by version, and within each the oldest instance first.
-    pub(super) fn migrate(&mut self, machine: &str, after: Option<&str>, reply: &Reply) -> Outcome {
-        let newest = self.newest(machine)?.version;
-        let cursor_key = |cursor: &str| format!("{machine} {cursor}");
-        let mut cursor = after.map_or((0, 0), |after| self.migration_cursors[&cursor_key(after)]);
-        self.count(MIGRATION_RESUMED, after.is_some());
-        let old = self.instances_of(machine).map(|it| ((it.chart.version, it.entered), it.key));
-        let mut old: Vec<_> = old.filter(|(at, _)| *at > cursor && at.0 < newest).collect();
-        old.sort();
-        let (batch, rest) =
-            old.split_at(old.len().min(self.limits.max_instances_per_migration_step));
-        let mut moved = 0;
-        let mut failed = 0;
-        for (at, key) in batch {
-            cursor = *at;
-            self.fire_timers(*key);
-            let Some(instance) = self.instances.get(key).cloned() else { continue };
-            self.count(MIGRATED_TWICE, instance.chart.version + 1 < newest);
-            if let Ok(step) = self.migrate_to_newest(instance) {
-                self.count(MIGRATED_AND_SETTLED, step.has_exited);
-                self.commit(step);
-                moved += 1;
-            } else {
-                failed += 1;
-            }
+    pub(super) fn migrate(&mut self, command: &MigrateCommand, reply: &Reply) -> Outcome {
+        let newest = self.newest(&command.machine)?.version;
+        if command.version.is_some_and(|version| version != newest) {
+            return Err(RejectionCode::Conflict);
         }
-        self.count(MIGRATION_FAILED, failed > 0);
-        if let Some(((version, _), _)) = rest.first()
+        let cursor_key = |cursor: &str| format!("{} {cursor}", command.machine);
+        let after = command
+            .after
+            .as_ref()
+            .map(|after| self.migration_cursors[&cursor_key(after)])
+            .unwrap_or_default();
+        let (counts, cursor) = if command.dry_run {
+            // A dry run shows no choices, so its runs get numbers that the registry never reaches.
+            let run_numbers = (u64::MAX - 1_000..u64::MAX).collect();
+            Model { run_numbers, ..self.clone() }.migrate_step(command, newest, after)
+        } else {
+            self.migrate_step(command, newest, after)
+        };
+        self.count(MIGRATION_RESUMED, command.after.is_some());
+        self.count(MIGRATION_FAILED, counts.failed > 0);
+        self.count(MIGRATION_PREVIEWED, command.dry_run && counts.moved > 0);
+        self.count(MIGRATION_LIMITED, command.limit == Some(counts.moved) && cursor.is_some());
+        if let Some(cursor) = cursor
             && let Reply::Migrated(migrated) = reply
             && let Some(next) = &migrated.next
         {
-            self.migration_cursors.insert(cursor_key(next), cursor.max((*version, 0)));
+            self.migration_cursors.insert(cursor_key(next), cursor);
         }
-        Ok(text::migrated(newest, moved, failed, !rest.is_empty()))
+        Ok(text::migrated(newest, &counts, cursor.is_some()))
     }
 
-    fn migrate_to_newest(&mut self, mut instance: Instance) -> Result<Macrostep, RejectionCode> {
+    fn migrate_step(
+        &mut self,
+        command: &MigrateCommand,
+        newest: u64,
+        mut cursor: MigrationCursor,
+    ) -> (MigrationCounts, Option<MigrationCursor>) {
+        let condition = command.condition.as_deref().map(Guard::of_condition);
+        let mut counts = MigrationCounts::default();
+        let mut drops_messages = BTreeMap::new();
+        let mut room = self.limits.max_instances_per_migration_step;
+        // An instance that an overdue timer ends in the first pass can come up again in the second.
+        for has_ended in [false, true] {
+            let mut old: Vec<_> = self
+                .instances_of(&command.machine)
+                .filter(|it| it.has_ended() == has_ended && it.chart.version < newest)
+                .map(|it| {
+                    (
+                        MigrationCursor {
+                            has_ended,
+                            version: it.chart.version,
+                            entered: it.entered,
+                        },
+                        it.key,
+                    )
+                })
+                .filter(|(place, _)| *place > cursor)
+                .collect();
+            old.sort();
+            for (place, key) in old {
+                if room == 0 || command.limit == Some(counts.moved) {
+                    return (counts, Some(cursor.max(MigrationCursor { entered: 0, ..place })));
+                }
+                room -= 1;
+                cursor = place;
+                self.fire_timers(key);
+                if let Some(instance) = self.instances.get(&key).cloned()
+                    && condition.is_none_or(|it| it.holds(&instance.context, None))
+                {
+                    self.count(MIGRATED_TWICE, place.version + 1 < newest);
+                    let items = self.migrate_instance(&instance, command, &mut drops_messages);
+                    let to = if items.is_some() {
+                        Ok(self.instances[&key].leaf.clone())
+                    } else {
+                        Err(key.id.to_owned())
+                    };
+                    counts.add(MigrationGroup {
+                        version: place.version,
+                        from: instance.leaf,
+                        to,
+                        instances: 1,
+                        items: items.unwrap_or_default(),
+                    });
+                }
+            }
+        }
+        (counts, None)
+    }
+
+    /// Returns `None`, and changes nothing, if the instance is refused. A step looks at the messages
+    /// once for each old version, and keeps the result in `drops_messages`.
+    fn migrate_instance(
+        &mut self,
+        old: &Instance,
+        command: &MigrateCommand,
+        drops_messages: &mut BTreeMap<u64, bool>,
+    ) -> Option<ItemCounts> {
+        let mut instance = old.clone();
         let has_on_done = |path: &str| !instance.chart.states[path].on_done.is_empty();
         let has_handled_done = if instance.chart.states[&instance.leaf].is_final {
             has_on_done(parent(&instance.leaf))
@@ -65,18 +174,38 @@ impl Model {
             self.blocked_timers(owner).map(|it| (it.work(owner), Some(it.clone()))).collect();
         for chart in self.versions(instance.key.machine).to_vec() {
             if chart.version > instance.chart.version {
-                let new = self.migrate_once(&instance, chart)?;
+                let new = self.migrate_once(&instance, chart).ok()?;
                 for (_, timer) in &mut blocked {
                     *timer = timer.as_ref().and_then(|timer| successor(&instance, &new, timer));
                 }
                 instance = new;
             }
         }
+        self.find_successors(&mut instance);
         let step = Macrostep::new(&instance, self.now_ms)
             .with_leaf_done(self.is_leaf_done(&instance))
-            .resume(has_handled_done)?;
+            .resume(has_handled_done)
+            .ok()?;
+
+        let mut hazards = self.hazards_of_runs(old, &instance, &step);
+        if !old.has_ended() {
+            hazards
+                .extend(old.would_drop_deferred(&step.instance).then_some(Hazard::DeferredEvent));
+            let may_drop = drops_messages
+                .entry(old.chart.version)
+                .or_insert_with(|| self.may_drop_messages(&old.chart, &instance.chart));
+            hazards.extend(may_drop.then_some(Hazard::Message));
+        }
+        if !hazards.iter().all(|it| it.is_allowed(command)) {
+            for hazard in hazards {
+                self.count(coverage::of_hazard(hazard), !hazard.is_allowed(command));
+            }
+            return None;
+        }
+        self.count(MIGRATION_FORCED, !hazards.is_empty());
+        self.count(MIGRATED_AND_SETTLED, step.has_exited);
         self.move_blocked_timers(blocked);
-        Ok(step)
+        Some(self.commit_migration(step))
     }
 
     /// Gives each blocked timer its place in the new version, or cancels it if it has none.

@@ -26,8 +26,8 @@ use std::sync::Arc;
 
 use quorate_machine::task::{Operation, TaskCommand};
 use quorate_machine::{
-    Command, Expect, ImportCommand, Limits, ProposeCommand, RejectionCode, Reply, RunChoice,
-    Trigger,
+    Command, DefineCommand, Expect, ImportCommand, Limits, ProposeCommand, RejectionCode, Reply,
+    RunChoice, Trigger,
 };
 
 use self::blocked::{Blocked, Work};
@@ -47,13 +47,13 @@ use self::task::Tasks;
 use self::timers::RunningTimer;
 use super::chart::{Chart, Limit, ROOT, is_within, lineage};
 use super::data::{Context, Field, parse_payload};
-use super::observe::{Change, Entry, Step, Summary};
+use super::observe::{Change, Entry, Step, Summary, Timing};
 use super::{Catalog, Key};
 
 /// The expected reply as [`text`], or the expected rejection.
 type Outcome = Result<String, RejectionCode>;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     limits: Limits,
     /// The index, the epoch and the timestamp of the current entry.
@@ -94,6 +94,8 @@ pub(super) struct Model {
     observed_due_ms: BTreeMap<u64, u64>,
     /// Whether the registry has work left after the current entry, and wants to wake at once.
     has_backlog: bool,
+    /// When the registry wants its next timer entry.
+    wake_at_ms: Option<u64>,
     /// The first rule that a step has broken.
     pub(super) broken_rule: Option<BrokenRule>,
     /// The meaning of each cursor that a reply has contained.
@@ -131,7 +133,7 @@ struct Instance {
     bulk_operation: Option<u64>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct BrokenRule {
     pub(super) rule: &'static str,
     pub(super) evidence: String,
@@ -207,6 +209,10 @@ impl Model {
         self.versions.get(machine).map_or(&[], Vec::as_slice)
     }
 
+    pub(super) fn has_old_instances(&self, machine: &str) -> bool {
+        self.instances_of(machine).any(|it| it.chart.version < self.versions(machine).len() as u64)
+    }
+
     pub(super) fn leaf(&self, key: Key) -> Option<&str> {
         self.instances.get(&key).map(|instance| instance.leaf.as_str())
     }
@@ -242,11 +248,19 @@ impl Model {
 
 /// # Commands
 impl Model {
-    /// Starts an entry, and notes the choices that the registry has made in it.
-    pub(super) fn begin(&mut self, entry: &Entry) {
+    /// Moves on to the time of an entry.
+    pub(super) fn advance(&mut self, entry: Timing) {
+        self.extend_leases_after_outage(entry);
+        self.wake_at_ms = entry.wake_at_ms;
         self.index = entry.index;
         self.epoch = entry.epoch;
         self.now_ms = entry.now_ms;
+    }
+
+    /// Starts an entry, and notes the choices that the registry has made in it.
+    pub(super) fn begin(&mut self, entry: &Entry) {
+        let Entry { index, epoch, now_ms, wake_at_ms, .. } = *entry;
+        self.advance(Timing { index, epoch, now_ms, wake_at_ms });
         self.run_numbers.clear();
         for step in &entry.steps {
             if let Step::Run(number, RunChoice::Open) = step {
@@ -266,7 +280,7 @@ impl Model {
     /// supplies what the model cannot know, such as cursors.
     pub(super) fn apply(&mut self, catalog: &Catalog, command: &Command, reply: &Reply) -> String {
         let outcome = match command {
-            Command::Define { .. } => Ok(self.define(catalog, command)),
+            Command::Define(command) => Ok(self.define(catalog, command)),
             Command::Create { .. } | Command::Propose(_) | Command::Import(_) => {
                 self.step(command, Source::Caller)
             }
@@ -280,9 +294,7 @@ impl Model {
             Command::Compact => Ok(self.compact()),
             Command::Task(command) => self.task_command(command, reply),
             Command::Bulk(bulk) => self.bulk(bulk, reply),
-            Command::Migrate { machine, after, .. } => {
-                self.migrate(machine, after.as_deref(), reply)
-            }
+            Command::Migrate(migration) => self.migrate(migration, reply),
             Command::Access(_)
             | Command::AccessBy { .. }
             | Command::Signed(_)
@@ -299,14 +311,20 @@ impl Model {
     }
 
     /// Clients define only the next version, but several of them may do so.
-    fn define(&mut self, catalog: &Catalog, command: &Command) -> String {
-        let version = catalog.values().flatten().find(|version| version.define == *command);
-        let chart = &version.expect("clients define only drawn versions").chart;
-        let versions = self.versions.entry(chart.machine).or_default();
-        if versions.last().is_none_or(|newest| newest.version < chart.version) {
-            versions.push(Arc::clone(chart));
-            self.events.push(Change::definition(chart.machine));
-            self.define_queues(chart);
+    fn define(&mut self, catalog: &Catalog, command: &DefineCommand) -> String {
+        let charts = command.definitions.iter().map(|given| {
+            let version = catalog.values().flatten().find(|it| it.definition.hash() == given.hash);
+            &version.expect("clients define only drawn versions").chart
+        });
+        let mut charts: Vec<_> = charts.collect();
+        charts.sort_by_key(|chart| chart.version);
+        for chart in charts {
+            let versions = self.versions.entry(chart.machine).or_default();
+            if versions.last().is_none_or(|newest| newest.version < chart.version) {
+                versions.push(Arc::clone(chart));
+                self.events.push(Change::definition(chart.machine));
+                self.define_queues(chart);
+            }
         }
         text::DEFINED.to_owned()
     }

@@ -1,8 +1,9 @@
 //! Replies as text, in which the model states what it expects. The trace shows the same text.
 
+use quorate_api::migration::ItemCounts;
 use quorate_api::task::{Lease, LeaseStatus, ReportStatus};
 use quorate_machine::task::TaskReply;
-use quorate_machine::{DefineOutcome, Reply, TableOutcome};
+use quorate_machine::{DefineOutcome, MigratedGroup, Reply, TableOutcome};
 
 pub(super) const ABANDONED: &str = "abandoned";
 pub(super) const DEFERRED: &str = "deferred";
@@ -27,16 +28,26 @@ pub(in crate::declared) fn of_reply(reply: &Reply) -> String {
             polled(results.iter().map(|it| it.result), leases)
         }
         Reply::Task(TaskReply::Renewed(results)) => renewed(results.iter().map(|it| it.status)),
-        Reply::Repaired(step) => repaired(step.repaired, step.failed.iter().map(|(id, _)| *id)),
+        Reply::Repaired(step) => {
+            repaired(step.repaired, step.new_inputs, step.failed.iter().map(|(id, _)| *id))
+        }
         Reply::Deferred(it) => proposed(it.created, DEFERRED),
         Reply::Abandoned => ABANDONED.to_owned(),
+        Reply::Task(TaskReply::Retried(step)) => format!("{step:?}"),
         Reply::Task(TaskReply::Done) => UPDATED.to_owned(),
         Reply::Table(it) if it.outcome == TableOutcome::Done => DONE.to_owned(),
         Reply::Deleted(_) => DELETED.to_owned(),
         Reply::Transacted(it) => {
             transacted(it.failed, &it.replies.iter().map(of_reply).collect::<Vec<_>>())
         }
-        Reply::Migrated(it) => migrated(it.version, it.moved, it.failed, it.next.is_some()),
+        Reply::Migrated(it) => {
+            let groups = it.groups.iter().map(MigrationGroup::from).collect();
+            migrated(
+                it.version,
+                &MigrationCounts { moved: it.moved, failed: it.failed, groups },
+                it.next.is_some(),
+            )
+        }
         Reply::Bulk(step) => {
             let counts = &step.counts;
             let counts = BulkCounts {
@@ -74,8 +85,15 @@ pub(super) fn renewed(results: impl Iterator<Item = LeaseStatus>) -> String {
     format!("renewed [{}]", results.map(LeaseStatus::as_str).collect::<Vec<_>>().join(" "))
 }
 
-pub(super) fn repaired(repaired: u64, failed: impl IntoIterator<Item = u64>) -> String {
-    format!("{repaired} repaired, but not {:?}", Vec::from_iter(failed))
+pub(super) fn repaired(
+    repaired: u64,
+    new_inputs: u64,
+    failed: impl IntoIterator<Item = u64>,
+) -> String {
+    format!(
+        "{repaired} repaired, {new_inputs} with new inputs, but not {:?}",
+        Vec::from_iter(failed)
+    )
 }
 
 /// `steps` are the results of all steps, or only that of the `failed` one.
@@ -84,8 +102,35 @@ pub(super) fn transacted(failed: Option<u64>, steps: &[String]) -> String {
     failed.map_or(format!("all done: {steps}"), |step| format!("step {step} failed: {steps}"))
 }
 
-pub(super) fn migrated(version: u64, moved: u64, failed: u64, has_more: bool) -> String {
-    format!("{moved} migrated to version {version}, {failed} failed, more: {has_more}")
+/// What a step of a migration has done.
+#[derive(Default)]
+pub(super) struct MigrationCounts {
+    pub(super) moved: u64,
+    pub(super) failed: u64,
+    pub(super) groups: Vec<MigrationGroup>,
+}
+
+/// A [`MigratedGroup`] without the reason for a refusal, of which an instance may have several.
+#[derive(Debug)]
+pub(super) struct MigrationGroup {
+    pub(super) version: u64,
+    pub(super) from: String,
+    /// The new state, or the id of the first refused instance.
+    pub(super) to: Result<String, String>,
+    pub(super) instances: u64,
+    pub(super) items: ItemCounts,
+}
+
+impl From<&MigratedGroup> for MigrationGroup {
+    fn from(group: &MigratedGroup) -> MigrationGroup {
+        let MigratedGroup { version, state, outcome, instances, items } = group.clone();
+        MigrationGroup { version, from: state, to: outcome.map_err(|(id, _)| id), instances, items }
+    }
+}
+
+pub(super) fn migrated(version: u64, counts: &MigrationCounts, has_more: bool) -> String {
+    let MigrationCounts { moved, failed, groups } = counts;
+    format!("{moved} migrated to version {version}, {failed} failed, more: {has_more}, {groups:?}")
 }
 
 /// What a step of a bulk operation has done with the instances that match.

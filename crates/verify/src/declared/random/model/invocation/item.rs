@@ -23,9 +23,10 @@ impl Model {
             return true;
         };
         if code == error_code::INPUT_INVALID || code == error_code::OUTPUT_INVALID {
+            self.item_mut(id).has_kept_output = code == error_code::OUTPUT_INVALID;
             self.count(OUTPUT_INVALID, effect == Effect::Completed);
             self.raise_on_item(id, effect, code);
-        } else if run.original.invoke().fail_fast {
+        } else if run.current.invoke().fail_fast {
             match self.choose_on_error(id.run, code) {
                 Ok(transition) => {
                     self.end_item(id, effect, None);

@@ -1,9 +1,11 @@
 //! Invocations, as `docs/reference/invocations.md` describes them. Entering a state opens a run of
 //! each of its invocations, and the items of a run are tasks or children.
 
+mod arguments;
 mod child;
 mod finish;
 mod item;
+mod migration;
 mod open;
 mod remedy;
 mod start;
@@ -15,6 +17,7 @@ use std::sync::Arc;
 use quorate_api::incident::WorkKind;
 use quorate_api::task::{TaskId, error_code};
 
+pub(super) use self::arguments::Expressions;
 pub(super) use self::child::{ParentLink, Report};
 use super::blocked::Work;
 use super::{Address, Instance, Model};
@@ -28,6 +31,8 @@ use crate::declared::random::observe::{Cause, Subject};
 pub(super) struct Invocations {
     /// Those of its active states.
     open: Vec<u64>,
+    /// During a migration, the invocations of the new version that continue them.
+    successors: BTreeMap<u64, Declaration>,
     /// The latest of each name. `None` if there may have been one whose outcomes are lost.
     latest: BTreeMap<&'static str, Option<u64>>,
     /// Those that the next `invoke.stopped` reports.
@@ -51,11 +56,14 @@ pub(super) struct Run {
     parent: Address,
     /// The number of the parent's ancestors.
     depth: u8,
-    /// The declaration with which it was opened, which says how it runs its items.
-    original: Declaration,
-    /// The declaration in the parent's version, which has the transitions.
+    name: &'static str,
+    /// The declaration in the parent's version, until the run is closed.
     current: Declaration,
-    template: Template,
+    /// One from its opening, unless all items started then, and one from each migration that has
+    /// changed an argument.
+    templates: Vec<Template>,
+    /// A migration changes this only until the run is cancelled.
+    abandons: bool,
     /// What [`Invocations::latest`] had for the invocation whose outcomes it reads.
     source: EarlierRun,
     is_imported: bool,
@@ -105,9 +113,13 @@ struct Item {
     output: Option<u64>,
     /// Whether it is an incident, or has been retried and waits for a place.
     has_failed: bool,
+    /// Whether its last attempt has left an output that does not fit.
+    has_kept_output: bool,
     is_cancelled: bool,
     /// Whether its child has yet to take its cancellation.
     must_ask_child: bool,
+    /// Whether its task has yet to follow a migration.
+    must_migrate: bool,
     has_ended: bool,
 }
 
@@ -139,17 +151,37 @@ impl Declaration {
     }
 }
 
+impl PartialEq for Declaration {
+    fn eq(&self, other: &Declaration) -> bool {
+        Arc::ptr_eq(&self.chart, &other.chart)
+            && self.state == other.state
+            && self.position == other.position
+    }
+}
+
+impl Invocations {
+    /// The runs whose outcomes the instance may still read.
+    fn readable(&self) -> BTreeSet<u64> {
+        self.open
+            .iter()
+            .chain(&self.stopped)
+            .chain(self.latest.values().flatten())
+            .copied()
+            .collect()
+    }
+}
+
 impl Run {
+    fn is_running(&self) -> bool {
+        !self.is_cancelled && !self.has_ended
+    }
+
     fn has_unstarted_items(&self) -> bool {
         self.values.as_ref().is_none_or(|values| self.items.len() < values.len())
     }
 
     fn is_complete(&self) -> bool {
         !self.has_unstarted_items() && self.items.iter().all(|item| item.has_ended)
-    }
-
-    fn is_single(&self) -> bool {
-        self.values.as_ref().is_some_and(|values| values.len() == 1)
     }
 
     fn has_had_effect(&self) -> bool {
@@ -166,17 +198,16 @@ impl Run {
 
     /// Whether it was cancelled, but must still create all its children.
     fn is_abandoning(&self) -> bool {
-        self.is_cancelled && self.error.is_none() && self.original.invoke().abandon
+        self.is_cancelled && self.error.is_none() && self.abandons
     }
 
     fn subject(&self) -> Subject {
-        let invoke = self.original.invoke();
-        let kind = match invoke.work {
+        let kind = match self.current.invoke().work {
             _ if self.is_complete() => WorkKind::Transition,
             Invoked::Task(_) => WorkKind::Task,
             Invoked::Machine(_) => WorkKind::Child,
         };
-        Subject::new(kind, invoke.name)
+        Subject::new(kind, self.name)
     }
 }
 
@@ -220,28 +251,25 @@ impl Model {
     pub(super) fn runs_with_children(&self, parent: &Instance, machine: &'static str) -> Vec<u64> {
         let Invocations { open, latest, .. } = &parent.invocations;
         let all = open.iter().chain(latest.values().flatten()).copied();
-        all.filter(|number| self.runs[number].original.invoke().work == Invoked::Machine(machine))
+        all.filter(|number| self.runs[number].current.invoke().work == Invoked::Machine(machine))
             .collect()
     }
 
     pub(super) fn ready_runs(&self) -> impl Iterator<Item = (&'static str, Work)> {
         let live = self.runs.iter().filter(|(_, run)| !run.has_ended);
         let ready = live.filter(|(number, run)| {
-            let must_cancel =
-                run.is_cancelled && self.open_items(**number).any(|(_, item)| !item.is_cancelled);
-            must_cancel || run.is_complete() || self.may_start_item(**number)
+            let has_lagging_item = self.open_items(**number).any(|(_, item)| {
+                if run.is_cancelled { !item.is_cancelled } else { item.must_migrate }
+            });
+            has_lagging_item || run.is_complete() || self.may_start_item(**number)
         });
         ready.map(|(number, run)| (run.parent.key.machine, Work::Run(*number)))
     }
 
     /// The runs whose outcomes something may still read.
     fn readable_runs(&self) -> BTreeSet<u64> {
-        let mut numbers = BTreeSet::new();
-        for Invocations { open, latest, stopped, .. } in
-            self.instances.values().map(|it| &it.invocations)
-        {
-            numbers.extend(open.iter().chain(stopped).chain(latest.values().flatten()));
-        }
+        let mut numbers: BTreeSet<u64> =
+            self.instances.values().flat_map(|it| it.invocations.readable()).collect();
         for run in self.runs.values().filter(|run| !run.has_ended) {
             if let EarlierRun::Number(number) = run.source {
                 numbers.insert(number);

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Declaration, EarlierRun, Run, Template};
+use super::{Declaration, EarlierRun, Invocations, Run, Template};
 use crate::declared::random::chart::{Chart, Invoke, Invoked, ROOT};
 use crate::declared::random::model::blocked::Work;
-use crate::declared::random::model::coverage::RUN_MIGRATED;
 use crate::declared::random::model::{Instance, Model};
 
 impl Instance {
     /// The invocations of its active states, outermost first.
-    fn declarations(&self) -> Vec<Declaration> {
+    pub(super) fn declarations(&self) -> Vec<Declaration> {
         let paths: Vec<&str> = self.chart.active(&self.leaf).collect();
         let mut all = Vec::new();
         for path in paths.into_iter().rev() {
@@ -28,51 +27,34 @@ impl Instance {
 }
 
 /// Whether the latest run of an invocation outlives its state.
-fn is_kept(chart: &Chart, invoke: &Invoke) -> bool {
+pub(super) fn is_kept(chart: &Chart, invoke: &Invoke) -> bool {
     invoke.for_each.is_some()
         || matches!(invoke.work, Invoked::Machine(_))
         || chart.outcomes_read().any(|name| name == invoke.name)
 }
 
-fn keeps_name(chart: &Chart, name: &str) -> bool {
+pub(super) fn keeps_name(chart: &Chart, name: &str) -> bool {
     chart.invocations().any(|invoke| invoke.name == name && is_kept(chart, invoke))
-}
-
-fn is_same_work(old: &Invoke, new: &Invoke) -> bool {
-    old.name == new.name
-        && old.work == new.work
-        && old.fail_fast == new.fail_fast
-        && old.for_each.is_some() == new.for_each.is_some()
-        && old.reads() == new.reads()
 }
 
 impl Model {
     /// Returns the runs that go on after a macrostep that has `entered` these states, and the
-    /// invocations that need a new run. Only a migration can move a run to another path.
-    fn match_runs(
+    /// invocations that need a new run.
+    pub(super) fn match_runs(
         &self,
         instance: &Instance,
         entered: &BTreeSet<String>,
     ) -> (Vec<(u64, Declaration)>, Vec<Declaration>) {
-        let mut kept: Vec<(u64, Declaration)> = Vec::new();
-        let mut unmatched = instance.declarations();
-        for may_move in [false, true] {
-            for new in std::mem::take(&mut unmatched) {
-                let mut free = instance
-                    .invocations
-                    .open
-                    .iter()
-                    .filter(|number| kept.iter().all(|(other, _)| other != *number));
-                let number = free.find(|number| {
-                    let old = &self.runs[number].current;
-                    is_same_work(old.invoke(), new.invoke())
-                        && (old.state == new.state
-                            || (may_move && old.chart.version != new.chart.version))
-                });
-                match number.filter(|_| !entered.contains(&new.state)) {
-                    Some(number) => kept.push((*number, new)),
-                    None => unmatched.push(new),
-                }
+        let Invocations { open, successors, .. } = &instance.invocations;
+        let mut kept = Vec::new();
+        let mut unmatched = Vec::new();
+        for new in instance.declarations() {
+            let number = open.iter().find(|number| {
+                *successors.get(number).unwrap_or(&self.runs[number].current) == new
+            });
+            match number.filter(|_| !entered.contains(&new.state)) {
+                Some(number) => kept.push((*number, new)),
+                None => unmatched.push(new),
             }
         }
         (kept, unmatched)
@@ -110,7 +92,7 @@ impl Model {
         }
         match old {
             Some(old) if old.chart.version != new.chart.version => {
-                self.migrate_runs(&old.chart, new, kept)
+                self.migrate_runs(old, new, kept)
             }
             None if new.is_imported && new.leaf != new.chart.initial_leaf(ROOT) => {
                 new.invocations.latest.extend(new.chart.outcomes_read().map(|name| (name, None)));
@@ -159,24 +141,6 @@ impl Model {
         }
     }
 
-    fn migrate_runs(&mut self, old: &Chart, new: &mut Instance, kept: Vec<(u64, Declaration)>) {
-        let latest = &mut new.invocations.latest;
-        latest.retain(|name, _| keeps_name(&new.chart, name));
-        for (number, declaration) in kept {
-            if is_kept(&new.chart, declaration.invoke()) {
-                latest.entry(declaration.invoke().name).or_insert(Some(number));
-            }
-            self.count(RUN_MIGRATED, !self.runs[&number].has_ended);
-            if self.runs[&number].is_single() {
-                self.tasks.move_to_state(number, &declaration.state);
-            }
-            self.run_mut(number).current = declaration;
-        }
-        for name in new.chart.outcomes_read().filter(|name| !keeps_name(old, name)) {
-            latest.entry(name).or_insert(None);
-        }
-    }
-
     fn open_run(&mut self, parent: &mut Instance, declaration: Declaration) {
         let invoke = declaration.invoke();
         let Some(number) = self.run_numbers.pop_front() else {
@@ -198,9 +162,10 @@ impl Model {
         let run = Run {
             parent: parent.address(),
             depth: parent.parent.map_or(0, |link| link.depth),
-            original: declaration.clone(),
+            name: invoke.name,
+            abandons: invoke.abandon,
             current: declaration.clone(),
-            template: Template { declaration, context: parent.context },
+            templates: vec![Template { declaration, context: parent.context }],
             source,
             is_imported: parent.is_imported,
             values: None,
@@ -212,5 +177,8 @@ impl Model {
         };
         self.runs.insert(number, run);
         self.start_first_task(number);
+        if !self.has_unstarted_items(number) {
+            self.run_mut(number).templates.clear();
+        }
     }
 }

@@ -13,27 +13,42 @@ use crate::declared::random::observe::Cause;
 
 impl Model {
     /// A retry reads the parent as it is now, unless that has left the state.
-    fn present_template(&self, number: u64) -> Template {
+    fn present_templates(&self, number: u64) -> Vec<Template> {
         let run = &self.runs[&number];
         if run.is_closed {
-            return run.template.clone();
+            return run.templates.clone();
         }
-        Template {
+        vec![Template {
             declaration: run.current.clone(),
             context: self.instances[&run.parent.key].context,
+        }]
+    }
+
+    /// Whether a retry would run the task of an item with another input than its attempts have had.
+    pub(in crate::declared::random::model) fn gets_new_input(
+        &self,
+        id: ItemId,
+        rerun: bool,
+    ) -> bool {
+        let item = self.open_item(id).filter(|item| rerun || item.effect != Effect::Completed);
+        let Some(task) = item.and_then(|item| item.task) else { return false };
+        if self.is_cancelled(id) || !self.tasks.was_attempted(task.number) {
+            return false;
         }
+        let input = self.arguments(id, &self.present_templates(id.run)).input;
+        input.is_some() && input != self.tasks.arguments(task.number).input
     }
 
     pub(in crate::declared::random::model) fn remedy_item(&mut self, id: ItemId, remedy: &Remedy) {
         let item = self.item_mut(id).clone();
         let run = &self.runs[&id.run];
-        let template = &self.present_template(id.run);
+        let templates = &self.present_templates(id.run);
         let is_wanted = !run.is_cancelled
             || (run.is_abandoning() && item.child.is_none() && !self.is_purged(run.parent));
         match (remedy, item.task) {
             _ if !is_wanted => self.cancel_item(id),
             // Without this item, the parent would wait for ever.
-            (Remedy::Discard, _) if run.original.invoke().fail_fast && !run.is_cancelled => {}
+            (Remedy::Discard, _) if run.current.invoke().fail_fast && !run.is_cancelled => {}
             (Remedy::Discard, _) => self.cancel_item(id),
             (Remedy::Resolve(output), _) => {
                 if let Some(value) = value_of(output) {
@@ -41,17 +56,27 @@ impl Model {
                 }
             }
             // All versions declare the same output, so the one that was kept still does not fit.
-            (Remedy::Retry { rerun: false }, Some(_)) if item.effect == Effect::Completed => {}
+            (Remedy::Retry { rerun: false }, Some(_)) if item.effect == Effect::Completed => {
+                if item.has_kept_output {
+                    self.raise_on_item(id, item.effect, error_code::OUTPUT_INVALID);
+                }
+            }
             (Remedy::Retry { .. }, Some(task)) => {
-                let arguments = self.arguments(id, template);
-                if arguments.input.is_none() && !self.tasks.has_input(task.number) {
-                    self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
-                } else if self.tasks.holds_up_key(task.number) || self.claim_place(id) {
-                    self.retry_task(task.number, arguments);
+                // Only the operator changes what has been attempted, and not the end of a wait for a place.
+                if self.is_incident(&Work::Item(id)) || !self.tasks.was_attempted(task.number) {
+                    let arguments = self.arguments(id, templates);
+                    if arguments.input.is_none() {
+                        return self.raise_on_item(id, item.effect, error_code::INPUT_INVALID);
+                    }
+                    self.tasks.set_arguments(task.number, arguments);
+                }
+                if self.tasks.holds_up_key(task.number) || self.claim_place(id) {
+                    self.retry_task(task.number);
+                    self.item_mut(id).has_kept_output = false;
                     self.unblock_item(id);
                 }
             }
-            (Remedy::Retry { rerun }, None) => self.retry_child(id, template, *rerun),
+            (Remedy::Retry { rerun }, None) => self.retry_child(id, templates, *rerun),
         }
         self.conclude(id.run);
     }
@@ -75,10 +100,10 @@ impl Model {
     }
 
     pub(in crate::declared::random::model) fn remedy_run(&mut self, number: u64, remedy: &Remedy) {
-        let template = self.present_template(number);
+        let templates = self.present_templates(number);
         let run = self.run_mut(number);
         match remedy {
-            Remedy::Retry { .. } if run.values.is_none() => run.template = template,
+            Remedy::Retry { .. } if run.values.is_none() => run.templates = templates,
             Remedy::Retry { .. } => {}
             Remedy::Resolve(output) => match (&mut run.items[..], value_of(output)) {
                 ([item], Some(value)) if item.output.is_some() => item.output = Some(value),

@@ -56,7 +56,7 @@ impl Model {
         let runs = instance.invocations.stopped.iter().map(|number| &self.runs[number]);
         // A version without children cannot read those of an earlier one.
         let readable = runs.filter(|run| {
-            matches!(run.original.invoke().work, Invoked::Task(_))
+            matches!(run.current.invoke().work, Invoked::Task(_))
                 || instance.chart.invokes_children()
         });
         let items = readable.flat_map(|run| &run.items);

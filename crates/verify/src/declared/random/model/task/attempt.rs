@@ -12,7 +12,7 @@ use crate::declared::random::model::coverage::{
 };
 use crate::declared::random::model::invocation::Ending;
 use crate::declared::random::model::{Model, Outcome, text};
-use crate::declared::random::observe::Entry;
+use crate::declared::random::observe::Timing;
 
 /// Why an attempt has failed, and what its handler wants to happen next.
 #[derive(Copy, Clone)]
@@ -37,7 +37,7 @@ pub(in crate::declared::random::model) fn value_of(output: &Output) -> Option<u6
 
 impl Model {
     /// Gives each lease its time again if `entry` is the first after an election or a freeze.
-    pub(in crate::declared::random::model) fn extend_leases_after_outage(&mut self, entry: &Entry) {
+    pub(in crate::declared::random::model) fn extend_leases_after_outage(&mut self, entry: Timing) {
         let lag_ms =
             self.wake_at_ms.map_or(0, |at_ms| entry.now_ms.saturating_sub(at_ms.max(self.now_ms)));
         if entry.epoch == self.epoch && self.limits.max_timer_lag_ms.is_none_or(|max| lag_ms <= max)

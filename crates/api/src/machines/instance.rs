@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use crate::feed::Position;
 use crate::incident::{Incident, WaitingWork};
+use crate::open_work::OpenWork;
 use crate::relations::{DeferredEvent, Invocation, Parent};
 use crate::task::Task;
 use crate::token::Etag;
@@ -209,6 +210,10 @@ pub struct ListPage<T = InstanceSummary> {
     /// page. Absent if the cluster has applied no command yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
+    /// The open work of these instances. Present only if the request asked for it with
+    /// `open_work=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub open_work: Option<OpenWork>,
 }
 
 /// The response to `GET /v1/machines/{machine}/count`.

@@ -58,6 +58,9 @@ pub(crate) struct ImportArgs {
     /// What happens to the tasks that the import starts; required if the machine has any
     #[arg(long, value_name = "CHOICE")]
     tasks: Option<tasks::TaskChoice>,
+    /// Let imported instances create the children of their states anew; required if they could
+    #[arg(long)]
+    start_children: bool,
     /// Maximum number of instances with a proposal in flight
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u64).range(1..=4096), value_name = "N")]
     inflight: u64,
@@ -140,6 +143,9 @@ pub(crate) async fn run(
         );
         return Err(CliError::usage(what)
             .hint("check --machine, or translate the file's values with --map VALUE=NAME"));
+    }
+    if !args.start_children {
+        tasks::refuse_children(&definition, &found)?;
     }
     tasks::prepare(&session, args.tasks).await?;
     let mut report = Report {

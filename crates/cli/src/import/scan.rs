@@ -24,6 +24,8 @@ pub(crate) struct Scan {
     pub(crate) events: BTreeMap<String, u64>,
     /// Rows by target state or present state.
     pub(crate) targets: BTreeMap<String, u64>,
+    /// Whether the file is a table, and `targets` has all its states.
+    pub(crate) has_all_states: bool,
     /// The session id of the import: a hash of the file's content and the machine name, and for a
     /// table also of the options.
     pub(crate) session: u128,
@@ -45,6 +47,7 @@ pub(crate) fn scan(
         ids_exact: true,
         events: BTreeMap::new(),
         targets: BTreeMap::new(),
+        has_all_states: false,
         session: 0,
         spare_time: None,
     };
@@ -61,6 +64,7 @@ pub(crate) fn scan(
         found.ids = known.len();
         found.ids_exact = false;
     }
+    found.has_all_states = is_table && found.targets.len() < MAX_NAMES;
     found.spare_time = rows.spare_time;
     let mut hash = rows.into_hash();
     // The zero byte separates the file from the machine name in the hash. This is unambiguous,

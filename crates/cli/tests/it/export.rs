@@ -4,6 +4,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::documentation::shell;
 use crate::support::dev::Dev;
 use crate::support::run::{Run, write};
 
@@ -80,7 +81,7 @@ fn a_table_from_psql_is_imported_and_survives_an_export() {
     }
 
     let members = ["id", "state", "context", "created_at"];
-    let rows = export(&dev, &["account"], &members);
+    let rows = export(&dev, &["account", "--leave-out=timers"], &members);
     let ann = json!({"email": "ann@example.com", "note": "", "vip": true, "seats": 3,
         "balance": 10.5, "trial_end": "2024-01-02T03:04:05.123456Z", "grace": "93600s",
         "tags": ["a", "b c"], "address": {"city": "Zürich, \"Altstadt\""}, "extra": "text",
@@ -97,12 +98,16 @@ fn a_table_from_psql_is_imported_and_survives_an_export() {
     assert_eq!(deadline, since.map(|since| since + 30 * 86_400_000), "{past_due}");
 
     for format in ["csv", "jsonl"] {
-        let text = dev.run(&["export", "account", "--format", format]).check(0, &[]).stdout.clone();
+        let text = dev
+            .run(&["export", "account", "--leave-out=timers", "--format", format])
+            .check(0, &[])
+            .stdout
+            .clone();
         let file = write(dir.path(), &format!("copy.{format}"), text);
         define(&dev, dir.path(), format);
         let run = dev.run(&["import", &file, "--machine", format]);
         assert!(!run.check(0, &[]).stderr.contains("warning"), "{run:#?}");
-        assert_eq!(export(&dev, &[format], &members), rows, "{format}");
+        assert_eq!(export(&dev, &[format, "--leave-out=timers"], &members), rows, "{format}");
     }
     assert_eq!(export(&dev, &["account", "--state", "Closed"], &["id"]), json!([["3"]]));
     assert_eq!(export(&dev, &["account", "--where", "ctx.vip"], &["id"]), json!([["1"]]));
@@ -289,4 +294,107 @@ fn a_migration_that_loses_values_is_announced() {
         assert!(!run.check(0, &[]).stderr.contains("the field"), "{run:#?}");
     }
     assert_eq!(export(&dev, &["saved"], &["context"])[0][0]["n"], "14");
+}
+
+/// Each event leads to another kind of open work.
+const BUSY: &str = r#"
+machine = "busy"
+initial = "Idle"
+
+[states.Idle.on]
+work = "Working"
+spawn = "Spawning"
+hold = "Holding"
+sleep = "Sleeping"
+late = "defer"
+knock.send = { machine = "room", id = "'outside'", event = "enter" }
+stray.send = { machine = "room", id = "'missing'", event = "enter" }
+
+[states]
+Working.invoke = { task = "work", forEach = "5", input.n = "item", maxConcurrency = 2 }
+Working.on.late = "Idle"
+Spawning = { invoke = { machine = "room", id = "id" }, on.stop = "Idle" }
+Holding.invoke = { task = "hold", forEach = "2", input.n = "item", onDone = "Held" }
+Held.on.undo = "Undoing"
+Undoing.invoke.task = "undo"
+Undoing.invoke.forEach = { invocation = "hold", outcomes = ["completed"] }
+Undoing.invoke.input.n = "item"
+
+[states.Sleeping]
+initial = "Light"
+after = { 1ms = "Sleeping.Deep", 1h = "Idle" }
+states = { Light = {}, Deep = {} }
+"#;
+
+const ROOM: &str = r#"
+machine = "room"
+initial = "Out"
+states.Out.on = { enter = "In", cancel = "ignore" }
+states.In = { limit.max = 1, on.cancel = "Gone" }
+states.Gone.type = "final"
+"#;
+
+#[test]
+fn open_work_is_neither_left_out_nor_repeated_without_a_flag() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dev = Dev::start(1, &dir.path().join("data"));
+    let sh = |script: &str| shell(script, dir.path(), &dev.endpoints);
+    for (name, text) in [("busy.toml", BUSY), ("room.toml", ROOM)] {
+        write(dir.path(), name, format!("format = 1\nversion = 1\n{text}"));
+    }
+    sh("set -e
+        quorate apply busy.toml room.toml
+        for id in room/inside room/outside busy/idle busy/stop; do quorate create $id; done
+        quorate propose room/inside enter
+        quorate propose busy/stop spawn
+        for event in work spawn hold sleep late knock; do
+            quorate create busy/$event
+            quorate propose busy/$event $event
+        done
+        quorate propose busy/knock knock
+        quorate task run busy/hold --max-tasks 2 -- true
+        quorate propose busy/stop stop
+        quorate wait busy/sleep --state Sleeping.Deep
+        quorate create busy/stray
+        quorate propose busy/stray stray")
+    .check(0, &[]);
+    // The jobs of a machine run in order, so all the others have run before this incident.
+    sh("quorate wait busy/stray --state Held").check(11, &[]);
+
+    for (machine, id, expected) in [
+        ("busy", "work", "tasks: 2, unstarted_items: 3"),
+        ("busy", "spawn", "children: 1"),
+        ("room", "spawn", "waiting_parents: 1"),
+        ("busy", "stop", "cancelled_items: 1, waiting_work: 1"),
+        ("busy", "hold", "outcomes: 2"),
+        ("busy", "sleep", "fired_timers: 1, timers: 1"),
+        ("busy", "late", "deferred_events: 1"),
+        ("busy", "knock", "messages: 2, waiting_work: 1"),
+        ("room", "outside", "messages: 2"),
+        ("busy", "stray", "incidents: 1"),
+    ] {
+        let run = dev.run(&["export", machine, "--where", &format!("id == '{id}'")]);
+        assert_eq!(run.check(3, &[&format!("err:({expected}), as in {machine}/{id}")]).stdout, "");
+    }
+    assert_eq!(export(&dev, &["busy", "--where", "id == 'idle'"], &["id"]), json!([["idle"]]));
+    sh("quorate export busy --until 2000-01-01").check(0, &[]);
+    sh("quorate export busy --state Working --leave-out tasks").check(3, &[]);
+    sh("quorate export busy --state Working --leave-out tasks,unstarted_items")
+        .check(0, &["out:work,Working", "err:tasks: 2"]);
+    sh("quorate export busy --history").check(0, &["out:(create)", "err:children: 1"]);
+
+    sh("quorate delete busy/stray --force --reason test").check(0, &[]);
+    assert_eq!(sh("quorate export busy --format jsonl").check(3, &["err:incidents: 1"]).stdout, "");
+
+    sh("quorate export busy --state Spawning --leave-out all | sed s/^spawn/copy/ > table.csv");
+    write(dir.path(), "log.csv", "id,event\nlogged,spawn\n");
+    write(dir.path(), "idle.csv", "id,state\nquiet,Idle\n");
+    let import = |rest: &str| sh(&format!("quorate import --machine busy --tasks start {rest}"));
+    for file in ["table.csv", "log.csv"] {
+        import(file).check(2, &["err:new children (room)", "err:--start-children"]);
+    }
+    sh("quorate get busy/copy").check(5, &[]);
+    import("idle.csv").check(0, &[]);
+    import("table.csv --start-children").check(0, &[]);
+    sh("quorate get busy/copy").check(0, &["out:Spawning"]);
 }

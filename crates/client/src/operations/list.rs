@@ -200,6 +200,13 @@ impl<S: Serialize, C> Instances<S, C> {
     }
 }
 
+impl List<ListPage> {
+    /// Adds the [open work](ListPage::open_work) of its instances to each [page](Self::page).
+    pub fn open_work(self) -> Self {
+        self.set("open_work", true)
+    }
+}
+
 impl List<ChildList> {
     /// Selects the items of the invocation with this [number](quorate_api::relations::Invocation::number).
     pub fn invocation(self, number: u64) -> Self {

@@ -1,5 +1,6 @@
 //! Describes runs and their items for clients.
 
+use quorate_api::open_work::kind;
 use quorate_api::relations as api;
 use quorate_definition::invocation::OutcomeKind;
 use quorate_definition::meter::Meter;
@@ -125,6 +126,49 @@ pub(crate) fn describe_runs(
         }
     }
     described.invocations = runs.iter().map(Run::describe).collect();
+}
+
+/// Calls `count` with the kinds and the numbers of the items that an instance still depends on.
+pub(crate) fn count_open_items(
+    db: &Database,
+    instance: &Instance<'_>,
+    meter: &Meter,
+    count: &mut impl FnMut(&str, u64),
+) {
+    let own = &instance.record.runs;
+    let mut numbers: Vec<u64> = own.active.iter().map(|run| run.number).collect();
+    if !instance.is_final() {
+        let read = instance.definition.outcomes_read().iter();
+        numbers.extend(read.filter_map(|name| *own.latest.get(name)?));
+        numbers.extend(own.last_stopped);
+    }
+    numbers.sort_unstable();
+    numbers.dedup();
+    for number in numbers {
+        let Some(run) = Run::read(&db.storage, instance.run_key(number), meter) else { continue };
+        count(kind::OUTCOMES, run.ended().into());
+        if run.is_closed {
+            continue;
+        }
+        // A list that has not been evaluated counts as one item.
+        count(
+            kind::UNSTARTED_ITEMS,
+            run.total.map_or(1, |total| total.saturating_sub(run.started)).into(),
+        );
+        let kind = match run.work {
+            _ if run.phase == Phase::Stopping => kind::CANCELLED_ITEMS,
+            RunWork::Tasks { .. } => kind::TASKS,
+            RunWork::Children { .. } => kind::CHILDREN,
+        };
+        count(kind, run.running().into());
+    }
+    if own.stopping > 0 {
+        let runs = runs_from(db, instance, 0, meter).take_while(|_| !meter.is_exhausted());
+        let stopping = runs.filter(|run| run.is_closed && run.phase == Phase::Stopping);
+        let items: u64 =
+            stopping.map(|run| u64::from(run.total.map_or(1, |total| total - run.ended()))).sum();
+        count(kind::CANCELLED_ITEMS, items.max(own.stopping as u64));
+    }
 }
 
 /// Implements [`View::children`](crate::View::children). `from` is the number of a run and the index of

@@ -72,6 +72,9 @@ struct FilterParams {
     /// Include the context of each instance.
     #[serde(default, rename = "context", deserialize_with = "flag")]
     with_context: bool,
+    /// Count the tasks, children, messages and other open work of each instance.
+    #[serde(default, rename = "open_work", deserialize_with = "flag")]
+    with_open_work: bool,
     /// Reserved for a future version. Setting it fails with `not_supported`.
     label: Option<String>,
 }
@@ -90,8 +93,16 @@ async fn list_instances(
     Query(filter): Query<FilterParams>,
     Query(page): Query<PageParams>,
 ) -> Result<Read<ListPage>> {
-    let FilterParams { prefix, state, older_than, condition, order, with_context, label: None } =
-        filter
+    let FilterParams {
+        prefix,
+        state,
+        older_than,
+        condition,
+        order,
+        with_context,
+        with_open_work,
+        label: None,
+    } = filter
     else {
         let detail = format!("version {} cannot filter by `label`", env!("CARGO_PKG_VERSION"));
         return Err(ApiError::new(
@@ -104,7 +115,15 @@ async fn list_instances(
         .list_instances(
             &context,
             path.machine,
-            InstanceFilter { prefix, state, older_than, condition, order, with_context },
+            InstanceFilter {
+                prefix,
+                state,
+                older_than,
+                condition,
+                order,
+                with_context,
+                with_open_work,
+            },
             page.into(),
         )
         .await

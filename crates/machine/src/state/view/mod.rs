@@ -4,6 +4,7 @@ mod audit;
 mod blocked;
 mod feed;
 mod instances;
+mod open_work;
 mod relations;
 mod tasks;
 
@@ -11,7 +12,6 @@ use std::sync::Arc;
 
 use quorate_api::definition::MachineSummary;
 use quorate_api::feed::LogPosition;
-use quorate_api::migration::MigrationPlan;
 use quorate_api::outcome::Rejection;
 use quorate_api::statistics::Statistics;
 use quorate_api::storage::StorageUsage;
@@ -20,7 +20,6 @@ use quorate_definition::Definition;
 use crate::access::{Access, Principals};
 use crate::error::{QueryError, Rejected, reading};
 use crate::instance::{Database, StateUsage};
-use crate::migration::plan_migration;
 use crate::scheduler::Scheduler;
 use crate::statistics::{Activity, Series};
 use crate::upgrade::Upgrade;
@@ -104,24 +103,6 @@ impl View {
     /// False if the machine does not exist.
     pub fn is_building_indexes(&self, machine: &str) -> bool {
         self.db.is_building_indexes(machine)
-    }
-
-    /// A dry run of a migration: the target state for each older version and state. It also
-    /// computes the new context of the oldest instances, and reports the first instance that cannot
-    /// migrate.
-    ///
-    /// If the plan is too expensive for one call, it has a cursor. Pass that as `from` to get more
-    /// rows.
-    ///
-    /// # Errors
-    /// If the machine does not exist, or the store fails.
-    pub fn migration(
-        &self,
-        machine: &str,
-        now_ms: u64,
-        from: Option<&str>,
-    ) -> Result<MigrationPlan, QueryError> {
-        reading(|| plan_migration(&self.db, machine, now_ms, from))
     }
 
     /// Returns the instances in each state, and the counts and durations of the transitions.

@@ -46,6 +46,8 @@ pub(crate) struct InstanceFilter {
     pub(crate) order: Option<String>,
     /// Whether each row includes the context.
     pub(crate) with_context: bool,
+    /// Whether the page includes the open work of its instances.
+    pub(crate) with_open_work: bool,
 }
 
 impl Service {
@@ -90,7 +92,15 @@ impl Service {
         self.authorize_machine(context, Role::Reader, &machine)?;
         let limit = page_len(page.limit)?;
         let after = decode_cursor(page.cursor)?;
-        let InstanceFilter { prefix, state, older_than, condition, order, with_context } = filter;
+        let InstanceFilter {
+            prefix,
+            state,
+            older_than,
+            condition,
+            order,
+            with_context,
+            with_open_work,
+        } = filter;
         let prefix = check_prefix(prefix.unwrap_or_default())?;
         let min_age = older_than.map(|text| parse_duration("older_than", &text)).transpose()?;
         let min_age_ms = min_age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
@@ -102,7 +112,10 @@ impl Service {
             let filter =
                 Filter { prefix, state, before_ms, newest_first, condition, now_ms, with_context };
             let (instances, next) = view.list(&machine, &filter, limit, after.as_deref())?;
+            let ids = instances.iter().map(|row| row.id.as_str());
+            let open_work = with_open_work.then(|| view.open_work(&machine, ids)).transpose()?;
             Ok(ListPage {
+                open_work,
                 machine,
                 instances,
                 cursor: encode_cursor(next),

@@ -1,7 +1,10 @@
 //! `quorate export`: writes the instances of a machine, or their histories, a page at a time.
 
+mod open_work;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IsTerminal, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Seek, Write};
 
 use quorate_api::history::{HistoryKind, HistoryList, HistoryRecord};
 use quorate_api::instance::{InstanceSummary, ListPage};
@@ -12,6 +15,7 @@ use quorate_client::{Client, ClientError};
 use quorate_machine::{Kind, MAX_DATA_BYTES};
 use serde_json::{Map, Value, json};
 
+use self::open_work::Omissions;
 use crate::context::{Context, all_definitions};
 use crate::error::CliError;
 use crate::output::pages::PAGE_LEN;
@@ -65,6 +69,20 @@ pub(crate) struct ExportArgs {
     /// Include rejected proposals in the history
     #[arg(long, requires = "history")]
     rejections: bool,
+    /// Export instances although they have these kinds of open work, which an import would repeat
+    /// or lose, e.g. `timers,tasks` or `all`
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    leave_out: Vec<String>,
+}
+
+impl ExportArgs {
+    fn covers(&self, time_ms: u64) -> bool {
+        (self.since.unwrap_or(0)..self.until.unwrap_or(u64::MAX)).contains(&time_ms)
+    }
+
+    fn has_filter(&self) -> bool {
+        self.state.is_some() || self.condition.is_some() || self.since.or(self.until).is_some()
+    }
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -89,6 +107,8 @@ struct Exporter<'a> {
     oversized: u64,
     /// The output that has not been written yet.
     text: String,
+    /// Holds the output until it is complete, because a part of an export would be a valid file too.
+    spool: File,
 }
 
 pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit, CliError> {
@@ -112,28 +132,56 @@ pub(crate) async fn run(context: &mut Context, args: ExportArgs) -> Result<Exit,
         retyped_fields: BTreeMap::new(),
         oversized: 0,
         text: String::new(),
+        spool: tempfile::tempfile().map_err(|error| spool_failure(&error))?,
     };
     if format == Format::Csv {
         exporter.header().await?;
     }
-    let mut list = context.client.list(&args.machine).page_size(PAGE_LEN);
-    if let Some(state) = &args.state {
-        list = list.state(state);
-    }
-    if let Some(condition) = &args.condition {
-        list = list.filter(condition);
-    }
+    let list = || {
+        let mut list = context.client.list(&args.machine).page_size(PAGE_LEN);
+        if let Some(state) = &args.state {
+            list = list.state(state);
+        }
+        if let Some(condition) = &args.condition {
+            list = list.filter(condition);
+        }
+        list
+    };
+    exporter.instances(list().summaries(!args.history).open_work()).await?.check(&args)?;
     if args.history {
-        exporter.histories(list.histories()).await?
-    } else {
-        exporter.instances(list.summaries(true)).await?
+        exporter.histories(list().histories()).await?;
     }
     if exporter.oversized > MAX_NAMED_INSTANCES {
         let more =
             pluralize(exporter.oversized - MAX_NAMED_INSTANCES, "context is", "contexts are");
         warn(&format!("another {more} too large for an import"));
     }
-    Ok(Exit::Ok)
+    match copy_to_stdout(exporter.spool) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(CliError::new(Exit::Error, format!("cannot write to stdout: {error}"))
+                .hint("discard the output, which is incomplete"))
+        }
+        _ => Ok(Exit::Ok),
+    }
+}
+
+fn spool_failure(error: &io::Error) -> CliError {
+    CliError::new(Exit::Error, format!("cannot write a temporary file: {error}"))
+        .hint("set TMPDIR to a directory with room for the whole export")
+}
+
+fn copy_to_stdout(mut spool: File) -> io::Result<()> {
+    spool.rewind()?;
+    let mut stdout = io::stdout().lock();
+    // A file gets the exact data, but a terminal must not get its escape sequences.
+    if stdout.is_terminal() {
+        for line in BufReader::new(spool).lines() {
+            writeln!(stdout, "{}", escape_lines(&line?))?;
+        }
+    } else {
+        io::copy(&mut spool, &mut stdout)?;
+    }
+    stdout.flush()
 }
 
 impl Exporter<'_> {
@@ -161,12 +209,16 @@ impl Exporter<'_> {
         Ok(())
     }
 
-    async fn instances(&mut self, list: List<ListPage>) -> Result<(), CliError> {
+    /// Returns the open work of the instances, and adds their rows unless this exports histories.
+    async fn instances(&mut self, list: List<ListPage>) -> Result<Omissions, CliError> {
+        let mut omissions = Omissions::default();
         let mut cursor = None;
         loop {
             let page = list.page(cursor).await;
             let page = page.map_err(|error| self.failure(error))?;
-            for row in page.instances {
+            omissions.add(self.args, &page)?;
+            let rows = if self.args.history { Vec::new() } else { page.instances };
+            for row in rows {
                 let InstanceSummary {
                     id, state, created_ms, changed_ms, revision, version, ..
                 } = row;
@@ -181,8 +233,9 @@ impl Exporter<'_> {
                 self.row(changed_ms, &cells, version, row.context)?;
             }
             cursor = page.cursor;
-            if !self.flush()? || cursor.is_none() {
-                return Ok(());
+            self.flush()?;
+            if cursor.is_none() {
+                return Ok(omissions);
             }
         }
     }
@@ -203,9 +256,7 @@ impl Exporter<'_> {
                         self.record(&page.id, record, &mut latest_ms)?;
                     }
                     let Some(next) = page.next else { break };
-                    if !self.flush()? {
-                        return Ok(());
-                    }
+                    self.flush()?;
                     let rest = client.history(machine, &page.id).page_size(PAGE_LEN);
                     page = match rest.page(Some(next)).await {
                         Ok(page) => page,
@@ -220,7 +271,8 @@ impl Exporter<'_> {
                 incomplete += u64::from(!is_complete);
             }
             cursor = list.cursor;
-            if !self.flush()? || cursor.is_none() {
+            self.flush()?;
+            if cursor.is_none() {
                 break;
             }
         }
@@ -296,8 +348,7 @@ impl Exporter<'_> {
         version: u64,
         context: Option<Map<String, Value>>,
     ) -> Result<(), CliError> {
-        let ExportArgs { since, until, .. } = self.args;
-        if !(since.unwrap_or(0)..until.unwrap_or(u64::MAX)).contains(&time_ms) {
+        if !self.args.covers(time_ms) {
             return Ok(());
         }
         if !self.args.history {
@@ -314,7 +365,7 @@ impl Exporter<'_> {
         }
         let Some(json_fields) = self.json_fields.get(&version) else {
             let what =
-                format!("version {version} was applied during the export, which is incomplete");
+                format!("version {version} was applied during the export; nothing was written");
             return Err(CliError::new(Exit::Error, what).hint("run the export again"));
         };
         for cell in cells {
@@ -356,19 +407,9 @@ impl Exporter<'_> {
         }
     }
 
-    /// Writes the rows so far. Returns false if the reader has closed the pipe.
-    fn flush(&mut self) -> Result<bool, CliError> {
+    fn flush(&mut self) -> Result<(), CliError> {
         let text = std::mem::take(&mut self.text);
-        let mut stdout = io::stdout().lock();
-        // A file gets the exact data, but a terminal must not get its escape sequences.
-        let text = if stdout.is_terminal() { escape_lines(&text) } else { text.as_str().into() };
-        match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
-            Ok(()) => Ok(true),
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
-            Err(error) => {
-                Err(CliError::new(Exit::Error, format!("cannot write to stdout: {error}")))
-            }
-        }
+        self.spool.write_all(text.as_bytes()).map_err(|error| spool_failure(&error))
     }
 }
 

@@ -7,6 +7,7 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "the other operations compute a new value")]
 
 use crate::expr::field::Field;
+use crate::expr::fit::Sources;
 use crate::expr::tree::{BinaryOp, Macro, Node, Operation};
 use crate::expr::{Data, Member, Type};
 
@@ -27,7 +28,7 @@ impl Node {
             return Field::object(name, members.iter().filter_map(member).collect());
         }
         let field = Field::of_type(name, kind);
-        if self.may_be_unset(context) { field.into_optional() } else { field }
+        if Sources::new(context, &[]).may_omit(self) { field.into_optional() } else { field }
     }
 
     /// Returns the declaration of the part of the context that this node copies, if it does.
@@ -40,19 +41,6 @@ impl Node {
                 parts[0].declaration(context).filter(|range| !range.kind.is_keyed())
             }
             _ => None,
-        }
-    }
-
-    fn may_be_unset(&self, context: &[Field]) -> bool {
-        match &self.what {
-            Operation::Value(Data::Null) | Operation::Actor => true,
-            Operation::If(parts) => parts[1..].iter().any(|branch| branch.may_be_unset(context)),
-            Operation::Context(_)
-            | Operation::Member(..)
-            | Operation::BinaryOp(BinaryOp::At, _) => {
-                self.declaration(context).is_none_or(Field::is_optional)
-            }
-            _ => false,
         }
     }
 }

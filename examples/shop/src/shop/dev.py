@@ -132,22 +132,20 @@ def serve(listener: socket.socket, banner: str) -> None:
 
     server = uvicorn.Server(uvicorn.Config(api.app, log_level="warning"))
 
-    def work(worker: quorate.Worker) -> None:
+    def work() -> None:
         try:
-            worker.run()
+            workers.checkout.run()
         finally:
             server.should_exit = True
 
     with ThreadPoolExecutor() as pool:
-        runs = [pool.submit(work, worker) for worker in (workers.checkout, workers.parcel)]
+        working = pool.submit(work)
         try:
             print(banner, flush=True)
             server.run([listener])
         finally:
             workers.checkout.stop()
-            workers.parcel.stop()
-    for result in runs:
-        result.result()
+    working.result()
 
 
 def run(program: str, *arguments: str | Path) -> None:

@@ -53,5 +53,7 @@ def open_ledger() -> Iterator[Ledger]:
     """Opens the ledger for one transaction, which an exception rolls back."""
     path = os.environ.get("SHOP_LEDGER", "ledger.db")
     with closing(sqlite3.connect(path, timeout=20)) as db, db:
+        # A stand-in must survive a crash of the shop, but need not survive a power failure.
+        db.execute("PRAGMA synchronous = OFF")
         db.executescript(SCHEMA)
         yield Ledger(db)

@@ -10,7 +10,8 @@ from . import services
 
 client = Client()
 checkout = client.worker("checkout", stop_timeout=3)
-parcel = client.worker("parcel", stop_timeout=3)
+# The same worker serves the parcels, so `checkout.run()` runs all handlers.
+parcel = checkout.machine("parcel")
 
 
 @checkout.task

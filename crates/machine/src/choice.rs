@@ -54,10 +54,12 @@ pub enum InstanceChoice<'a> {
 pub enum RunChoice {
     /// Gives a new run its number.
     Open,
-    /// Begins a job of the run. The next four choices are parts of such a job.
+    /// Begins a job of the run. The next five choices are parts of such a job.
     Advance,
     /// Cancels an item.
     CancelItem(u32),
+    /// Lets a task follow the migration of its instance.
+    MigrateItem(u32),
     /// Evaluates `forEach`.
     CountItems,
     /// Starts the next item, or records it as not started.

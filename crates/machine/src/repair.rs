@@ -55,6 +55,11 @@ pub struct Repaired {
     pub repaired: u64,
     /// The id of each incident that could not be repaired, with the reason.
     pub failed: Vec<(u64, Failure)>,
+    /// How many retried tasks get another input than their earlier attempts had.
+    pub new_inputs: u64,
+    /// The ids of the first few of their incidents. A reply is cached, so it must not hold the inputs. After a dry
+    /// run, [`View::input_changes`](crate::View::input_changes) has them.
+    pub new_input_ids: Vec<u64>,
     /// The `cursor` of the next step. `None` after the last step.
     pub cursor: Option<Range<u64>>,
 }
@@ -123,6 +128,8 @@ impl From<Repaired> for api::Repaired {
             |(id, failure): (u64, Failure)| api::FailedRepair { id, error: failure.into() };
         api::Repaired {
             repaired: step.repaired,
+            new_inputs: step.new_inputs,
+            input_changes: Vec::new(),
             failed: step.failed.into_iter().map(convert).collect(),
             cursor: step.cursor.map(|rest| format!("{}-{}", rest.start, rest.end)),
         }
@@ -136,9 +143,7 @@ impl Apply<'_> {
         };
         let machine = machine.latest().shared_name();
         if command.dry_run {
-            let db = &mut self.db.clone();
-            return Ok(Apply { db, entry: self.entry, meter: self.meter, on_step: &|_| {} }
-                .repair_step(&machine, command));
+            return Ok(self.on_copy(|apply| apply.repair_step(&machine, command)));
         }
         Ok(self.repair_step(&machine, command))
     }
@@ -172,7 +177,7 @@ impl Apply<'_> {
             }
             let result = match self.read_incident(machine, number).filter(|_| number < rest.end) {
                 Some(incident) if command.selects(&incident) => {
-                    Some(self.repair_incident(&incident, remedy))
+                    Some(self.repair_incident(&incident, remedy, &mut step))
                 }
                 Some(_) => None,
                 None => (!ids.is_empty()).then(|| Err(Reason::IncidentNotFound.into())),
@@ -188,13 +193,34 @@ impl Apply<'_> {
         step
     }
 
+    /// Describes how the retry of an incident would change the input of its task.
+    pub(crate) fn preview_input(&mut self, machine: &str, id: u64) -> Option<api::InputChange> {
+        let Blocked { job: Some(Job::RepairItem(key)), subject, .. } =
+            self.read_incident(machine, id)?
+        else {
+            return None;
+        };
+        let (before, after) = self.input_change(key, true)?;
+        Some(api::InputChange {
+            id,
+            instance: subject.instance.id.to_string(),
+            before: serde_json::from_str(&before).ok()?,
+            after: serde_json::from_str(&after).ok()?,
+        })
+    }
+
     /// The incidents of a purged instance are gone, even before a job has removed their records.
     fn read_incident(&self, machine: &str, number: u64) -> Option<Blocked> {
         Blocked::read(&self.db.storage, machine, Status::Incident, number, self.meter)
             .filter(|it| !self.db.events.was_purged(&self.db.storage, &it.subject.instance))
     }
 
-    fn repair_incident(&mut self, selected: &Blocked, remedy: &Remedy) -> Result<(), Failure> {
+    fn repair_incident(
+        &mut self,
+        selected: &Blocked,
+        remedy: &Remedy,
+        step: &mut Repaired,
+    ) -> Result<(), Failure> {
         let owner = &selected.subject.instance;
         let number = selected.hold.number;
         (self.on_step)(Choice::Repair(number));
@@ -202,6 +228,14 @@ impl Apply<'_> {
         self.catch_up(&owner.machine, &owner.id)?;
         let Blocked { job, hold, .. } =
             self.read_incident(&owner.machine, number).ok_or(Reason::IncidentNotFound)?;
+        if let (Some(Job::RepairItem(key)), Remedy::Retry { rerun }) = (&job, remedy)
+            && self.input_change(*key, *rerun).is_some()
+        {
+            step.new_inputs += 1;
+            if step.new_input_ids.len() < api::MAX_INPUT_CHANGES {
+                step.new_input_ids.push(number);
+            }
+        }
         match (job, remedy) {
             (Some(Job::RepairItem(key)), _) => self.repair_item(key, remedy)?,
             (Some(Job::AdvanceRun(key)), _) => self.repair_run(key, remedy)?,

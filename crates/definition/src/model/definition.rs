@@ -26,6 +26,8 @@ pub struct Migration {
     pub from: u64,
     /// Maps old state names to new ones. Other states keep their names.
     pub states: BTreeMap<String, String>,
+    /// Maps old names of invocations to new ones, which are distinct.
+    pub invocations: BTreeMap<String, String>,
     /// The fields of the older version that `migrate.context` declares.
     pub(crate) context: Vec<Field>,
     /// The fields that `assign` can read: those in `migrate.context`, plus the context of the new
@@ -462,7 +464,7 @@ impl Definition {
 
     /// Returns the number of `event` if the definition names it, and then those of the wildcards that
     /// match it, longest first.
-    pub(crate) fn keys_for(&self, event: &str) -> impl Iterator<Item = u16> + use<'_> {
+    pub fn keys_for(&self, event: &str) -> impl Iterator<Item = u16> + use<'_> {
         let matching = self.wildcards_of(event);
         let all = self.wildcards.iter().enumerate();
         let wildcards = all.filter(move |(index, _)| matching & (1 << index) != 0);

@@ -50,7 +50,8 @@ pub(crate) fn footprint(definition: &Definition) -> u64 {
         sum.transitions(&timer.transitions);
     }
     if let Some(migration) = &definition.migration {
-        migration.states.iter().flat_map(|(old, new)| [old, new]).for_each(|path| sum.text(path));
+        let renames = migration.states.iter().chain(&migration.invocations);
+        renames.flat_map(|(old, new)| [old, new]).for_each(|name| sum.text(name));
         sum.fields(&migration.context);
         sum.fields(&migration.readable);
         sum.assignments(std::slice::from_ref(&migration.assign));

@@ -10,5 +10,6 @@ pub(crate) mod footprint;
 pub mod invocation;
 pub mod message;
 pub(crate) mod paths;
+pub(crate) mod reachability;
 pub(crate) mod references;
 pub mod task;

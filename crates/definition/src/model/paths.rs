@@ -16,6 +16,14 @@ pub fn ancestor_paths(path: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Migration {
+    /// Translates the name of an old invocation. Returns `None` if another one has taken its name.
+    pub fn rename_invocation<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        match self.invocations.get(name) {
+            Some(new) => Some(new),
+            None => self.invocations.values().all(|new| new != name).then_some(name),
+        }
+    }
+
     /// Translates the path of an old state. The entry of `migrate.states` for the state or its
     /// nearest ancestor applies; without one, the path stays.
     pub fn rename<'a>(&self, path: &'a str) -> Cow<'a, str> {

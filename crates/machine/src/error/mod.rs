@@ -2,6 +2,7 @@
 
 mod check;
 mod failure;
+mod hazard;
 mod query;
 mod reason;
 mod rejected;
@@ -10,6 +11,7 @@ mod table_outcome;
 pub use self::check::{CheckError, MAX_DATA_BYTES};
 pub(crate) use self::check::{at_most, check_instance, check_json, check_machine, malformed};
 pub use self::failure::{Failure, HandlerError};
+pub use self::hazard::{Hazard, Mismatch};
 pub use self::query::QueryError;
 pub(crate) use self::query::{MAX_SUGGESTION_CANDIDATES, PAGE_BYTES, reading};
 pub use self::reason::{FieldSource, MAX_MICROSTEPS, MAX_OUTPUT_BYTES, Reason, SignatureError};

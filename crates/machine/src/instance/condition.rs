@@ -76,6 +76,11 @@ impl<'a> Condition<'a> {
         Ok(Condition { text, versions, now_ms })
     }
 
+    /// A condition that need not be valid for any version.
+    pub(crate) fn unchecked(text: Option<&'a str>, now_ms: u64) -> Condition<'a> {
+        Condition { text, versions: BTreeMap::new(), now_ms }
+    }
+
     /// The expression for a version, if it has been parsed and is valid.
     pub(crate) fn parsed(&self, version: u64) -> Option<&Expression> {
         self.versions.get(&version)?.as_ref()

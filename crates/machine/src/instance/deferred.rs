@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use quorate_api::relations as api;
 use quorate_definition::Handler;
+use quorate_definition::meter::Meter;
 use quorate_store::Slice;
 use serde::{Deserialize, Serialize};
 
@@ -87,6 +88,10 @@ fn sender_key(instance: EventId, sender: &Origin, event: &str) -> Key {
 }
 
 impl Instance<'_> {
+    pub(crate) fn deferred_len(&self) -> u64 {
+        self.record.relations().deferred.len
+    }
+
     pub(crate) fn has_deferred(&self) -> bool {
         self.record.relations().deferred.len > 0
     }
@@ -132,6 +137,25 @@ impl Instance<'_> {
             .filter(|queue| queue.unoffered.is_some());
         released.any(|queue| {
             storage.get(&sender_key(self.record.history.created(), sender, &queue.event)).is_some()
+        })
+    }
+
+    /// The distinct names of the deferred events.
+    pub(crate) fn deferred_names(&self) -> impl Iterator<Item = &str> {
+        self.record.relations().deferred.queues.iter().map(|queue| &*queue.event)
+    }
+
+    /// Reads the deferred events with one name, oldest first.
+    pub(crate) fn deferred_events(
+        &self,
+        storage: &Storage,
+        event: &str,
+        meter: &Meter,
+    ) -> impl Iterator<Item = Message> {
+        meter.charge(SEEK_COST);
+        storage.scan(&self.queue_key(event)).map(|(_, record)| {
+            meter.charge(record_cost(record.len()));
+            decode(&record)
         })
     }
 

@@ -7,14 +7,18 @@
 //! | `CAPTURE` number | a [`Capture`] |
 //! | `CAPTURE_USAGE` number | its [`Usage`] |
 
+use std::sync::Arc;
+
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::field;
+use quorate_definition::invocation::Template;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use serde::{Deserialize, Serialize};
 
 use super::record::Run;
 use crate::cost::{LOOKUP_COST, record_cost};
 use crate::instance::Apply;
+use crate::job::Declaration;
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind};
 use crate::storage::record::{decode, to_slice};
@@ -79,7 +83,7 @@ impl Apply<'_> {
         let mut usage = read_usage(&self.db.storage, number);
         usage.runs += 1;
         self.db.storage.put(usage_key(number), to_slice(&usage));
-        run.capture = Some((number, run.declaration));
+        run.captures.push((number, run.declaration));
     }
 
     fn insert_capture(&mut self, scope: &Scope<'_>) -> u64 {
@@ -100,6 +104,32 @@ impl Apply<'_> {
         number
     }
 
+    /// Calls `work` with a template for each capture of a run. The run's machine must exist.
+    pub(super) fn with_captures<T>(
+        &mut self,
+        run: &mut Run,
+        work: impl FnOnce(&mut Self, &mut Run, &[Template<'_>]) -> T,
+    ) -> T {
+        let read = |&(number, declaration): &(u64, Declaration)| {
+            (
+                Arc::clone(self.resolve(run, declaration).0),
+                declaration.id,
+                self.read_capture(number),
+            )
+        };
+        let captures: Vec<_> = run.captures.iter().map(read).collect();
+        let meter = self.meter;
+        let templates: Vec<_> = captures
+            .iter()
+            .map(|(definition, id, capture)| Template {
+                definition,
+                declared: definition.invocation(*id),
+                scope: capture.scope(meter),
+            })
+            .collect();
+        work(self, run, &templates)
+    }
+
     pub(super) fn read_capture(&self, number: u64) -> Capture {
         let record = self
             .db
@@ -113,8 +143,13 @@ impl Apply<'_> {
         capture
     }
 
-    pub(super) fn release_capture(&mut self, run: &mut Run) {
-        let Some((number, _)) = run.capture.take() else { return };
+    pub(super) fn release_captures(&mut self, run: &mut Run) {
+        for (number, _) in run.captures.drain(..) {
+            self.release_capture(number);
+        }
+    }
+
+    fn release_capture(&mut self, number: u64) {
         self.meter.charge(LOOKUP_COST);
         let mut usage = read_usage(&self.db.storage, number);
         usage.runs -= 1;
@@ -128,7 +163,8 @@ impl Apply<'_> {
 }
 
 pub(super) fn audit_captures(storage: &Storage, runs: &[Run], audit: &mut Audit) {
-    let mut numbers: Vec<u64> = runs.iter().filter_map(|run| Some(run.capture?.0)).collect();
+    let mut numbers: Vec<u64> =
+        runs.iter().flat_map(|run| &run.captures).map(|(number, _)| *number).collect();
     numbers.sort_unstable();
     for users in numbers.chunk_by(|a, b| a == b) {
         let usage = read_usage(storage, users[0]);

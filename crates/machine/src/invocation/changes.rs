@@ -1,13 +1,12 @@
-//! Works out which runs a revision keeps, closes and opens. This changes nothing, so the dry run of a
-//! migration uses it too.
+//! Works out which runs a revision keeps, closes and opens. This changes nothing, so a migration can
+//! still be refused afterwards.
 
 use std::sync::Arc;
 
 use quorate_definition::invocation::{Invocation, InvocationId};
 use quorate_definition::{Definition, StateId};
 
-use super::RevisionKind;
-use crate::error::Reason;
+use super::{RevisionKind, Successors};
 use crate::instance::{ActiveRun, Instance};
 
 /// What a revision does to the runs of an instance.
@@ -33,27 +32,19 @@ impl RunChanges {
             closed: active.to_vec(),
             opened: definition.active_invocations(leaf),
         };
-        // If several runs could continue an invocation, the one whose state has the same path does.
-        for needs_same_path in [true, false] {
-            changes.opened.retain(|id| {
-                let later = definition.invocation(*id);
-                let continues = |run: &ActiveRun| {
-                    let RevisionKind::Migration { old, .. } = revision else {
-                        return run.id == *id;
-                    };
-                    let earlier = old.invocation(run.id);
-                    earlier.is_continued_by(later)
-                        && (!needs_same_path || path_of(old, earlier) == path_of(definition, later))
-                };
-                let stays = later.state.is_none_or(|state| revision.stays_in(definition, state));
-                let Some(index) = changes.closed.iter().position(continues).filter(|_| stays)
-                else {
-                    return true;
-                };
-                changes.kept.push(ActiveRun { id: *id, ..changes.closed.remove(index) });
-                false
-            });
-        }
+        changes.opened.retain(|id| {
+            let continues = |run: &ActiveRun| match revision {
+                RevisionKind::Migration { successors, .. } => successors.of(run) == Some(*id),
+                RevisionKind::Creation | RevisionKind::Transition { .. } => run.id == *id,
+            };
+            let state = definition.invocation(*id).state;
+            let stays = state.is_none_or(|state| revision.stays_in(definition, state));
+            let Some(index) = changes.closed.iter().position(continues).filter(|_| stays) else {
+                return true;
+            };
+            changes.kept.push(ActiveRun { id: *id, ..changes.closed.remove(index) });
+            false
+        });
         changes
     }
 
@@ -63,59 +54,15 @@ impl RunChanges {
         new: &Definition,
         leaf: StateId,
         exited: Option<StateId>,
+        successors: &Successors,
     ) -> RunChanges {
         let Instance { record, definition: old, .. } = instance;
         RunChanges::of(
             &record.runs.active,
             new,
             leaf,
-            RevisionKind::Migration { old, old_leaf: record.state, exited },
+            RevisionKind::Migration { old, old_leaf: record.state, exited, successors },
         )
-    }
-
-    /// Like [`in_migration`](Self::in_migration), for an instance whose runs are all unfinished.
-    pub(crate) fn between(
-        old: &Definition,
-        old_leaf: StateId,
-        new: &Definition,
-        leaf: StateId,
-    ) -> RunChanges {
-        let unfinished = |id| ActiveRun { id, number: 0, is_finished: false };
-        let active: Vec<_> = old.active_invocations(old_leaf).into_iter().map(unfinished).collect();
-        RunChanges::of(&active, new, leaf, RevisionKind::Migration { old, old_leaf, exited: None })
-    }
-
-    pub(crate) fn cancelled(&self) -> u64 {
-        self.closed.iter().filter(|run| !run.is_finished).count() as u64
-    }
-
-    pub(crate) fn started(&self) -> u64 {
-        self.opened.len() as u64
-    }
-
-    /// Refuses a migration to `new` if its `onDone` would read fields that finished items have not kept.
-    pub(crate) fn check_outputs(
-        &self,
-        instance: &Instance<'_>,
-        new: &Definition,
-    ) -> Result<(), Reason> {
-        for run in instance.record.runs.active.iter().filter(|run| !run.is_finished) {
-            let Some(kept) = self.kept.iter().find(|kept| kept.number == run.number) else {
-                continue;
-            };
-            let earlier = instance.definition.invocation(run.id);
-            let later = new.invocation(kept.id);
-            let changed = later.output().iter().find(|field| !earlier.output().contains(field));
-            if let Some(field) =
-                changed.filter(|_| later.for_each.is_some() && later.collects_results())
-            {
-                return Err(Reason::OutputChanged {
-                    work: later.name.to_string(),
-                    field: field.name.clone(),
-                });
-            }
-        }
-        Ok(())
     }
 
     /// Whether the migration removes the last invocation that `leaf` was waiting for, or gives an

@@ -68,7 +68,7 @@ impl Instance<'_> {
 }
 
 impl Apply<'_> {
-    /// Cancels, starts or removes items, as far as the budget goes. The parent must have caught up.
+    /// Cancels, migrates, starts or removes items, as far as the budget goes. The parent must have caught up.
     pub(crate) fn work_on_items(
         &mut self,
         run: &mut Run,
@@ -80,6 +80,16 @@ impl Apply<'_> {
         while run.can_cancel() {
             (self.on_step)(Choice::Run(run.key.number, RunChoice::CancelItem(run.cancelled)));
             self.cancel_next_item(run);
+            if self.meter.is_exhausted() {
+                return Ok(());
+            }
+        }
+        while run.can_migrate() {
+            (self.on_step)(Choice::Run(
+                run.key.number,
+                RunChoice::MigrateItem(run.unmigrated.start),
+            ));
+            self.migrate_next_item(run);
             if self.meter.is_exhausted() {
                 return Ok(());
             }
@@ -142,7 +152,7 @@ impl Apply<'_> {
         run.phase = Phase::Ended;
         let hold = run.hold.take();
         self.blocked_mut().lift(&run.parent().machine, hold);
-        self.release_capture(run);
+        self.release_captures(run);
         if let Source::Run { number, .. } = std::mem::replace(&mut run.source, Source::None) {
             self.release_run_later(run.sibling(number));
         }

@@ -1,17 +1,15 @@
 //! Applies an operator's remedy to an item or a run that is an incident.
 
-use std::sync::Arc;
-
-use quorate_definition::invocation::OutcomeKind;
+use quorate_definition::invocation::{OutcomeKind, Template};
 use serde::{Deserialize, Serialize};
 
 use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
-use super::start::{CreateChild, Template};
+use super::start::CreateChild;
 use crate::error::{Failure, Reason};
 use crate::instance::{Apply, Instance, LinkStatus};
 use crate::job::{ItemKey, Job, Outcome};
 use crate::storage::broken_invariant;
-use crate::task::{Arguments, Ending, Output};
+use crate::task::{Arguments, Ending, Output, Task};
 
 /// What an operator does with an incident.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -125,24 +123,47 @@ impl Apply<'_> {
         number: u64,
         rerun: bool,
     ) -> Result<(), Failure> {
-        let task = self.tasks().indexed_task(number);
+        let mut task = self.tasks().indexed_task(number);
         if task.effect == OutcomeKind::Completed && !rerun {
             let output = self.tasks().kept_output(&task).ok_or(Reason::NeedsRerun)?;
             return self.resolve_item(run, item, &Output::Json(output));
         }
-        let arguments = (!task.has_input()).then(|| {
-            self.with_template(run, |apply, run, template| {
-                apply.task_arguments(run, &item, template)
-            })
-        });
-        arguments.iter().try_for_each(Arguments::check)?;
+        // A retry that has waited for a place keeps the input that the operator has seen.
+        if !task.was_attempted() || item.hold.is_some_and(|hold| hold.is_incident()) {
+            let arguments = self.retry_arguments(run, &item, &task);
+            arguments.iter().try_for_each(Arguments::check)?;
+            task = self.tasks_mut().redeclare(&task, run.declaration, arguments);
+        }
         // The tasks that take the places may be waiting for this one.
         if !self.tasks().holds_up_key(&task) {
             run.check_free_place()?;
         }
-        self.tasks_mut().retry(&task, arguments)?;
+        self.tasks_mut().retry(&task);
         self.resume_item(run, item);
         Ok(())
+    }
+
+    /// Returns `None` if a retry leaves the arguments of a task as they are.
+    fn retry_arguments(&mut self, run: &mut Run, item: &Item, task: &Task) -> Option<Arguments> {
+        (!task.has_input() || self.have_arguments_changed(run, task.declaration)).then(|| {
+            self.with_templates(run, |apply, run, templates| {
+                apply.updated_arguments(run, item, task, templates)
+            })
+        })
+    }
+
+    /// Returns the input with which an item that is an incident has been attempted, and the one that a
+    /// retry would give it, if they differ. This changes nothing.
+    pub(crate) fn input_change(&mut self, key: ItemKey, rerun: bool) -> Option<(String, String)> {
+        let (mut run, item) = self.open_item(key).filter(|(run, _)| run.phase == Phase::Running)?;
+        let Target::Task { number, .. } = item.target else { return None };
+        let task = self.tasks().indexed_task(number);
+        if !task.was_attempted() || (task.effect == OutcomeKind::Completed && !rerun) {
+            return None;
+        }
+        let after = self.retry_arguments(&mut run, &item, &task)?.input.ok()?;
+        let before = self.tasks().input_text(&task)?;
+        (before != after).then_some((before, after))
     }
 
     fn retry_child(
@@ -199,48 +220,28 @@ impl Apply<'_> {
     ) -> Result<(), Failure> {
         run.check_free_place()?;
         self.admit_item(run)?;
-        self.with_template(run, |apply, run, template| {
-            let child = template.declared.work.child().expect("the items are children");
-            apply.start_child(run, item, template, child, create)
+        self.with_templates(run, |apply, run, templates| {
+            apply.start_child(run, item, templates, create)
         })
     }
 
     /// A retry reads the parent as it is now, so that a corrected context or definition helps. Once the
-    /// parent has left the state, only the capture is left.
-    fn with_template<T>(
+    /// parent has left the state, only the captures are left.
+    fn with_templates<T>(
         &mut self,
         run: &mut Run,
-        work: impl FnOnce(&mut Self, &mut Run, Template<'_>) -> T,
+        work: impl FnOnce(&mut Self, &mut Run, &[Template<'_>]) -> T,
     ) -> T {
         let Apply { entry, meter, .. } = *self;
-        if let Some((number, declaration)) = run.capture.filter(|_| run.is_closed) {
-            let definition = &Arc::clone(
-                self.definition_of(run, declaration.version).expect("the run is not erased"),
-            );
-            let capture = self.read_capture(number);
-            return work(
-                self,
-                run,
-                Template {
-                    definition,
-                    declared: definition.invocation(declaration.id),
-                    scope: &capture.scope(meter),
-                },
-            );
+        if run.is_closed && !run.captures.is_empty() {
+            return self.with_captures(run, work);
         }
         let address = run.parent().clone();
         let parent = self.known_parent(&address);
         let definition = &parent.definition;
         let declared = definition.invocation(run.declaration.id);
-        work(
-            self,
-            run,
-            Template {
-                definition,
-                declared,
-                scope: &parent.scope(entry.actor.as_deref(), entry.timestamp_ms, meter),
-            },
-        )
+        let scope = parent.scope(entry.actor.as_deref(), entry.timestamp_ms, meter);
+        work(self, run, &[Template { definition, declared, scope }])
     }
 
     /// Prepares a run whose `forEach` or whose transition has failed for another try. If this succeeds,
@@ -248,9 +249,10 @@ impl Apply<'_> {
     pub(crate) fn remedy_run(&mut self, run: &mut Run, remedy: &Remedy) -> Result<(), Failure> {
         match remedy {
             Remedy::Retry { .. } if run.total.is_none() && !run.is_closed => {
-                self.release_capture(run);
-                self.with_template(run, |apply, run, template| {
-                    apply.capture(run, template.scope, &mut None)
+                self.release_captures(run);
+                run.earlier.clear();
+                self.with_templates(run, |apply, run, templates| {
+                    apply.capture(run, &templates[0].scope, &mut None)
                 });
             }
             Remedy::Retry { .. } => {}

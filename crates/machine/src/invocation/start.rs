@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_definition::expr::{Data, Scope};
 use quorate_definition::invocation::{
-    Child, ForEach, Invocation, Items, MAX_DEPTH, OutcomeKind, Work,
+    Argument, ForEach, Invocation, Items, MAX_DEPTH, OutcomeKind, Template, Work,
 };
 use quorate_definition::task::InputError;
 use quorate_definition::{Definition, MAX_ID_BYTES};
@@ -17,21 +17,13 @@ use crate::events::EventId;
 use crate::instance::{Apply, Demand, LinkStatus, NewInstance, ParentLink};
 use crate::job::{Outcome, RunKey};
 use crate::storage::broken_invariant;
-use crate::task::{Arguments, NewTask};
+use crate::task::{Arguments, EarlierArguments, NewTask};
 
 /// Leaves room in a default id for the number of the run and the index.
 const MAX_PARENT_ID_BYTES: usize = MAX_ID_BYTES - 32;
 
 /// Creates an instance. That is a transition, which only a later module can write.
 pub(crate) type CreateChild = fn(&mut Apply<'_>, NewInstance<'_>) -> Result<(), Reason>;
-
-/// All that the expressions of an item need, besides the item itself.
-#[derive(Copy, Clone)]
-pub(super) struct Template<'a> {
-    pub(super) definition: &'a Definition,
-    pub(super) declared: &'a Invocation,
-    pub(super) scope: &'a Scope<'a>,
-}
 
 /// Where the items of a run come from.
 enum Supply<'a> {
@@ -60,8 +52,11 @@ impl Apply<'_> {
         definition: &Definition,
         scope: &Scope<'_>,
     ) {
-        let template =
-            Template { definition, declared: definition.invocation(run.declaration.id), scope };
+        let template = Template {
+            definition,
+            declared: definition.invocation(run.declaration.id),
+            scope: *scope,
+        };
         if template.declared.work.task().is_some()
             && let Ok(supply) = self.count_items(run, template)
             && run.can_start()
@@ -69,7 +64,7 @@ impl Apply<'_> {
         {
             // A delayed task shows in its queue, so it needs no further reason for its wait.
             let delay_ms = run.slowed_ms.and(self.db.loop_pause_ms()).unwrap_or(0);
-            self.start_task(run, item, template, delay_ms);
+            self.start_task(run, item, &[template], delay_ms);
         }
     }
 
@@ -80,22 +75,23 @@ impl Apply<'_> {
         run: &mut Run,
         create: CreateChild,
     ) -> Result<(), Failure> {
-        let (number, declaration) =
-            run.capture.unwrap_or_else(|| broken_invariant("a run has no capture"));
         let is_needed = (run.references > 0 || run.is_abandoning()) && !self.is_erased(run);
-        let Some(definition) =
-            self.definition_of(run, declaration.version).filter(|_| is_needed).cloned()
-        else {
+        if !is_needed {
             (self.on_step)(Choice::Run(run.key.number, RunChoice::SkipItems));
             run.total = Some(run.started);
             return Ok(());
-        };
-        let capture = self.read_capture(number);
-        let template = Template {
-            definition: &definition,
-            declared: definition.invocation(declaration.id),
-            scope: &capture.scope(self.meter),
-        };
+        }
+        self.with_captures(run, |apply, run, templates| apply.start_from(run, templates, create))
+    }
+
+    fn start_from(
+        &mut self,
+        run: &mut Run,
+        templates: &[Template<'_>],
+        create: CreateChild,
+    ) -> Result<(), Failure> {
+        // No migration changes the items, so they come from the first capture.
+        let template = templates[0];
         let is_cancelled = run.phase == Phase::Stopping && !run.is_abandoning();
         (self.on_step)(Choice::Run(run.key.number, RunChoice::CountItems));
         let supply = match self.count_items(run, template) {
@@ -125,9 +121,9 @@ impl Apply<'_> {
                     item,
                     Outcome::without_output(OutcomeKind::NotStarted, Failure::Cancelled),
                 ),
-                (Some(item), Work::Task(_)) => self.start_task(run, item, template, 0),
-                (Some(item), Work::Machine(child)) => self
-                    .start_child(run, item, template, child, create)
+                (Some(item), Work::Task(_)) => self.start_task(run, item, templates, 0),
+                (Some(item), Work::Machine(_)) => self
+                    .start_child(run, item, templates, create)
                     .inspect_err(|_| (run.started, run.source) = before)?,
             }
             if self.meter.is_exhausted() {
@@ -151,6 +147,24 @@ impl Apply<'_> {
         self.db.admit(Demand::Item { running: run.running(), slowed_ms: run.slowed_ms })
     }
 
+    /// The number of items of an open run that have yet to end. It is 0 while `forEach` has no value.
+    pub(super) fn open_items(&self, key: RunKey) -> u64 {
+        let mut run = self.known_run(key);
+        if run.phase != Phase::Running {
+            return 0;
+        }
+        if run.total.is_none() {
+            let (number, declaration) = run.captures[0];
+            let (definition, declared) = self.resolve(&run, declaration);
+            let capture = self.read_capture(number);
+            drop(self.count_items(
+                &mut run,
+                Template { definition, declared, scope: capture.scope(self.meter) },
+            ));
+        }
+        run.total.map_or(0, |total| total - run.ended()).into()
+    }
+
     /// Evaluates `forEach`, and sets the total of a run.
     fn count_items<'a>(
         &self,
@@ -159,7 +173,7 @@ impl Apply<'_> {
     ) -> Result<Supply<'a>, Failure> {
         let Some(ForEach::Outcomes { invocation, outcomes }) = &template.declared.for_each else {
             self.meter.start_instance();
-            let items = template.declared.eval_items(template.scope)?;
+            let items = template.declared.eval_items(&template.scope)?;
             run.total = Some(items.count());
             return Ok(Supply::Values(items));
         };
@@ -240,33 +254,54 @@ impl Apply<'_> {
         declared.variables(item.index, &item.value[0], outcome.as_ref(), self.meter)
     }
 
+    /// Calls `eval` with templates whose scopes have the variables of an item.
+    fn with_variables<T>(
+        &self,
+        run: &Run,
+        item: &Item,
+        templates: &[Template<'_>],
+        eval: impl FnOnce(&[Template<'_>]) -> Result<T, InputError>,
+    ) -> Result<T, InputError> {
+        if templates[0].declared.for_each.is_none() {
+            self.meter.start_instance();
+            return eval(templates);
+        }
+        let variables = templates.iter().map(|it| self.variables(run, item, it.declared));
+        let variables = variables.collect::<Result<Vec<_>, _>>()?;
+        let templates: Vec<_> = templates
+            .iter()
+            .zip(&variables)
+            .map(|(it, event)| Template { scope: Scope { event, ..it.scope }, ..*it })
+            .collect();
+        eval(&templates)
+    }
+
     pub(super) fn task_arguments(
         &self,
         run: &Run,
         item: &Item,
-        template: Template<'_>,
+        templates: &[Template<'_>],
+        earlier: Option<&EarlierArguments<'_>>,
     ) -> Arguments {
-        let Template { definition, declared, scope } = template;
-        let task = declared.work.task().expect("the items are tasks");
-        match self.variables(run, item, declared) {
-            Ok(variables) => {
-                let scope = &Scope { event: &variables, ..*scope };
-                Arguments::evaluate(task, scope, || {
-                    declared.eval_input(definition.context(), scope)
-                })
-            }
-            Err(error) => Arguments::failed(Arc::default(), error),
-        }
+        self.with_variables(run, item, templates, |all| Ok(Arguments::evaluate(all, earlier)))
+            .unwrap_or_else(|error| Arguments::failed(Arc::default(), error))
     }
 
-    fn start_task(&mut self, run: &mut Run, mut item: Item, template: Template<'_>, delay_ms: u64) {
-        let arguments = self.task_arguments(run, &item, template);
+    fn start_task(
+        &mut self,
+        run: &mut Run,
+        mut item: Item,
+        templates: &[Template<'_>],
+        delay_ms: u64,
+    ) {
+        let arguments = self.task_arguments(run, &item, templates, None);
         let checked = arguments.check();
         let epoch = self.entry.epoch;
         let new = NewTask {
             epoch,
             instance: run.parent(),
-            name: template.declared.work.name(),
+            name: templates[0].declared.work.name(),
+            declaration: run.declaration,
             state: run.state.clone(),
             delay_ms,
             item: run.item_key(item.index),
@@ -283,11 +318,10 @@ impl Apply<'_> {
         &mut self,
         run: &mut Run,
         mut item: Item,
-        template: Template<'_>,
-        child: &Child,
+        templates: &[Template<'_>],
         create: CreateChild,
     ) -> Result<(), Failure> {
-        match self.create_child(run, &item, template, child, create) {
+        match self.create_child(run, &item, templates, create) {
             Ok(id) => {
                 item.target = Target::Child { id };
                 if run.is_abandoning() {
@@ -323,20 +357,22 @@ impl Apply<'_> {
         &mut self,
         run: &Run,
         item: &Item,
-        template: Template<'_>,
-        child: &Child,
+        templates: &[Template<'_>],
         create: CreateChild,
     ) -> Result<String, Failure> {
         self.meter.charge(WRITE_COST);
         if run.ancestors.len() >= MAX_DEPTH.into() {
             return Err(Failure::TooDeep);
         }
-        let declared = template.declared;
-        let scope = &Scope { event: &self.variables(run, item, declared)?, ..*template.scope };
-        let id = child
-            .eval_id(scope)?
+        let (id, context) = self.with_variables(run, item, templates, |templates| {
+            let Template { declared, scope, .. } = Template::choose(templates, Argument::Id);
+            let id = declared.work.child().expect("the items are children").eval_id(scope)?;
+            Ok((id, Template::eval_input(templates, None)?))
+        })?;
+        let declared = templates[0].declared;
+        let child = declared.work.child().expect("the items are children");
+        let id = id
             .unwrap_or_else(|| default_id(run, declared.for_each.is_some().then_some(item.index)));
-        let context = declared.eval_input(&[], scope)?;
         let parent = ParentLink {
             address: run.parent().clone(),
             item: run.item_key(item.index),

@@ -69,20 +69,25 @@ impl Apply<'_> {
         self.end_item(run, item, Outcome { kind: task.effect, result });
     }
 
-    /// Cancels a task if its run is stopping, and returns the task as it is then. The job of a large run
-    /// takes many entries to get to all tasks, but none of them may start or complete meanwhile.
-    pub(crate) fn cancel_if_stopping(&mut self, task: Task) -> Option<Task> {
-        // The first task is cancelled together with its run.
-        if task.item.index == 0
-            || task.is_cancelling()
-            || self.phase_of(task.item.run) == Phase::Running
-        {
+    /// Cancels a task if its run is stopping, or migrates it if its run has migrated, and returns the task
+    /// as it is then. The job of a large run takes many entries to get to all tasks, but none of them may
+    /// start or complete meanwhile as if nothing had happened.
+    pub(crate) fn follow_run(&mut self, task: Task) -> Option<Task> {
+        // The first task changes together with its run.
+        if task.item.index == 0 || task.is_cancelling() {
+            return Some(task);
+        }
+        let (phase, declaration) = self.head_of(task.item.run);
+        if phase == Phase::Running && (declaration == task.declaration || task.was_attempted()) {
             return Some(task);
         }
         let mut run = self.known_run(task.item.run);
-
         let item = self.item_of(&run, task.item.index);
-        self.cancel_task(&mut run, item, &task);
+        if phase == Phase::Running {
+            self.migrate_item(&mut run, item);
+        } else {
+            self.cancel_task(&mut run, item, &task);
+        }
         self.save_run(run);
         self.tasks().read_task(task.number)
     }

@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use quorate_definition::expr::Data;
-use quorate_definition::field::Field;
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, Migration, StateId};
 
@@ -12,19 +11,17 @@ use crate::catalog::Machine;
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
-use crate::instance::{ActiveRun, Instance, Leaf, MigratingInstance};
-use crate::invocation::RunChanges;
+use crate::instance::{ActiveRun, Apply, Instance, MigratingInstance};
+use crate::invocation::{Renames, RunChanges, Successors};
 use crate::time_zone::TimeZones;
 
-/// A problem that blocks the migration of all instances with some version and state.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum Blocker {
-    #[error("version {version} has no state {state:?}")]
-    NoState { version: u64, state: String },
-    #[error("version {version} adds the field {field:?} without a default or an assignment")]
-    NoValue { version: u64, field: String },
-    #[error("the chain of versions is too long; add a version whose `migrate.from` skips them")]
-    TooLong,
+/// What a migration will make of one instance.
+pub(super) struct Plan {
+    pub(super) to: MigratingInstance,
+    /// Its new state before any eventless transition.
+    pub(super) mapped_leaf: StateId,
+    pub(super) successors: Successors,
+    pub(super) runs: RunChanges,
 }
 
 /// The versions of a machine, as the steps of migrations.
@@ -55,39 +52,15 @@ impl<'a> Chain<'a> {
         })
     }
 
-    /// Returns the state that a migration gives to the instances in `leaf`, or why none of them can
-    /// migrate.
-    pub(super) fn target(&self, leaf: Leaf, meter: &Meter) -> Result<StateId, Blocker> {
-        let mut old = &**self.machine.definition(leaf.version);
-        let mut state = leaf.state;
-        // A step costs less here than in a migration, so a chain that is too long here fails there.
-        let own = Meter::default();
-        for new in self.after(leaf.version) {
-            if own.is_exhausted() {
-                return Err(Blocker::TooLong);
-            }
-            let cost = LOOKUP_COST + new.context().len();
-            own.charge(cost);
-            meter.charge(cost);
-            state = new_leaf(old, new, state).map_err(|state| Blocker::NoState {
-                version: new.version(),
-                state: state.into(),
-            })?;
-            check_fields(old, new)?;
-            old = new;
-        }
-        Ok(state)
-    }
-
-    /// Computes what an instance would be after a migration to the newest version at `now_ms`.
+    /// Computes what an instance would be after a migration to the newest version. This changes nothing.
     pub(super) fn migrate(
         &self,
+        apply: &Apply<'_>,
         instance: &Instance<'_>,
-        zones: &TimeZones,
-        now_ms: u64,
-        meter: &Meter,
-    ) -> Result<MigratingInstance, Reason> {
+    ) -> Result<Plan, Reason> {
         let record = &instance.record;
+        let zones = &apply.db.zones;
+        let now_ms = apply.entry.timestamp_ms;
         // The chain has a budget of its own, so that an instance does not fail because of its
         // position in the batch.
         let own = Meter::default();
@@ -109,16 +82,24 @@ impl<'a> Chain<'a> {
             messages: Vec::new(),
         };
         let mut old = &*instance.definition;
+        let mut renames = Renames::default();
         let migrated = self.after(record.version).try_fold(start, |migrating, new| {
             if own.is_exhausted() {
                 return Err(Reason::OverBudget);
             }
+            renames.0.extend(migration_of(old, new));
             fixed.step(std::mem::replace(&mut old, new), new, &migrating)
         });
-        let settled =
-            migrated.and_then(|migrated| fixed.settle(instance, self.machine.latest(), migrated));
-        meter.charge(own.spent());
-        settled
+        let plan = migrated.and_then(|migrated| {
+            let new = self.machine.latest();
+            let mapped_leaf = migrated.state;
+            let successors = apply.find_successors(instance, new, mapped_leaf, &renames)?;
+            let to = fixed.settle(instance, new, migrated, &successors)?;
+            let runs = RunChanges::in_migration(instance, new, to.state, to.exited, &successors);
+            Ok(Plan { to, mapped_leaf, successors, runs })
+        });
+        apply.meter.charge(own.spent());
+        plan
     }
 }
 
@@ -157,8 +138,8 @@ impl Circumstances<'_> {
         from: &MigratingInstance,
     ) -> Result<MigratingInstance, Reason> {
         self.meter.charge(LOOKUP_COST);
-        let state =
-            new_leaf(old, new, from.state).map_err(|to| Reason::UnknownState { to: to.into() })?;
+        let state = new_leaf(old, new, from.state)
+            .map_err(|to| Reason::StateNotMapped { version: new.version(), state: to.into() })?;
         let rules = migration_of(old, new);
         let old_scope = scope(old, &self.eval_context(from.state, &from.context), &[]);
         let context = fields::migrated_context(old, new, rules, &old_scope)?;
@@ -200,10 +181,10 @@ impl Circumstances<'_> {
         instance: &Instance<'_>,
         definition: &Definition,
         mut migrated: MigratingInstance,
+        successors: &Successors,
     ) -> Result<MigratingInstance, Reason> {
         // The new version may lack the last of the invocations that the state was waiting for.
-        let runs = RunChanges::in_migration(instance, definition, migrated.state, None);
-        runs.check_outputs(instance, definition)?;
+        let runs = RunChanges::in_migration(instance, definition, migrated.state, None, successors);
         let leaf = definition.node(migrated.state);
         let done = (runs.is_done(definition, migrated.state).then_some(migrated.state))
             .or(leaf.parent.filter(|_| leaf.is_final))
@@ -259,21 +240,4 @@ fn new_leaf<'a>(
 ) -> Result<StateId, Cow<'a, str>> {
     let path = renamed_state(old, new, old.state_name(leaf));
     new.successor(&path).map(|state| new.initial_leaf(state)).ok_or(path)
-}
-
-/// Checks that each required field of `new` gets a value.
-fn check_fields(old: &Definition, new: &Definition) -> Result<(), Blocker> {
-    let version = new.version();
-    let assigned = |index| {
-        migration_of(old, new)
-            .is_some_and(|migration| migration.assign.iter().any(|(field, _)| *field == index))
-    };
-    let is_missing = |(index, field): &(usize, &Field)| {
-        let has_default = field.default.is_some() || field.computed_default.is_some();
-        !has_default && fields::predecessor(old, field).is_none() && !assigned(*index)
-    };
-    match new.context().iter().enumerate().find(is_missing) {
-        Some((_, field)) => Err(Blocker::NoValue { version, field: field.name.clone() }),
-        None => Ok(()),
-    }
 }

@@ -2,136 +2,168 @@
 //! may pass through several versions, following the `migrate` rules of each, but its history
 //! records a single migration.
 //!
-//! `chain` computes what becomes of one instance, and `plan` is the dry run. This file has the
-//! command, which migrates one batch.
+//! `chain` computes what becomes of one instance, and `guard` refuses it if that would repeat or drop
+//! work. This file walks through the instances. A dry run does all the same on a copy of the database,
+//! so it cannot differ from the migration (ADR 101).
 
 mod chain;
-mod plan;
+mod command;
+mod guard;
 
+use quorate_api::migration::ItemCounts;
 use quorate_definition::meter::ITEMS_PER_UNIT;
-use serde::{Deserialize, Serialize};
 
-use self::chain::Chain;
-pub(crate) use self::plan::plan_migration;
+use self::chain::{Chain, Plan};
+use self::command::{Cohort, Cursor};
+pub use self::command::{MigrateCommand, Migrated, MigratedGroup};
+use self::guard::Guard;
+use crate::catalog::Machine;
 use crate::cost::{LOOKUP_COST, VERSION_COST};
 use crate::error::{Applied, Reason, Rejected};
 use crate::events::EventId;
-use crate::instance::Apply;
+use crate::instance::{Apply, Condition, Instance};
 
-/// The reply to `Migrate`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Migrated {
-    /// The newest version, to which the instances have moved.
-    pub version: u64,
-    /// The number of instances that were migrated.
-    pub moved: u64,
-    /// The number of instances that could not be migrated.
-    pub failed: u64,
-    /// The id of the first instance that could not be migrated, and the reason.
-    pub failure: Option<(String, Rejected)>,
-    /// The cursor to pass as `after` in the next `Migrate` command. `None`: no instances are left
-    /// to try.
-    pub next: Option<String>,
-    /// The log index of the command.
-    pub index: u64,
-    /// The term of the log entry at `index`.
-    pub term: u64,
-}
+/// A step ends when its reply has this many groups, because the reply is cached and must stay small.
+const MAX_GROUPS: usize = 32;
+/// A busy instance catches up within a few entries. After this many steps it is refused, so that the
+/// migration goes on.
+const MAX_BUSY_RETRIES: u64 = 16;
 
 impl Apply<'_> {
-    /// Migrates one batch of instances to the newest version: version by version, and within a
-    /// version in the order in which the instances entered their states. `after` is the cursor that
-    /// the previous batch returned, and `target` the version that the caller takes for the newest.
-    pub(crate) fn migrate(
-        &mut self,
-        name: &str,
-        after: Option<&str>,
-        target: Option<u64>,
-    ) -> Applied<Migrated> {
+    pub(crate) fn migrate(&mut self, command: &MigrateCommand) -> Applied<Migrated> {
         let Apply { entry, meter, .. } = *self;
+        let name = command.machine.as_str();
         let Some(machine) = self.db.catalog.get(name).cloned() else {
             return Err(Rejected::machine_not_found(entry, name));
         };
         let latest = machine.latest().version();
-        if target.is_some_and(|target| target != latest) {
+        if command.version.is_some_and(|version| version != latest) {
             return Err(Rejected::new(entry, name, Reason::NotLatestVersion { latest }));
         }
-        let chain = Chain::new(&machine);
         meter.charge(VERSION_COST * machine.versions().len());
+        let text = command.condition.as_deref();
+        let population = self.db.population(&machine);
+        let condition = match Condition::new(text, population, entry.timestamp_ms, meter) {
+            Ok(condition) => condition,
+            // Earlier steps have emptied the only versions that have its fields or states.
+            Err(_) if command.after.is_some() => Condition::unchecked(text, entry.timestamp_ms),
+            Err(_) => {
+                let condition = text.unwrap_or_default().to_owned();
+                return Err(Rejected::new(entry, name, Reason::InvalidCondition { condition }));
+            }
+        };
+        if command.dry_run {
+            return Ok(self.on_copy(|apply| apply.migrate_step(&machine, command, condition)));
+        }
+        Ok(self.migrate_step(&machine, command, condition))
+    }
+
+    /// Migrates cohort by cohort, and within each in the order in which the instances entered their
+    /// states.
+    fn migrate_step(
+        &mut self,
+        machine: &Machine,
+        command: &MigrateCommand,
+        mut condition: Condition<'_>,
+    ) -> Migrated {
+        let Apply { entry, meter, .. } = *self;
+        let chain = Chain::new(machine);
+        let mut guard = Guard::new(machine, command);
         let mut reply = Migrated {
-            version: latest,
+            version: machine.latest().version(),
             moved: 0,
             failed: 0,
-            failure: None,
+            groups: Vec::new(),
             next: None,
             index: entry.entry.index.0,
             term: entry.entry.term.0,
         };
-        let (first, resume) = after.and_then(read_cursor).unwrap_or_default();
-        let in_use = self.db.population(&machine).versions_in_use().map(|old| old.version());
-        let versions: Vec<u64> =
-            in_use.filter(|version| (first..latest).contains(version)).collect();
-        let max_scanned = self.db.limits().max_instances_per_migration_step;
-        let mut scanned = 0;
-        for version in versions {
-            let mut last = resume.filter(|_| version == first);
+        let start = command.after.as_deref().and_then(Cursor::parse).unwrap_or_default();
+        let mut room = self.db.limits().max_instances_per_migration_step;
+        for cohort in self.cohorts(machine).into_iter().filter(|it| *it >= start.cohort) {
+            let position = if cohort == start.cohort { start } else { Cursor::default() };
+            let mut cursor = Cursor { dry_run: command.dry_run, cohort, ..position };
             if meter.is_exhausted() {
-                reply.next = Some(write_cursor(version, last));
+                reply.next = Some(cursor.to_string());
                 break;
             }
-            meter.charge(machine.definition(version).state_count() / ITEMS_PER_UNIT);
-            let population = self.db.population(&machine);
-            let occupied = population.occupied_in_version(version);
-            // One more than fit in the batch, to learn whether another batch is needed.
-            let oldest = self.db.by_age(population, &occupied, last, meter);
-            let oldest: Vec<_> = oldest.take(max_scanned + 1 - scanned).collect();
-            for (entered, id) in oldest {
-                if scanned == max_scanned || meter.is_exhausted() {
-                    reply.next = Some(write_cursor(version, last));
-                    return Ok(reply);
+            // One more than fit in the step, to learn whether another step is needed.
+            for (entered, id) in self.members(machine, cursor, room + 1) {
+                if room == 0
+                    || meter.is_exhausted()
+                    || reply.groups.len() == MAX_GROUPS
+                    || command.limit == Some(reply.moved)
+                {
+                    reply.next = Some(cursor.to_string());
+                    return reply;
                 }
-                scanned += 1;
-                last = Some(entered);
-                self.migrate_instance(&chain, &id, &mut reply);
+                room -= 1;
+                cursor.next = EventId(entered.0 + 1);
+                let retries = std::mem::take(&mut cursor.retries);
+                meter.charge(LOOKUP_COST);
+                // The instance is deleted instead if its retention time in a final state has expired.
+                let Some(instance) = self.load_current(machine.name(), &id) else { continue };
+                meter.start_instance();
+                if !condition.holds(&instance, meter) {
+                    continue;
+                }
+                if retries < MAX_BUSY_RETRIES
+                    && instance.check_caught_up(entry.timestamp_ms).is_err()
+                {
+                    let again = Cursor { next: entered, retries: retries + 1, ..cursor };
+                    reply.next = Some(again.to_string());
+                    return reply;
+                }
+                reply.add(self.migrate_instance(&chain, &mut guard, instance));
             }
         }
-        Ok(reply)
+        reply
     }
 
-    /// Migrates one instance, and counts the result in `reply`.
-    fn migrate_instance(&mut self, chain: &Chain<'_>, id: &str, reply: &mut Migrated) {
-        let Apply { entry, meter, .. } = *self;
-        meter.charge(LOOKUP_COST);
-        // The instance is deleted instead if its retention time in a final state has expired.
-        let Some(mut instance) = self.load_current(chain.machine.name(), id) else { return };
-        let now_ms = entry.timestamp_ms;
-        let migrated = instance
-            .check_caught_up(now_ms)
-            .and_then(|()| chain.migrate(&instance, &self.db.zones, now_ms, meter));
-        match migrated {
-            Ok(migrated) => {
-                self.write_migration(&mut instance, migrated);
-                reply.moved += 1;
-            }
-            Err(reason) => {
-                reply.failed += 1;
-                reply.failure.get_or_insert_with(|| {
-                    let mut rejected = instance.reject(entry, reason);
-                    // The instance did not reject an event, so its allowed events are of no help.
-                    rejected.instance.iter_mut().for_each(|state| state.allowed = None);
-                    (id.to_owned(), *rejected)
-                });
-            }
-        }
+    fn cohorts(&self, machine: &Machine) -> Vec<Cohort> {
+        let cohorts = |is_finished| {
+            let versions = self.db.population(machine).versions_in_use().map(|it| it.version());
+            versions
+                .filter(|version| *version < machine.latest().version())
+                .map(move |version| Cohort { is_finished, version })
+        };
+        cohorts(false).chain(cohorts(true)).collect()
     }
-}
 
-/// A cursor names a version, and the last instance of that version that was tried, if any.
-fn write_cursor(version: u64, last: Option<EventId>) -> String {
-    format!("{version} {}", last.map(|last| last.0.to_string()).unwrap_or_default())
-}
+    /// Returns up to `max` instances of the cursor's cohort, from its position on.
+    fn members(&self, machine: &Machine, cursor: Cursor, max: usize) -> Vec<(EventId, String)> {
+        let Cohort { is_finished, version } = cursor.cohort;
+        let definition = machine.definition(version);
+        self.meter.charge(definition.state_count() / ITEMS_PER_UNIT);
+        let population = self.db.population(machine);
+        let mut leaves = population.occupied_in_version(version);
+        leaves.retain(|leaf| definition.is_final(leaf.state) == is_finished);
+        let after = cursor.next.0.checked_sub(1).map(EventId);
+        self.db.by_age(population, &leaves, after, self.meter).take(max).collect()
+    }
 
-fn read_cursor(cursor: &str) -> Option<(u64, Option<EventId>)> {
-    let (version, last) = cursor.split_once(' ')?;
-    Some((version.parse().ok()?, last.parse().ok().map(EventId)))
+    fn migrate_instance(
+        &mut self,
+        chain: &Chain<'_>,
+        guard: &mut Guard<'_>,
+        mut instance: Instance<'_>,
+    ) -> MigratedGroup {
+        let version = instance.record.version;
+        let state = instance.state_name().to_owned();
+        let plan = instance
+            .check_caught_up(self.entry.timestamp_ms)
+            .and_then(|()| chain.migrate(self, &instance))
+            .and_then(|plan| guard.check(self, &instance, &plan).map(|()| plan));
+        let mut items = ItemCounts::default();
+        let outcome = match plan {
+            Ok(Plan { to, successors, runs, .. }) => {
+                items = self.count_old_items(&instance, chain.machine.latest(), &runs);
+                self.write_migration(&mut instance, to, &successors);
+                items.started = self.count_new_items(&instance, &runs);
+                Ok(instance.state_name().to_owned())
+            }
+            Err(reason) => Err((instance.id.to_owned(), reason.without_context())),
+        };
+        MigratedGroup { version, state, outcome, instances: 1, items }
+    }
 }

@@ -9,7 +9,7 @@ use crate::chart::{Cause, Outgoing, StateChange};
 use crate::error::Failure;
 use crate::events::{Details, EventKind};
 use crate::instance::{Apply, Instance, MigratingInstance, NewInstance};
-use crate::invocation::{Decided, RevisionKind};
+use crate::invocation::{Decided, RevisionKind, Successors};
 use crate::job::{Job, Message, Sender, Step};
 
 impl Apply<'_> {
@@ -84,12 +84,14 @@ impl Apply<'_> {
         &mut self,
         instance: &mut Instance<'_>,
         mut to: MigratingInstance,
+        successors: &Successors,
     ) {
         let old = Arc::clone(&instance.definition);
         let revision_kind = RevisionKind::Migration {
             old: &old,
             old_leaf: instance.record.state,
             exited: to.exited,
+            successors,
         };
         let messages = std::mem::take(&mut to.messages);
         self.change_version(instance, to);

@@ -69,7 +69,10 @@ pub(crate) fn draft(root: &Item, report: &mut Report) -> Option<Draft> {
         reader.check_timers(&top, &states);
         reader.check_inferred_inputs(&top, &states);
     }
-    let migration = find(members, "migrate").and_then(|found| reader.migration(found));
+    let migration = find(members, "migrate").and_then(|found| {
+        let invocations = states.iter().chain([&top]).flat_map(|state| &state.invocations);
+        reader.migration(found, &invocations.map(|it| &*it.invocation.name).collect())
+    });
     let indexes = reader.indexes(members);
     if report.meter.is_exhausted() && !report.is_blocked() {
         report.error(root_span(root), "", TOO_MUCH_WORK, Some(TOO_MUCH_WORK_HINT.to_owned()));

@@ -1,12 +1,13 @@
 //! Reads the `migrate` section.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::read::data::expressions::Environment;
 use crate::check::read::data::fields;
 use crate::check::read::reader::Reader;
 use crate::check::schema::keys::{MigrationTable, check_keys};
 use crate::expr::field::Field;
+use crate::foundation::quote::quoted;
 use crate::model::definition::Migration;
 use crate::syntax::members::{find, object, string};
 use crate::syntax::tree::{Member, Value};
@@ -14,8 +15,12 @@ use crate::syntax::wording::join;
 
 impl Reader<'_, '_> {
     /// Reads the `migrate` section: the rules for moving instances of an older version to this
-    /// version.
-    pub(crate) fn migration(&mut self, found: &Member) -> Option<Migration> {
+    /// version, which has `invocations` with these names.
+    pub(crate) fn migration(
+        &mut self,
+        found: &Member,
+        invocations: &BTreeSet<&str>,
+    ) -> Option<Migration> {
         let members = object(&found.item, "migrate", self.report)?;
         check_keys(members, "migrate", &MigrationTable::KEYS, self.report);
         let from = match find(members, "from").map(|from| &from.item.value) {
@@ -58,6 +63,45 @@ impl Reader<'_, '_> {
         let env = Environment::new(&readable);
         let assign = find(members, "assign")
             .map_or_else(Vec::new, |found| self.assignments(found, "migrate", env));
-        Some(Migration { from, states, context, readable, assign })
+        let invocations = find(members, "invocations")
+            .map(|found| self.renamed_invocations(found, invocations))
+            .unwrap_or_default();
+        Some(Migration { from, states, invocations, context, readable, assign })
+    }
+
+    fn renamed_invocations(
+        &mut self,
+        found: &Member,
+        names: &BTreeSet<&str>,
+    ) -> BTreeMap<String, String> {
+        let mut renames = BTreeMap::new();
+        let mut targets = BTreeSet::new();
+        for member in object(&found.item, "migrate.invocations", self.report).unwrap_or_default() {
+            let path = join("migrate.invocations", &member.key);
+            let Some(target) = string(&member.item, &path, self.report) else { continue };
+            if !names.contains(target) {
+                let hint = self.report.suggestion(target, names.iter().copied());
+                let hint = hint.unwrap_or_else(|| {
+                    "the key is the old name, and the value the name in this version".to_owned()
+                });
+                self.report.error(
+                    member.item.span,
+                    &path,
+                    format!("unknown invocation {}", quoted(target)),
+                    Some(hint),
+                );
+            } else if targets.insert(target) {
+                renames.insert(member.key.clone(), target.to_owned());
+            } else {
+                let hint = "an invocation can continue only one other".to_owned();
+                self.report.error(
+                    member.item.span,
+                    &path,
+                    format!("two invocations are renamed to {target:?}"),
+                    Some(hint),
+                );
+            }
+        }
+        renames
     }
 }

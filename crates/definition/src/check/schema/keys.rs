@@ -210,6 +210,8 @@ tables! {
         from: positive(),
         /// The new state for each old one.
         states: map(string()),
+        /// The new name for each renamed invocation.
+        invocations: map(string()),
         /// The fields that only the old version has.
         context: shared("fields"),
         /// The values of new fields.

@@ -158,10 +158,11 @@ impl Draft {
 }
 
 fn migration_value<'a>(migration: &Migration, name: &impl Fn(usize) -> &'a str) -> Value {
-    let state = |(old, new): (&String, &String)| member(old, Value::string(new));
+    let rename = |(old, new): (&String, &String)| member(old, Value::string(new));
     MigrationTable {
         from: Some(integer(migration.from)),
-        states: Value::Object(migration.states.iter().map(state).collect()).non_empty(),
+        states: Value::Object(migration.states.iter().map(rename).collect()).non_empty(),
+        invocations: Value::Object(migration.invocations.iter().map(rename).collect()).non_empty(),
         context: fields::to_value(&migration.context).non_empty(),
         assign: table(&migration.assign, name).non_empty(),
     }

@@ -27,14 +27,17 @@
 //! # Ok::<(), &str>(())
 //! ```
 
+mod migration;
 pub(crate) mod outcome;
 pub(crate) mod stopped;
+mod template;
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 pub use outcome::{ItemOutcome, OutcomeKind};
+pub use template::{Argument, Formulas, Template};
 
 use crate::expr::field::{self, Field};
 use crate::expr::reads::Reads;
@@ -228,19 +231,6 @@ impl Invocation {
         ["outcomes", "outputs"].iter().any(|list| self.done_reads.member(list).is_some())
     }
 
-    /// Whether `other` runs the same work in the same way, so that it can take over a running
-    /// invocation in a migration.
-    pub fn is_continued_by(&self, other: &Invocation) -> bool {
-        // A run keeps its items, so a change to their selection is no reason to repeat finished ones.
-        let has_same_items =
-            self.for_each.is_some() == other.for_each.is_some() && self.source() == other.source();
-        self.name == other.name
-            && self.work.name() == other.work.name()
-            && self.work.task().is_some() == other.work.task().is_some()
-            && has_same_items
-            && self.fail_fast == other.fail_fast
-    }
-
     /// Evaluates `forEach`. An optional list that is not set has no items. Neither has a `forEach`
     /// over outcomes, because only the caller knows them.
     ///
@@ -279,11 +269,12 @@ impl Invocation {
     }
 
     /// Checks the output of an item against its declaration, and returns the declared fields as the
-    /// text of a JSON object, with their defaults. Others are ignored, at any depth. An output that
-    /// is not an object counts as `{}`.
+    /// text of a JSON object, with their defaults. Others are ignored, at any depth. `null` counts
+    /// as `{}`, and so does any output if no field is declared.
     ///
     /// # Errors
-    /// If a declared field is missing or invalid, or if they exceed 256 KiB together.
+    /// If the output is no object, a declared field is missing or invalid, or they exceed 256 KiB
+    /// together.
     pub fn accept_output(&self, output: &str, meter: &Meter) -> Result<String, OutputError> {
         let value = self.output.inherit(parse_output(&self.output, Some(output), meter)?, meter)?;
         meter.charge(value.size_cost());

@@ -1,13 +1,17 @@
 //! Queries about incidents and waiting work.
 
-use quorate_api::incident::{BlockedCounts, Incident, IncidentFilter, IncidentList, WaitingList};
+use quorate_api::incident::{
+    BlockedCounts, Incident, IncidentFilter, IncidentList, InputChange, WaitingList,
+};
 use quorate_definition::meter::Meter;
+use quorate_raft::types::EntryId;
+use quorate_replica::state_machine::Context;
 
 use super::View;
 use crate::blocked::{Blocked, BlockedWork, Status};
 use crate::error::{QueryError, reading};
 use crate::events::{Address, EventId};
-use crate::instance::{Database, Instance, LinkStatus};
+use crate::instance::{Apply, Database, Instance, LinkStatus};
 
 /// How many of each sort of blocked work the description of an instance has.
 const MAX_DESCRIBED: usize = 20;
@@ -97,6 +101,23 @@ impl View {
                 cursor: next.map(|number| number.to_string()),
             })
         })
+    }
+
+    /// Returns how a retry by `actor` would change the inputs of the incidents with these `ids`. Those
+    /// whose input would stay are left out.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn input_changes(
+        &self,
+        machine: &str,
+        ids: &[u64],
+        actor: Option<String>,
+    ) -> Result<Vec<InputChange>, QueryError> {
+        let entry = &Context::new(EntryId::default(), self.db.now_ms()).with_actor(actor);
+        let db = &mut self.db.clone();
+        let mut apply = Apply { db, entry, meter: &Meter::default(), on_step: &|_| {} };
+        reading(|| Ok(ids.iter().filter_map(|id| apply.preview_input(machine, *id)).collect()))
     }
 
     pub(super) fn describe_blocked(

@@ -260,7 +260,7 @@ fn the_incidents_of_a_deleted_machine_go_with_it() {
     KINDS.iter().for_each(|(kind, ..)| raise(&mut machines, kind, kind));
     KINDS.iter().for_each(|(kind, ..)| _ = machines.delete(&format!("m/{kind}")));
     assert!(machines.used_bytes() > empty, "incidents count towards the quota");
-    assert_eq!(machines.apply(&Command::Drop { machine: "m".into() }), "dropped");
+    assert_eq!(machines.apply(&Command::Drop { machine: "m".into(), force: true }), "dropped");
     assert_eq!(machines.driver.registry.blocked_counts(), []);
     machines.define("m", 1, FAULTY);
     assert_eq!(machines.used_bytes(), empty);

@@ -1,0 +1,82 @@
+//! Whether an invocation can read the items and the outputs that an older version has stored.
+
+use crate::expr::Type;
+use crate::expr::field::{self, Field};
+use crate::expr::reads::Reads;
+use crate::foundation::meter::{FIELD_COST, Meter};
+use crate::model::invocation::{Invocation, Work};
+
+impl Work {
+    /// Whether both name the same task, or the same machine.
+    pub fn is_same(&self, other: &Work) -> bool {
+        self.name() == other.name() && self.task().is_some() == other.task().is_some()
+    }
+}
+
+impl Invocation {
+    /// Whether both declare the same types for their items and for their outputs.
+    pub fn has_types_of(&self, other: &Invocation) -> bool {
+        self.item_field() == other.item_field() && self.output == other.output
+    }
+
+    /// Returns the path of a part of `item` that this invocation reads, and that the items of
+    /// `earlier` may not have in that form.
+    pub fn unreadable_item(&self, earlier: &Invocation, meter: &Meter) -> Option<String> {
+        let index = Field::new("item", Type::Int);
+        let stored = earlier.item_field().unwrap_or(&index);
+        let reads = [self.variable_reads.member("item"), self.collected("item")];
+        unreadable(reads, self.item_field()?, stored, meter)
+    }
+
+    /// Likewise for the outputs that `onDone` collects, of which `earlier` has accepted some.
+    pub fn unreadable_output(&self, earlier: &Invocation, meter: &Meter) -> Option<String> {
+        self.for_each.as_ref()?;
+        let reads = [self.done_reads.member("outputs").map(Reads::items), self.collected("output")];
+        unreadable(reads, &self.output, &earlier.output, meter)
+    }
+
+    /// Likewise for `outcome.output`, if `forEach` goes over the outcomes of `source`.
+    pub fn unreadable_source(&self, source: &Invocation, meter: &Meter) -> Option<String> {
+        let outcome = &self.variable_fields[field::position(&self.variable_fields, "outcome")?];
+        let reads = self.variable_reads.member("outcome")?.member("output");
+        unreadable([reads], outcome.member("output")?, &source.output, meter)
+    }
+
+    /// What `onDone` reads of one member of the entries of `event.outcomes`.
+    fn collected(&self, member: &str) -> Option<&Reads> {
+        self.done_reads.member("outcomes")?.items().member(member)
+    }
+}
+
+fn unreadable<const N: usize>(
+    reads: [Option<&Reads>; N],
+    declared: &Field,
+    stored: &Field,
+    meter: &Meter,
+) -> Option<String> {
+    let mut read = reads.into_iter().flatten().map(|reads| reads.narrow(declared, meter));
+    read.find_map(|field| misfit(&field, Some(stored), meter))
+        .map(|path| format!("{}{path}", declared.name))
+}
+
+/// Finds a part at which [`Field::restore`] may fail for a value of `stored`, and returns its path
+/// below `reader`.
+fn misfit(reader: &Field, stored: Option<&Field>, meter: &Meter) -> Option<String> {
+    meter.charge(FIELD_COST);
+    if stored.is_none_or(Field::is_optional) && !reader.is_optional() {
+        return Some(String::new());
+    }
+    let stored = stored?;
+    match (&reader.kind, &stored.kind) {
+        (Type::Object(_), Type::Object(_)) => reader.members().iter().find_map(|member| {
+            let path = misfit(member, stored.member(&member.name), meter)?;
+            Some(format!(".{}{path}", member.name))
+        }),
+        (Type::List(_), Type::List(_)) | (Type::Map(_), Type::Map(_))
+            if reader.max_length == stored.max_length =>
+        {
+            misfit(reader.item()?, stored.item(), meter)
+        }
+        _ => (!reader.accepts_all(stored)).then(String::new),
+    }
+}

@@ -1,0 +1,194 @@
+//! Decides which invocation of a new version continues each run of an instance.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_definition::invocation::{Invocation, InvocationId, MAX_COLLECTED_ITEMS};
+use quorate_definition::{Definition, Migration, StateId};
+
+use crate::cost::MACROSTEP_BUDGET;
+use crate::error::{Mismatch, Reason};
+use crate::instance::{ActiveRun, Apply, Instance};
+use crate::invocation::changes::path_of;
+use crate::invocation::open::keeps_latest;
+use crate::invocation::record::{Phase, Run};
+
+/// The most captures, and the most earlier declarations, that a run can have. Each start of an item reads
+/// all captures.
+const MAX_CHANGES: usize = 16;
+
+/// The `migrate` sections on the way from one version to another, in order.
+#[derive(Debug, Default)]
+pub(crate) struct Renames<'a>(pub(crate) Vec<&'a Migration>);
+
+impl Renames<'_> {
+    fn invocation(&self, name: &str) -> Option<Arc<str>> {
+        self.0.iter().try_fold(name, |name, step| step.rename_invocation(name)).map(Arc::from)
+    }
+
+    fn state(&self, path: &str) -> String {
+        self.0.iter().fold(path.to_owned(), |path, step| step.rename(&path).into_owned())
+    }
+}
+
+/// What becomes of the runs of one instance in a migration.
+#[derive(Debug, Default)]
+pub(crate) struct Successors {
+    /// For the number of each active run, the invocation that continues it, or why none does.
+    pub(super) runs: BTreeMap<u64, Result<InvocationId, Mismatch>>,
+    /// The names that change. `None` if another invocation takes the name.
+    names: BTreeMap<Arc<str>, Option<Arc<str>>>,
+    /// The new names of runs, including closed ones whose outcomes can still be read.
+    pub(super) renamed_runs: BTreeMap<u64, Arc<str>>,
+}
+
+impl Successors {
+    pub(crate) fn of(&self, run: &ActiveRun) -> Option<InvocationId> {
+        self.runs[&run.number].as_ref().ok().copied()
+    }
+
+    pub(super) fn name<'a>(&'a self, old: &'a Arc<str>) -> Option<&'a Arc<str>> {
+        self.names.get(old).map_or(Some(old), Option::as_ref)
+    }
+
+    /// Whether the version `old` keeps the outcomes of the invocation that is now called `name`.
+    pub(super) fn has_outcomes_for(&self, old: &Definition, name: &str) -> bool {
+        let is_predecessor =
+            |it: &&Invocation| self.name(&it.name).is_some_and(|new| **new == *name);
+        old.invocations().iter().filter(is_predecessor).any(|it| keeps_latest(old, it))
+    }
+}
+
+impl Apply<'_> {
+    /// Matches the runs of an instance with the invocations that are active in `leaf` of `new`.
+    pub(crate) fn find_successors(
+        &self,
+        instance: &Instance<'_>,
+        new: &Definition,
+        leaf: StateId,
+        renames: &Renames<'_>,
+    ) -> Result<Successors, Reason> {
+        let old = &instance.definition;
+        let mut successors = self.find_new_names(instance, renames)?;
+        let active = &instance.record.runs.active;
+        let describe = |run: &ActiveRun| {
+            let declared = old.invocation(run.id);
+            (successors.name(&declared.name).cloned(), renames.state(&path_of(old, declared)))
+        };
+        let runs: Vec<_> = active.iter().map(describe).collect();
+        let candidates = new.active_invocations(leaf);
+        for (active, own @ (name, path)) in active.iter().zip(&runs) {
+            self.meter.charge(runs.len() + candidates.len());
+            let mut found = candidates.clone();
+            found.retain(|id| Some(&new.invocation(*id).name) == name.as_ref());
+            // Nested states can use the same name, and then only the path tells their runs apart.
+            if found.len() > 1 || runs.iter().filter(|other| other.0 == *name).count() > 1 {
+                let is_distinct = runs.iter().filter(|other| *other == own).count() == 1;
+                found.retain(|id| is_distinct && *path_of(new, new.invocation(*id)) == **path);
+            }
+            let successor = found.first().copied().ok_or(Mismatch::Missing).and_then(|id| {
+                let run = self.known_run(instance.run_key(active.number));
+                self.check_continues(&run, new.invocation(id), &successors).map(|()| id)
+            });
+            successors.runs.insert(active.number, successor);
+        }
+        Ok(successors)
+    }
+
+    fn find_new_names(
+        &self,
+        instance: &Instance<'_>,
+        renames: &Renames<'_>,
+    ) -> Result<Successors, Reason> {
+        let mut successors = Successors::default();
+        let max_spent = self.meter.spent().saturating_add(MACROSTEP_BUDGET);
+        let pairs = || renames.0.iter().flat_map(|step| &step.invocations);
+        for name in pairs().flat_map(|(old, new)| [old, new]) {
+            self.meter.charge(renames.0.len() + pairs().count());
+            if self.meter.spent() > max_spent {
+                return Err(Reason::OverBudget);
+            }
+            successors.names.insert(name.as_str().into(), renames.invocation(name));
+        }
+        if successors.names.is_empty() {
+            return Ok(successors);
+        }
+        let runs = &instance.record.runs;
+        let read = |number| self.known_run(instance.run_key(number));
+        let stopped = std::iter::successors(runs.last_stopped.map(read), |run| {
+            run.previous_stopped.map(read)
+        });
+        let others =
+            runs.active.iter().map(|run| run.number).chain(runs.latest.values().flatten().copied());
+        for run in others.map(read).chain(stopped) {
+            if self.meter.spent() > max_spent {
+                return Err(Reason::OverBudget);
+            }
+            if let Some(Some(name)) = successors.names.get(&run.name) {
+                successors.renamed_runs.insert(run.key.number, Arc::clone(name));
+            }
+        }
+        Ok(successors)
+    }
+
+    /// Checks that `later` can go on with the items that a run has.
+    fn check_continues(
+        &self,
+        run: &Run,
+        later: &Invocation,
+        successors: &Successors,
+    ) -> Result<(), Mismatch> {
+        let (_, earlier) = self.resolve(run, run.declaration);
+        if !earlier.work.is_same(&later.work) {
+            return Err(Mismatch::Work);
+        }
+        let source = earlier.source().map(|name| successors.name(name));
+        if earlier.for_each.is_some() != later.for_each.is_some()
+            || source != later.source().map(Some)
+        {
+            return Err(Mismatch::ForEach);
+        }
+        if run.captures.len().max(run.earlier.len()) >= MAX_CHANGES {
+            return Err(Mismatch::TooManyChanges);
+        }
+        if run.phase != Phase::Running {
+            return Ok(());
+        }
+        if later.fail_fast && run.ended() > run.completed {
+            return Err(Mismatch::FailFast);
+        }
+        if later.collects_results()
+            && self.open_items(run.key) + u64::from(run.ended()) > MAX_COLLECTED_ITEMS.into()
+        {
+            return Err(Mismatch::TooManyItems);
+        }
+        let field = self
+            .item_origin(run)
+            .and_then(|it| later.unreadable_item(it, self.meter))
+            .or_else(|| {
+                self.output_origins(run, false)
+                    .find_map(|it| later.unreadable_output(it, self.meter))
+            });
+        field.map_or(Ok(()), |field| Err(Mismatch::Field(field)))
+    }
+
+    /// The declaration from which the items of a run come. `None` if its `forEach` has failed, because
+    /// a retry evaluates the present one.
+    pub(super) fn item_origin(&self, run: &Run) -> Option<&Invocation> {
+        let has_failed = run.total.is_none() && run.hold.is_some_and(|hold| hold.is_incident());
+        let first = run.earlier.first().map_or(run.declaration, |it| it.declaration);
+        (!has_failed).then(|| self.resolve(run, first).1)
+    }
+
+    /// The declarations that may have accepted outputs of a run. A run that `is_left_behind` goes on
+    /// accepting them under its present one.
+    pub(super) fn output_origins(
+        &self,
+        run: &Run,
+        is_left_behind: bool,
+    ) -> impl Iterator<Item = &Invocation> {
+        let earlier = run.earlier.iter().filter(|it| it.has_outputs).map(|it| it.declaration);
+        let has_outputs = run.completed > 0 || (is_left_behind && run.phase != Phase::Ended);
+        earlier.chain(has_outputs.then_some(run.declaration)).map(move |it| self.resolve(run, it).1)
+    }
+}

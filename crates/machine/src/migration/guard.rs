@@ -1,0 +1,120 @@
+//! Refuses an instance whose migration would repeat or drop work, unless the operator allows that.
+
+use std::collections::BTreeMap;
+
+use quorate_definition::invocation::Invocation;
+use quorate_definition::meter::{JSON_BYTES_PER_UNIT, Meter};
+use quorate_definition::{Definition, Handler, StateId};
+
+use super::MigrateCommand;
+use super::chain::Plan;
+use crate::catalog::Machine;
+use crate::error::{Hazard, Reason};
+use crate::instance::{Apply, Instance, Leaf};
+
+/// Checks the instances of one step, and remembers what is the same for many of them.
+pub(super) struct Guard<'a> {
+    machine: &'a Machine,
+    command: &'a MigrateCommand,
+    /// The invocations that the instances in a state may have run.
+    past: BTreeMap<Leaf, Vec<&'a Invocation>>,
+    /// For each old version, the messages that fit it and not the new one.
+    messages: BTreeMap<u64, Option<Hazard>>,
+}
+
+impl<'a> Guard<'a> {
+    pub(super) fn new(machine: &'a Machine, command: &'a MigrateCommand) -> Guard<'a> {
+        Guard { machine, command, past: BTreeMap::new(), messages: BTreeMap::new() }
+    }
+
+    pub(super) fn check(
+        &mut self,
+        apply: &Apply<'_>,
+        instance: &Instance<'_>,
+        plan: &Plan,
+    ) -> Result<(), Reason> {
+        let Plan { to, mapped_leaf, successors, runs } = plan;
+        let leaf = Leaf { version: instance.record.version, state: instance.record.state };
+        let old = self.machine.definition(leaf.version);
+        let new = self.machine.latest();
+
+        let mut hazards = runs.closing_hazards(old, new, *mapped_leaf, successors);
+        if runs.opens_runs() {
+            let past = self.past.entry(leaf).or_insert_with(|| {
+                apply.meter.charge(old.canonical_json().len() / JSON_BYTES_PER_UNIT);
+                old.invocations_until(leaf.state)
+            });
+            apply.meter.charge(past.len());
+            hazards.extend(runs.opening_hazard(past, new, successors));
+        }
+        if !new.is_final(to.state) {
+            hazards.extend(apply.outcomes_hazard(instance, new, runs, successors));
+        }
+        if !instance.is_final() && !self.command.allow_drop {
+            hazards.extend(deferred_hazard(apply, instance, new, to.state)?);
+            let messages = self.messages.entry(leaf.version).or_insert_with(|| {
+                let (sender, version, event) =
+                    apply.db.misfit_of_messages(old, new, apply.meter)?;
+                Some(Hazard::Messages { sender, version, event })
+            });
+            hazards.extend(messages.clone());
+        }
+
+        let is_allowed = |hazard: &Hazard| {
+            if matches!(hazard, Hazard::Restart { .. }) {
+                self.command.allow_restart
+            } else {
+                self.command.allow_drop
+            }
+        };
+        hazards
+            .into_iter()
+            .find(|it| !is_allowed(it))
+            .map_or(Ok(()), |it| Err(Reason::Hazard(it.into())))
+    }
+}
+
+/// Finds a deferred event that an instance would have to reject in `leaf` of `new`.
+fn deferred_hazard(
+    apply: &Apply<'_>,
+    instance: &Instance<'_>,
+    new: &Definition,
+    leaf: StateId,
+) -> Result<Option<Hazard>, Reason> {
+    let old = &instance.definition;
+    // The events have a budget of their own, so that an instance does not fail because of its position in
+    // the step.
+    let meter = Meter::default();
+    let find = || {
+        for event in instance.deferred_names() {
+            let stays_deferred =
+                old.matching(instance.record.state, event).any(|(_, it)| *it == Handler::Defer);
+            let is_taken = !new.is_final(leaf) && new.matching(leaf, event).next().is_some();
+            if !new.knows_event(event) || (stays_deferred && !is_taken) {
+                return Ok(Some(Hazard::DeferredEvent { event: event.to_owned() }));
+            }
+            let is_changed =
+                |key: &u16| old.keys_for(event).all(|it| old.payload(it) != new.payload(*key));
+            for key in new.keys_for(event).filter(is_changed) {
+                for message in instance.deferred_events(&apply.db.storage, event, &meter) {
+                    if meter.is_exhausted() {
+                        return Err(Reason::OverBudget);
+                    }
+                    let payload = apply.db.payload_of(&message);
+                    if let Err(Reason::InvalidField { error, .. }) =
+                        payload.values(new, key, event, &meter)
+                    {
+                        return Ok(Some(Hazard::DeferredPayload {
+                            event: event.to_owned(),
+                            error,
+                        }));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    };
+    let found = find();
+    apply.meter.charge(meter.spent());
+    found
+}

@@ -151,6 +151,7 @@ impl Generated {
         } else {
             self.model.wake();
         }
+        self.model.forget_purges(&entry.purged);
         self.model.adopt_incident_ids(&entry.blocked);
         let difference = wrong_reply
             .or_else(|| difference(&entry.instances, &self.model.summaries()))

@@ -251,6 +251,8 @@ pub(super) struct Entry {
     pub(super) steps: Vec<Step>,
     pub(super) tasks: Vec<TaskSummary>,
     pub(super) blocked: Vec<BlockedSummary>,
+    /// The ids whose purges the registry still lists.
+    pub(super) purged: Vec<Key>,
     /// The queues for which the registry would wake a poll of the first worker.
     pub(super) startable: Vec<QueueName>,
     /// The end of the feed before the entry.
@@ -317,6 +319,11 @@ impl Observer {
                     steps,
                     tasks: read_tasks(registry)?,
                     blocked: read_blocked(registry)?,
+                    purged: registry
+                        .purges(0, usize::MAX)?
+                        .iter()
+                        .map(|it| Key::new(&it.machine, &it.id))
+                        .collect(),
                     startable: read_startable(registry)?,
                     feed_before,
                     feed: read_feed(registry, feed_before)?,

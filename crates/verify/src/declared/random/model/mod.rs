@@ -84,8 +84,8 @@ pub(super) struct Model {
     passes: BTreeMap<Chore, u32>,
     /// The numbers that the current entry has given to new runs, and that the model has yet to use.
     run_numbers: VecDeque<u64>,
-    /// The value of `changes` at the last purge of each id.
-    purges: BTreeMap<Key, u64>,
+    /// The value of `changes` and the time at the last purge of each id.
+    purges: BTreeMap<Key, (u64, u64)>,
     /// Every lease that has ever been granted.
     granted: BTreeSet<String>,
     /// The steps of the current entry that the model has yet to follow.

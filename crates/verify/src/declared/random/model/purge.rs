@@ -20,8 +20,22 @@ impl Model {
         self.purge_deadlines_ms.contains(&time_ms)
     }
 
+    /// The registry forgets a purge some time after a week, so that not even the id is left.
+    pub(in crate::declared::random) fn forget_purges(&mut self, listed: &[Key]) {
+        for (key, (_, time_ms)) in self.purges.clone() {
+            if !listed.contains(&key) {
+                self.require(
+                    time_ms + 7 * DAY_MS <= self.now_ms,
+                    "a purge is listed for a week",
+                    key,
+                );
+                self.purges.remove(&key);
+            }
+        }
+    }
+
     pub(super) fn is_purged(&self, address: Address) -> bool {
-        self.purges.get(&address.key).is_some_and(|changes| address.created <= *changes)
+        self.purges.get(&address.key).is_some_and(|(changes, _)| address.created <= *changes)
     }
 
     pub(super) fn purge(&mut self, key: Key, force: bool) -> Outcome {
@@ -44,7 +58,7 @@ impl Model {
         if revision.is_some() {
             self.remove(key);
         }
-        self.purges.insert(key, self.changes);
+        self.purges.insert(key, (self.changes, self.now_ms));
         // The incidents of invocations hold up other work until the registry gets to them.
         for (work, blocked) in self.blocked.clone() {
             if blocked.owner.key == key

@@ -5633,6 +5633,8 @@ export interface components {
          *     work.
          */
         Migrate: {
+            /** @description Whether values of the context may be dropped or reset. */
+            allow_data_loss?: boolean;
             /** @description Whether work that does not fit the new version may be cancelled, or become an incident. */
             allow_drop?: boolean;
             /** @description Whether an invocation that cannot continue may start again, which repeats its work. */
@@ -5659,7 +5661,7 @@ export interface components {
          * @description An option of a migration that overrides a refusal.
          * @enum {string}
          */
-        MigrationOverride: "allow_restart" | "allow_drop";
+        MigrationOverride: "allow_restart" | "allow_drop" | "allow_data_loss";
         /** @description Why an instance stays on its version. */
         MigrationRefusal: {
             allowed_by?: components["schemas"]["MigrationOverride"] | null;
@@ -5680,6 +5682,11 @@ export interface components {
             /** @description What has happened to their tasks and children. */
             items: components["schemas"]["ItemCounts"];
             refusal?: components["schemas"]["MigrationRefusal"] | null;
+            /**
+             * @description The versions whose `migrate` sections assign or rename something on the way, in order. Only
+             *     the last 16 are listed.
+             */
+            rules: number[];
             /** @description The state before the migration. */
             state: string;
             /** @description The state after the migration; absent if the instances were refused. */

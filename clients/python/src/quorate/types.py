@@ -1403,6 +1403,10 @@ class Migrate(TypedDict):
     work.
     """
 
+    allow_data_loss: NotRequired[bool]
+    """
+    Whether values of the context may be dropped or reset.
+    """
     allow_drop: NotRequired[bool]
     """
     Whether work that does not fit the new version may be cancelled, or become an incident.
@@ -1434,7 +1438,7 @@ class Migrate(TypedDict):
     """
 
 
-MigrationOverride: TypeAlias = Literal["allow_restart", "allow_drop"]
+MigrationOverride: TypeAlias = Literal["allow_restart", "allow_drop", "allow_data_loss"]
 """
 An option of a migration that overrides a refusal.
 """
@@ -5900,6 +5904,11 @@ class MigrationRow(TypedDict):
     What has happened to their tasks and children.
     """
     refusal: NotRequired[MigrationRefusal | None]
+    rules: list[int]
+    """
+    The versions whose `migrate` sections assign or rename something on the way, in order. Only
+    the last 16 are listed.
+    """
     state: str
     """
     The state before the migration.

@@ -27,6 +27,9 @@ pub struct Migrate {
     /// Whether work that does not fit the new version may be cancelled, or become an incident.
     #[serde(default)]
     pub allow_drop: bool,
+    /// Whether values of the context may be dropped or reset.
+    #[serde(default)]
+    pub allow_data_loss: bool,
     /// Whether only to find out what would happen.
     #[serde(default)]
     pub dry_run: bool,
@@ -87,6 +90,9 @@ impl std::ops::AddAssign for MigrationStep {
 pub struct MigrationRow {
     /// The version before the migration.
     pub version: u64,
+    /// The versions whose `migrate` sections assign or rename something on the way, in order. Only
+    /// the last 16 are listed.
+    pub rules: Vec<u64>,
     /// The state before the migration.
     pub state: String,
     /// The state after the migration; absent if the instances were refused.
@@ -127,6 +133,8 @@ pub enum MigrationOverride {
     AllowRestart,
     /// Work may be cancelled, or become an incident.
     AllowDrop,
+    /// Values of the context may be dropped or reset.
+    AllowDataLoss,
 }
 
 /// What a migration does to tasks and children, including those that have yet to start. A `forEach`

@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 
 use crate::commands::machine::file::{DefinitionFile, link_files};
 use crate::commands::machine::migrate::warn_about_refusals;
-use crate::commands::machine::migration_warnings;
 use crate::error::CliError;
 use crate::output::pluralize;
 use crate::output::stderr::{note, warn};
@@ -130,9 +129,7 @@ async fn renumber(
 
 /// Returns how many instances have moved. Those that are refused keep their old version.
 async fn migrate(client: &Client, machine: &str) -> Result<u64, CliError> {
-    let done = client.migrate(machine).await?;
-    migration_warnings::warn_about(client, machine, done.rows.iter().map(|row| row.version))
-        .await?;
+    let done = client.migrate(machine).allow_data_loss().await?;
     warn_about_refusals(machine, &done);
     if done.failed > 0 {
         let instances = pluralize(done.failed, "instance keeps", "instances keep");

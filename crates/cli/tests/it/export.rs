@@ -250,52 +250,6 @@ fn an_export_warns_about_rows_that_an_import_would_refuse_or_change() {
     assert!(!warns(&["migrate", "m"]) && !warns(&["export", "m"]));
 }
 
-#[test]
-fn a_migration_that_changes_the_output_of_a_task_is_announced() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, &dir.path().join("data"));
-    let dir = dir.path();
-    let with_output =
-        |fields: &str| format!("states.Q.invoke.task = 't'\ntasks.t.output = {fields}");
-    apply(&dev, dir, "m", 1, &with_output("{ v.type = 'int' }"));
-    dev.run(&["create", "m/a"]).check(0, &[]);
-    let wider = with_output("{ v.type = 'double', w = { type = 'int', optional = true } }");
-    assert!(!apply(&dev, dir, "m", 2, &wider).stderr.contains("`t` tasks"));
-    let warning = ["err:2 to 3 keeps open `t` tasks", "err:changed field `w`"];
-    apply(&dev, dir, "m", 3, &with_output("{ w.type = 'int' }")).check(0, &warning);
-    dev.run(&["migrate", "m", "--dry-run"]).check(0, &warning);
-}
-
-#[test]
-fn a_migration_that_loses_values_is_announced() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let dev = Dev::start(1, &dir.path().join("data"));
-    let dir = dir.path();
-    let int = "{ type = 'int', default = 7 }";
-    let first = format!("context = {{ n = {int}, gone = {int}, wide = {int} }}");
-    let second = "context.n = { type = 'string', default = '' }\ncontext.wide.type = 'double'";
-    for machine in ["lossy", "saved"] {
-        apply(&dev, dir, machine, 1, &first);
-        dev.run(&["create", &format!("{machine}/a")]).check(0, &[]);
-    }
-    let losses = ["err:1 to 2 resets the field `n`", "err:1 to 2 drops the field `gone`"];
-    assert!(!apply(&dev, dir, "lossy", 2, second).check(0, &losses).stderr.contains("`wide`"));
-    // The loss is on the way to the newest version.
-    apply(&dev, dir, "lossy", 3, second).check(0, &losses);
-    dev.run(&["migrate", "lossy", "--dry-run"]).check(0, &losses);
-    dev.run(&["migrate", "lossy"]).check(0, &losses);
-    assert_eq!(export(&dev, &["lossy"], &["context"])[0][0]["n"], "");
-
-    apply(&dev, dir, "saved", 2, second).check(0, &losses);
-    let rules = "[migrate]\nfrom = 1\ncontext = { n.type = 'int', gone.type = 'int' }\n\
-                 assign.n = 'string(ctx.n + ctx.gone)'";
-    let applied = apply(&dev, dir, "saved", 3, &format!("{second}\n{rules}"));
-    for run in [applied, dev.run(&["migrate", "saved"])] {
-        assert!(!run.check(0, &[]).stderr.contains("the field"), "{run:#?}");
-    }
-    assert_eq!(export(&dev, &["saved"], &["context"])[0][0]["n"], "14");
-}
-
 /// Each event leads to another kind of open work.
 const BUSY: &str = r#"
 machine = "busy"

@@ -80,3 +80,20 @@ fn a_retry_shows_the_input_that_a_migration_has_corrected() {
         assert_eq!(payroll.run("get payroll/a -o json").json()["tasks"][0]["version"], version);
     }
 }
+
+#[test]
+fn going_back_over_a_field_that_has_a_value_needs_the_flag() {
+    let payroll = Payroll::start("task = 'pay', input.n = '1'");
+    let first =
+        std::fs::read_to_string(payroll.dir.path().join("payroll.toml")).expect("it exists");
+    let field = "\ncontext.earned.type = 'int'\nmigrate = { from = 1, assign.earned = '5' }";
+    write(payroll.dir.path(), "next.toml", first.replace("version = 1", "version = 2") + field);
+    payroll.run("apply next.toml").check(0, &[]);
+    let rules = "out:Version 1 passes through the `migrate` rules of version 2.";
+    payroll.run("migrate payroll").check(0, &[rules]);
+
+    payroll.run("apply payroll.toml --rollback").check(0, &[]);
+    let refusal = [r#"err:2 to 3 would lose the value of "earned""#, "err:--allow-data-loss"];
+    payroll.run("migrate payroll").check(3, &refusal);
+    payroll.run("migrate payroll --allow-data-loss").check(0, &["out:Migrated 1 instance "]);
+}

@@ -75,6 +75,12 @@ impl Migration {
         self
     }
 
+    /// Lets values of the context be dropped or reset.
+    pub fn allow_data_loss(mut self) -> Self {
+        self.body.allow_data_loss = true;
+        self
+    }
+
     /// Only finds out what would happen.
     pub fn dry_run(mut self) -> Self {
         self.body.dry_run = true;

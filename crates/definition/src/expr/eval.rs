@@ -212,6 +212,15 @@ impl Expression {
         self.root.any(&|what| matches!(what, Operation::Context(field) if test(*field)))
     }
 
+    /// Whether the expression reads `event`, or one of the variables that take its place.
+    pub(crate) fn reads_event(&self) -> bool {
+        self.root.any(&|what| matches!(what, Operation::Event(_)))
+    }
+
+    pub(crate) fn reads_actor(&self) -> bool {
+        self.root.any(&|what| matches!(what, Operation::Actor))
+    }
+
     /// Whether the expression is constant and does not evaluate to true.
     pub(crate) fn is_always_false(&self) -> bool {
         use Operation::{Actor, Context, Created, Event, Id, State};

@@ -56,6 +56,16 @@ pub(super) fn next(text: &str, from: usize) -> Result<(Token<'_>, usize, usize),
     Ok((token, start, start + length))
 }
 
+/// Whether two valid expressions differ at most in spacing, comments and the spelling of literals.
+pub(crate) fn have_same_tokens(one: &str, other: &str) -> bool {
+    one == other || tokens(one).eq(tokens(other))
+}
+
+fn tokens(text: &str) -> impl Iterator<Item = Token<'_>> {
+    let all = std::iter::successors(next(text, 0).ok(), |(_, _, end)| next(text, *end).ok());
+    all.map(|(token, ..)| token).take_while(|token| *token != Token::End)
+}
+
 fn word_len(text: &str) -> usize {
     text.bytes().take_while(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').count()
 }

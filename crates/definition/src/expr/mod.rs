@@ -26,7 +26,7 @@ pub mod field;
 pub(crate) mod fit;
 mod function;
 mod infer;
-mod lexer;
+pub(crate) mod lexer;
 pub mod object;
 pub(crate) mod parser;
 pub(crate) mod reads;

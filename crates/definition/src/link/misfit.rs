@@ -76,7 +76,7 @@ impl Misfit {
         names: &[String],
         mismatch: &Mismatch,
     ) -> Misfit {
-        let field = names.join(".").replace(&format!(".{ITEMS}"), ITEMS);
+        let field = field_name(names);
         let (effect, message, hint) = match mismatch {
             Mismatch::Unknown => (
                 Effect::Fails,
@@ -118,4 +118,9 @@ impl Misfit {
         let cause = Cause { contact, field: Some(field), detail };
         Misfit { path: path.into(), message, hint: hint.into(), effect, cause }
     }
+}
+
+/// Spells the path of a field, as in `lines[].sku`.
+pub(super) fn field_name(names: &[String]) -> String {
+    names.join(".").replace(&format!(".{ITEMS}"), ITEMS)
 }

@@ -27,8 +27,8 @@ mod tasks;
 mod unknown;
 
 pub use self::misfit::{Cause, Contact, Effect, Misfit};
-pub use self::pair::{Pair, missing};
-pub use self::tasks::compare_tasks;
+pub use self::pair::{Pair, missing, withdrawn_fields};
+pub use self::tasks::{compare_tasks, replaced_tasks};
 pub use self::unknown::{Versions, without_newer_fields};
 use crate::check::parse::{Checked, read};
 use crate::foundation::meter::Meter;
@@ -49,7 +49,10 @@ pub fn check(definition: &Definition, other: &Definition) -> Vec<Misfit> {
         meets: &|_| true,
         meter: &Meter::new(usize::MAX),
     };
-    pair.misfits().into_iter().filter(|misfit| misfit.effect == Effect::Fails).collect()
+    let mut misfits = pair.misfits();
+    misfits.retain(|misfit| misfit.effect == Effect::Fails);
+    misfits.dedup();
+    misfits
 }
 
 impl Checked {

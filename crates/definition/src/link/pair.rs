@@ -1,9 +1,9 @@
 //! Checks one version of a parent or a sender against one version of its child or receiver.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::misfit::{Contact, Effect, Misfit};
+use super::misfit::{Contact, Effect, Misfit, field_name};
 use super::unknown::{Versions, remove_optional};
 use crate::expr::Expression;
 use crate::expr::field::Field;
@@ -50,6 +50,15 @@ struct Given<'a> {
     event: &'a [Field],
 }
 
+impl Given<'_> {
+    fn compare(self, declared: &[Field], comparison: &mut Comparison<'_>) {
+        let mut sources = Sources::new(self.context, self.event);
+        let values = self.values.iter().map(|(name, value)| (name.as_str(), &**value));
+        comparison
+            .members(values, declared, |out, value, field| sources.compare(out, value, field));
+    }
+}
+
 /// One contact in one state.
 struct Site<'a> {
     path: &'a str,
@@ -69,6 +78,47 @@ pub fn missing(definition: &Definition, machine: &str, meter: &Meter) -> BTreeSe
         Misfit::new(&path, contact, format!("machine {machine:?} does not exist"), hint)
     });
     misfits.collect()
+}
+
+/// For each message to `receiver`, finds a field that it declares, and that the `new` version of the
+/// sender passes in fewer places than the `old` one. The result is incomplete if `meter` is exhausted.
+pub fn withdrawn_fields(
+    old: &Definition,
+    new: &Definition,
+    receiver: &Definition,
+    meter: &Meter,
+) -> BTreeMap<Contact, String> {
+    let [before, after] = [old, new].map(|sender| passed_fields(sender, receiver, meter));
+    let fewer =
+        before.into_iter().filter(|(key, places)| after.get(key).is_none_or(|it| it < places));
+    let mut withdrawn = BTreeMap::new();
+    for ((event, field), _) in fewer {
+        withdrawn.entry(Contact::Message(event)).or_insert_with(|| field_name(&field));
+    }
+    withdrawn
+}
+
+/// Counts the places at which `sender` passes each field of each event of `receiver`.
+fn passed_fields(
+    sender: &Definition,
+    receiver: &Definition,
+    meter: &Meter,
+) -> BTreeMap<(Arc<str>, FieldPath), usize> {
+    let mut places = BTreeMap::new();
+    for (_, reference) in references_to(sender, receiver.name(), meter) {
+        let Reference::Send(action, event) = reference else { continue };
+        let data = Given { values: &action.data, context: sender.context(), event };
+        let mut comparison = Comparison::new(Flow::StoredToChecked, meter);
+        comparison.matches = Some(BTreeSet::new());
+        meter.charge(receiver.wildcards.len());
+        for payload in receiver.payloads_for(&action.event) {
+            data.compare(payload, &mut comparison);
+        }
+        for field in comparison.matches.into_iter().flatten() {
+            *places.entry((action.event.clone(), field)).or_default() += 1;
+        }
+    }
+    places
 }
 
 fn references_to<'a>(
@@ -93,10 +143,12 @@ fn key_path(state: &State, reference: &Reference<'_>) -> String {
 }
 
 impl Pair<'_> {
-    /// Checks the places at which `definition` names the machine of `other`.
-    pub fn misfits(&self) -> BTreeSet<Misfit> {
-        let mut misfits = BTreeSet::new();
+    /// Checks the places at which `definition` names the machine of `other`. The result is sorted,
+    /// and has a misfit once for each invocation or message that has it.
+    pub fn misfits(&self) -> Vec<Misfit> {
+        let mut all = Vec::new();
         for (path, reference) in references_to(self.definition, self.other.name(), self.meter) {
+            let mut misfits = BTreeSet::new();
             match reference {
                 Reference::Invoke(invocation, child) => {
                     misfits.extend(self.check_invoke(&path, invocation, child));
@@ -115,8 +167,10 @@ impl Pair<'_> {
                     }
                 }
             }
+            all.extend(misfits);
         }
-        misfits
+        all.sort();
+        all
     }
 
     fn site<'p>(&self, path: &'p str, contact: Contact) -> Option<Site<'p>> {
@@ -297,11 +351,8 @@ impl Pair<'_> {
     }
 
     fn compare(&self, given: Given<'_>, declared: &[Field]) -> Vec<(FieldPath, Mismatch)> {
-        let mut sources = Sources::new(given.context, given.event);
         let mut comparison = Comparison::new(Flow::StoredToChecked, self.meter);
-        let values = given.values.iter().map(|(name, value)| (name.as_str(), &**value));
-        comparison
-            .members(values, declared, |out, value, field| sources.compare(out, value, field));
+        given.compare(declared, &mut comparison);
         comparison.mismatches
     }
 

@@ -1,12 +1,18 @@
 //! Compares the tasks of two versions of a machine. A task's name is its contract with the workers.
 
+use std::collections::BTreeSet;
+
 use super::misfit::{Contact, Effect, Misfit};
 use crate::expr::field::Field;
-use crate::expr::field::compare::{Comparison, Flow, Mismatch};
-use crate::foundation::meter::{ITEMS_PER_UNIT, Meter};
+use crate::expr::field::compare::{Comparison, FieldPath, Flow, MISMATCH_COST, Mismatch};
+use crate::expr::lexer::have_same_tokens;
+use crate::foundation::meter::{ITEMS_PER_UNIT, JSON_BYTES_PER_UNIT, Meter};
 use crate::model::definition::Definition;
 use crate::model::task::Task;
 use crate::syntax::wording::join;
+
+const RENAME_HINT: &str = "this could break running workers; give the changed task a new name, and \
+                           serve both until the old version is no longer in use";
 
 /// Finds the changes in `new` that could break a worker that was written for `old`, as
 /// [`Effect::MayFail`], and the input fields that the tasks of `old` lack, as [`Effect::LeftOut`].
@@ -18,12 +24,17 @@ pub fn compare_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<M
         let Some(before) = old.task(&task.name).filter(|_| !meter.is_exhausted()) else { continue };
         let name = &task.name;
         let path = join("tasks", name);
+        let old_input = input_of(old, before, meter);
+        let new_input = input_of(new, task, meter);
         let mut inputs = Comparison::new(Flow::StoredToRead, meter);
-        inputs.fields(&input_of(new, task, meter), &input_of(old, before, meter));
+        inputs.fields(&new_input, &old_input);
         let mut outputs = Comparison::new(Flow::AdmittedToChecked, meter);
         outputs.fields(before.output(), task.output());
         // The cluster ignores output that is not declared.
         outputs.mismatches.retain(|(_, mismatch)| *mismatch != Mismatch::Unknown);
+        misfits.extend(renamed_field(task, "input", &old_input, &new_input, &inputs));
+        misfits.extend(renamed_field(task, "output", before.output(), task.output(), &outputs));
+        misfits.extend(changed_key(before, task, meter));
 
         for (what, comparison) in [
             (format!("the input that the workers of {name:?} know"), inputs),
@@ -36,15 +47,99 @@ pub fn compare_tasks(old: &Definition, new: &Definition, meter: &Meter) -> Vec<M
                 let (effect, hint) = if *mismatch == Mismatch::Unknown {
                     (Effect::LeftOut, "new workers must also run the older tasks, which lack it")
                 } else {
-                    let hint = "this could break running workers; give the changed task a new \
-                                name, and serve both until the old version is no longer in use";
-                    (Effect::MayFail, hint)
+                    (Effect::MayFail, RENAME_HINT)
                 };
                 misfits.push(Misfit { effect, hint: hint.to_owned(), ..misfit });
             }
         }
     }
     misfits
+}
+
+fn warning(task: &Task, message: String, hint: &str) -> Misfit {
+    let contact = Contact::Task(task.name.clone());
+    Misfit {
+        effect: Effect::MayFail,
+        ..Misfit::new(&join("tasks", &task.name), contact, message, hint)
+    }
+}
+
+/// Finds a field that disappears while another appears. If both can be omitted, then `comparison` has
+/// no objection, but the value of a renamed field would be lost.
+fn renamed_field(
+    task: &Task,
+    part: &str,
+    old: &[Field],
+    new: &[Field],
+    comparison: &Comparison<'_>,
+) -> Option<Misfit> {
+    let reported = comparison.mismatches.iter().filter(|(_, it)| *it == Mismatch::Missing);
+    let reported: BTreeSet<&FieldPath> = reported.map(|(field, _)| field).collect();
+    let only_in = |one, other| {
+        let mut names = Comparison::new(Flow::StoredToRead, comparison.meter);
+        names.fields(one, other);
+        let mut all = names.mismatches.into_iter();
+        let (field, _) =
+            all.find(|(field, it)| *it == Mismatch::Unknown && !reported.contains(field))?;
+        Some(field.join("."))
+    };
+    let removed = only_in(old, new)?;
+    let added = only_in(new, old)?;
+    let message = format!(
+        "the {part} of {:?} loses {removed:?} and gains {added:?}, which may be a rename",
+        task.name
+    );
+    Some(warning(task, message, RENAME_HINT))
+}
+
+fn changed_key(old: &Task, new: &Task, meter: &Meter) -> Option<Misfit> {
+    let relies_on_key = |task: &Task| {
+        task.ordered
+            || task.concurrency.is_some_and(|it| it.per_key.is_some())
+            || task.rate.is_some_and(|it| it.per_key.is_some())
+    };
+    let [old_key, new_key] = [old, new].map(|task| task.key.as_ref().map_or("", |it| it.text()));
+    meter.charge((old_key.len() + new_key.len()) / JSON_BYTES_PER_UNIT);
+    if !relies_on_key(old) || !relies_on_key(new) || have_same_tokens(old_key, new_key) {
+        return None;
+    }
+    meter.charge(MISMATCH_COST);
+    let message = format!(
+        "the key of {:?} has changed, and its order and limits hold only within one key",
+        new.name
+    );
+    let hint =
+        "unless both expressions give the same keys, let the tasks with the old keys finish first";
+    Some(warning(new, message, hint))
+}
+
+/// Finds the tasks that `new` drops while it adds one that `bypasses` what an operator has set for
+/// their queue. That function gets the dropped name and the added one. The result is incomplete if
+/// `meter` is exhausted.
+pub fn replaced_tasks(
+    old: &Definition,
+    new: &Definition,
+    bypasses: impl Fn(&str, &str) -> bool,
+    meter: &Meter,
+) -> Vec<Misfit> {
+    meter.charge(old.tasks().len() + new.tasks().len());
+    let added: Vec<_> = new.tasks().iter().filter(|it| old.task(&it.name).is_none()).collect();
+    let dropped = old.tasks().iter().filter(|it| new.task(&it.name).is_none());
+    let misfits = dropped.take_while(|_| !meter.is_exhausted()).filter_map(|task| {
+        let name = &task.name;
+        let other = &added.iter().find(|it| bypasses(name, &it.name))?.name;
+        let message = format!(
+            "{name:?} is paused or has overridden limits, which will not hold for the new task {other:?}"
+        );
+        let hint = format!(
+            "if that is a rename, run `quorate task pause {}` first, which also pauses new queues; \
+             resume them once they have their limits",
+            new.name()
+        );
+        let misfit = Misfit::new(&join("tasks", name), Contact::Task(name.clone()), message, &hint);
+        Some(Misfit { effect: Effect::MayFail, ..misfit })
+    });
+    misfits.collect()
 }
 
 fn input_of(definition: &Definition, task: &Task, meter: &Meter) -> Vec<Field> {

@@ -5,6 +5,7 @@
 
 pub(crate) mod chart;
 pub(crate) mod cron;
+mod data_loss;
 pub(crate) mod definition;
 pub(crate) mod footprint;
 pub mod invocation;

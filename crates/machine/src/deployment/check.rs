@@ -14,7 +14,7 @@ use super::usage::{InUse, Usage};
 use crate::catalog::Catalog;
 use crate::cost::LOOKUP_COST;
 use crate::instance::Database;
-use crate::job::{Errand, ErrandKind};
+use crate::job::{Dependency, DependencyKind};
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(super) enum Severity {
@@ -92,6 +92,9 @@ pub(super) fn findings(
         {
             for old in usage.versions(machine, |_| true).into_iter().filter(InUse::can_move) {
                 checker.check_tasks(old, machine.latest(), *new);
+                if old.is_latest {
+                    checker.check_queues(db, old, *new);
+                }
             }
         }
     }
@@ -104,7 +107,7 @@ fn misfits(
     other: &Definition,
     meets: &dyn Fn(&Contact) -> bool,
     meter: &Meter,
-) -> BTreeSet<Misfit> {
+) -> Vec<Misfit> {
     let roles =
         &catalog.current_send_roles(definition.name(), other.name(), definition.send_roles());
     Pair { definition, other, roles, versions: Some(catalog), meets, meter }.misfits()
@@ -112,6 +115,28 @@ fn misfits(
 
 fn causes(misfits: impl IntoIterator<Item = Misfit>) -> BTreeSet<(Effect, Cause)> {
     misfits.into_iter().map(|misfit| (misfit.effect, misfit.cause)).collect()
+}
+
+/// Counts the misfits with each cause, both under each key and, without a key, in all.
+struct Places<'a>(BTreeMap<(Effect, &'a Cause, Option<&'a str>), usize>);
+
+impl<'a> Places<'a> {
+    fn of(misfits: impl IntoIterator<Item = &'a Misfit>) -> Places<'a> {
+        let mut counts = BTreeMap::new();
+        for key in misfits.into_iter().flat_map(Places::keys) {
+            *counts.entry(key).or_default() += 1;
+        }
+        Places(counts)
+    }
+
+    fn keys(misfit: &Misfit) -> [(Effect, &Cause, Option<&str>); 2] {
+        [None, Some(misfit.path.as_str())].map(|path| (misfit.effect, &misfit.cause, path))
+    }
+
+    /// A misfit stays known if its state is renamed, but not at a further place.
+    fn is_known(&self, misfit: &Misfit, before: &Places<'_>) -> bool {
+        Places::keys(misfit).iter().any(|key| self.0.get(key) <= before.0.get(key))
+    }
 }
 
 impl<'a> Checker<'a> {
@@ -134,17 +159,31 @@ impl<'a> Checker<'a> {
             return;
         }
         let earlier = self.predecessor(from.definition).zip(self.predecessor(to.definition));
-        let known =
-            earlier.map(|(from, to)| causes(misfits(self.before, from, to, meets, self.meter)));
+        let earlier = earlier.map(|(from, to)| misfits(self.before, from, to, meets, self.meter));
+        let known = earlier.as_ref().map(Places::of);
+        let places = Places::of(&found);
         let is_from_new = self.is_new(from.definition);
         let is_pair_new = is_from_new || self.is_new(to.definition);
-        for misfit in found {
+        let leaves_out = is_from_new && found.iter().any(|it| it.effect == Effect::LeftOut);
+        let withdrawn = self
+            .predecessor(from.definition)
+            .filter(|_| leaves_out)
+            .map(|old| link::withdrawn_fields(old, from.definition, to.definition, self.meter))
+            .unwrap_or_default();
+        for mut misfit in BTreeSet::from_iter(&found).into_iter().cloned() {
             let is_known = match &known {
-                Some(known) => known.contains(&(misfit.effect, misfit.cause.clone())),
+                Some(known) => places.is_known(&misfit, known),
                 // While the other machine was missing, everything failed.
                 None => !is_from_new && misfit.effect != Effect::MayFail,
             };
+            // After a rename, an old receiver gets the value under neither name.
+            let replaced =
+                withdrawn.get(&misfit.cause.contact).filter(|_| misfit.effect == Effect::LeftOut);
+            if let Some(field) = replaced {
+                misfit.message = format!("{}, and {field:?} is no longer passed", misfit.message);
+            }
             let severity = match (misfit.effect, is_known) {
+                (Effect::LeftOut, _) if replaced.is_some() => Severity::Warning,
                 (Effect::Fails, false) => Severity::Break,
                 (Effect::Fails, true) | (Effect::MayFail, false) => Severity::Warning,
                 // A child need not be cancellable, but running parents may rely on it.
@@ -167,13 +206,33 @@ impl<'a> Checker<'a> {
             return;
         }
         let earlier = self.predecessor(from.definition).into_iter();
-        let known = causes(earlier.flat_map(|it| link::missing(it, machine, self.meter)));
-        for misfit in link::missing(from.definition, machine, self.meter) {
-            let is_known = known.contains(&(misfit.effect, misfit.cause.clone()));
+        let earlier: Vec<_> =
+            earlier.flat_map(|it| link::missing(it, machine, self.meter)).collect();
+        let found = link::missing(from.definition, machine, self.meter);
+        let known = Places::of(&earlier);
+        let places = Places::of(&found);
+        for misfit in found.iter().cloned() {
+            let is_known = places.is_known(&misfit, &known);
             let severity = if is_known { Severity::Warning } else { Severity::Break };
             let to =
                 Party { machine: machine.into(), version: None, is_latest: true, unfinished: 0 };
             self.findings.push(Finding { severity, is_known, misfit, from: from.into(), to });
+        }
+    }
+
+    fn check_queues(&mut self, db: &Database, old: InUse<'_>, new: InUse<'_>) {
+        let bypasses = |dropped: &str, added: &str| {
+            self.meter.charge(LOOKUP_COST);
+            db.tasks.would_bypass(new.definition.name(), dropped, added)
+        };
+        for misfit in link::replaced_tasks(old.definition, new.definition, bypasses, self.meter) {
+            self.findings.push(Finding {
+                severity: Severity::Warning,
+                is_known: false,
+                misfit,
+                from: old.into(),
+                to: new.into(),
+            });
         }
     }
 
@@ -214,9 +273,10 @@ impl Database {
         let own = &Meter::new(super::BUDGET);
         let all = [&self.jobs.open_work, &self.blocked.waiting_work];
         let found =
-            all.into_iter().flat_map(|work| work.to(old.shared_name())).find_map(|errand| {
+            all.into_iter().flat_map(|work| work.to(old.shared_name())).find_map(|dependency| {
                 own.charge(LOOKUP_COST);
-                let Errand { machine, version, kind: ErrandKind::Message(event), .. } = errand
+                let Dependency { machine, version, kind: DependencyKind::Message(event), .. } =
+                    dependency
                 else {
                     return None;
                 };

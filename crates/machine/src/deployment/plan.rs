@@ -158,36 +158,44 @@ impl Finding {
         }
         // If neither version is in use for its past, correcting a definition is enough.
         let is_running = |party: &Party| !party.is_latest || party.unfinished > 0;
-        if *effect != Effect::Fails || !(is_running(from) || is_running(to)) {
-            return hint.clone();
-        }
-        // The version that cannot be edited is a superseded one, or else one with instances.
-        let is_from_old = !from.is_latest || (to.is_latest && from.unfinished > 0);
-        let (old, new) = if is_from_old { (from, to) } else { (to, from) };
-        let is_reader_old = is_from_old == (cause.contact == Contact::Output);
-        let first = match (&cause.field, is_reader_old) {
-            (Some(field), false) => format!(
-                "let {} accept both forms (make {field:?} and its counterpart optional, and use a \
-                 new name for a new type), and let {} pass the new one",
-                new.machine, old.machine
-            ),
-            (Some(field), true) => format!(
-                "let {} accept both forms (make the old and the new field optional, and use a new \
-                 name for a new type), while {} passes {field:?} only as before",
-                old.machine, new.machine
-            ),
-            (None, _) => format!(
-                "let {} offer both the old and the new, and keep what the running instances of {} \
-                 rely on ({hint})",
-                to.machine, old.machine
-            ),
+        let needs_steps = match effect {
+            Effect::Fails => to.version.is_some() && (is_running(from) || is_running(to)),
+            Effect::LeftOut => self.severity == Severity::Warning,
+            Effect::MayFail | Effect::FailsForOperators => false,
         };
-        format!(
-            "take two steps. First, {first}. Then, once version {} of {machine} is no longer in use \
-             (its instances have finished, or after `quorate migrate {machine}`), apply this change",
-            old.version.unwrap_or_default(),
-            machine = old.machine,
-        )
+        match self.steps().filter(|_| needs_steps) {
+            Some(steps) if cause.field.is_some() => format!("make the change in steps. {steps}"),
+            Some(steps) => format!("{hint} (To replace an event, take steps. {steps})"),
+            None => hint.clone(),
+        }
+    }
+
+    /// How to make a breaking change. One change causes misfits in both directions, so this must not
+    /// depend on the field, or on which side is old.
+    fn steps(&self) -> Option<String> {
+        const BOTH_FIELDS: &str =
+            "both the old and the new field as optional (a new type needs a new name)";
+        let cause = &self.misfit.cause;
+        let from = &self.from.machine;
+        let to = &self.to.machine;
+        let both = if cause.field.is_some() { BOTH_FIELDS } else { "both events" };
+        match cause.contact {
+            Contact::Message(_) | Contact::Cancel(_) => Some(format!(
+                "1. Let {to} accept {both}. 2. Migrate {to}, or let its old instances finish. \
+                 3. Let {from} send the new one. 4. Migrate {from}, or let its old instances finish, \
+                 and let their messages arrive. 5. Remove the old one from {to}"
+            )),
+            Contact::Input | Contact::Create(_) => Some(format!(
+                "1. Let {to} accept {both}, and let {from} pass the new one. \
+                 2. Migrate {from}, or let its old instances finish. 3. Remove the old one from {to}"
+            )),
+            Contact::Output if cause.field.is_some() => Some(format!(
+                "1. Let {from} accept {both}, and let {to} return both. \
+                 2. Migrate {from} and {to}, or let their old instances finish. \
+                 3. Remove the old one from both machines"
+            )),
+            Contact::Output | Contact::Task(_) => None,
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use crate::catalog::{Catalog, Machine};
 use crate::cost::{LOOKUP_COST, VERSION_COST};
 use crate::error::Reason;
 use crate::instance::Database;
-use crate::job::{Errand, ErrandKind};
+use crate::job::{Dependency, DependencyKind};
 
 /// Finds the versions in use. It reads only metadata, so its work does not grow with the instances.
 pub(super) struct Usage<'a> {
@@ -21,8 +21,8 @@ pub(super) struct Usage<'a> {
     meter: &'a Meter,
 }
 
-/// How much there is of each kind of errand to each machine.
-type Work<'a> = BTreeMap<(&'a str, &'a ErrandKind), u64>;
+/// How many there are of each kind of dependency on each machine.
+type Work<'a> = BTreeMap<(&'a str, &'a DependencyKind), u64>;
 
 /// A version that is the latest, or has unfinished instances or open work.
 #[derive(Copy, Clone)]
@@ -37,12 +37,12 @@ impl<'a> Usage<'a> {
     pub(super) fn new(db: &'a Database, meter: &'a Meter) -> Usage<'a> {
         let mut work: BTreeMap<_, Work<'_>> = BTreeMap::new();
         let all = [&db.jobs.open_work, &db.blocked.waiting_work, &db.blocked.failed_work];
-        for (errand, count) in all.into_iter().flat_map(|work| work.iter()) {
+        for (dependency, count) in all.into_iter().flat_map(|work| work.iter()) {
             meter.charge(LOOKUP_COST);
             if meter.is_exhausted() {
                 break;
             }
-            let Errand { peer, machine, version, kind } = errand;
+            let Dependency { peer, machine, version, kind } = dependency;
             let of_version = work.entry((&**machine, *version)).or_default();
             *of_version.entry((&**peer, kind)).or_default() += count;
         }
@@ -95,28 +95,32 @@ impl InUse<'_> {
 
     /// Whether this version, which names `machine`, can still invoke it or send it a message.
     pub(super) fn needs(&self, machine: &str) -> bool {
-        let next =
-            self.work.and_then(|work| work.range((machine, &ErrandKind::ClosedRun)..).next());
+        let first = (machine, &DependencyKind::ClosedRun { abandons: false });
+        let next = self.work.and_then(|work| work.range(first..).next());
         self.can_move() || next.is_some_and(|((peer, _), _)| *peer == machine)
     }
 
     /// Whether this version of a parent or a sender can have a `contact` with `other`.
     pub(super) fn meets(&self, other: &InUse<'_>, contact: &Contact) -> bool {
-        let invokes = || self.can_do(&ErrandKind::ClosedRun, other);
-        let sends = |event: &Arc<str>| self.can_do(&ErrandKind::Message(event.clone()), other);
+        let invokes = || {
+            [false, true]
+                .into_iter()
+                .any(|abandons| self.can_do(&DependencyKind::ClosedRun { abandons }, other))
+        };
+        let sends = |event: &Arc<str>| self.can_do(&DependencyKind::Message(event.clone()), other);
         match contact {
             // A new instance always has the latest version.
             Contact::Input => other.is_latest && invokes(),
             Contact::Create(event) => other.is_latest && sends(event),
             // A migration can give a new parent the running children of an old one.
-            Contact::Output => other.can_do(&ErrandKind::Report, self) && invokes(),
+            Contact::Output => other.can_do(&DependencyKind::Report, self) && invokes(),
             Contact::Cancel(_) => other.can_move() && invokes(),
             Contact::Message(event) => other.can_move() && sends(event),
             Contact::Task(_) => false,
         }
     }
 
-    fn can_do(&self, kind: &ErrandKind, peer: &InUse<'_>) -> bool {
+    fn can_do(&self, kind: &DependencyKind, peer: &InUse<'_>) -> bool {
         self.can_move()
             || self.work.is_some_and(|work| work.contains_key(&(peer.definition.name(), kind)))
     }
@@ -133,12 +137,15 @@ impl Database {
     }
 
     /// Checks that nothing else needs a machine that is to be deleted. Its messages and outcomes need
-    /// it too: without its definitions, no later deployment could be checked against them.
+    /// it too: without its definitions, no later deployment could be checked against them. So do the
+    /// abandoned children that it has yet to create.
     pub(crate) fn check_unneeded(&self, machine: &str) -> Result<(), Reason> {
         let versions = self.dependents(machine).len() as u64;
         let on_their_way = self.jobs.open_work.iter().chain(self.blocked.waiting_work.iter());
         let messages = on_their_way
-            .filter(|(it, _)| *it.machine == *machine && it.kind != ErrandKind::ClosedRun)
+            .filter(|(it, _)| {
+                *it.machine == *machine && it.kind != DependencyKind::ClosedRun { abandons: false }
+            })
             .map(|(_, count)| count)
             .sum::<u64>();
         if versions + messages == 0 { Ok(()) } else { Err(Reason::Needed { versions, messages }) }

@@ -65,6 +65,22 @@ pub enum Hazard {
         /// The name of the event.
         event: String,
     },
+    /// A finished invocation of an active state is gone. A version that has it again would repeat it.
+    #[error(
+        "the instance would forget that {invocation:?} has finished; migrate once it has left the state, or allow dropping work"
+    )]
+    Forget {
+        /// Its name in the old version.
+        invocation: String,
+    },
+    /// The sender of a deferred event lacks a role that the new version requires.
+    #[error(
+        "the deferred event {event:?} lacks a role that the new version requires; migrate once the event has been handled, or allow dropping work"
+    )]
+    DeferredRoles {
+        /// The name of the event.
+        event: String,
+    },
 }
 
 /// Why a new version cannot go on with the items of an invocation. The message follows "because".
@@ -94,4 +110,18 @@ pub enum Mismatch {
     /// The instance has passed the invocation, and the new state has it again.
     #[error("it may have run already, and the new state would start it")]
     AlreadyRun,
+    /// The arguments would read the stored items as if they came from the new `forEach`.
+    #[error("its arguments expect other items than those that `forEach` has yielded")]
+    Items,
+    /// It has finished, and the instance could come to it again.
+    #[error("it has finished, and the new version has it in another state")]
+    Moved,
+    /// It has cancelled its other items for an `onError` that the new version lacks.
+    #[error("it is stopping for an `onError` that the new version lacks")]
+    OnError,
+    /// It has finished, so the instance would wait for its new transition for ever.
+    #[error(
+        "it has finished too early for its new target (an `onDone` of the state would be taken)"
+    )]
+    NewTarget,
 }

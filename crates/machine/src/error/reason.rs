@@ -221,6 +221,15 @@ pub enum Reason {
     NoParent,
     /// A migration would repeat or drop work.
     Hazard(Box<super::Hazard>),
+    /// A step of a migration would drop or reset a value of the context.
+    DataLoss {
+        /// The version that has the value.
+        from: u64,
+        /// The version that has no place for it.
+        to: u64,
+        /// The path of the field, as in `lines[].sku`.
+        field: String,
+    },
     /// A migration has no state for the instance.
     StateNotMapped {
         /// The version that lacks the state.
@@ -270,8 +279,18 @@ pub enum Reason {
     Needed {
         /// The number of versions in use of other machines that name it.
         versions: u64,
-        /// The number of its messages and outcomes that are on their way.
+        /// The number of its messages, outcomes and runs of abandoned children that are on their way.
         messages: u64,
+    },
+    /// A migration would carry over a name whose meaning differs, because a version has rules only for an
+    /// older one.
+    RulesMissing {
+        /// The version that lacks the rules.
+        version: u64,
+        /// The version for which it lacks them.
+        from: u64,
+        /// The field, state or invocation.
+        name: String,
     },
 }
 
@@ -421,6 +440,8 @@ impl Reason {
             | Reason::ChildStopping
             | Reason::CancelIgnored
             | Reason::Hazard(_)
+            | Reason::DataLoss { .. }
+            | Reason::RulesMissing { .. }
             | Reason::Needed { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::MachineSuspended => RejectionCode::MachineSuspended,
@@ -552,6 +573,16 @@ impl std::fmt::Display for Reason {
             Reason::ChildStopping => f.write_str("the items that the child has cancelled must end first"),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::Hazard(hazard) => write!(f, "{hazard}"),
+            Reason::RulesMissing { version, from, name } => write!(
+                f,
+                "a migration has changed the meaning of {name:?}, and version {version} has no rules for version {from}; apply a version with `migrate.from = {from}` that converts it"
+            ),
+            Reason::DataLoss { from, to, field } => write!(
+                f,
+                "the step from version {from} to {to} would lose the value of {field:?}; apply a version \
+                 with `migrate.from = {from}` that declares the old field in `migrate.context` and \
+                 carries it over in `migrate.assign`, or allow data loss"
+            ),
             Reason::StateNotMapped { version, state } => {
                 write!(f, "version {version} has no state {state:?}; map it in `migrate.states`")
             }
@@ -611,7 +642,7 @@ impl std::fmt::Display for Reason {
             }
             Reason::Needed { versions: 0, messages } => write!(
                 f,
-                "cannot delete the machine: its messages are still on their way ({messages}); wait for them, or force the deletion"
+                "cannot delete the machine: its messages or abandoned children are still on their way ({messages}); wait for them, or force the deletion"
             ),
             Reason::Needed { .. } => f.write_str(
                 "cannot delete the machine: other machines invoke it or send it messages; apply versions that do not and let the older ones finish, or force the deletion",

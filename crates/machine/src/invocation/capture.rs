@@ -30,7 +30,6 @@ use crate::storage::{Storage, broken_invariant};
 pub(super) struct Capture {
     state: String,
     id: String,
-    actor: Option<String>,
     now_ms: u64,
     created_ms: u64,
     #[serde(with = "crate::storage::values")]
@@ -46,13 +45,13 @@ struct Usage {
 }
 
 impl Capture {
-    pub(super) fn scope<'a>(&'a self, meter: &'a Meter) -> Scope<'a> {
+    pub(super) fn scope<'a>(&'a self, actor: Option<&'a str>, meter: &'a Meter) -> Scope<'a> {
         Scope {
             context: &self.context,
             event: &[],
             state: &self.state,
             id: &self.id,
-            actor: self.actor.as_deref(),
+            actor,
             now_ms: self.now_ms,
             created_ms: self.created_ms,
             meter,
@@ -91,7 +90,6 @@ impl Apply<'_> {
         let record = to_slice(&Capture {
             state: scope.state.to_owned(),
             id: scope.id.to_owned(),
-            actor: scope.actor.map(str::to_owned),
             now_ms: scope.now_ms,
             created_ms: scope.created_ms,
             context: scope.context.into(),
@@ -111,20 +109,20 @@ impl Apply<'_> {
         work: impl FnOnce(&mut Self, &mut Run, &[Template<'_>]) -> T,
     ) -> T {
         let read = |&(number, declaration): &(u64, Declaration)| {
-            (
-                Arc::clone(self.resolve(run, declaration).0),
-                declaration.id,
-                self.read_capture(number),
-            )
+            let (definition, _) = self.resolve(run, declaration);
+            let stale_fields = run.stale_fields(definition, self.meter);
+            (Arc::clone(definition), declaration.id, self.read_capture(number), stale_fields)
         };
         let captures: Vec<_> = run.captures.iter().map(read).collect();
         let meter = self.meter;
+        let actor = run.actor.clone();
         let templates: Vec<_> = captures
             .iter()
-            .map(|(definition, id, capture)| Template {
+            .map(|(definition, id, capture, stale_fields)| Template {
                 definition,
                 declared: definition.invocation(*id),
-                scope: capture.scope(meter),
+                scope: capture.scope(actor.as_deref(), meter),
+                stale_fields,
             })
             .collect();
         work(self, run, &templates)

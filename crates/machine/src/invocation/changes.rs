@@ -61,7 +61,7 @@ impl RunChanges {
             &record.runs.active,
             new,
             leaf,
-            RevisionKind::Migration { old, old_leaf: record.state, exited, successors },
+            RevisionKind::Migration { old, exited, successors },
         )
     }
 

@@ -70,7 +70,6 @@ pub(crate) enum RevisionKind<'a> {
     /// `exited` is a state of the new version, which an eventless transition has left.
     Migration {
         old: &'a Definition,
-        old_leaf: StateId,
         successors: &'a Successors,
         exited: Option<StateId>,
     },

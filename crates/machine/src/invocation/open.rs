@@ -1,5 +1,6 @@
 //! Opens and closes runs as an instance moves.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::relations::EventCauseKind;
@@ -76,6 +77,9 @@ impl Apply<'_> {
             (self.on_step)(Choice::Run(run.key.number, RunChoice::Open));
             let scope =
                 instance.scope(revision.actor(self.entry), self.entry.timestamp_ms, self.meter);
+            if definition.invocation(id).reads_actor {
+                run.actor = scope.actor.map(str::to_owned);
+            }
             if self.meter.spent() < max_spent {
                 self.start_first_task(&mut run, &definition, &scope);
             }
@@ -129,6 +133,8 @@ impl Apply<'_> {
             declaration: Declaration { version: definition.version(), id },
             captures: Vec::new(),
             earlier: Vec::new(),
+            assigned: BTreeMap::new(),
+            actor: None,
             name: Arc::clone(&declared.name),
             state: path_of(&definition, declared),
             work,

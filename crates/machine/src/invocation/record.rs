@@ -7,6 +7,7 @@
 //!
 //! A parent is given by the event that created it.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -50,8 +51,14 @@ pub(crate) struct Run {
     /// The numbers of the captures from which items start, each with the declaration that fits it.
     /// A migration that changes an argument adds one.
     pub(super) captures: Vec<(u64, Declaration)>,
-    /// The earlier declarations whose items or outputs had other types, oldest first.
+    /// The earlier declarations whose items or outputs had other types, oldest first. The first one
+    /// has the `forEach` that has yielded the items.
     pub(super) earlier: Vec<EarlierDeclaration>,
+    /// For each context field that `migrate.assign` has changed, the version to which the latest such
+    /// migration has led.
+    pub(super) assigned: BTreeMap<String, u64>,
+    /// The `actor` for all its expressions. It is kept only if they read it when the run is opened.
+    pub(super) actor: Option<String>,
     #[serde(deserialize_with = "shared_text")]
     pub(super) name: Arc<str>,
     /// The path of the invoking state, or empty at the top level.

@@ -226,22 +226,32 @@ impl Apply<'_> {
     }
 
     /// A retry reads the parent as it is now, so that a corrected context or definition helps. Once the
-    /// parent has left the state, only the captures are left.
+    /// parent has left the state, that holds only for the arguments that a migration has corrected.
     fn with_templates<T>(
         &mut self,
         run: &mut Run,
         work: impl FnOnce(&mut Self, &mut Run, &[Template<'_>]) -> T,
     ) -> T {
         let Apply { entry, meter, .. } = *self;
-        if run.is_closed && !run.captures.is_empty() {
-            return self.with_captures(run, work);
-        }
         let address = run.parent().clone();
-        let parent = self.known_parent(&address);
-        let definition = &parent.definition;
-        let declared = definition.invocation(run.declaration.id);
-        let scope = parent.scope(entry.actor.as_deref(), entry.timestamp_ms, meter);
-        work(self, run, &[Template { definition, declared, scope }])
+        let actor = run.actor.clone();
+        let parent = self.db.load_at(&address, meter);
+        let present = parent.as_ref().and_then(|parent| {
+            let definition = &parent.definition;
+            let declared = if run.is_closed {
+                self.correction_of(run, definition)?
+            } else {
+                definition.invocation(run.declaration.id)
+            };
+            let scope = parent.scope(actor.as_deref(), entry.timestamp_ms, meter);
+            Some(Template { definition, declared, scope, stale_fields: &[] })
+        });
+        if !run.is_closed {
+            return work(self, run, present.as_slice());
+        }
+        self.with_captures(run, |apply, run, captured| {
+            work(apply, run, &[captured, present.as_slice()].concat())
+        })
     }
 
     /// Prepares a run whose `forEach` or whose transition has failed for another try. If this succeeds,

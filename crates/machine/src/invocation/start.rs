@@ -56,6 +56,7 @@ impl Apply<'_> {
             definition,
             declared: definition.invocation(run.declaration.id),
             scope: *scope,
+            stale_fields: &[],
         };
         if template.declared.work.task().is_some()
             && let Ok(supply) = self.count_items(run, template)
@@ -157,9 +158,11 @@ impl Apply<'_> {
             let (number, declaration) = run.captures[0];
             let (definition, declared) = self.resolve(&run, declaration);
             let capture = self.read_capture(number);
+            let actor = run.actor.take();
+            let scope = capture.scope(actor.as_deref(), self.meter);
             drop(self.count_items(
                 &mut run,
-                Template { definition, declared, scope: capture.scope(self.meter) },
+                Template { definition, declared, scope, stale_fields: &[] },
             ));
         }
         run.total.map_or(0, |total| total - run.ended()).into()

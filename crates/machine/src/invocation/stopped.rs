@@ -19,11 +19,8 @@ impl RevisionKind<'_> {
     pub(super) fn begins_to_await_stopped(self, definition: &Definition, leaf: StateId) -> bool {
         let was_waiting_in = |state| {
             let stays = self.stays_in(definition, state);
-            let RevisionKind::Migration { old, old_leaf, .. } = self else { return stays };
-            let earlier = old.state(definition.state_name(state));
-            stays
-                && earlier
-                    .is_some_and(|it| old.is_within(old_leaf, it) && declares_stopped(old, it))
+            let RevisionKind::Migration { successors, .. } = self else { return stays };
+            stays && successors.stopped_handlers.contains(&state)
         };
         definition
             .ancestors(leaf)
@@ -31,7 +28,7 @@ impl RevisionKind<'_> {
     }
 }
 
-fn declares_stopped(definition: &Definition, state: StateId) -> bool {
+pub(super) fn declares_stopped(definition: &Definition, state: StateId) -> bool {
     definition.event(STOPPED_EVENT).is_some_and(|it| definition.node(state).handler(it).is_some())
 }
 

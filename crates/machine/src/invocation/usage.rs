@@ -5,7 +5,7 @@ use quorate_definition::meter::Meter;
 
 use super::record::{Phase, Run, RunWork};
 use crate::instance::Apply;
-use crate::job::{Errand, ErrandKind, OpenWork};
+use crate::job::{Dependency, DependencyKind, OpenWork};
 use crate::storage::Storage;
 use crate::storage::key::{Key, kind};
 
@@ -17,10 +17,12 @@ impl Run {
 
     /// A cancelled task is not handed out again, so only children can meet a new version.
     fn count_in(&self, work: &mut OpenWork, version: Option<u64>, change: i64) {
-        if let (RunWork::Children { machine: peer, .. }, Some(version)) = (&self.work, version) {
+        if let (RunWork::Children { machine: peer, cancel_event, .. }, Some(version)) =
+            (&self.work, version)
+        {
             let machine = self.parent().machine.clone();
-            let kind = ErrandKind::ClosedRun;
-            work.count(Errand { peer: peer.clone(), machine, version, kind }, change);
+            let kind = DependencyKind::ClosedRun { abandons: cancel_event.is_none() };
+            work.count(Dependency { peer: peer.clone(), machine, version, kind }, change);
         }
     }
 }

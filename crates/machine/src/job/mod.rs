@@ -16,7 +16,7 @@ use quorate_definition::invocation::{InvocationId, OutcomeKind};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::message::{Message, Sender};
-pub(crate) use self::open_work::{Errand, ErrandKind, OpenWork};
+pub(crate) use self::open_work::{Dependency, DependencyKind, OpenWork};
 pub(crate) use self::queue::{JobWriter, Jobs};
 use crate::error::{Failure, Reason};
 use crate::events::{Address, EventId};

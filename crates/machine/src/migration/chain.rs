@@ -1,12 +1,13 @@
 //! Computes the state, context and timers that an instance has after a migration.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, Migration, StateId};
+use quorate_definition::{Definition, Migration, StateId, Transition, field};
 
+use super::lineage;
 use crate::catalog::Machine;
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
@@ -14,6 +15,9 @@ use crate::error::Reason;
 use crate::instance::{ActiveRun, Apply, Instance, MigratingInstance};
 use crate::invocation::{Renames, RunChanges, Successors};
 use crate::time_zone::TimeZones;
+
+/// A reply lists at most this many versions for a group, because it is cached.
+const MAX_LISTED_RULES: usize = 16;
 
 /// What a migration will make of one instance.
 pub(super) struct Plan {
@@ -29,15 +33,16 @@ pub(super) struct Chain<'a> {
     pub(super) machine: &'a Machine,
     /// The targets of `migrate.from`: for a version, the newest version that names it.
     shortcuts: BTreeMap<u64, u64>,
+    allow_data_loss: bool,
 }
 
 impl<'a> Chain<'a> {
-    pub(super) fn new(machine: &'a Machine) -> Chain<'a> {
+    pub(super) fn new(machine: &'a Machine, allow_data_loss: bool) -> Chain<'a> {
         let definitions = machine.versions().map(|version| &version.definition);
         let all = definitions.filter_map(|new| Some((new.migration()?.from, new.version())));
         let mut shortcuts = BTreeMap::new();
         shortcuts.extend(all.filter(|(from, to)| from < to));
-        Chain { machine, shortcuts }
+        Chain { machine, shortcuts, allow_data_loss }
     }
 
     /// Returns the definitions through which an instance migrates from `version` to the newest
@@ -50,6 +55,23 @@ impl<'a> Chain<'a> {
             version = next.version();
             Some(next)
         })
+    }
+
+    /// Returns the last versions whose rules change the instances of `version` on their way.
+    pub(super) fn rules_after(&self, version: u64, meter: &Meter) -> Vec<u64> {
+        let has_effect = |it: &Migration| {
+            !(it.assign.is_empty() && it.states.is_empty() && it.invocations.is_empty())
+        };
+        let mut old: &Definition = self.machine.definition(version);
+        let mut versions = Vec::new();
+        for new in self.after(version) {
+            meter.charge(LOOKUP_COST);
+            if migration_of(old, new).is_some_and(has_effect) {
+                versions.push(new.version());
+            }
+            old = new;
+        }
+        versions[versions.len().saturating_sub(MAX_LISTED_RULES)..].to_vec()
     }
 
     /// Computes what an instance would be after a migration to the newest version. This changes nothing.
@@ -70,6 +92,7 @@ impl<'a> Chain<'a> {
             now_ms,
             zones,
             meter: &own,
+            allow_data_loss: self.allow_data_loss,
         };
 
         let start = MigratingInstance {
@@ -83,17 +106,23 @@ impl<'a> Chain<'a> {
         };
         let mut old = &*instance.definition;
         let mut renames = Renames::default();
+        let mut assigned = BTreeSet::new();
         let migrated = self.after(record.version).try_fold(start, |migrating, new| {
             if own.is_exhausted() {
                 return Err(Reason::OverBudget);
             }
             renames.0.extend(migration_of(old, new));
-            fixed.step(std::mem::replace(&mut old, new), new, &migrating)
+            lineage::check(self.machine, old, new, &own)?;
+            let migrated = fixed.step(old, new, &migrating)?;
+            assigned.extend(changed_fields(old, &migrating.context, new, &migrated.context));
+            old = new;
+            Ok(migrated)
         });
         let plan = migrated.and_then(|migrated| {
             let new = self.machine.latest();
             let mapped_leaf = migrated.state;
-            let successors = apply.find_successors(instance, new, mapped_leaf, &renames)?;
+            let successors =
+                apply.find_successors(instance, new, mapped_leaf, &renames, assigned)?;
             let to = fixed.settle(instance, new, migrated, &successors)?;
             let runs = RunChanges::in_migration(instance, new, to.state, to.exited, &successors);
             Ok(Plan { to, mapped_leaf, successors, runs })
@@ -110,6 +139,7 @@ struct Circumstances<'a> {
     now_ms: u64,
     zones: &'a TimeZones,
     meter: &'a Meter,
+    allow_data_loss: bool,
 }
 
 impl Circumstances<'_> {
@@ -143,6 +173,11 @@ impl Circumstances<'_> {
         let rules = migration_of(old, new);
         let old_scope = scope(old, &self.eval_context(from.state, &from.context), &[]);
         let context = fields::migrated_context(old, new, rules, &old_scope)?;
+        if !self.allow_data_loss
+            && let Some(field) = old.lost_value(&from.context, new, rules, self.meter)
+        {
+            return Err(Reason::DataLoss { from: old.version(), to: new.version(), field });
+        }
         let before = timers::Migrating {
             definition: old,
             state: from.state,
@@ -209,17 +244,32 @@ impl Circumstances<'_> {
     }
 }
 
-/// Whether an instance rests in a finished state whose `onDone` has had its chance. Another done event
-/// would repeat the assignments and the messages of an `onDone` without a target.
+/// Returns the fields of `old` whose values the `migrate.assign` of `new` has changed.
+fn changed_fields(
+    old: &Definition,
+    before: &[Data],
+    new: &Definition,
+    after: &[Data],
+) -> impl Iterator<Item = String> {
+    let assignments = migration_of(old, new).into_iter().flat_map(|rules| rules.assign.iter());
+    assignments.filter_map(|(index, _)| {
+        let name = &new.context()[*index].name;
+        (before[field::position(old.context(), name)?] != after[*index]).then(|| name.clone())
+    })
+}
+
+/// Whether an instance rests in a finished state that may have taken an `onDone` without a target.
+/// Another done event would repeat its assignments and its messages.
 fn has_handled_done(Instance { record, definition, .. }: &Instance<'_>) -> bool {
+    let may_stay = |on_done: &[Transition]| on_done.iter().any(|it| it.target.is_none());
     let leaf = definition.node(record.state);
     if let Some(parent) = leaf.parent.filter(|_| leaf.is_final) {
-        return !definition.node(parent).on_done.is_empty();
+        return may_stay(&definition.node(parent).on_done);
     }
     let is_pending = |run: &ActiveRun| {
         !run.is_finished && definition.invocation(run.id).state == Some(record.state)
     };
-    !leaf.on_done.is_empty() && !record.runs.active.iter().any(is_pending)
+    may_stay(&leaf.on_done) && !record.runs.active.iter().any(is_pending)
 }
 
 /// The `migrate` rules of `new`, if they apply to the version `old`.

@@ -34,6 +34,8 @@ pub struct MigrateCommand {
     pub allow_restart: bool,
     /// Whether to accept the other hazards, which cancel work or make it an incident.
     pub allow_drop: bool,
+    /// Whether to accept [`Reason::DataLoss`].
+    pub allow_data_loss: bool,
     /// Whether only to find out what would happen.
     pub dry_run: bool,
     /// The [cursor](Migrated::next) of the previous step.
@@ -50,6 +52,7 @@ impl MigrateCommand {
             limit: None,
             allow_restart: false,
             allow_drop: false,
+            allow_data_loss: false,
             dry_run: false,
             after: None,
         }
@@ -96,6 +99,9 @@ pub struct Migrated {
 pub struct MigratedGroup {
     /// The old version.
     pub version: u64,
+    /// The versions whose `migrate` sections assign or rename something on the way, in order. Only
+    /// the last 16 are listed.
+    pub rules: Vec<u64>,
     /// The path of the old state.
     pub state: String,
     /// The path of the new state, or the id of the first refused instance with the reason.
@@ -123,7 +129,8 @@ impl Migrated {
         self.groups.iter().find_map(|group| group.outcome.as_ref().err())
     }
 
-    pub(super) fn add(&mut self, new: MigratedGroup) {
+    /// Asks for the `rules` only if this starts a group.
+    pub(super) fn add(&mut self, new: MigratedGroup, rules: impl FnOnce() -> Vec<u64>) {
         let to = new.outcome.as_ref().ok();
         let total = if to.is_some() { &mut self.moved } else { &mut self.failed };
         *total += new.instances;
@@ -131,7 +138,7 @@ impl Migrated {
             it.version == new.version && it.state == new.state && it.outcome.as_ref().ok() == to
         };
         let Some(group) = self.groups.iter_mut().find(is_alike) else {
-            return self.groups.push(new);
+            return self.groups.push(MigratedGroup { rules: rules(), ..new });
         };
         group.instances += new.instances;
         group.items += new.items;

@@ -38,7 +38,7 @@ impl<'a> Guard<'a> {
         let old = self.machine.definition(leaf.version);
         let new = self.machine.latest();
 
-        let mut hazards = runs.closing_hazards(old, new, *mapped_leaf, successors);
+        let mut hazards = runs.closing_hazards(old, new, *mapped_leaf, successors, apply.meter);
         if runs.opens_runs() {
             let past = self.past.entry(leaf).or_insert_with(|| {
                 apply.meter.charge(old.canonical_json().len() / JSON_BYTES_PER_UNIT);
@@ -93,6 +93,9 @@ fn deferred_hazard(
             if !new.knows_event(event) || (stays_deferred && !is_taken) {
                 return Ok(Some(Hazard::DeferredEvent { event: event.to_owned() }));
             }
+            if loses_permission(apply, instance, new, event, &meter)? {
+                return Ok(Some(Hazard::DeferredRoles { event: event.to_owned() }));
+            }
             let is_changed =
                 |key: &u16| old.keys_for(event).all(|it| old.payload(it) != new.payload(*key));
             for key in new.keys_for(event).filter(is_changed) {
@@ -117,4 +120,38 @@ fn deferred_hazard(
     let found = find();
     apply.meter.charge(meter.spent());
     found
+}
+
+/// Whether the roles of a deferred `event` rule out a transition of `new`, and permit fewer than before.
+fn loses_permission(
+    apply: &Apply<'_>,
+    instance: &Instance<'_>,
+    new: &Definition,
+    event: &str,
+    meter: &Meter,
+) -> Result<bool, Reason> {
+    let [before, after] = [&*instance.definition, new].map(|definition| {
+        let required: Vec<_> =
+            definition.transitions_anywhere(event).map(|it| &it.roles[..]).collect();
+        meter.charge(definition.state_count() + required.len());
+        required
+    });
+    if before == after || after.iter().all(|required| required.is_empty()) {
+        return Ok(false);
+    }
+    for message in instance.deferred_events(&apply.db.storage, event, meter) {
+        if meter.is_exhausted() {
+            return Err(Reason::OverBudget);
+        }
+        let Some(roles) = apply.db.current_roles(&message) else { continue };
+        let permits = |required: &&&[String]| {
+            meter.charge(1 + required.len());
+            required.is_empty() || required.iter().any(|role| roles.contains(role))
+        };
+        let permitted = after.iter().filter(permits).count();
+        if permitted < after.len() && permitted < before.iter().filter(permits).count() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

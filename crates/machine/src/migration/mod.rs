@@ -9,6 +9,7 @@
 mod chain;
 mod command;
 mod guard;
+mod lineage;
 
 use quorate_api::migration::ItemCounts;
 use quorate_definition::meter::ITEMS_PER_UNIT;
@@ -67,7 +68,7 @@ impl Apply<'_> {
         mut condition: Condition<'_>,
     ) -> Migrated {
         let Apply { entry, meter, .. } = *self;
-        let chain = Chain::new(machine);
+        let chain = Chain::new(machine, command.allow_data_loss);
         let mut guard = Guard::new(machine, command);
         let mut reply = Migrated {
             version: machine.latest().version(),
@@ -114,7 +115,8 @@ impl Apply<'_> {
                     reply.next = Some(again.to_string());
                     return reply;
                 }
-                reply.add(self.migrate_instance(&chain, &mut guard, instance));
+                let group = self.migrate_instance(&chain, &mut guard, instance);
+                reply.add(group, || chain.rules_after(cohort.version, meter));
             }
         }
         reply
@@ -157,13 +159,13 @@ impl Apply<'_> {
         let mut items = ItemCounts::default();
         let outcome = match plan {
             Ok(Plan { to, successors, runs, .. }) => {
-                items = self.count_old_items(&instance, chain.machine.latest(), &runs);
+                items = self.count_old_items(&instance, chain.machine.latest(), &runs, &successors);
                 self.write_migration(&mut instance, to, &successors);
                 items.started = self.count_new_items(&instance, &runs);
                 Ok(instance.state_name().to_owned())
             }
             Err(reason) => Err((instance.id.to_owned(), reason.without_context())),
         };
-        MigratedGroup { version, state, outcome, instances: 1, items }
+        MigratedGroup { version, rules: Vec::new(), state, outcome, instances: 1, items }
     }
 }

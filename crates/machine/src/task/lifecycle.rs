@@ -52,7 +52,7 @@ impl Arguments {
     ) -> Arguments {
         let choose = |argument| {
             let template = Template::choose(templates, argument);
-            let kept = earlier.filter(|it| it.formulas.agree_on(&template.formulas(), argument));
+            let kept = earlier.filter(|it| template.formulas().keeps(&it.formulas, argument));
             (kept, template.declared.work.task().expect("the items are tasks"), &template.scope)
         };
         let key = match choose(Argument::Key) {
@@ -123,7 +123,8 @@ impl TaskWriter<'_> {
     }
 
     /// Gives a task that no worker holds the `arguments` of a declaration, and returns it. `None` keeps
-    /// those that it has. Without valid arguments, it waits for an operator.
+    /// those that it has. If the new ones are invalid, it keeps the old ones and their declaration, and
+    /// waits for an operator.
     pub(crate) fn redeclare(
         &mut self,
         old: &Task,
@@ -131,7 +132,10 @@ impl TaskWriter<'_> {
         arguments: Option<Arguments>,
     ) -> Task {
         let mut new = Task { declaration, ..old.clone() };
-        if let Some(Arguments { key, priority, input }) = arguments {
+        if let Some(Arguments { input: Err(failure), .. }) = &arguments {
+            new.declaration = old.declaration;
+            self.mark_failed(&mut new, failure);
+        } else if let Some(Arguments { key, priority, input: Ok(input) }) = arguments {
             if key != old.key
                 && let Phase::Ready { sequence, .. } = &mut new.phase
             {
@@ -140,10 +144,7 @@ impl TaskWriter<'_> {
             }
             new.key = key;
             new.priority = priority;
-            self.write_part(&mut new, Part::Input, input.as_deref().unwrap_or_default().as_bytes());
-            if let Err(failure) = input {
-                self.mark_failed(&mut new, &failure);
-            }
+            self.write_part(&mut new, Part::Input, input.as_bytes());
         }
         self.write_task(Some(old), Some(&new));
         new

@@ -333,6 +333,18 @@ impl Tasks {
         id.copied().ok_or_else(|| Reason::TaskNotFound { task: task.to_owned() })
     }
 
+    /// Whether tasks would escape an operator's pause or limits if `old` were renamed to `new`, whose
+    /// queue need not exist yet.
+    pub(crate) fn would_bypass(&self, machine: &str, old: &str, new: &str) -> bool {
+        let [old, new] =
+            [old, new].map(|task| self.find(machine, task).ok().map(|id| self.queue(id)));
+        if new.map_or_else(|| self.is_machine_paused(machine), |it| it.is_paused) {
+            return false;
+        }
+        let is_limited = |queue: &Queue| queue.overrides != FlowLimits::default();
+        old.is_some_and(|old| old.is_paused || (is_limited(old) && !new.is_some_and(is_limited)))
+    }
+
     /// Finds the queues of a poll. A worker may be newer than the definition, so this fails only if
     /// none of the names is known.
     pub(crate) fn find_any(

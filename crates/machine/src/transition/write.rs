@@ -87,12 +87,7 @@ impl Apply<'_> {
         successors: &Successors,
     ) {
         let old = Arc::clone(&instance.definition);
-        let revision_kind = RevisionKind::Migration {
-            old: &old,
-            old_leaf: instance.record.state,
-            exited: to.exited,
-            successors,
-        };
+        let revision_kind = RevisionKind::Migration { old: &old, exited: to.exited, successors };
         let messages = std::mem::take(&mut to.messages);
         self.change_version(instance, to);
 

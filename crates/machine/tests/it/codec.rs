@@ -524,6 +524,7 @@ fn replies() -> Vec<Reply> {
         defined(DefineOutcome::Incompatible),
         defined(DefineOutcome::TooExpensive),
         rejected(Reason::Needed { versions: 1, messages: 2 }, None),
+        rejected(Reason::RulesMissing { version: 3, from: 2, name: "n".into() }, None),
         Reply::Transacted(Transacted {
             replies: vec![replies[12].clone()],
             failed: Some(0),
@@ -545,6 +546,7 @@ fn replies() -> Vec<Reply> {
             failed: 1,
             groups: [Ok(text("B")), Err((text("7"), failure.reason))]
                 .map(|outcome| MigratedGroup {
+                    rules: vec![2],
                     version: 1,
                     state: text("A"),
                     outcome,

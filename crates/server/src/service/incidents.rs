@@ -87,7 +87,6 @@ impl Service {
         })?;
         let command = Command::Repair(Box::new(command));
         let options = context.write_options()?;
-        let actor = options.actor.clone();
         let step = match self.execute(options, command).await?.map(|it| it.reply) {
             Ok(Reply::Repaired(step)) => step,
             Ok(_) => return Err(ApiError::unexpected_reply()),
@@ -97,7 +96,7 @@ impl Service {
         let mut response = Repaired::from(step);
         // An operator is also a reader, and so may see the inputs of tasks.
         if dry_run && !ids.is_empty() {
-            let read = self.scan(context, move |view, _| view.input_changes(&machine, &ids, actor));
+            let read = self.scan(context, move |view, _| view.input_changes(&machine, &ids));
             response.input_changes = read.await?.value;
         }
         Ok(TaskResponse::Ok(response))

@@ -67,6 +67,7 @@ impl Draft<'_> {
             limit: self.maybe(150, |it| it.one_of(&[0, 1, 1, 2, u64::MAX])),
             allow_restart: self.rng.chance(per_mille),
             allow_drop: self.rng.chance(per_mille) && self.setup.team != Some(Team::Careful),
+            allow_data_loss: self.rng.chance(700),
             dry_run: self.rng.chance(100),
             after: None,
         })

@@ -29,6 +29,7 @@ pub(crate) fn value_of(expression: &str, context: &Map<String, Value>) -> Option
     match converted.unwrap_or(expression) {
         "item" | "index" | "outcome.output.n" => None,
         "ctx.n" => n(),
+        "has(ctx.legacy) ? ctx.legacy : 1" => context.get("legacy").map_or(Some(1), Value::as_i64),
         "(ctx.n + 1) % 5" => Some((n()? + 1) % 5),
         "size(ctx.list)" => list()?.len().try_into().ok(),
         "4 / ctx.n" => 4_i64.checked_div(n()?),

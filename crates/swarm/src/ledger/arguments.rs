@@ -13,7 +13,7 @@ use super::feed::Record;
 use super::{Case, Check, Ledger};
 use crate::definitions::value_of;
 
-const REEVALUATED: &str = "an argument is evaluated again exactly if its expression has changed";
+const REEVALUATED: &str = "an argument is evaluated again exactly if it has changed";
 const SAME_INPUT: &str = "an attempted task keeps its input, unless a retry has shown the new one";
 
 pub(super) type Input = Map<String, Value>;
@@ -62,15 +62,22 @@ struct Expected {
 }
 
 impl Arguments {
-    /// Follows the revision that opens or migrates a run. Returns whether an expression has changed.
-    pub(super) fn update(&mut self, declared: &Invocation, record: &Record) -> bool {
+    /// Follows the revision that opens or migrates a run. Returns whether an argument has changed.
+    /// `assigns_n` says whether `migrate.assign` has changed that field.
+    pub(super) fn update(
+        &mut self,
+        declared: &Invocation,
+        record: &Record,
+        assigns_n: bool,
+    ) -> bool {
         let mut has_changed = false;
         for argument in [Argument::Input, Argument::Key, Argument::Priority] {
             let expected = self.0.entry(argument).or_default();
             let expression = argument.expression(declared).map(str::to_owned);
             let is_new = expected.history.insert(expression.clone());
-            if expected.expression != expression {
-                let text = expression.as_deref().filter(|_| is_new);
+            let is_stale = assigns_n && expression.as_ref().is_some_and(|it| it.contains("ctx.n"));
+            if expected.expression != expression || is_stale {
+                let text = expression.as_deref().filter(|_| is_new || is_stale);
                 expected.value = text.and_then(|text| value_of(text, record.context.as_ref()?));
                 expected.expression = expression;
                 has_changed = true;
@@ -165,9 +172,7 @@ impl Ledger {
         } else {
             reply.new_input_ids
         };
-        let changes = registry
-            .input_changes(&repair.machine, &ids, entry.actor.clone())
-            .expect("the store is intact");
+        let changes = registry.input_changes(&repair.machine, &ids).expect("the store is intact");
         self.previews.extend(tasks.into_iter().map(|(incident, task)| Preview {
             task: task.id,
             revision: self.instances.get(&self.runs[task.run].parent).map(|it| it.revision),

@@ -30,6 +30,7 @@ pub(crate) enum Case {
     InputChangedByRetry,
     RefusedState,
     RefusedContext,
+    RefusedDataLoss,
     RefusedCancel,
     RefusedMissing,
     RefusedOtherWork,
@@ -50,6 +51,7 @@ impl Case {
         match reason {
             Reason::StateNotMapped { .. } => Some(Case::RefusedState),
             Reason::InvalidField { .. } => Some(Case::RefusedContext),
+            Reason::DataLoss { .. } => Some(Case::RefusedDataLoss),
             Reason::Hazard(hazard) => Case::of_hazard(hazard),
             _ => None,
         }
@@ -60,16 +62,20 @@ impl Case {
             Hazard::Restart { cause, .. } => match cause {
                 Mismatch::Missing => Case::RefusedMissing,
                 Mismatch::Work => Case::RefusedOtherWork,
-                Mismatch::ForEach => Case::RefusedForEach,
+                Mismatch::ForEach | Mismatch::Items => Case::RefusedForEach,
                 Mismatch::FailFast => Case::RefusedFailFast,
                 Mismatch::Field(_) => Case::RefusedStoredField,
-                Mismatch::AlreadyRun => Case::RefusedAlreadyRun,
+                Mismatch::AlreadyRun | Mismatch::Moved => Case::RefusedAlreadyRun,
                 // Generated runs are too small and too short for these limits.
                 Mismatch::TooManyItems | Mismatch::TooManyChanges => return None,
+                // No edit aims at these.
+                Mismatch::OnError | Mismatch::NewTarget => return None,
             },
-            Hazard::Cancel { .. } => Case::RefusedCancel,
+            Hazard::Cancel { .. } | Hazard::Forget { .. } => Case::RefusedCancel,
             Hazard::Outcomes { .. } => Case::RefusedOutcomes,
-            Hazard::DeferredEvent { .. } => Case::RefusedDeferredEvent,
+            Hazard::DeferredEvent { .. } | Hazard::DeferredRoles { .. } => {
+                Case::RefusedDeferredEvent
+            }
             Hazard::DeferredPayload { .. } => Case::RefusedDeferredPayload,
             Hazard::Messages { .. } => Case::RefusedMessages,
         })

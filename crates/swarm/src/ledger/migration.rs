@@ -2,7 +2,6 @@
 //!
 //! The ledger does not work out which instances should be refused. It judges those that have moved.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_api::migration::ItemCounts;
@@ -13,6 +12,7 @@ use super::feed::Change;
 use super::items::outcome_of;
 use super::runs::{Run, cancel_event_of, path_of};
 use super::{Address, Case, Check, Ledger, RunId, describe};
+use crate::definitions::value_of;
 use crate::dry_run::EXACT;
 
 const KEEPS_WORK: &str = "a migration repeats or drops no work unless told to";
@@ -43,8 +43,8 @@ impl Migration {
     }
 }
 
-/// The `migrate.invocations` on the way from one version to another.
-struct Renames(Vec<BTreeMap<String, String>>);
+/// The `migrate` sections on the way from one version to another.
+struct Renames(Vec<quorate_definition::Migration>);
 
 impl Renames {
     fn between(view: &View, old: &Definition, new: &Definition) -> Renames {
@@ -57,7 +57,7 @@ impl Renames {
             let next = later.iter().rev().find_map(|it| {
                 Some((it.version(), it.migration().filter(|rules| rules.from == version)?))
             });
-            steps.extend(next.map(|(_, rules)| rules.invocations.clone()));
+            steps.extend(next.map(|(_, rules)| rules.clone()));
             version = next.map_or(version + 1, |(to, _)| to);
         }
         Renames(steps)
@@ -66,7 +66,7 @@ impl Renames {
     /// Returns `None` if the name has been given to another invocation.
     fn apply(&self, name: &str) -> Option<Arc<str>> {
         let mut name = name;
-        for step in &self.0 {
+        for step in self.0.iter().map(|rules| &rules.invocations) {
             match step.get(name) {
                 Some(new) => name = new,
                 None if step.values().any(|new| new == name) => return None,
@@ -74,6 +74,12 @@ impl Renames {
             }
         }
         Some(name.into())
+    }
+
+    /// Whether an assignment changes the field `n` from this value. No version has the fields that it reads.
+    fn changes_n(&self, n: Option<i64>) -> bool {
+        let mut assignments = self.0.iter().flat_map(|rules| rules.assign.iter());
+        assignments.any(|(_, it)| value_of(it.text(), &serde_json::Map::new()) != n)
     }
 
     /// Whether the items of `old` would mean the same to `new`.
@@ -108,6 +114,7 @@ impl Ledger {
         let account = self.account(address);
         let new = Arc::clone(&account.definition);
         let renames = Renames::between(view, &change.old_definition, &new);
+        let has_moved_on = !change.entered.is_empty() || new.is_final(account.leaf);
         let before = account.active.clone();
         let candidates = new.active_invocations(account.leaf);
         let past: Vec<_> = std::mem::take(&mut account.invoked)
@@ -134,7 +141,7 @@ impl Ledger {
                         && self.has_restarted(view, &self.runs[id], declared))
             });
             if let Some(successor) = successor {
-                self.continue_run(id, &new, *successor, change);
+                self.continue_run(id, &new, *successor, change, renames.changes_n(change.old_n));
             }
         }
         let first_new = self.runs.len();
@@ -146,7 +153,8 @@ impl Ledger {
         for run in closed() {
             let is_allowed =
                 migration.allow_drop || (migration.allow_restart && !opened.is_empty());
-            ensure!(run.is_told || is_allowed, KEEPS_WORK, "a run is dropped: {run:?}");
+            let may_forget = run.is_told && (has_moved_on || migration.allow_restart);
+            ensure!(may_forget || is_allowed, KEEPS_WORK, "a run is dropped: {run:?}");
             migration.items.cancelled += migration.open_items(run);
         }
         for run in opened {
@@ -171,8 +179,14 @@ impl Ledger {
         let instance = describe(view, &run.parent);
         let state = path_of(&account.definition, declared);
         let newest = self.runs_by_number.keys().last().copied();
-        // The flag allows only necessary restarts. These have stored items or outputs in their way.
+        // The flag allows only necessary restarts. These have stored items or outputs in their way,
+        // or have a new transition for an end that has begun.
+        let targets = |it: &Invocation| {
+            [&it.on_done, &it.on_error].map(|all| all.iter().any(|it| it.target.is_some()))
+        };
         let may_restart = (declared.for_each.is_some() && !run.is_told)
+            || (run.is_told && targets(declared) != targets(run.declared()))
+            || (run.is_stopping && declared.on_error.iter().all(|it| it.guard.is_some()))
             || account.definition.version() > MAX_CHANGES;
         may_restart
             && run.number.is_some()
@@ -188,6 +202,7 @@ impl Ledger {
         new: &Arc<Definition>,
         successor: InvocationId,
         change: &Change<'_>,
+        assigns_n: bool,
     ) {
         let run = &mut self.runs[id];
         let declared = new.invocation(successor);
@@ -204,7 +219,7 @@ impl Ledger {
         run.is_migrated = true;
         let open = self.migration.open_items(run);
         self.migration.items.kept += open;
-        if run.arguments.update(declared, change.record) {
+        if run.arguments.update(declared, change.record, assigns_n) {
             self.migration.items.changed += open;
         }
         if open == 0 || self.migration.allow_restart || self.migration.allow_drop {

@@ -102,6 +102,8 @@ struct Account {
     created: LogPosition,
     definition: Arc<Definition>,
     leaf: StateId,
+    /// The context field `n`, which is the one that migrations assign to.
+    n: Option<i64>,
     revision: u64,
     journal: journal::Cursor,
     /// Whether its last transition may have been imported, and has then sent nothing.

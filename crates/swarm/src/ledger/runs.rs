@@ -139,7 +139,7 @@ impl Ledger {
             account.active.push(self.runs.len());
             account.latest.insert(declared.name.clone(), self.runs.len());
             let mut arguments = Arguments::default();
-            arguments.update(declared, change.record);
+            arguments.update(declared, change.record, false);
             self.runs.push(Run {
                 parent: address.clone(),
                 definition: Arc::clone(&definition),

@@ -752,6 +752,7 @@ class AsyncOperations(AsyncGenerated):
         limit: int | None = None,
         allow_restart: bool = False,
         allow_drop: bool = False,
+        allow_data_loss: bool = False,
         dry_run: bool = False,
     ) -> types.MigrationStep:
         """Migrates instances to the latest version.
@@ -766,6 +767,7 @@ class AsyncOperations(AsyncGenerated):
             allow_restart: Whether an invocation that cannot continue may start again, which
                 repeats its work.
             allow_drop: Whether work that does not fit may be cancelled, or become an incident.
+            allow_data_loss: Whether values of the context may be dropped or reset.
             dry_run: Whether only to find out what would happen.
 
         Returns:
@@ -777,7 +779,9 @@ class AsyncOperations(AsyncGenerated):
         """
         route = _machine(machine, "migration")
         body = present(version=version, where=where, limit=limit, dry_run=dry_run)
-        body.update(allow_restart=allow_restart, allow_drop=allow_drop)
+        body.update(
+            allow_restart=allow_restart, allow_drop=allow_drop, allow_data_loss=allow_data_loss
+        )
         total: types.MigrationStep = await self._write("POST", route, body)
         while (cursor := total.pop("cursor", None)) and total["moved"] != limit:
             body.update(cursor=cursor, version=total["version"])

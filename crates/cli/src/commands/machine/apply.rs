@@ -7,7 +7,7 @@ use quorate_api::deployment::{
 };
 use quorate_api::status_codes::Exit;
 
-use super::{migration_warnings, short};
+use super::short;
 use crate::commands::machine::file::DefinitionFile;
 use crate::context::Context;
 use crate::error::CliError;
@@ -67,11 +67,10 @@ pub(crate) async fn run(context: &mut Context, args: ApplyArgs) -> Result<Exit, 
         warn(&finding.message);
         stderr::hint(&finding.hint);
     }
-    if !dry_run {
-        warn_about_migrations(context, &deployment).await;
-    } else if !force && !deployment.breaks.is_empty() {
+    if dry_run && !force && !deployment.breaks.is_empty() {
         return Err(refusal(&deployment.breaks, "would be"));
-    } else if strict && has_warnings(&deployment) {
+    }
+    if strict && has_warnings(&deployment) {
         return Err(CliError::new(Exit::Rejected, "the plan has warnings"));
     }
     Ok(Exit::Ok)
@@ -83,22 +82,14 @@ fn has_warnings(Deployment { machines, breaks, warnings, .. }: &Deployment) -> b
 
 /// Prints the breaks, and returns the error that sums them up.
 fn refusal(breaks: &[DeploymentFinding], verb: &str) -> CliError {
-    breaks.iter().for_each(|finding| stderr::error(&finding.message, Some(&finding.hint)));
+    for (index, finding) in breaks.iter().enumerate() {
+        // One change often causes several breaks, which have the same way forward.
+        let is_last = breaks.get(index + 1).is_none_or(|next| next.hint != finding.hint);
+        stderr::error(&finding.message, is_last.then_some(&finding.hint));
+    }
     let message = format!("the definitions do not fit the versions in use; nothing {verb} applied");
     CliError::new(Exit::Rejected, message)
         .hint("--force applies them anyway, and what then does not fit becomes an incident")
-}
-
-async fn warn_about_migrations(context: &Context, deployment: &Deployment) {
-    for applied in deployment.machines.iter().filter(|it| it.result == DeploymentResult::Changed) {
-        let versions = applied.in_use.iter().filter(|it| it.instances > 0).map(|it| it.version);
-        let checked =
-            migration_warnings::warn_about(&context.client, &applied.machine, versions).await;
-        // The definition has been applied, so the command must not fail.
-        if let Err(error) = checked {
-            warn(&format!("cannot check what a migration would lose: {}", error.message));
-        }
-    }
 }
 
 fn print(output: &mut Output, deployment: &Deployment) -> Result<(), CliError> {

@@ -1,5 +1,6 @@
 //! `quorate migrate`: moves instances to the latest version of their machine, after a dry run.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quorate_api::migration::{ItemCounts, MigrationOverride, MigrationRow, MigrationStep};
@@ -9,7 +10,6 @@ use quorate_client::Client;
 use quorate_client::request::Migration;
 use serde_json::json;
 
-use super::migration_warnings;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output::stderr::{note, warn};
@@ -36,6 +36,9 @@ pub(crate) struct MigrateArgs {
     /// Let work that does not fit the new version be cancelled, or become an incident
     #[arg(long)]
     allow_drop: bool,
+    /// Let values of the context be dropped or reset if the new version has no place for them
+    #[arg(long)]
+    allow_data_loss: bool,
     /// Leave refused instances on their version, and migrate the others
     #[arg(long)]
     skip_refused: bool,
@@ -56,6 +59,9 @@ impl MigrateArgs {
         if self.allow_drop {
             request = request.allow_drop();
         }
+        if self.allow_data_loss {
+            request = request.allow_data_loss();
+        }
         request
     }
 }
@@ -69,8 +75,6 @@ enum Pass {
 
 pub(crate) async fn run(context: &mut Context, args: MigrateArgs) -> Result<Exit, CliError> {
     let plan = sum_steps(args.request(&context.client).dry_run(), Pass::DryRun).await?;
-    let versions = plan.rows.iter().map(|row| row.version);
-    migration_warnings::warn_about(&context.client, &args.machine, versions).await?;
     let is_refused = plan.failed > 0 && !args.skip_refused;
     if args.dry_run || is_refused {
         show(&mut context.output, &args, &plan, Pass::DryRun)?;
@@ -145,6 +149,7 @@ fn show(
         let head =
             ["VERSION", "STATE", "INSTANCES", &target, "KEPT", "CHANGED", "CANCELLED", "STARTED"];
         output.table(&head, rows.iter().map(cells).collect())?;
+        show_rules(output, rows)?;
         let instances = pluralize(*moved, "instance", "instances");
         if pass == Pass::Real {
             output.line(&format!("\nMigrated {instances} to version {version}."))?;
@@ -154,6 +159,22 @@ fn show(
     }
     warn_about_refusals(machine, sum);
     Ok(())
+}
+
+/// The latest file does not show the rules of the versions in between, which apply too.
+fn show_rules(output: &mut Output, rows: &[MigrationRow]) -> Result<(), CliError> {
+    let with_rules = rows.iter().filter(|row| !row.rules.is_empty());
+    let by_version: BTreeMap<_, _> = with_rules.map(|row| (row.version, &row.rules)).collect();
+    if !by_version.is_empty() {
+        output.line("")?;
+    }
+    by_version.into_iter().try_for_each(|(version, rules)| {
+        let rules: Vec<_> = rules.iter().map(u64::to_string).collect();
+        let rules = rules.join(", then ");
+        output.line(&format!(
+            "Version {version} passes through the `migrate` rules of version {rules}."
+        ))
+    })
 }
 
 fn cells(row: &MigrationRow) -> Vec<String> {
@@ -189,6 +210,10 @@ fn ways_forward(plan: &MigrationStep) -> String {
             "--allow-restart accepts that work is repeated",
         ),
         (needs(Some(MigrationOverride::AllowDrop)), "--allow-drop accepts that work is dropped"),
+        (
+            needs(Some(MigrationOverride::AllowDataLoss)),
+            "--allow-data-loss accepts that values are lost",
+        ),
     ];
     let ways: Vec<_> = ways.into_iter().filter_map(|(helps, way)| helps.then_some(way)).collect();
     ways.join("; ")

@@ -8,7 +8,6 @@ pub(crate) mod diagram;
 pub(crate) mod file;
 pub(crate) mod init;
 pub(crate) mod migrate;
-pub(crate) mod migration_warnings;
 mod simulate;
 pub(crate) mod statistics;
 

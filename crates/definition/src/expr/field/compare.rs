@@ -3,6 +3,8 @@
 //! This mirrors `conform`, which checks a single value. Only the limits on the total size and depth
 //! of a value are not considered.
 
+use std::collections::BTreeSet;
+
 use crate::expr::field::{Field, FieldErrorKind, MAX_ITEMS, position};
 use crate::expr::{Data, Type};
 use crate::foundation::hash::Hash;
@@ -56,6 +58,8 @@ pub(crate) struct Comparison<'a> {
     pub(crate) meter: &'a Meter,
     path: FieldPath,
     pub(crate) mismatches: Vec<(FieldPath, Mismatch)>,
+    /// If this is set, it collects the fields that are both given and declared.
+    pub(crate) matches: Option<BTreeSet<FieldPath>>,
 }
 
 impl Field {
@@ -76,7 +80,7 @@ impl Field {
 
 impl<'a> Comparison<'a> {
     pub(crate) fn new(flow: Flow, meter: &'a Meter) -> Comparison<'a> {
-        Comparison { flow, meter, path: Vec::new(), mismatches: Vec::new() }
+        Comparison { flow, meter, path: Vec::new(), mismatches: Vec::new(), matches: None }
     }
 
     pub(crate) fn report(&mut self, mismatch: Mismatch) {
@@ -114,6 +118,10 @@ impl<'a> Comparison<'a> {
             self.within(name, |this| match position(declared, name) {
                 Some(index) => {
                     is_given[index] = true;
+                    if let Some(matches) = &mut this.matches {
+                        this.meter.charge(FIELD_COST * this.path.len());
+                        matches.insert(this.path.clone());
+                    }
                     compare(this, value, &declared[index]);
                 }
                 None => this.report(Mismatch::Unknown),

@@ -1,9 +1,13 @@
 //! Whether an invocation can read the items and the outputs that an older version has stored.
 
-use crate::expr::Type;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use crate::expr::field::{self, Field};
+use crate::expr::lexer::have_same_tokens;
 use crate::expr::reads::Reads;
-use crate::foundation::meter::{FIELD_COST, Meter};
+use crate::expr::{Expression, Type};
+use crate::foundation::meter::{FIELD_COST, JSON_BYTES_PER_UNIT, Meter};
 use crate::model::invocation::{Invocation, Work};
 
 impl Work {
@@ -17,6 +21,31 @@ impl Invocation {
     /// Whether both declare the same types for their items and for their outputs.
     pub fn has_types_of(&self, other: &Invocation) -> bool {
         self.item_field() == other.item_field() && self.output == other.output
+    }
+
+    /// The expression of `forEach`, if it has one.
+    pub(crate) fn list(&self) -> Option<&Arc<Expression>> {
+        self.for_each.as_ref()?.expression()
+    }
+
+    /// Whether both have the same expression for `forEach`, or neither has one.
+    pub fn has_list_of(&self, other: &Invocation, meter: &Meter) -> bool {
+        is_same(self.list(), other.list(), meter)
+    }
+
+    /// Whether an argument reads `item` or `index` with an expression that `earlier` does not have for it.
+    pub fn reads_items_unlike(&self, earlier: &Invocation, meter: &Meter) -> bool {
+        let earlier: BTreeMap<_, _> = earlier.arguments().collect();
+        meter.charge(earlier.len());
+        self.arguments().any(|(argument, it)| {
+            !is_same(Some(it), earlier.get(&argument).copied(), meter) && it.reads_event()
+        })
+    }
+
+    /// Whether an argument reads `item` or `index`, and `forEach` reads a context field whose index passes
+    /// `test`.
+    pub fn reads_items_from(&self, test: impl Fn(usize) -> bool) -> bool {
+        !self.variable_reads.is_empty() && self.list().is_some_and(|it| it.reads_field(test))
     }
 
     /// Returns the path of a part of `item` that this invocation reads, and that the items of
@@ -46,6 +75,12 @@ impl Invocation {
     fn collected(&self, member: &str) -> Option<&Reads> {
         self.done_reads.member("outcomes")?.items().member(member)
     }
+}
+
+fn is_same(one: Option<&Arc<Expression>>, other: Option<&Arc<Expression>>, meter: &Meter) -> bool {
+    let [one, other] = [one, other].map(|it| it.map_or("", |it| it.text()));
+    meter.charge(FIELD_COST + (one.len() + other.len()) / JSON_BYTES_PER_UNIT);
+    have_same_tokens(one, other)
 }
 
 fn unreadable<const N: usize>(

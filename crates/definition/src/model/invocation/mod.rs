@@ -86,6 +86,8 @@ pub struct Invocation {
     pub on_done: Vec<Transition>,
     /// The transitions for [`Invocation::error_event`].
     pub on_error: Vec<Transition>,
+    /// Whether `forEach` or an [argument](Argument) reads `actor`.
+    pub reads_actor: bool,
     /// What is expected of each item: an object called `output`.
     pub(crate) output: Field,
     /// The fields of `event` in `onDone`.

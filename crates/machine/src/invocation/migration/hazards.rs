@@ -1,6 +1,7 @@
 //! Finds the items that a migration would repeat or drop.
 
 use quorate_definition::invocation::Invocation;
+use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, StateId};
 
 use super::{Successors, keeps_outcomes};
@@ -17,19 +18,38 @@ impl RunChanges {
         new: &Definition,
         leaf: StateId,
         successors: &Successors,
+        meter: &Meter,
     ) -> Vec<Hazard> {
         // A new invocation may do the same work under another name, which nothing here could tell.
         let is_replaced = new.active_invocations(leaf).iter().any(|id| self.opened.contains(id));
         let hazard = |run: &ActiveRun| {
             let invocation = old.invocation(run.id).name.to_string();
             match &successors.runs[&run.number] {
+                // Declaring a rename would not help.
+                Err(Mismatch::Missing)
+                    if is_replaced && !self.opens_work_of(old.invocation(run.id), new) =>
+                {
+                    Some(Hazard::Restart { invocation, cause: Mismatch::Work })
+                }
                 Err(cause) if is_replaced => {
                     Some(Hazard::Restart { invocation, cause: cause.clone() })
+                }
+                Err(_) if run.is_finished && !new.is_final(leaf) => {
+                    meter.charge(new.invocations().len() + successors.runs.len());
+                    Some(if successors.has_moved(old.invocation(run.id), new) {
+                        Hazard::Restart { invocation, cause: Mismatch::Moved }
+                    } else {
+                        Hazard::Forget { invocation }
+                    })
                 }
                 Ok(_) | Err(_) => (!run.is_finished).then_some(Hazard::Cancel { invocation }),
             }
         };
         self.closed.iter().filter_map(hazard).collect()
+    }
+
+    fn opens_work_of(&self, earlier: &Invocation, new: &Definition) -> bool {
+        self.opened.iter().any(|id| new.invocation(*id).work.is_same(&earlier.work))
     }
 
     pub(crate) fn opens_runs(&self) -> bool {

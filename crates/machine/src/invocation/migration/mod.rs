@@ -9,8 +9,9 @@ mod successors;
 use std::sync::Arc;
 
 use quorate_api::migration::ItemCounts;
-use quorate_definition::Definition;
 use quorate_definition::invocation::{Formulas, OutcomeKind, Template};
+use quorate_definition::meter::Meter;
+use quorate_definition::{Definition, field};
 
 pub(crate) use self::successors::{Renames, Successors};
 use super::changes::{RunChanges, path_of};
@@ -25,6 +26,20 @@ fn keeps_outcomes(definition: &Definition, name: &str) -> bool {
     definition.invocations().iter().any(|it| *it.name == *name && keeps_latest(definition, it))
 }
 
+impl Run {
+    fn note_assigned(&mut self, new: &Definition, successors: &Successors) {
+        self.assigned.extend(successors.assigned.iter().map(|name| (name.clone(), new.version())));
+        self.assigned.retain(|name, _| field::position(new.context(), name).is_some());
+    }
+
+    /// Returns the [stale fields](Template::stale_fields) of one of the versions that the run has had.
+    pub(super) fn stale_fields(&self, definition: &Definition, meter: &Meter) -> Vec<usize> {
+        meter.charge(self.assigned.len());
+        let later = self.assigned.iter().filter(|(_, version)| **version > definition.version());
+        later.filter_map(|(name, _)| field::position(definition.context(), name)).collect()
+    }
+}
+
 impl Apply<'_> {
     /// Counts the items that `changes` keep or cancel. Call this before the instance migrates to `new`.
     pub(crate) fn count_old_items(
@@ -32,10 +47,12 @@ impl Apply<'_> {
         instance: &Instance<'_>,
         new: &Definition,
         changes: &RunChanges,
+        successors: &Successors,
     ) -> ItemCounts {
         let mut counts = ItemCounts::default();
         for ActiveRun { id, number, .. } in &changes.kept {
-            let run = self.known_run(instance.run_key(*number));
+            let mut run = self.known_run(instance.run_key(*number));
+            run.note_assigned(new, successors);
             let open = self.open_items(run.key);
             counts.kept += open;
             if self.have_arguments_changed(&run, Declaration { version: new.version(), id: *id }) {
@@ -78,6 +95,7 @@ impl Apply<'_> {
         let mut capture = None;
         for ActiveRun { id, number, .. } in instance.record.runs.active.clone() {
             let mut run = self.known_run(instance.run_key(number));
+            run.note_assigned(&new, successors);
             self.migrate_run(
                 &mut run,
                 instance,
@@ -104,7 +122,10 @@ impl Apply<'_> {
     ) {
         let declared = parent.definition.invocation(to.id);
         let from = std::mem::replace(&mut run.declaration, to);
-        if !self.resolve(run, from).1.has_types_of(declared) {
+        let (_, earlier) = self.resolve(run, from);
+        if !earlier.has_types_of(declared)
+            || (run.earlier.is_empty() && !earlier.has_list_of(declared, self.meter))
+        {
             run.earlier
                 .push(EarlierDeclaration { declaration: from, has_outputs: run.completed > 0 });
         }
@@ -169,7 +190,7 @@ impl Apply<'_> {
 
     fn formulas(&self, run: &Run, declaration: Declaration) -> Formulas<'_> {
         let (definition, declared) = self.resolve(run, declaration);
-        Formulas::of(definition, declared, self.meter)
+        Formulas::of(definition, declared, &run.stale_fields(definition, self.meter), self.meter)
     }
 
     /// Whether `other` computes some argument differently from the present declaration of a run.

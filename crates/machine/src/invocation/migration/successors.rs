@@ -1,6 +1,6 @@
 //! Decides which invocation of a new version continues each run of an instance.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_definition::invocation::{Invocation, InvocationId, MAX_COLLECTED_ITEMS};
@@ -12,6 +12,7 @@ use crate::instance::{ActiveRun, Apply, Instance};
 use crate::invocation::changes::path_of;
 use crate::invocation::open::keeps_latest;
 use crate::invocation::record::{Phase, Run};
+use crate::invocation::stopped::declares_stopped;
 
 /// The most captures, and the most earlier declarations, that a run can have. Each start of an item reads
 /// all captures.
@@ -29,6 +30,21 @@ impl Renames<'_> {
     fn state(&self, path: &str) -> String {
         self.0.iter().fold(path.to_owned(), |path, step| step.rename(&path).into_owned())
     }
+
+    /// Returns the states of `new` that stand for those in which an instance handles `invoke.stopped`. A
+    /// state into which another is merged has yet to get the event.
+    fn stopped_handlers(&self, instance: &Instance<'_>, new: &Definition) -> Vec<StateId> {
+        let old = &instance.definition;
+        let mut handlers = Vec::new();
+        for state in old.ancestors(instance.record.state).filter(|it| declares_stopped(old, *it)) {
+            let path = old.state_name(state);
+            let renamed = self.state(path);
+            let is_merged = old.state(&renamed).is_some() && self.state(&renamed) == renamed;
+            handlers.extend(new.state(path));
+            handlers.extend(new.state(&renamed).filter(|_| !is_merged));
+        }
+        handlers
+    }
 }
 
 /// What becomes of the runs of one instance in a migration.
@@ -40,6 +56,10 @@ pub(crate) struct Successors {
     names: BTreeMap<Arc<str>, Option<Arc<str>>>,
     /// The new names of runs, including closed ones whose outcomes can still be read.
     pub(super) renamed_runs: BTreeMap<u64, Arc<str>>,
+    /// The context fields whose values `migrate.assign` changes.
+    pub(super) assigned: BTreeSet<String>,
+    /// The states of the new version that have had their `invoke.stopped`, or wait for it already.
+    pub(crate) stopped_handlers: Vec<StateId>,
 }
 
 impl Successors {
@@ -49,6 +69,14 @@ impl Successors {
 
     pub(super) fn name<'a>(&'a self, old: &'a Arc<str>) -> Option<&'a Arc<str>> {
         self.names.get(old).map_or(Some(old), Option::as_ref)
+    }
+
+    /// Whether `new` has the name or the work of `old` in an invocation that continues no run.
+    pub(super) fn has_moved(&self, old: &Invocation, new: &Definition) -> bool {
+        let is_alike =
+            |it: &&Invocation| Some(&it.name) == self.name(&old.name) || it.work.is_same(&old.work);
+        let continuing = self.runs.values().flatten().map(|id| new.invocation(*id));
+        new.invocations().iter().filter(is_alike).count() > continuing.filter(is_alike).count()
     }
 
     /// Whether the version `old` keeps the outcomes of the invocation that is now called `name`.
@@ -67,9 +95,14 @@ impl Apply<'_> {
         new: &Definition,
         leaf: StateId,
         renames: &Renames<'_>,
+        assigned: BTreeSet<String>,
     ) -> Result<Successors, Reason> {
         let old = &instance.definition;
-        let mut successors = self.find_new_names(instance, renames)?;
+        let mut successors = Successors {
+            assigned,
+            stopped_handlers: renames.stopped_handlers(instance, new),
+            ..self.find_new_names(instance, renames)?
+        };
         let active = &instance.record.runs.active;
         let describe = |run: &ActiveRun| {
             let declared = old.invocation(run.id);
@@ -88,7 +121,7 @@ impl Apply<'_> {
             }
             let successor = found.first().copied().ok_or(Mismatch::Missing).and_then(|id| {
                 let run = self.known_run(instance.run_key(active.number));
-                self.check_continues(&run, new.invocation(id), &successors).map(|()| id)
+                self.check_continues(&run, new, new.invocation(id), &successors).map(|()| id)
             });
             successors.runs.insert(active.number, successor);
         }
@@ -135,6 +168,7 @@ impl Apply<'_> {
     fn check_continues(
         &self,
         run: &Run,
+        new: &Definition,
         later: &Invocation,
         successors: &Successors,
     ) -> Result<(), Mismatch> {
@@ -151,8 +185,13 @@ impl Apply<'_> {
         if run.captures.len().max(run.earlier.len()) >= MAX_CHANGES {
             return Err(Mismatch::TooManyChanges);
         }
-        if run.phase != Phase::Running {
-            return Ok(());
+        match run.phase {
+            Phase::Running => {}
+            Phase::Stopping if loses_on_error(run, later) => return Err(Mismatch::OnError),
+            Phase::Ended if misses_target(run, earlier, new, later) => {
+                return Err(Mismatch::NewTarget);
+            }
+            Phase::Stopping | Phase::Ended => return Ok(()),
         }
         if later.fail_fast && run.ended() > run.completed {
             return Err(Mismatch::FailFast);
@@ -169,7 +208,44 @@ impl Apply<'_> {
                 self.output_origins(run, false)
                     .find_map(|it| later.unreadable_output(it, self.meter))
             });
-        field.map_or(Ok(()), |field| Err(Mismatch::Field(field)))
+        if let Some(field) = field {
+            return Err(Mismatch::Field(field));
+        }
+        let is_assigned = |index: usize| successors.assigned.contains(&new.context()[index].name);
+        let has_stale_items =
+            self.item_origin(run).is_some() && later.reads_items_from(is_assigned);
+        if has_stale_items || self.misreads_items(run, later) {
+            Err(Mismatch::Items)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether `later` has an argument that was written for the items of another `forEach`.
+    fn misreads_items(&self, run: &Run, later: &Invocation) -> bool {
+        self.item_origin(run).is_some_and(|origin| !later.has_list_of(origin, self.meter))
+            && later.reads_items_unlike(self.resolve(run, run.declaration).1, self.meter)
+    }
+
+    /// Finds the invocation that stands for a closed run, if its parent has since migrated to `new`.
+    pub(crate) fn correction_of<'d>(
+        &self,
+        run: &Run,
+        new: &'d Definition,
+    ) -> Option<&'d Invocation> {
+        let (old, earlier) = self.resolve(run, run.declaration);
+        self.meter.charge(new.invocations().len());
+        let mut found: Vec<_> = new.invocations().iter().filter(|it| it.name == run.name).collect();
+        if found.len() > 1 {
+            found.retain(|it| path_of(new, it) == run.state);
+        }
+        found.pop().filter(|later| {
+            new.version() > old.version()
+                && later.work.is_same(&earlier.work)
+                && later.for_each.is_some() == earlier.for_each.is_some()
+                && later.source().is_some() == earlier.source().is_some()
+                && !self.misreads_items(run, later)
+        })
     }
 
     /// The declaration from which the items of a run come. `None` if its `forEach` has failed, because
@@ -191,4 +267,24 @@ impl Apply<'_> {
         let has_outputs = run.completed > 0 || (is_left_behind && run.phase != Phase::Ended);
         earlier.chain(has_outputs.then_some(run.declaration)).map(move |it| self.resolve(run, it).1)
     }
+}
+
+/// Whether `later` may have no transition for the failure that has stopped a run. If the run is an
+/// incident, the new version is its only chance.
+fn loses_on_error(run: &Run, later: &Invocation) -> bool {
+    let Some(error) = &run.error else { return false };
+    let mut guards = later.on_error.iter().map(|it| it.guard.as_ref().map(|guard| guard.text()));
+    !run.hold.is_some_and(|hold| hold.is_incident())
+        && !guards.any(|guard| guard.is_none() || guard == error.guard.as_deref())
+}
+
+/// Whether `new` relies on the end of a run to move the instance on, although that end has passed.
+fn misses_target(run: &Run, earlier: &Invocation, new: &Definition, later: &Invocation) -> bool {
+    let has_target = |it: &Invocation| {
+        let transitions = if run.error.is_some() { &it.on_error } else { &it.on_done };
+        transitions.iter().any(|transition| transition.target.is_some())
+    };
+    has_target(later)
+        && !has_target(earlier)
+        && later.state.is_none_or(|state| new.node(state).on_done.is_empty())
 }

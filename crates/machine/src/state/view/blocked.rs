@@ -103,7 +103,7 @@ impl View {
         })
     }
 
-    /// Returns how a retry by `actor` would change the inputs of the incidents with these `ids`. Those
+    /// Returns how a retry would change the inputs of the incidents with these `ids`. Those
     /// whose input would stay are left out.
     ///
     /// # Errors
@@ -112,9 +112,8 @@ impl View {
         &self,
         machine: &str,
         ids: &[u64],
-        actor: Option<String>,
     ) -> Result<Vec<InputChange>, QueryError> {
-        let entry = &Context::new(EntryId::default(), self.db.now_ms()).with_actor(actor);
+        let entry = &Context::new(EntryId::default(), self.db.now_ms());
         let db = &mut self.db.clone();
         let mut apply = Apply { db, entry, meter: &Meter::default(), on_step: &|_| {} };
         reading(|| Ok(ids.iter().filter_map(|id| apply.preview_input(machine, *id)).collect()))

@@ -39,7 +39,8 @@ fn find(driver: &Driver, condition: &str) -> String {
 }
 
 fn migrate(driver: &mut Driver) -> String {
-    summary(&driver.apply(&Command::Migrate(MigrateCommand::new("m"))))
+    let command = MigrateCommand { allow_data_loss: true, ..MigrateCommand::new("m") };
+    summary(&driver.apply(&Command::Migrate(command)))
 }
 
 #[test]

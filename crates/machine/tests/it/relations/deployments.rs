@@ -1,6 +1,7 @@
 //! Definitions are added together, and only if they fit the versions in use.
 
-use quorate_api::deployment::Deployment;
+use quorate_api::deployment::{Deployment, DeploymentFinding};
+use quorate_machine::task::{FlowLimits, Operation};
 use quorate_machine::{Command, DefineCommand, DefineOutcome, Defined, Limits, Reply};
 use serde_json::json;
 
@@ -85,6 +86,113 @@ impl Machines {
     }
 }
 
+/// Expects that all findings have the same hint, with these steps.
+#[track_caller]
+fn expect_steps(findings: &[DeploymentFinding], steps: &[&str]) {
+    let hint = &findings[0].hint;
+    assert!(findings.iter().all(|it| it.hint == *hint), "{findings:#?}");
+    assert!(steps.iter().all(|step| hint.contains(step)), "{hint}");
+}
+
+fn bill_with(fields: &[&str], keys: &str) -> String {
+    let declare =
+        |name: &&str| format!("events.paid.payload.{name} = {{ type = 'int', {keys} }}\n");
+    fields.iter().map(declare).collect::<String>() + "states.A.on.paid = 'A'"
+}
+
+#[test]
+fn a_field_of_a_message_is_renamed_as_the_hint_says() {
+    let mut machines =
+        Machines::new(&[("bill", &bill_with(&["c"], "min = 0")), ("payment", &payment("c = '5'"))]);
+    machines.create("bill/a", json!({}));
+    machines.create("payment/a", json!({}));
+    let receiver = bill_with(&["amount"], "min = 0");
+    let sender = payment("amount = '5'");
+    let plan = machines.refuses(&[("bill", 2, &receiver), ("payment", 2, &sender)]);
+    assert_eq!(plan.breaks.len(), 4);
+    expect_steps(
+        &plan.breaks,
+        &[
+            "1. Let bill accept both",
+            "2. Migrate bill",
+            "3. Let payment send",
+            "4. Migrate payment",
+            "5. Remove the old one from bill",
+        ],
+    );
+
+    machines.deploys(&[("bill", 2, &bill_with(&["c", "amount"], "optional = true"))]);
+    machines.migrate("bill");
+    assert_eq!(machines.deploys(&[("payment", 2, &sender)]).warnings, []);
+    machines.migrate("payment");
+    assert_eq!(machines.deploys(&[("bill", 3, &receiver)]).warnings, []);
+}
+
+#[test]
+fn an_output_is_renamed_as_the_hint_says() {
+    let mut machines = Machines::with_delivery();
+    let child = box_with("sku.type = 'string'").replace("grams", "mass");
+    let parent = delivery("sku").replace("grams", "mass");
+    let plan = machines.refuses(&[("box", 2, &child), ("delivery", 2, &parent)]);
+    assert_eq!(plan.breaks.len(), 2);
+    expect_steps(
+        &plan.breaks,
+        &[
+            "1. Let delivery accept both",
+            "let box return both",
+            "2. Migrate delivery and box",
+            "3. Remove the old one from both",
+        ],
+    );
+
+    let optional = "{ type = 'int', optional = true }";
+    let accepts_both = parent
+        .replace("mass.type = 'int'", &format!("mass = {optional}, output.grams = {optional}"));
+    let returns_both = child.replace("output.", "output.grams = '1', output.");
+    machines.deploys(&[("box", 2, &returns_both), ("delivery", 2, &accepts_both)]);
+    machines.migrate("delivery");
+    machines.migrate("box");
+    assert_eq!(machines.deploys(&[("box", 3, &child), ("delivery", 3, &parent)]).warnings, []);
+    machines.propose("box/d.1 pack");
+    assert_eq!(machines.state("delivery/d"), "Done");
+}
+
+#[test]
+fn a_rename_that_leaves_old_receivers_with_a_default_is_a_warning() {
+    let bill = |field| bill_with(&["c", "never_passed", field], "default = 0");
+    let mut machines = Machines::new(&[("bill", &bill("other")), ("payment", &payment("c = '5'"))]);
+    machines.create("bill/a", json!({}));
+    let added = [("bill", 2, &*bill("amount")), ("payment", 2, &payment("c = '5', amount = '5'"))];
+    assert_eq!(machines.deploys(&added).warnings, []);
+    let plan = machines.deploys(&[("payment", 3, &payment("amount = '5'"))]);
+    let [warning] = &plan.warnings[..] else { panic!("{plan:#?}") };
+    assert!(warning.message.ends_with(r#"left out, and "c" is no longer passed"#), "{warning:?}");
+    expect_steps(&plan.warnings, &["2. Migrate bill"]);
+}
+
+#[test]
+fn renaming_a_task_that_an_operator_holds_back_is_a_warning() {
+    let update = |paused, max_running| Operation::Update {
+        task: "pay".into(),
+        paused: Some(paused),
+        overrides: Some(FlowLimits { max_running, ..FlowLimits::default() }),
+    };
+    let renamed = "states.A.invoke.task = 'wire'";
+    for (operation, chart, warnings) in [
+        (update(true, None), renamed, 1),
+        (update(false, Some(1)), renamed, 1),
+        (update(false, None), renamed, 0),
+        (Operation::Pause(true), renamed, 0),
+        (update(true, None), BOX, 0),
+        (update(true, None), "states.A.invoke = [{ task = 'pay' }, { task = 'wire' }]", 0),
+    ] {
+        let mut machines = Machines::new(&[("m", "states.A.invoke.task = 'pay'")]);
+        machines.send_task_command("m", operation.clone());
+        let plan = machines.deploys(&[("m", 2, chart)]);
+        assert_eq!(plan.warnings.len(), warnings, "{operation:?}: {chart}");
+    }
+}
+
 #[test]
 fn a_field_of_a_child_is_renamed_in_two_steps() {
     let mut machines = Machines::with_delivery();
@@ -93,7 +201,15 @@ fn a_field_of_a_child_is_renamed_in_two_steps() {
     let found = &plan.breaks[0];
     assert_eq!((found.version, found.other_version, found.instances), (Some(1), Some(2), 1));
     assert_eq!(found.field.as_deref(), Some("sku"));
-    assert!(found.hint.contains("First, let box accept both forms"), "{found:?}");
+    expect_steps(
+        &plan.breaks,
+        &[
+            "1. Let box accept both",
+            "let delivery pass the new",
+            "2. Migrate delivery",
+            "3. Remove the old one from box",
+        ],
+    );
     assert!(
         plan.machines[0].changes.iter().map(|it| &it.path).eq(["context.article", "context.sku"])
     );
@@ -250,4 +366,50 @@ fn a_change_that_could_break_workers_is_a_warning() {
         assert_eq!(plan.warnings.len(), warnings, "{input}; {output}");
         assert!(plan.warnings.iter().all(|it| it.hint.contains("a new name")));
     }
+}
+
+#[test]
+fn a_renamed_field_or_a_changed_key_of_a_task_is_a_warning() {
+    for (chart, warnings) in [
+        ("tasks.t.output.NAME = { type = 'bool', default = false }", 1),
+        ("context.NAME = { type = 'int', optional = true }", 1),
+        (r#"tasks.t = { key = "'NAME'", ordered = true }"#, 1),
+        (r#"tasks.t = { key = "'NAME'", concurrency.perKey = 1 }"#, 1),
+        (r#"tasks.t = { key = "'NAME'", rate = { perKey = 1, per = "1s" } }"#, 1),
+        (r#"tasks.t = { key = "id // NAME", ordered = true }"#, 0),
+        (r#"tasks.t.key = "'NAME'""#, 0),
+    ] {
+        let with = |name| chart.replace("NAME", name) + "\nstates.A.invoke.task = 't'";
+        let plan = Machines::new(&[("m", &with("a"))]).deploys(&[("m", 2, &with("b"))]);
+        assert_eq!(plan.warnings.len(), warnings, "{chart}");
+    }
+}
+
+#[test]
+fn a_known_misfit_is_new_at_a_further_place() {
+    let chart = |places: &[&str]| {
+        let send = ".send = { machine = 'bill', id = 'id', event = 'refund' }\n";
+        let sends: String = places.iter().flat_map(|place| ["states.", place, send]).collect();
+        format!("states.A.on.go = 'B'\nstates.B.on.go = 'A'\n{sends}")
+    };
+    let mut machines = Machines::new(&[("bill", BILL), ("m", &chart(&["A.on.a"]))]);
+    machines.refuses(&[("m", 2, &chart(&["A.on.a", "A.on.b"]))]);
+    let plan = machines.refuses(&[("m", 2, &chart(&["A.on.a", "B.on.a"]))]);
+    assert!(plan.breaks.iter().flat_map(|it| &it.path).eq(["states.B"]), "{plan:?}");
+    machines.deploys(&[("m", 2, &chart(&["B.on.a"]))]);
+}
+
+#[test]
+fn a_machine_is_needed_until_its_abandoned_children_exist() {
+    let child = format!("{BOX}\nstates.A.limit.max = 1");
+    let parent = "states.A.invoke = { machine = 'box', abandon = true, forEach = '2' }";
+    let mut machines = Machines::new(&[("box", &child), ("m", parent)]);
+    machines.create("m/p", json!({}));
+    machines.delete("m/p");
+    let deletion = Command::Drop { machine: "m".into(), force: false };
+    assert!(machines.apply(&deletion).contains("abandoned children"));
+    machines.propose("box/p.1.0 pack");
+    machines.retry_waiting();
+    assert_eq!(machines.apply(&deletion), "dropped");
+    assert_eq!(machines.count("box"), 2);
 }

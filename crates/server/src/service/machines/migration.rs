@@ -21,8 +21,16 @@ impl Service {
         request: Migrate,
     ) -> Result<MigrationStep> {
         self.authorize_machine(context, Role::Definer, &machine)?;
-        let Migrate { version, condition, limit, allow_restart, allow_drop, dry_run, cursor } =
-            request;
+        let Migrate {
+            version,
+            condition,
+            limit,
+            allow_restart,
+            allow_drop,
+            allow_data_loss,
+            dry_run,
+            cursor,
+        } = request;
         let command = Command::Migrate(MigrateCommand {
             machine,
             version,
@@ -30,6 +38,7 @@ impl Service {
             limit,
             allow_restart,
             allow_drop,
+            allow_data_loss,
             dry_run,
             after: cursor,
         });
@@ -77,17 +86,20 @@ impl Service {
 }
 
 fn row(group: MigratedGroup) -> MigrationRow {
-    let MigratedGroup { version, state, outcome, instances, items } = group;
+    let MigratedGroup { version, rules, state, outcome, instances, items } = group;
     let refusal = outcome.as_ref().err().map(|(id, reason)| MigrationRefusal {
         id: id.clone(),
         code: reason.code(),
         detail: reason.to_string(),
         allowed_by: override_for(reason),
     });
-    MigrationRow { version, state, to: outcome.ok(), instances, items, refusal }
+    MigrationRow { version, rules, state, to: outcome.ok(), instances, items, refusal }
 }
 
 fn override_for(reason: &Reason) -> Option<MigrationOverride> {
+    if matches!(reason, Reason::DataLoss { .. }) {
+        return Some(MigrationOverride::AllowDataLoss);
+    }
     let Reason::Hazard(hazard) = reason else { return None };
     let is_restart = matches!(**hazard, Hazard::Restart { .. });
     Some(if is_restart { MigrationOverride::AllowRestart } else { MigrationOverride::AllowDrop })

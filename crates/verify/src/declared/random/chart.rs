@@ -38,6 +38,8 @@ pub(super) struct Chart {
     /// The settings of all [`TASKS`], even of those that no state invokes.
     pub(super) tasks: BTreeMap<&'static str, TaskSettings>,
     pub(super) history: Option<u64>,
+    /// Whether the context also has the field `label`, which is always set and never read.
+    pub(super) has_label: bool,
     pub(super) migration: Migration,
 }
 
@@ -283,6 +285,8 @@ impl TaskSettings {
 /// How the instances of the previous version migrate.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Migration {
+    /// Whether `migrate.context` has the field `label`.
+    pub(super) declares_label: bool,
     /// An old path and its new one.
     pub(super) rename: Option<(String, String)>,
     /// The new names of invocations, by their old ones.
@@ -424,6 +428,12 @@ impl Chart {
         json["machine"] = json!(self.machine);
         json["version"] = json!(self.version);
         json["context"] = Context::declaration();
+        if self.has_label {
+            json["context"]["label"] = json!({ "type": "string", "defaultExpr": "id" });
+        }
+        if self.migration.declares_label {
+            json["migrate"]["context"]["label"] = json!({ "type": "string" });
+        }
         json["indexes"] = self.indexes.iter().map(|field| field.reference()).collect();
         if self.has_key(FINISH) {
             json["events"][FINISH]["payload"]["value"] = json!({ "type": "int" });

@@ -290,6 +290,7 @@ impl Client {
             limit: rng.chance(200).then(|| rng.between(1, 2)),
             allow_restart: rng.chance(400),
             allow_drop: rng.chance(400),
+            allow_data_loss: rng.chance(400),
             dry_run: rng.chance(200),
             ..MigrateCommand::new(machine)
         })

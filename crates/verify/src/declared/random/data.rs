@@ -29,7 +29,7 @@ pub(super) enum Field {
     Spent,
 }
 
-const FIELDS: [Field; 8] = [
+pub(super) const FIELDS: [Field; 8] = [
     Field::Owner,
     Field::Priority,
     Field::Account,
@@ -39,7 +39,8 @@ const FIELDS: [Field; 8] = [
     Field::Stops,
     Field::Spent,
 ];
-const INHERITED: [Field; 4] = [Field::Owner, Field::Priority, Field::Trail, Field::Spent];
+pub(super) const INHERITED: [Field; 4] =
+    [Field::Owner, Field::Priority, Field::Trail, Field::Spent];
 pub(super) const MAX_TRIES: u64 = 3;
 /// The one error code that guards ask for.
 pub(super) const DECLINED: &str = "declined";

@@ -138,6 +138,7 @@ impl Generator<'_> {
     fn first(&mut self, machine: &'static str) -> Chart {
         let history = self.rng.chance(300).then(|| self.rng.between(1, 5));
         let mut chart = Chart { machine, version: 1, history, ..Chart::default() };
+        chart.has_label = self.rng.chance(250);
         chart.states.insert(ROOT.to_owned(), State::default());
         chart.states.insert(DONE.to_owned(), State { is_final: true, ..State::default() });
         if machine == MACHINES[1].0 {
@@ -154,6 +155,8 @@ impl Generator<'_> {
         let assign = self.rng.chance(400).then(|| self.assignment());
         let migration = Migration { assign, ..Migration::default() };
         let mut chart = Chart { version: previous.version + 1, migration, ..previous.clone() };
+        chart.has_label = self.rng.chance(250);
+        chart.migration.declares_label = previous.has_label && self.rng.chance(400);
         let path = self.live_state(previous);
         let is_replaceable = previous
             .children(parent(&path))

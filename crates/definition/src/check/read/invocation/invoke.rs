@@ -166,6 +166,7 @@ impl Reader<'_, '_> {
             input: None,
             on_done: Vec::new(),
             on_error: Vec::new(),
+            reads_actor: false,
             output: match &work {
                 Work::Task(task) => task.output.clone(),
                 Work::Machine(_) => declared_output(parts, &path, self.report),
@@ -208,6 +209,9 @@ impl Reader<'_, '_> {
         if let Work::Machine(child) = &mut invocation.work {
             child.id = id;
         }
+        let reads_actor = invocation.arguments().any(|(_, it)| it.reads_actor());
+        invocation.reads_actor =
+            reads_actor || invocation.list().is_some_and(|it| it.reads_actor());
 
         let hint = if invocation.for_each.is_some() {
             "`onDone` reads `event.completed`, `event.failed` and `event.outcomes`; it also gets \

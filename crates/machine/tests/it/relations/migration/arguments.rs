@@ -94,12 +94,16 @@ fn a_poll_right_after_two_migrations_gets_no_old_input() {
 }
 
 #[test]
-fn a_new_input_that_cannot_be_evaluated_is_an_incident() {
+fn a_new_input_that_cannot_be_evaluated_is_an_incident_and_keeps_the_old_one() {
     let chart = |n| invoke(&format!("task = 't', input = {{ a = 'ctx.n', n = '{n}' }}"));
     let mut machines = start(&chart("1"));
     machines.migrate_to(&chart("1 / ctx.x"));
     assert_eq!(machines.incidents("m"), "p task t: input_invalid");
     assert_eq!(machines.poll("m/t"), []);
+    machines.propose("m/p bump");
+    machines.migrate_to(&chart("7"));
+    machines.retry("m");
+    assert_eq!(inputs(&machines.poll("m/t")), json!([{ "a": 1, "n": 7 }]));
 }
 
 #[test]
@@ -123,7 +127,7 @@ fn an_attempted_task_gets_a_new_input_only_from_a_retry_whose_preview_shows_it()
         let reply = machines.driver.apply(&Command::Repair(Box::new(command.unwrap())));
         let Reply::Repaired(preview) = reply else { panic!("{reply:?}") };
         assert_eq!(preview.new_inputs, 1);
-        let changes = machines.driver.registry.input_changes("m", &preview.new_input_ids, None);
+        let changes = machines.driver.registry.input_changes("m", &preview.new_input_ids);
         let change = changes.unwrap().remove(0);
         assert_eq!(Value::Object(change.before), json!({ "a": 1, "b": 1 }));
         assert_eq!(json!(change.after), json!({ "a": 1, "b": 200 }));
@@ -150,4 +154,65 @@ fn ready_tasks_that_move_to_another_key_can_all_start() {
     let mut machines = start(&format!("{fan_out}tasks.t.key = 'ctx.x'"));
     assert_eq!(machines.migrate_to(&format!("{fan_out}tasks.t.key = 'id'")), "3 kept, 3 changed");
     assert_eq!(inputs(&machines.work_off("m/t")), json!([{ "n": 0 }, { "n": 1 }, { "n": 2 }]));
+}
+
+#[test]
+fn spacing_and_added_members_change_no_value() {
+    let chart = |members, sum| {
+        format!(
+            r#"context.p = {{ type = "object", default.a = 5, fields = {{ a.type = "int"{members} }} }}
+            states.A.on.raise.assign.p = "{{'a': 999}}"
+            [states.A.invoke]
+            task = "t"
+            forEach = "2"
+            maxConcurrency = 1
+            input = {{ p = "ctx.p", sum = "{sum}" }}"#
+        )
+    };
+    let mut machines = start(&chart("", "ctx.p.a+1"));
+    machines.propose("m/p raise");
+    assert_eq!(machines.migrate_to(&chart("", "ctx.p.a + 1")), "2 kept");
+    let members = ", b = { type = 'int', optional = true }, c = { type = 'int', default = 3 }";
+    machines.migrate_to(&chart(members, "ctx.p.a + 1"));
+    let input = json!({ "p": { "a": 5, "c": 3 }, "sum": 6 });
+    assert_eq!(inputs(&machines.work_off("m/t")), json!([input, input]));
+}
+
+#[test]
+fn an_argument_follows_a_field_that_the_migration_converts() {
+    let chart = invoke(
+        "task = 't', forEach = '4', maxConcurrency = 1, input = { n = 'ctx.n', x = 'ctx.x' }",
+    );
+    let mut machines = start(&chart);
+    let tasks = machines.poll("m/t");
+    machines.fail("m", &tasks[0], "bad");
+    machines.propose("m/p bump");
+    let rules = "migrate = { from = 1, assign = { n = 'ctx.n', x = 'ctx.x + 100' } }";
+    assert_eq!(machines.migrate_to(&format!("{chart}{rules}")), "4 kept, 4 changed");
+    assert_eq!(machines.migrate_to(&chart), "4 kept");
+    let mut tasks = machines.work_off("m/t");
+    machines.retry("m");
+    tasks.extend(machines.poll("m/t"));
+    assert_eq!(inputs(&tasks), json!(vec![json!({ "n": 1, "x": 100 }); 4]));
+}
+
+#[test]
+fn the_actor_stays_the_one_who_has_entered_the_state() {
+    let chart = |name| {
+        format!(
+            "states.A.on.go = 'B'
+            states.B.invoke = {{ task = 't', forEach = '3', maxConcurrency = 1, input.{name} = 'actor' }}"
+        )
+    };
+    let mut machines = start(&chart("by"));
+    machines.driver.actor = Some("ann".into());
+    machines.propose("m/p go");
+    machines.driver.actor = Some("operator".into());
+    let tasks = machines.poll("m/t");
+    machines.fail("m", &tasks[0], "bad");
+    machines.migrate_to(&chart("approver"));
+    let mut tasks = machines.work_off("m/t");
+    machines.retry("m");
+    tasks.extend(machines.poll("m/t"));
+    assert_eq!(inputs(&tasks), json!(vec![json!({ "approver": "ann" }); 3]));
 }

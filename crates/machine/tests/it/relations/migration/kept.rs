@@ -138,3 +138,21 @@ fn an_added_invocation_starts_and_a_finished_one_does_not() {
     assert_eq!(machines.migrate_to(chart), "1 kept, 3 started");
     assert_eq!(["m/t", "m/u", "m/v"].map(|queue| machines.poll(queue).len()), [0, 1, 3]);
 }
+
+#[test]
+fn a_renamed_state_does_not_get_invoke_stopped_again() {
+    let state = |name| format!("states.{name}.on.'invoke.stopped'.assign.x = 'ctx.x + 1'\n");
+    let chart = |name| {
+        invoke("task = 't'")
+            + &state(name)
+            + &state("D")
+            + &format!("states.A.on = {{ go = '{name}', other = 'D' }}\n")
+    };
+    let mut machines = start(&chart("B"));
+    machines.propose("m/p go");
+    machines.migrate_to(&(chart("C") + "migrate = { from = 1, states.B = 'C' }"));
+    assert_eq!(machines.field("m/p", "x"), 1);
+    // This is no rename, and the other state may have no other way out.
+    machines.migrate_to(&(chart("C") + "migrate = { from = 2, states.C = 'D' }"));
+    assert_eq!(machines.field("m/p", "x"), 2);
+}

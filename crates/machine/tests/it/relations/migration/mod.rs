@@ -4,6 +4,7 @@
 //! nothing and predict the result.
 
 mod arguments;
+mod fields;
 mod kept;
 mod refusals;
 mod repairs;

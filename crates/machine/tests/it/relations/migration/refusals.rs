@@ -1,6 +1,6 @@
 //! Each hazard refuses the instance, until its flag allows it.
 
-use quorate_machine::{Hazard, Mismatch};
+use quorate_machine::{Hazard, Mismatch, Reason};
 use serde_json::json;
 
 use super::{OUTPUT, invoke, plain, restart, start};
@@ -15,6 +15,7 @@ fn an_invocation_that_cannot_continue_restarts_only_with_the_flag() {
                 Mismatch::Work,
                 4,
             ),
+            ("task = 'renamed'".to_owned(), Mismatch::Work, 1),
             (format!("{work}, name = 'a'"), Mismatch::ForEach, 1),
             (
                 format!("{work}, name = 'a', forEach = '[id]', input.n = 'size(item)'"),
@@ -181,4 +182,99 @@ fn messages_on_their_way_must_still_fit() {
     machines.retry_waiting();
     assert_eq!(machines.state("m/p"), "B");
     machines.accepts(plain());
+}
+
+#[test]
+fn going_back_over_a_changed_meaning_needs_rules() {
+    let chart = "states.A.invoke = [{ task = 't', name = 'a' }, { task = 't', name = 'b' }]
+        states.A.on.go = 'B'
+        states.B.on.go = 'C'
+        states.C.on.go = 'Done'\n";
+    let with = |from, rules| format!("{chart}[migrate]\nfrom = {from}\n{rules}");
+    for (rules, name) in [
+        ("assign.n = '-ctx.n'", "n"),
+        ("invocations = { a = 'b', b = 'a' }", "a"),
+        ("states = { B = 'C', C = 'B' }", "B"),
+    ] {
+        let missing = |from| Reason::RulesMissing { version: from + 1, from, name: name.into() };
+        let mut machines = start(chart);
+        machines.migrate_to(&with(1, rules));
+        // The next file still has the old section.
+        machines.migrate_to(&with(1, rules));
+        machines.revise(&with(1, ""));
+        assert_eq!(machines.checked_step(plain()).failure().unwrap().1, missing(3));
+        machines.migrate_to(&with(3, rules));
+        assert_eq!(machines.field("m/p", "n"), 1);
+
+        // Rules for an older version must not be skipped either.
+        let mut machines = start(chart);
+        machines.migrate_to(chart);
+        machines.revise(&with(1, rules));
+        assert_eq!(machines.checked_step(plain()).failure().unwrap().1, missing(2));
+    }
+    let mut machines = start(chart);
+    machines.migrate_to(&with(1, "assign.z = '1'\n[context.z]\ntype = 'int'\ndefault = 1"));
+    machines.revise(&with(1, ""));
+    machines.accepts(super::MigrateCommand { allow_data_loss: true, ..plain() });
+}
+
+#[test]
+fn arguments_for_a_new_list_do_not_get_the_old_items() {
+    let chart = |list, n| invoke(&format!("task = 't', forEach = '{list}', input.n = '{n}'"));
+    for list_in_between in ["2", "[500, 700]"] {
+        let mut machines = start(&chart("2", "[500, 700][item]"));
+        machines.migrate_to(&chart(list_in_between, "[500, 700][item]"));
+        machines.revise(&chart("[500, 700]", "item"));
+        assert_eq!(machines.hazard(plain()), restart("t", Mismatch::Items));
+        assert_eq!(machines.migrate_to(&chart("2", "item + 1")), "2 kept, 2 changed");
+    }
+    let mut machines = start(&chart("[ctx.n]", "item"));
+    machines.revise(&(chart("[ctx.n]", "item") + "migrate = { from = 1, assign.n = '100' }"));
+    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::Items));
+}
+
+#[test]
+fn a_finished_invocation_is_neither_forgotten_nor_awaited() {
+    let rest = invoke("task = 'u', onDone = 'B'") + "states.B.on.go = 'Done'\n";
+    let awaited = "states.A.invoke = [{ task = 't', onDone = 'Done' }, { task = 'u' }]";
+    for (next, hazard) in [
+        (format!("{rest}states.B.invoke.task = 't'"), restart("t", Mismatch::Moved)),
+        (rest, Hazard::Forget { invocation: "t".into() }),
+        (awaited.to_owned(), restart("t", Mismatch::NewTarget)),
+    ] {
+        let mut machines =
+            start("states.A = { invoke = [{ task = 't' }, { task = 'u' }], onDone = 'Done' }");
+        machines.work_off("m/t");
+        machines.revise(&next);
+        machines.overrides(&hazard);
+    }
+}
+
+#[test]
+fn a_run_that_is_stopping_keeps_its_on_error() {
+    let keys = "task = 't', forEach = '2', input.n = 'item'";
+    let mut machines = start(&invoke(&format!("{keys}, onError = 'Done'")));
+    let tasks = machines.poll("m/t");
+    machines.fail("m", &tasks[0], "bad");
+    machines.revise(&invoke(keys));
+    assert_eq!(machines.hazard(plain()), restart("t", Mismatch::OnError));
+    machines.finish(&tasks[1..]);
+    assert_eq!(machines.state("m/p"), "Done");
+}
+
+#[test]
+fn a_deferred_event_must_have_the_new_roles() {
+    let chart = |roles| {
+        format!(
+            "states.A.on = {{ pay = 'defer', go = 'B' }}\nstates.B.on.pay = {{ target = 'Done'{roles} }}"
+        )
+    };
+    let mut machines = start(&chart(""));
+    let bank =
+        "sendRoles = ['clerk']\nstates.A.on.go.send = { machine = 'm', id = 'id', event = 'pay' }";
+    machines.define("bank", 1, bank);
+    machines.propose("bank/p go create={}");
+    machines.migrate_to(&chart(", roles = ['clerk']"));
+    machines.revise(&chart(", roles = ['boss']"));
+    machines.overrides(&Hazard::DeferredRoles { event: "pay".into() });
 }

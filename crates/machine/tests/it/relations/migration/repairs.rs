@@ -171,3 +171,25 @@ fn a_task_whose_invocation_is_renamed() {
     fail_task(&mut machines);
     assert_eq!(machines.incidents("m"), "p task b: bad");
 }
+
+#[test]
+fn the_input_of_an_abandoned_child_after_its_state_is_left() {
+    let chart = invoke("machine = 'child', abandon = true, id = 'string(ctx.n)', input.n = 'HOLE'")
+        + "states.A.on.go = { target = 'Done', assign.n = '2' }";
+    let machines = repair(&chart, [WRONG, "3"], "child", |it| drop(it.propose("m/p go")));
+    assert_eq!(machines.field("child/1", "n"), 3);
+}
+
+#[test]
+fn the_guard_of_the_on_done_of_a_state() {
+    let chart = |guard| {
+        format!(
+            "states.A = {{ invoke = [{{ task = 't' }}], onDone = {{ target = 'Done', guard = '{guard}' }} }}"
+        )
+    };
+    let mut machines = start(&chart("ctx.x > 0"));
+    complete_tasks(&mut machines);
+    assert_eq!(machines.state("m/p"), "A");
+    machines.migrate_to(&chart("ctx.x >= 0"));
+    assert_eq!(machines.state("m/p"), "Done");
+}

@@ -6,7 +6,7 @@ use quorate_api::incident::WorkKind;
 use super::migration::Hazard;
 
 /// The names of the coverage counters of the declared machines.
-pub const COUNTERS: [&str; 100] = [
+pub const COUNTERS: [&str; 101] = [
     ALREADY_PAST,
     ARGUMENTS_KEPT,
     ARGUMENTS_MIGRATED,
@@ -105,6 +105,7 @@ pub const COUNTERS: [&str; 100] = [
     WOULD_DROP_DEFERRED,
     WOULD_DROP_MESSAGE,
     WOULD_DROP_OUTCOMES,
+    WOULD_LOSE_VALUE,
     WOULD_REPEAT,
     WOULD_REPLACE,
 ];
@@ -206,6 +207,7 @@ pub(super) const WAIT_ENDED: &str = "machine: waiting work went on";
 pub(super) const WOULD_CANCEL: &str = "machine: migration would cancel a run";
 pub(super) const WOULD_DROP_DEFERRED: &str = "machine: migration would drop a deferred event";
 pub(super) const WOULD_DROP_MESSAGE: &str = "machine: migration might drop a message";
+pub(super) const WOULD_LOSE_VALUE: &str = "machine: migration would lose a value";
 pub(super) const WOULD_DROP_OUTCOMES: &str = "machine: migration would forget outcomes";
 pub(super) const WOULD_REPEAT: &str = "machine: migration would repeat an invocation";
 pub(super) const WOULD_REPLACE: &str = "machine: migration would replace a run";
@@ -214,7 +216,7 @@ pub(super) fn of_hazard(hazard: Hazard) -> &'static str {
     match hazard {
         Hazard::Replaced => WOULD_REPLACE,
         Hazard::Repeated => WOULD_REPEAT,
-        Hazard::Cancelled => WOULD_CANCEL,
+        Hazard::Cancelled | Hazard::Forgotten => WOULD_CANCEL,
         Hazard::Outcomes => WOULD_DROP_OUTCOMES,
         Hazard::DeferredEvent => WOULD_DROP_DEFERRED,
         Hazard::Message => WOULD_DROP_MESSAGE,

@@ -15,7 +15,7 @@ use super::macrostep::Macrostep;
 use super::text::{MigrationCounts, MigrationGroup};
 use super::{Instance, Model, Outcome, RunningTimer, text};
 use crate::declared::random::chart::{Chart, RETAIN, Schedule, Timer, lineage, parent};
-use crate::declared::random::data::Guard;
+use crate::declared::random::data::{FIELDS, Guard};
 
 /// The place of an instance in the order of a migration. As a cursor, the last place that was visited.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -33,6 +33,8 @@ pub(super) enum Hazard {
     /// An invocation starts that may have run already.
     Repeated,
     Cancelled,
+    /// A finished run of an active state is gone.
+    Forgotten,
     /// The outcomes that a `forEach` reads are forgotten.
     Outcomes,
     DeferredEvent,
@@ -163,11 +165,12 @@ impl Model {
         drops_messages: &mut BTreeMap<u64, bool>,
     ) -> Option<ItemCounts> {
         let mut instance = old.clone();
-        let has_on_done = |path: &str| !instance.chart.states[path].on_done.is_empty();
+        let may_stay =
+            |path: &str| instance.chart.states[path].on_done.iter().any(|it| it.target.is_none());
         let has_handled_done = if instance.chart.states[&instance.leaf].is_final {
-            has_on_done(parent(&instance.leaf))
+            may_stay(parent(&instance.leaf))
         } else {
-            has_on_done(&instance.leaf) && self.is_leaf_done(&instance)
+            may_stay(&instance.leaf) && self.is_leaf_done(&instance)
         };
         let owner = instance.address();
         let mut blocked: Vec<_> =
@@ -175,6 +178,11 @@ impl Model {
         for chart in self.versions(instance.key.machine).to_vec() {
             if chart.version > instance.chart.version {
                 let new = self.migrate_once(&instance, chart).ok()?;
+                let has_place = new.chart.has_label || new.chart.migration.declares_label;
+                if instance.chart.has_label && !has_place && !command.allow_data_loss {
+                    self.count(coverage::WOULD_LOSE_VALUE, true);
+                    return None;
+                }
                 for (_, timer) in &mut blocked {
                     *timer = timer.as_ref().and_then(|timer| successor(&instance, &new, timer));
                 }
@@ -239,6 +247,8 @@ impl Model {
         let mut new = Instance { chart, leaf, timers: Vec::new(), ..old.clone() };
         if let Some(assignment) = new.chart.migration.assign {
             assignment.apply(&mut new.context, None)?;
+            let changed = FIELDS.into_iter().filter(|it| new.context[*it] != old.context[*it]);
+            new.invocations.assigned.extend(changed);
         }
         if !old.has_ended() {
             new.ended_ms = self.now_ms;

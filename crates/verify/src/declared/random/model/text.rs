@@ -123,7 +123,7 @@ pub(super) struct MigrationGroup {
 
 impl From<&MigratedGroup> for MigrationGroup {
     fn from(group: &MigratedGroup) -> MigrationGroup {
-        let MigratedGroup { version, state, outcome, instances, items } = group.clone();
+        let MigratedGroup { version, state, outcome, instances, items, rules: _ } = group.clone();
         MigrationGroup { version, from: state, to: outcome.map_err(|(id, _)| id), instances, items }
     }
 }

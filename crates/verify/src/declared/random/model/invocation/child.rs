@@ -7,7 +7,7 @@ use quorate_machine::RejectionCode;
 use super::{Ending, ItemId, Template};
 use crate::declared::random::Key;
 use crate::declared::random::chart::{CANCEL, FinalResult};
-use crate::declared::random::data::{Context, Effect, child_id};
+use crate::declared::random::data::{Effect, child_id};
 use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::coverage::{
     CHILD_ABANDONED, CHILD_CANCELLED, CHILD_REPORTED, CHILD_REVIVED,
@@ -89,7 +89,7 @@ impl Model {
         let key = Key { machine: run.current.invoke().work.name(), id: child_id(input) };
         let status = if run.is_abandoning() { Status::Abandoned } else { Status::Awaited };
         let link = ParentLink { parent: run.parent.key, item, depth: run.depth + 1, status };
-        let context = Context::inherited(&templates[0].context).text();
+        let context = run.child_context(templates).text();
         self.create(key, Some(&context), Origin::Parent(link)).map_err(|code| {
             if code == RejectionCode::PayloadInvalid {
                 error_code::INPUT_INVALID

@@ -8,8 +8,9 @@ use quorate_api::task::error_code;
 
 use super::open::{is_kept, keeps_name};
 use super::{Declaration, ItemId, Run, Template};
-use crate::declared::random::chart::{Chart, Invoke, ROOT, is_within, lineage};
-use crate::declared::random::data::Effect;
+use crate::declared::random::chart::{Chart, ForEach, Invoke, ROOT, is_within, lineage};
+use crate::declared::random::data::{Effect, Field};
+use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::coverage::{
     ARGUMENTS_KEPT, ARGUMENTS_MIGRATED, RUN_MIGRATED, RUN_RENAMED,
 };
@@ -50,8 +51,11 @@ impl Model {
     }
 
     fn new_path(&self, old: &Declaration) -> String {
-        self.later_versions(&old.chart)
-            .fold(old.state.clone(), |path, it| it.migration.translate(&path))
+        self.renamed_path(&old.chart, &old.state)
+    }
+
+    pub(super) fn renamed_path(&self, old: &Chart, path: &str) -> String {
+        self.later_versions(old).fold(path.to_owned(), |path, it| it.migration.translate(&path))
     }
 
     /// The invocations whose outcomes `new` reads, and `old` has not kept.
@@ -70,6 +74,9 @@ impl Model {
             let run = &self.runs[&number];
             if let Some(successor) =
                 self.namesake(run, new).filter(|it| self.can_continue(run, it.invoke()))
+                && !self.loses_transition(number, &successor)
+                && !(run.is_running()
+                    && self.misreads_items(number, successor.invoke(), &new.invocations.assigned))
             {
                 new.invocations.successors.insert(number, successor);
             }
@@ -101,6 +108,68 @@ impl Model {
             && !(new.fail_fast && has_failures && run.is_running())
     }
 
+    /// Whether a run is stopping for an `onError` that `new` lacks, or has ended too early for its target.
+    fn loses_transition(&self, number: u64, new: &Declaration) -> bool {
+        let run = &self.runs[&number];
+        if run.has_ended {
+            let has_target = |it: &Invoke| {
+                let taken = if run.error.is_some() { &it.on_error } else { &it.on_done };
+                taken.iter().any(|it| it.target.is_some())
+            };
+            return has_target(new.invoke())
+                && !has_target(run.current.invoke())
+                && new.chart.states[&new.state].on_done.is_empty();
+        }
+        let error = run.error.as_ref().filter(|_| !self.is_incident(&Work::Run(number)));
+        error.is_some_and(|error| {
+            new.invoke().on_error.iter().all(|it| it.guard.is_some() && it.guard != error.guard)
+        })
+    }
+
+    /// Whether the input of `new`, which always reads the item, is meant for other items than the run has.
+    fn misreads_items(&self, number: u64, new: &Invoke, assigned: &[Field]) -> bool {
+        let run = &self.runs[&number];
+        let Some(ForEach::Count(field)) = new.for_each else { return false };
+        let has_failed = run.values.is_none() && self.is_incident(&Work::Run(number));
+        let is_rewritten = new.for_each != run.for_each && new.input != run.current.invoke().input;
+        !has_failed && (is_rewritten || assigned.contains(&field))
+    }
+
+    /// What the retry of an item of a closed run reads, if its parent has migrated since.
+    pub(super) fn correction(&self, number: u64) -> Option<Template> {
+        let run = &self.runs[&number];
+        let Instance { chart, context, .. } = self.instance_at(run.parent)?;
+        let namesakes = chart.states.iter().filter_map(|(path, state)| {
+            let position = state.invoke.iter().position(|it| it.name == run.name)?;
+            Some(Declaration { chart: Arc::clone(chart), state: path.clone(), position })
+        });
+        let is_unique = namesakes.clone().count() == 1;
+        let declaration =
+            namesakes.into_iter().find(|it| is_unique || it.state == run.current.state)?;
+        let old = run.current.invoke();
+        let new = declaration.invoke();
+        let fits = chart.version > run.current.chart.version
+            && old.work == new.work
+            && old.for_each.is_some() == new.for_each.is_some()
+            && old.reads().is_some() == new.reads().is_some()
+            && !self.misreads_items(number, new, &[]);
+        fits.then_some(Template { declaration, context: *context })
+    }
+
+    /// The hazard of a finished run that no invocation of `new` continues.
+    fn hazard_of_forgetting(&self, run: &Run, new: &Instance) -> Hazard {
+        let name = self.new_name(&run.current.chart, run.name);
+        let continues = |it: &Invoke| {
+            new.invocations.successors.values().any(|other| std::ptr::eq(other.invoke(), it))
+        };
+        let mut others = new.chart.invocations().filter(|it| !continues(it));
+        if others.any(|it| Some(it.name) == name || it.work == run.current.invoke().work) {
+            Hazard::Repeated
+        } else {
+            Hazard::Forgotten
+        }
+    }
+
     /// `mapped` is the instance in the new version, before the eventless transitions of `step`.
     pub(in crate::declared::random::model) fn hazards_of_runs(
         &self,
@@ -114,8 +183,11 @@ impl Model {
 
         let has_replacement = mapped.declarations().iter().any(|it| opened.contains(it));
         for number in &old.invocations.open {
-            if has_replacement && !new.invocations.successors.contains_key(number) {
+            let is_gone = !new.invocations.successors.contains_key(number);
+            if is_gone && has_replacement {
                 hazards.push(Hazard::Replaced);
+            } else if is_gone && self.runs[number].has_ended && !mapped.has_ended() {
+                hazards.push(self.hazard_of_forgetting(&self.runs[number], new));
             } else if !self.runs[number].has_ended && kept.iter().all(|(other, _)| other != number)
             {
                 hazards.push(Hazard::Cancelled);
@@ -156,12 +228,12 @@ impl Model {
         let open = step.instance.invocations.open.iter();
         let before: Vec<_> = open
             .map(|number| {
-                (*number, self.remaining_items(*number), self.runs[number].current.expressions())
+                (*number, self.remaining_items(*number), self.runs[number].current.clone())
             })
             .collect();
         let mut opened = self.commit(step).invocations.open.clone();
         let mut counts = ItemCounts::default();
-        for (number, items, expressions) in before {
+        for (number, items, declaration) in before {
             opened.retain(|other| *other != number);
             let run = &self.runs[&number];
             if run.is_closed {
@@ -169,7 +241,7 @@ impl Model {
             } else {
                 counts.kept += items;
             }
-            if run.current.expressions() != expressions {
+            if run.has_changed_since(&declaration) {
                 counts.changed += items;
             }
         }
@@ -198,6 +270,7 @@ impl Model {
             self.run_mut(number).name = self.new_name(&old.chart, name).unwrap_or(name);
         }
         new.invocations.successors.clear();
+        let assigned = std::mem::take(&mut new.invocations.assigned);
         let latest = &mut new.invocations.latest;
         *latest = latest
             .iter()
@@ -208,6 +281,9 @@ impl Model {
             if is_kept(&new.chart, declaration.invoke()) {
                 latest.entry(declaration.invoke().name).or_insert(Some(number));
             }
+            self.run_mut(number)
+                .assigned
+                .extend(assigned.iter().map(|it| (*it, new.chart.version)));
             self.migrate_run(number, Template { declaration, context: new.context });
         }
         for name in self.missing_outcomes(&old.chart, &new.chart) {
@@ -219,7 +295,7 @@ impl Model {
     fn migrate_run(&mut self, number: u64, template: Template) {
         let run = self.run_mut(number);
         let old = std::mem::replace(&mut run.current, template.declaration.clone());
-        if old.expressions() != run.current.expressions() {
+        if run.has_changed_since(&old) {
             run.templates.push(template);
         }
         if !run.is_running() {
@@ -251,9 +327,9 @@ impl Model {
         } else if !self.item_mut(id).has_failed {
             self.count(ARGUMENTS_MIGRATED, has_changed);
             let arguments = self.arguments(id, &run.templates);
-            let is_valid = arguments.input.is_some();
-            self.tasks.set_arguments(task.number, arguments);
-            if !is_valid {
+            if arguments.input.is_some() {
+                self.tasks.set_arguments(task.number, arguments);
+            } else {
                 self.raise_on_item(id, Effect::NotStarted, error_code::INPUT_INVALID);
             }
         }

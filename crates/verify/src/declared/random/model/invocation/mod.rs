@@ -22,8 +22,8 @@ pub(super) use self::child::{ParentLink, Report};
 use super::blocked::Work;
 use super::{Address, Instance, Model};
 use crate::declared::random::Key;
-use crate::declared::random::chart::{Chart, Invoke, Invoked};
-use crate::declared::random::data::{Context, Effect, Guard};
+use crate::declared::random::chart::{Chart, ForEach, Invoke, Invoked};
+use crate::declared::random::data::{Context, Effect, Field, Guard};
 use crate::declared::random::observe::{Cause, Subject};
 
 /// What an instance knows of its runs, which are given by their numbers.
@@ -33,6 +33,8 @@ pub(super) struct Invocations {
     open: Vec<u64>,
     /// During a migration, the invocations of the new version that continue them.
     successors: BTreeMap<u64, Declaration>,
+    /// During a migration, the fields that `migrate.assign` has changed.
+    pub(super) assigned: Vec<Field>,
     /// The latest of each name. `None` if there may have been one whose outcomes are lost.
     latest: BTreeMap<&'static str, Option<u64>>,
     /// Those that the next `invoke.stopped` reports.
@@ -62,6 +64,10 @@ pub(super) struct Run {
     /// One from its opening, unless all items started then, and one from each migration that has
     /// changed an argument.
     templates: Vec<Template>,
+    /// The fields that migrations have changed, each with the version to which that has led.
+    assigned: Vec<(Field, u64)>,
+    /// The `forEach` from which its items come.
+    for_each: Option<ForEach>,
     /// A migration changes this only until the run is cancelled.
     abandons: bool,
     /// What [`Invocations::latest`] had for the invocation whose outcomes it reads.

@@ -82,7 +82,7 @@ impl Model {
         let mut closed = std::mem::replace(&mut new.invocations.open, open);
         closed.retain(|number| !new.invocations.open.contains(number));
         if closed.iter().any(|number| !self.runs[number].has_ended)
-            || new.begins_to_await_stopped(old, entered)
+            || self.begins_to_await_stopped(old, new, entered)
         {
             new.invocations.awaits_stopped = true;
             new.invocations.stopped.extend(&closed);
@@ -164,6 +164,8 @@ impl Model {
             depth: parent.parent.map_or(0, |link| link.depth),
             name: invoke.name,
             abandons: invoke.abandon,
+            assigned: Vec::new(),
+            for_each: invoke.for_each,
             current: declaration.clone(),
             templates: vec![Template { declaration, context: parent.context }],
             source,

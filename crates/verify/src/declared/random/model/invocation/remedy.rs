@@ -42,7 +42,8 @@ impl Model {
     pub(in crate::declared::random::model) fn remedy_item(&mut self, id: ItemId, remedy: &Remedy) {
         let item = self.item_mut(id).clone();
         let run = &self.runs[&id.run];
-        let templates = &self.present_templates(id.run);
+        let templates = &mut self.present_templates(id.run);
+        templates.extend(self.correction(id.run));
         let is_wanted = !run.is_cancelled
             || (run.is_abandoning() && item.child.is_none() && !self.is_purged(run.parent));
         match (remedy, item.task) {
@@ -103,7 +104,10 @@ impl Model {
         let templates = self.present_templates(number);
         let run = self.run_mut(number);
         match remedy {
-            Remedy::Retry { .. } if run.values.is_none() => run.templates = templates,
+            Remedy::Retry { .. } if run.values.is_none() => {
+                run.for_each = templates[0].declaration.invoke().for_each;
+                run.templates = templates;
+            }
             Remedy::Retry { .. } => {}
             Remedy::Resolve(output) => match (&mut run.items[..], value_of(output)) {
                 ([item], Some(value)) if item.output.is_some() => item.output = Some(value),

@@ -23,19 +23,27 @@ impl Instance {
     fn waits_in(&self, path: &str) -> bool {
         is_within(&self.leaf, path) && self.chart.states[path].on.contains_key(STOPPED)
     }
-
-    /// Whether it has come to a state that handles the event.
-    pub(super) fn begins_to_await_stopped(
-        &self,
-        old: Option<&Instance>,
-        entered: &BTreeSet<String>,
-    ) -> bool {
-        let has_waited = |path| !entered.contains(path) && old.is_some_and(|it| it.waits_in(path));
-        lineage(&self.leaf).any(|path| self.waits_in(path) && !has_waited(path))
-    }
 }
 
 impl Model {
+    /// Whether an instance has come to a state that handles the event.
+    pub(super) fn begins_to_await_stopped(
+        &self,
+        old: Option<&Instance>,
+        new: &Instance,
+        entered: &BTreeSet<String>,
+    ) -> bool {
+        let has_waited = |path: &str| {
+            let Some(old) = old.filter(|_| !entered.contains(path)) else { return false };
+            let is_new_name = old.chart.version < new.chart.version
+                && (!old.chart.has_state(path) || self.renamed_path(&old.chart, path) != path);
+            let mut waiting = lineage(&old.leaf).filter(|it| old.waits_in(it));
+            waiting
+                .any(|it| it == path || (is_new_name && self.renamed_path(&old.chart, it) == path))
+        };
+        lineage(&new.leaf).any(|path| new.waits_in(path) && !has_waited(path))
+    }
+
     /// Works out whether the event is due.
     pub(super) fn plan_stopped(&self, instance: &mut Instance) {
         if instance.has_ended() || !instance.chart.has_key(STOPPED) {

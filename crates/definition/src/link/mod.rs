@@ -27,7 +27,7 @@ mod tasks;
 mod unknown;
 
 pub use self::misfit::{Cause, Contact, Effect, Misfit};
-pub use self::pair::{Pair, missing, withdrawn_fields};
+pub use self::pair::{Pair, missing, renamed_outputs, withdrawn_fields};
 pub use self::tasks::{compare_tasks, replaced_tasks};
 pub use self::unknown::{Versions, without_newer_fields};
 use crate::check::parse::{Checked, read};

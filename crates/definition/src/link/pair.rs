@@ -98,6 +98,53 @@ pub fn withdrawn_fields(
     withdrawn
 }
 
+/// Finds the output fields that `parent` declares and that only the `old` version of its child returns, if
+/// the `new` one returns a field that the parent does not know. After such a rename, the parent would
+/// silently take the default. The result is incomplete if `meter` is exhausted.
+pub fn renamed_outputs(
+    parent: &Definition,
+    old: &Definition,
+    new: &Definition,
+    meter: &Meter,
+) -> Vec<Misfit> {
+    let misfits = references_to(parent, new.name(), meter).filter_map(|(path, reference)| {
+        let Reference::Invoke(invocation, _) = reference else { return None };
+        let [before, after] = [old, new].map(|child| returned_fields(child, invocation, meter));
+        let lost = field_name(before.matches?.difference(&after.matches?).next()?);
+        let (added, _) = after.mismatches.iter().find(|(_, it)| *it == Mismatch::Unknown)?;
+        let message = format!(
+            "the output of {:?} no longer has {lost:?}, and the parent does not know {:?}",
+            new.name(),
+            field_name(added)
+        );
+        let hint =
+            "if that is a rename, return both fields until the old parents are no longer in use";
+        Some(Misfit {
+            effect: Effect::MayFail,
+            ..Misfit::new(&path, Contact::Output, message, hint)
+        })
+    });
+    misfits.collect()
+}
+
+/// Compares the outputs of all final states of `child` with what an invocation declares.
+fn returned_fields<'a>(
+    child: &Definition,
+    invocation: &Invocation,
+    meter: &'a Meter,
+) -> Comparison<'a> {
+    meter.charge(child.state_count());
+    let mut comparison = Comparison::new(Flow::StoredToChecked, meter);
+    comparison.matches = Some(BTreeSet::new());
+    for state in child.states() {
+        if let Some(FinalResult::Output(values)) = &child.node(state).result {
+            Given { values, context: child.context(), event: &[] }
+                .compare(invocation.output(), &mut comparison);
+        }
+    }
+    comparison
+}
+
 /// Counts the places at which `sender` passes each field of each event of `receiver`.
 fn passed_fields(
     sender: &Definition,

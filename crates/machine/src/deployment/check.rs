@@ -154,7 +154,13 @@ impl<'a> Checker<'a> {
 
     fn check_pair(&mut self, from: InUse<'_>, to: InUse<'_>) {
         let meets = &|contact: &Contact| from.meets(&to, contact);
-        let found = misfits(self.after, from.definition, to.definition, meets, self.meter);
+        let mut found = misfits(self.after, from.definition, to.definition, meets, self.meter);
+        if self.is_new(to.definition)
+            && meets(&Contact::Output)
+            && let Some(old) = self.predecessor(to.definition)
+        {
+            found.extend(link::renamed_outputs(from.definition, old, to.definition, self.meter));
+        }
         if found.is_empty() {
             return;
         }

@@ -158,6 +158,21 @@ fn an_output_is_renamed_as_the_hint_says() {
 }
 
 #[test]
+fn a_rename_that_leaves_old_parents_with_a_default_is_a_warning() {
+    let parent =
+        delivery("sku").replace("grams.type = 'int'", "grams = { type = 'int', default = 0 }");
+    let child = box_with("sku.type = 'string'");
+    let mut machines = Machines::new(&[("box", &child), ("delivery", &parent)]);
+    machines.create("delivery/d", json!({}));
+    let plan = machines.deploys(&[
+        ("box", 2, &child.replace("grams", "mass")),
+        ("delivery", 2, &parent.replace("grams", "mass")),
+    ]);
+    let [warning] = &plan.warnings[..] else { panic!("{plan:#?}") };
+    assert!(warning.message.contains(r#"no longer has "grams""#), "{warning:?}");
+}
+
+#[test]
 fn a_rename_that_leaves_old_receivers_with_a_default_is_a_warning() {
     let bill = |field| bill_with(&["c", "never_passed", field], "default = 0");
     let mut machines = Machines::new(&[("bill", &bill("other")), ("payment", &payment("c = '5'"))]);

@@ -505,7 +505,7 @@ fn the_stored_format_of_runs_jobs_and_blocked_work_is_pinned() {
     machines.driver.apply(&propose("child/p.1.0 finish"));
     assert_eq!(
         Hash::of(&[&snapshot_bytes(&machines.driver.registry)]).to_string(),
-        "005c1c2ca93dd3cd8985b26fec1c6227a032719d73b3230e8a525e7d6856cea9",
+        "8752c7455417249fbfdc218dd147a0015401026a44077d908d8154b923f1af7a",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

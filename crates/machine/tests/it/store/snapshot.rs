@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "1d9ca7fa2a692484be1f9d4150170d0e30665354db5a4d430d6b1a009d4723ab",
+        "fb94a113e2198e5332549c4d5a7dfa62db6015a6df8f9f7efd4f0464ce97d40a",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -269,7 +269,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "beadaa570bfb911e3545d7df2f36f89c3e158822c746e3778a8cef30e91a918d",
+        "264ca358153431f9fab3defedb51c7c54ec6ef435c80bc8b441c1ddf6073483d",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -467,7 +467,7 @@ async fn connections_are_reused_and_no_request_is_written_twice() {
 #[tokio::test]
 async fn a_migration_pins_its_version_counts_its_limit_down_and_sums_its_rows() {
     let step = r#"{"version":7,"moved":2,"failed":0,"cursor":"c","index":1,"term":1,"rows":[{
-        "version":1,"state":"A","to":"B","instances":2,
+        "version":1,"rules":[],"state":"A","to":"B","instances":2,
         "items":{"kept":3,"changed":0,"cancelled":0,"started":0}}]}"#;
     let fake = FakeServer::start(vec![reply(200, step), reply(200, step)]).await;
     let sum = client(&[&fake]).migrate("m").limit(4).await.expect("a sum");

@@ -236,7 +236,7 @@ fn response(name: &str, event: &str) -> (u16, String) {
         "tasks" => {
             let task = json!({
                 "id": "t-00000000000000ab-9", "task": "t", "instance": "x", "input": {},
-                "attempt": 1, "max_attempts": 5, "lease": "l-00000000000000ab-9.1",
+                "version": 1, "attempt": 1, "max_attempts": 5, "lease": "l-00000000000000ab-9.1",
                 "lease_ms": 30_000, "expires_in_ms": 30_000, "timeout_ms": 600_000,
             });
             (200, format!(r#"{{"outcome":"ok","tasks":[{task}],"results":[]}}"#))

@@ -50,6 +50,9 @@ impl Ledger {
         // A failing expression has the same code as a value that does not fit, but names no field.
         let message = &incident.error.message;
         let is_misfit = match incident.kind {
+            // A caller's event that has failed for another reason is no longer deferred. It stays an
+            // incident, and does not hold up the migration of its instance.
+            WorkKind::DeferredEvent if incident.failures > 1 => false,
             WorkKind::Message | WorkKind::DeferredEvent => {
                 MISFIT_CODES.contains(&&*incident.error.code)
             }

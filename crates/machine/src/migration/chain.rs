@@ -223,7 +223,7 @@ impl Circumstances<'_> {
         let leaf = definition.node(migrated.state);
         let done = (runs.is_done(definition, migrated.state).then_some(migrated.state))
             .or(leaf.parent.filter(|_| leaf.is_final))
-            .filter(|_| !has_handled_done(instance));
+            .filter(|done| !has_handled_done(instance, &definition.node(*done).on_done));
         if done.is_none() && !definition.may_continue(migrated.state) {
             return Ok(migrated);
         }
@@ -258,18 +258,27 @@ fn changed_fields(
     })
 }
 
-/// Whether an instance rests in a finished state that may have taken an `onDone` without a target.
-/// Another done event would repeat its assignments and its messages.
-fn has_handled_done(Instance { record, definition, .. }: &Instance<'_>) -> bool {
-    let may_stay = |on_done: &[Transition]| on_done.iter().any(|it| it.target.is_none());
+/// Whether an instance rests in a finished state whose `onDone` has had its chance. It gets another only
+/// if the `new` transitions have other guards, and if it cannot have taken one without a target, whose
+/// assignments and messages would be repeated.
+fn has_handled_done(
+    Instance { record, definition, .. }: &Instance<'_>,
+    new: &[Transition],
+) -> bool {
+    fn guard(transition: &Transition) -> Option<&str> {
+        transition.guard.as_ref().map(|guard| guard.text())
+    }
+    let is_spent = |old: &[Transition]| {
+        old.iter().any(|it| it.target.is_none()) || old.iter().map(guard).eq(new.iter().map(guard))
+    };
     let leaf = definition.node(record.state);
     if let Some(parent) = leaf.parent.filter(|_| leaf.is_final) {
-        return may_stay(&definition.node(parent).on_done);
+        return is_spent(&definition.node(parent).on_done);
     }
     let is_pending = |run: &ActiveRun| {
         !run.is_finished && definition.invocation(run.id).state == Some(record.state)
     };
-    may_stay(&leaf.on_done) && !record.runs.active.iter().any(is_pending)
+    is_spent(&leaf.on_done) && !record.runs.active.iter().any(is_pending)
 }
 
 /// The `migrate` rules of `new`, if they apply to the version `old`.

@@ -129,7 +129,7 @@ impl Apply<'_> {
             run.earlier
                 .push(EarlierDeclaration { declaration: from, has_outputs: run.completed > 0 });
         }
-        run.state = path_of(&parent.definition, declared);
+        let old_state = std::mem::replace(&mut run.state, path_of(&parent.definition, declared));
         run.max_running = declared.max_concurrency.unwrap_or(u32::MAX);
         run.fail_fast = declared.fail_fast;
         if run.phase == Phase::Ended {
@@ -141,16 +141,20 @@ impl Apply<'_> {
         if run.phase == Phase::Running || abandons(&work) == abandons(&run.work) {
             run.work = work;
         }
-        if self.have_arguments_changed(run, from) {
+        let has_changed = self.have_arguments_changed(run, from);
+        if has_changed {
             self.capture(run, &parent.scope(None, self.entry.timestamp_ms, self.meter), capture);
         }
-        if declared.work.task().is_some() {
-            run.unmigrated = 0..run.started;
+        if declared.work.task().is_none() || run.phase != Phase::Running || run.started == 0 {
+            return;
         }
-        // The first task follows at once, just as it was started. The job of the run does the rest.
-        if run.can_migrate() {
-            self.migrate_next_item(run);
+        // The first task follows at once, just as it was started, and the job of the run does the rest.
+        // If only the version is new, no job is needed, because a poll updates each task that it starts.
+        if has_changed || run.state != old_state {
+            run.unmigrated = 1..run.started;
         }
+        let first = self.item_of(run, 0);
+        self.migrate_item(run, first);
     }
 
     pub(super) fn migrate_next_item(&mut self, run: &mut Run) {

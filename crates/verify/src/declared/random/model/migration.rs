@@ -165,13 +165,7 @@ impl Model {
         drops_messages: &mut BTreeMap<u64, bool>,
     ) -> Option<ItemCounts> {
         let mut instance = old.clone();
-        let may_stay =
-            |path: &str| instance.chart.states[path].on_done.iter().any(|it| it.target.is_none());
-        let has_handled_done = if instance.chart.states[&instance.leaf].is_final {
-            may_stay(parent(&instance.leaf))
-        } else {
-            may_stay(&instance.leaf) && self.is_leaf_done(&instance)
-        };
+        let was_done = old.chart.states[&old.leaf].is_final || self.is_leaf_done(old);
         let owner = instance.address();
         let mut blocked: Vec<_> =
             self.blocked_timers(owner).map(|it| (it.work(owner), Some(it.clone()))).collect();
@@ -190,6 +184,13 @@ impl Model {
             }
         }
         self.find_successors(&mut instance);
+        let [before, after] = [old, &instance].map(|it| {
+            let states = &it.chart.states;
+            &states[if states[&it.leaf].is_final { parent(&it.leaf) } else { &it.leaf }].on_done
+        });
+        let has_same_guards = before.iter().map(|it| it.guard).eq(after.iter().map(|it| it.guard));
+        let has_handled_done =
+            was_done && (has_same_guards || before.iter().any(|it| it.target.is_none()));
         let step = Macrostep::new(&instance, self.now_ms)
             .with_leaf_done(self.is_leaf_done(&instance))
             .resume(has_handled_done)

@@ -302,8 +302,10 @@ impl Model {
             return;
         }
         run.abandons = run.current.invoke().abandon;
+        let has_changed = run.has_changed_since(&old) || old.state != run.current.state;
         for item in &mut run.items {
             item.must_migrate = item.task.is_some();
+            item.is_outdated |= item.must_migrate && has_changed;
         }
         self.count(RUN_MIGRATED, true);
         self.count(RUN_RENAMED, old.invoke().name != self.runs[&number].name);
@@ -318,6 +320,7 @@ impl Model {
     pub(in crate::declared::random::model) fn migrate_item(&mut self, id: ItemId) {
         let Some(task) = self.open_item(id).and_then(|item| item.task) else { return };
         self.item_mut(id).must_migrate = false;
+        self.item_mut(id).is_outdated = false;
         let run = self.runs[&id.run].clone();
         self.tasks.move_to_state(task.number, &run.current.state);
         let has_changed =

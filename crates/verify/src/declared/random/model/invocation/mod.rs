@@ -126,6 +126,8 @@ struct Item {
     must_ask_child: bool,
     /// Whether its task has yet to follow a migration.
     must_migrate: bool,
+    /// Whether more than its version changes then, so that it must not wait for a poll.
+    is_outdated: bool,
     has_ended: bool,
 }
 
@@ -265,7 +267,7 @@ impl Model {
         let live = self.runs.iter().filter(|(_, run)| !run.has_ended);
         let ready = live.filter(|(number, run)| {
             let has_lagging_item = self.open_items(**number).any(|(_, item)| {
-                if run.is_cancelled { !item.is_cancelled } else { item.must_migrate }
+                if run.is_cancelled { !item.is_cancelled } else { item.is_outdated }
             });
             has_lagging_item || run.is_complete() || self.may_start_item(**number)
         });

@@ -158,7 +158,9 @@ impl Model {
         self.blocked.remove(&Work::Deferred(instance.address()));
         for event in instance.deferred.events.iter().filter(|it| !it.message.is_from_caller()) {
             self.count(DEFERRED_DROPPED, true);
-            self.reject_later(event.message.clone(), RejectionCode::InstanceNotFound);
+            let mut message = event.message.clone();
+            message.is_dropped = true;
+            self.reject_later(message, RejectionCode::InstanceNotFound);
         }
     }
 }

@@ -32,6 +32,9 @@ pub(super) struct Message {
     rejection: Option<RejectionCode>,
     /// An incident holds up nothing, so it has lost its place in the order.
     was_incident: bool,
+    /// Whether it was deferred in an instance that is deleted. The receiver's machine then hands it
+    /// back to the sender's, at a time that no step shows.
+    pub(super) is_dropped: bool,
 }
 
 impl Message {
@@ -43,6 +46,7 @@ impl Message {
             runs: Vec::new(),
             rejection: None,
             was_incident: false,
+            is_dropped: false,
         }
     }
 

@@ -80,7 +80,10 @@ impl Model {
             .outdated_waits()
             .filter(|(_, it)| it.tried_ms + self.limits.retry_pause_ms <= self.now_ms);
         (timers.chain(ready))
-            .flat_map(|(machine, chore)| [Chore::Turn(machine), chore])
+            .flat_map(|(machine, chore)| {
+let may_be_elsewhere = matches!(&chore, Chore::Work(Work::Message(it)) if self.messages[it].is_dropped);
+(!may_be_elsewhere).then_some(Chore::Turn(machine)).into_iter().chain([chore])
+})
             .chain(rested.map(|(work, _)| Chore::Work(work.clone())))
             .collect()
     }

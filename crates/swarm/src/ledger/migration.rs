@@ -165,9 +165,12 @@ impl Ledger {
             let repeats = past.contains(&run.declared().name) || closed().any(replaces);
             ensure!(!repeats || migration.allow_restart, KEEPS_WORK, "a run is repeated: {run:?}");
             migration.items.started += migration.open_items(run);
-            // A pending `onError` can stop a new run at once.
-            migration.is_incomplete |= before.iter().any(|id| self.runs[*id].is_stopping);
         }
+        // A pending `onError` can stop a new run at once, also one that catching up has just opened.
+        let has_new_run =
+            !opened.is_empty() || before.iter().any(|id| self.runs[*id].number.is_none());
+        migration.is_incomplete |=
+            has_new_run && before.iter().any(|id| self.runs[*id].is_stopping);
         migration.moved += 1;
         self.may_misfit |= migration.allow_drop;
         Ok(())

@@ -382,8 +382,14 @@ impl Ledger {
                 instance.invocations.iter().filter(|it| it.status != InvocationStatus::Ended)
             {
                 let run = self.runs_by_number.get(&listed.number).map(|id| &self.runs[*id]);
+                let mut unnumbered = self.runs.iter().filter(|it| {
+                    it.number.is_none() && it.parent == *address && it.was_called(&listed.name)
+                });
                 let is_blocked = backlog.has(address, &listed.name)
-                    || run.is_some_and(|it| it.is_blocked(backlog));
+                    || run.map_or_else(
+                        || unnumbered.any(|it| it.is_blocked(backlog)),
+                        |it| it.is_blocked(backlog),
+                    );
                 ensure!(
                     listed.running > 0 || is_blocked,
                     NO_WAIT,

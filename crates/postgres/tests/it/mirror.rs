@@ -150,7 +150,7 @@ fn it_follows_versions_deletions_and_purges() {
         setup.sql(events),
         "deleted|created|about deleted\ndeleted|deleted|NULL\npurged|purged|NULL"
     );
-    setup.cli(&["migrate", "counter"]);
+    setup.cli(&["migrate", "counter", "--allow-data-loss"]);
     setup.assert_mirrored("counter");
     assert_eq!(setup.sql(instances), "kept|2|NULL|7|ann\nnew|2|NULL|7|ann");
 

@@ -105,6 +105,13 @@ impl<'a> Site<'a> {
 
     /// Registers the page of `file`, and returns its `text` with the links of the site.
     fn page(&mut self, file: &Path, text: &str) -> Result<String> {
+        // The id of a heading is also a global variable. If `exports` exists, the libraries of
+        // mdBook 0.5.2 take the browser for Node.js, and the page loses its search and copy buttons.
+        ensure!(
+            !text.lines().any(|line| line.ends_with("# Exports")),
+            "{}: rename the heading \"Exports\", which breaks the scripts of its page",
+            file.display()
+        );
         self.pages.insert(file.to_owned());
         let mut page = text.to_owned();
         for span in link_destinations(text).into_iter().rev() {

@@ -398,9 +398,11 @@ impl Tasks {
 
     fn add_queue(&mut self, machine: Arc<str>, task: &declared::Task) {
         let id = self.next_sequence();
-        // If nothing of the machine has been resumed since a restore, that pause covers this task too.
-        let clusters = || self.of_machine(&machine).map(|(_, queue)| queue.cluster);
-        let restored = clusters().next().filter(|_| clusters().all(|it| it != self.cluster));
+        // The task may replace one that is still paused by a restore, so that pause covers it too.
+        let restored = self
+            .of_machine(&machine)
+            .map(|(_, queue)| queue.cluster)
+            .find(|it| *it != self.cluster);
         let queue = Queue {
             machine: Arc::clone(&machine),
             name: Arc::clone(&task.name),

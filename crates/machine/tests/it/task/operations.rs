@@ -163,6 +163,11 @@ fn a_restore_pauses_the_queues_and_fences_the_leases() {
     jobs.update(json!({ "paused": false }));
     assert_eq!(jobs.complete(lease), "lease_lost");
     assert_eq!(instances(&jobs.poll(9)), "b");
+
+    // The task `new` is still paused, and a rename must not release it.
+    jobs.define(&format!("states.A.on.go = 'B'\nstates.B.invoke.task = 'renamed'\n{}", queue("")));
+    let queues = jobs.driver.registry.task_queues("m", 1).unwrap();
+    assert_eq!([queues[0].paused, queues[1].paused], [Some(PauseReason::Restore), None]);
 }
 
 #[test]

@@ -52,3 +52,31 @@ async fn a_deployment_needs_each_role_and_hides_what_its_author_may_not_read() {
     }
     assert_eq!(send("Bearer p0", "DELETE", "/v1/machines/door?force=true", "").await.0, 200);
 }
+
+#[tokio::test]
+async fn a_deployment_that_is_retried_after_later_ones_changes_nothing() {
+    let cluster = Cluster::with_principals(&["definer"]).await;
+    let deploy = async |key: &str, version: u64, event: &str, rollback: bool| {
+        let source = format!(
+            "format = 1\nmachine = 'door'\nversion = {version}\ninitial = 'A'\nstates.A.on.{event} = 'A'"
+        );
+        let body = json!({ "definitions": [source], "rollback": rollback }).to_string();
+        let headers = [
+            ("authorization", "Bearer p0"),
+            ("content-type", "application/json"),
+            ("idempotency-key", key),
+        ];
+        let response = cluster.send("POST", "/v1/deployments", &headers, &body).await;
+        serde_json::from_str::<serde_json::Value>(&response.1).unwrap()
+    };
+    deploy("first", 1, "open", false).await;
+    deploy("second", 2, "shut", false).await;
+    assert_eq!(deploy("back", 1, "open", true).await["machines"][0]["version"], 3);
+    deploy("later", 4, "lock", false).await;
+    let conflict = deploy("back", 1, "open", true).await;
+    assert!(conflict["hint"].to_string().contains("would replace them"), "{conflict}");
+
+    cluster.send("DELETE", "/v1/machines/door", &[("authorization", "Bearer p0")], "").await;
+    assert_eq!(deploy("other", 1, "knock", false).await["applied"], true);
+    assert_eq!(deploy("first", 1, "open", false).await["machines"][0]["result"], "new");
+}

@@ -155,7 +155,8 @@ impl Service {
             if definitions.iter().any(|it| it.uses_time_zones()) {
                 self.ensure_time_zones(context).await?;
             }
-            plan = self.carry_out(context, &command, &expected, plan).await?;
+            let result = self.carry_out(context, &definitions, &command, &expected, plan).await;
+            plan = if options.rollback { result.map_err(explain_rollback) } else { result }?;
         } else if expected.outcome != DefineOutcome::Incompatible {
             check_accepted(&expected, &plan)?;
         }
@@ -170,6 +171,7 @@ impl Service {
     async fn carry_out(
         &self,
         context: &RequestContext,
+        definitions: &[Arc<Definition>],
         command: &DefineCommand,
         expected: &Defined,
         mut plan: Deployment,
@@ -184,6 +186,9 @@ impl Service {
             plan = current;
         }
         check_accepted(&reply, &plan)?;
+        if plan.machines.is_empty() {
+            plan.machines = definitions.iter().map(|it| without_plan(it)).collect();
+        }
         if reply.warnings > 0 && plan.warnings.is_empty() {
             plan.warnings.push(DeploymentFinding {
                 message: "the deployment had warnings, but the cluster has changed since".into(),
@@ -228,6 +233,32 @@ impl Service {
         let permit = self.acquire(context, &self.parses).await?;
         run_blocking(move || permit.run(|| work(&view))).await.map_err(ApiError::internal)
     }
+}
+
+/// Describes a definition that an earlier attempt has applied, and that would now be refused.
+fn without_plan(definition: &Definition) -> DeployedMachine {
+    DeployedMachine {
+        machine: definition.name().to_owned(),
+        version: definition.version(),
+        hash: definition.hash().to_string(),
+        result: DeploymentResult::Unchanged,
+        changes: Vec::new(),
+        in_use: Vec::new(),
+        warnings: Vec::new(),
+    }
+}
+
+/// The command of a rollback depends on the latest versions, so it differs if the request is retried
+/// after another deployment. The usual advice to take a new key would undo that deployment.
+fn explain_rollback(error: ApiError) -> ApiError {
+    if error.code() != ProblemCode::IdempotencyConflict {
+        return error;
+    }
+    ApiError::new(
+        ProblemCode::IdempotencyConflict,
+        "the key was used for another request, or for this rollback before a later deployment",
+        "look at the latest versions first: with a new key, the rollback would replace them too",
+    )
 }
 
 /// Turns a superseded definition into the next version of its machine, or into the latest if that
@@ -281,7 +312,9 @@ fn incompatible(breaks: &[DeploymentFinding]) -> ApiError {
         Some(first) => {
             ApiError::refused(format!("{detail}: {}", first.message), first.hint.clone())
         }
-        None => ApiError::refused(detail, "those versions have changed since; try again"),
+        None => {
+            ApiError::refused(detail, "those versions have changed since; try again with a new key")
+        }
     };
     error.0.breaks = breaks.to_vec();
     error

@@ -19,8 +19,9 @@
 //! ```
 //!
 //! `Check` is part of the message with which the simulator must fail, and `Seeds` are known to
-//! cause it. `Options`, which are further options of the simulator, and the two `Explore` fields are
-//! optional. Hunks are located by their text, so a patch survives changes to the lines around it.
+//! cause it. With `Checker: swarm`, `quorate-swarm` must fail instead. That field and the two
+//! `Explore` fields are optional. Hunks are located by their text, so a patch survives changes to the
+//! lines around it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,17 +33,26 @@ use anyhow::{Context, bail, ensure};
 pub struct BugPatch {
     /// The file name without `.patch`.
     pub name: String,
-    /// Part of the message with which the simulator must fail.
+    /// Part of the message with which the checker must fail.
     pub check: String,
     /// Seeds that caught the bug when they were recorded.
     pub seeds: Vec<u64>,
-    /// Further options of `sweep`, such as `--swarm`.
-    pub options: String,
+    /// The program that runs the seeds.
+    pub checker: Checker,
     /// Options of `explore`, and part of the message with which it must fail.
     pub explorer: Option<(String, String)>,
     /// The patched file, relative to the workspace root.
     pub file: PathBuf,
     hunks: Vec<Hunk>,
+}
+
+/// The program that must catch a bug.
+#[derive(Copy, Clone, Debug)]
+pub enum Checker {
+    /// `quorate-verify sweep`, which simulates a cluster.
+    Simulator,
+    /// `quorate-swarm`. It needs no cluster, so it reaches the rare states of a machine sooner.
+    Swarm,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -92,12 +102,16 @@ impl BugPatch {
             hunks.push(hunk);
         }
         ensure!(!hunks.is_empty(), "the diff has no hunks");
-        let options = field("Options").unwrap_or_default();
+        let checker = match field("Checker").as_deref() {
+            Ok("swarm") => Checker::Swarm,
+            Ok(other) => bail!("unknown checker {other}"),
+            Err(_) => Checker::Simulator,
+        };
         Ok(BugPatch {
             name: name.to_owned(),
             check: field("Check")?,
             seeds,
-            options,
+            checker,
             explorer,
             file,
             hunks,

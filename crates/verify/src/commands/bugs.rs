@@ -1,4 +1,4 @@
-//! The `bugs` subcommand: builds this binary with each bug patch applied, and checks that the
+//! The `bugs` subcommand: builds a checker with each bug patch applied, and checks that the
 //! expected check fails.
 
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, ensure};
-use quorate_verify::bugs::{self, BugPatch};
+use quorate_verify::bugs::{self, BugPatch, Checker};
 
 use super::parallel::in_order;
 
@@ -49,8 +49,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         let original =
             fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
         fs::write(&file, patch.apply(&original)?)?;
-        let binary =
-            build(&copy, &target).with_context(|| format!("cannot build with {}", patch.name))?;
+        let binary = build(&copy, &target, patch.checker)
+            .with_context(|| format!("cannot build with {}", patch.name))?;
         fs::write(&file, original)?;
 
         let seed = find_seed(&binary, patch, args.max_seed)?;
@@ -118,9 +118,15 @@ fn copy_sources(from: &Path, to: &Path, target: &Path) -> std::io::Result<()> {
 
 /// Builds incrementally with light optimization, which keeps both the rebuilds and the search for a
 /// seed short.
-fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
+fn build(workspace: &Path, target: &Path, checker: Checker) -> anyhow::Result<PathBuf> {
+    let binary = match checker {
+        Checker::Simulator => "quorate-verify",
+        Checker::Swarm => "quorate-swarm",
+    };
     let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--locked", "--package", env!("CARGO_PKG_NAME"), "--target-dir"])
+        // Naming both packages gives their dependencies the same features in all builds.
+        .args(["build", "--locked", "--package=quorate-verify", "--package=quorate-swarm"])
+        .args(["--bin", binary, "--target-dir"])
         .arg(target)
         .envs([("CARGO_INCREMENTAL", "1"), ("CARGO_PROFILE_DEV_DEBUG", "false")])
         .args(["--config", "profile.dev.opt-level=1"])
@@ -132,14 +138,17 @@ fn build(workspace: &Path, target: &Path) -> anyhow::Result<PathBuf> {
         .output()
         .context("cannot run cargo")?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(target.join("debug").join(env!("CARGO_BIN_NAME")))
+    Ok(target.join("debug").join(binary))
 }
 
 /// Tries the recorded seeds, and then others, because any change to the protocol or the workload
 /// changes the run of every seed.
 fn find_seed(binary: &Path, patch: &BugPatch, max_seed: u64) -> anyhow::Result<Option<u64>> {
     let catches = |seed| {
-        let arguments = format!("sweep --no-corpus --seeds 1 --from {seed} {}", patch.options);
+        let arguments = match patch.checker {
+            Checker::Simulator => format!("sweep --no-corpus --seeds 1 --from {seed}"),
+            Checker::Swarm => format!("--keep-going --from {seed}"),
+        };
         fails_with(binary, &arguments, &patch.check)
     };
     for seed in &patch.seeds {
@@ -158,10 +167,13 @@ fn fails_with(binary: &Path, arguments: &str, check: &str) -> anyhow::Result<boo
     let code = output.status.code();
     ensure!(code != Some(2), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
     let stdout = String::from_utf8_lossy(&output.stdout);
-    let has_failed = matches!(code, Some(10..=12));
+    // The simulator has an exit code for each kind of failure, and `quorate-swarm` exits with 1.
+    let has_failed = matches!(code, Some(1 | 10..=12));
     if has_failed && !stdout.contains(check) {
         let failure = stdout.lines().find(|line| {
-            ["safety: ", "liveness: ", "panic: "].iter().any(|kind| line.contains(kind))
+            ["safety: ", "liveness: ", "panic: ", " failed after "]
+                .iter()
+                .any(|kind| line.contains(kind))
         });
         eprintln!("  another check failed first: {:.200}", failure.unwrap_or_default());
     }

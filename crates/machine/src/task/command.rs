@@ -67,7 +67,7 @@ pub enum Operation {
         /// Replaces all earlier overrides.
         overrides: Option<FlowLimits>,
     },
-    /// Makes the command's `cluster` that of all queues that are defined later, in any machine.
+    /// Makes the command's `cluster` that of all machines and queues that are defined later.
     /// Propose this before a definition if [`View::task_cluster`](crate::View::task_cluster) is
     /// another number; otherwise its new queues start out paused.
     Identify,

@@ -35,7 +35,7 @@ pub(crate) struct Tasks {
     due: SharedSet<(u64, QueueId)>,
     last_number: u64,
     last_sequence: u64,
-    /// The cluster of new queues.
+    /// The cluster of new machines and queues.
     cluster: u32,
     now_ms: u64,
     /// How far `now_ms` is ahead of log time.
@@ -48,6 +48,10 @@ pub(crate) struct Tasks {
     pub(super) suspects_changed: u64,
     /// The machines whose new queues start out paused.
     paused_machines: Arc<BTreeSet<String>>,
+    /// For each machine that has no queue yet, the cluster in which it was defined or last resumed.
+    /// It may have got a task since a backup was taken, so a restore must pause its first queues too.
+    #[serde(with = "crate::storage::record::map")]
+    without_queues: SharedMap<Arc<str>, u32>,
     /// The machines and ids of the instances for which the current command has made
     /// `invoke.stopped` due. It is empty between commands.
     #[serde(skip)]
@@ -394,6 +398,12 @@ impl Tasks {
                 Err(_) => self.add_queue(definition.shared_name(), task),
             }
         }
+        let name = definition.shared_name();
+        if self.by_machine.contains_key(&name) {
+            self.without_queues.remove_mut(&name);
+        } else if !self.without_queues.contains_key(&name) {
+            self.without_queues.insert_mut(name, self.cluster);
+        }
     }
 
     fn add_queue(&mut self, machine: Arc<str>, task: &declared::Task) {
@@ -402,6 +412,7 @@ impl Tasks {
         let restored = self
             .of_machine(&machine)
             .map(|(_, queue)| queue.cluster)
+            .chain(self.without_queues.get(&machine).copied())
             .find(|it| *it != self.cluster);
         let queue = Queue {
             machine: Arc::clone(&machine),
@@ -444,6 +455,9 @@ impl Tasks {
         } else {
             machines.remove(machine);
         }
+        if let Some(known) = self.without_queues.get_mut(machine) {
+            *known = cluster;
+        }
         let ids: Vec<QueueId> = self.of_machine(machine).map(|(id, _)| id).collect();
         for id in ids {
             self.update_queue(id, cluster, Some(is_paused), None);
@@ -483,6 +497,7 @@ impl Tasks {
     /// Forgets a deleted machine. Later entries remove its cancelling tasks and its recent starts.
     pub(crate) fn drop_machine(&mut self, machine: &str) {
         Arc::make_mut(&mut self.paused_machines).remove(machine);
+        self.without_queues.remove_mut(machine);
         let Some(queues) = self.by_machine.get(machine).cloned() else { return };
         self.by_machine.remove_mut(machine);
         for id in queues.values() {

@@ -285,3 +285,18 @@ fn the_documented_definition_is_valid() {
     let (_, rest) = page.split_once("```toml\n").unwrap();
     assert_eq!(definition(rest.split_once("```").unwrap().0).tasks().len(), 2);
 }
+
+#[test]
+fn a_restore_pauses_the_first_task_of_a_machine_until_it_is_resumed() {
+    for (is_resumed, expected) in [(false, Some(PauseReason::Restore)), (true, None)] {
+        let mut jobs = Jobs::new("states.A.on.go = 'Done'");
+        jobs.cluster = 1;
+        jobs.send(Operation::Identify);
+        jobs.define("states.A.on.stop = 'Done'");
+        if is_resumed {
+            jobs.send(Operation::Pause(false));
+        }
+        jobs.define(&queue(""));
+        assert_eq!(jobs.driver.registry.task_queues("m", 1).unwrap()[0].paused, expected);
+    }
+}

@@ -149,9 +149,7 @@ impl Service {
         }
         let (expected, mut plan) = self.plan(context, &command).await?;
         if !options.dry_run {
-            if let Some(definition) = definitions.iter().find(|it| !it.tasks().is_empty()) {
-                self.identify_cluster(context, definition.name()).await?;
-            }
+            self.identify_cluster(context, definitions[0].name()).await?;
             if definitions.iter().any(|it| it.uses_time_zones()) {
                 self.ensure_time_zones(context).await?;
             }

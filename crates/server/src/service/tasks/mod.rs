@@ -102,8 +102,8 @@ impl Service {
         Ok(reply)
     }
 
-    /// Tells the state machine which cluster it runs in, before a definition creates task queues.
-    /// A restore makes a new cluster, and that is how the queues notice that they must pause.
+    /// Tells the state machine which cluster it runs in, before it gets a definition.
+    /// A restore makes a new cluster, and that is how task queues notice that they must pause.
     pub(super) async fn identify_cluster(
         &self,
         context: &RequestContext,

@@ -42,7 +42,10 @@ impl<'a> Usage<'a> {
             if meter.is_exhausted() {
                 break;
             }
-            let Dependency { peer, machine, version, kind } = dependency;
+            let Dependency { peer, machine, version, kind, machine_id } = dependency;
+            if machine_id.is_some() && *machine_id != db.catalog.get(machine).map(Machine::id) {
+                continue;
+            }
             let of_version = work.entry((&**machine, *version)).or_default();
             *of_version.entry((&**peer, kind)).or_default() += count;
         }
@@ -102,15 +105,13 @@ impl InUse<'_> {
 
     /// Whether this version of a parent or a sender can have a `contact` with `other`.
     pub(super) fn meets(&self, other: &InUse<'_>, contact: &Contact) -> bool {
-        let invokes = || {
-            [false, true]
-                .into_iter()
-                .any(|abandons| self.can_do(&DependencyKind::ClosedRun { abandons }, other))
-        };
+        let creates = || self.can_do(&DependencyKind::ClosedRun { abandons: true }, other);
+        let invokes =
+            || creates() || self.can_do(&DependencyKind::ClosedRun { abandons: false }, other);
         let sends = |event: &Arc<str>| self.can_do(&DependencyKind::Message(event.clone()), other);
         match contact {
             // A new instance always has the latest version.
-            Contact::Input => other.is_latest && invokes(),
+            Contact::Input => other.is_latest && creates(),
             Contact::Create(event) => other.is_latest && sends(event),
             // A migration can give a new parent the running children of an old one.
             Contact::Output => other.can_do(&DependencyKind::Report, self) && invokes(),

@@ -22,7 +22,11 @@ impl Run {
         {
             let machine = self.parent().machine.clone();
             let kind = DependencyKind::ClosedRun { abandons: cancel_event.is_none() };
-            work.count(Dependency { peer: peer.clone(), machine, version, kind }, change);
+            let machine_id = Some(self.machine_id);
+            work.count(
+                Dependency { peer: peer.clone(), machine, version, kind, machine_id },
+                change,
+            );
         }
     }
 }

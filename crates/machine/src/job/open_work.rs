@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Job;
+use crate::catalog::MachineId;
 use crate::storage::{SharedMap, broken_invariant};
 
 /// Open work through which one version of a machine depends on another machine.
@@ -16,6 +17,9 @@ pub(crate) struct Dependency {
     pub(crate) machine: Arc<str>,
     pub(crate) version: u64,
     pub(crate) kind: DependencyKind,
+    /// Set for a closed run. It does not keep its machine from being deleted, so the name may belong
+    /// to another machine by now.
+    pub(crate) machine_id: Option<MachineId>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -72,6 +76,7 @@ impl OpenWork {
             machine: Arc::default(),
             version: 0,
             kind: DependencyKind::Report,
+            machine_id: None,
         };
         self.counts
             .range(first..)
@@ -88,6 +93,7 @@ impl Job {
                 machine: report.child.machine.clone(),
                 version: report.version,
                 kind: DependencyKind::Report,
+                machine_id: None,
             });
         }
         let (Job::Deliver(message) | Job::Return(message, _)) = self else { return None };
@@ -97,6 +103,7 @@ impl Job {
             machine: origin.instance.machine.clone(),
             version: origin.version,
             kind: DependencyKind::Message(message.event.event.clone()),
+            machine_id: None,
         })
     }
 }

@@ -428,3 +428,23 @@ fn a_machine_is_needed_until_its_abandoned_children_exist() {
     assert_eq!(machines.apply(&deletion), "dropped");
     assert_eq!(machines.count("box"), 2);
 }
+
+#[test]
+fn cancelled_children_need_only_their_cancellation_and_their_output() {
+    let mut machines = Machines::with_delivery();
+    machines.propose("delivery/d stop");
+    machines.deploys(&[("delivery", 2, BILL)]);
+    machines.refuses(&[("box", 2, &box_with("sku.type = 'string'").replace("grams", "ounces"))]);
+    machines.deploys(&[("box", 2, &box_with("article.type = 'string'"))]);
+}
+
+#[test]
+fn the_children_of_a_deleted_machine_do_not_count_for_its_namesake() {
+    let mut machines = Machines::with_delivery();
+    machines.delete("delivery/d");
+    let deletion = Command::Drop { machine: "delivery".into(), force: false };
+    assert_eq!(machines.apply(&deletion), "dropped");
+    machines.deploys(&[("delivery", 1, &delivery("sku"))]);
+    machines.deploys(&[("delivery", 2, BILL)]);
+    machines.deploys(&[("box", 2, &box_with("sku.type = 'string'").replace("grams", "ounces"))]);
+}

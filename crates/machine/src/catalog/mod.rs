@@ -8,6 +8,7 @@
 
 mod define;
 mod machine;
+mod route;
 
 use std::io;
 use std::ops::Bound;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::define::verify_and_parse;
 pub use self::define::{DefineOutcome, MAX_DEFINITION_BYTES};
 pub(crate) use self::machine::{DefinitionId, Machine, MachineId, Version};
+pub(crate) use self::route::{Routes, migration_of, renamed_state};
 use crate::error::{MAX_SUGGESTION_CANDIDATES, QueryError};
 use crate::storage::audit::Audit;
 use crate::storage::key::{Feature, Key, kind};

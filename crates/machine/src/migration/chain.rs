@@ -1,14 +1,14 @@
 //! Computes the state, context and timers that an instance has after a migration.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
 use quorate_definition::{Definition, Migration, StateId, Transition, field};
 
 use super::lineage;
-use crate::catalog::Machine;
+use crate::catalog::{Machine, Routes, migration_of, renamed_state};
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
@@ -31,30 +31,13 @@ pub(super) struct Plan {
 /// The versions of a machine, as the steps of migrations.
 pub(super) struct Chain<'a> {
     pub(super) machine: &'a Machine,
-    /// The targets of `migrate.from`: for a version, the newest version that names it.
-    shortcuts: BTreeMap<u64, u64>,
+    routes: Routes<'a>,
     allow_data_loss: bool,
 }
 
 impl<'a> Chain<'a> {
     pub(super) fn new(machine: &'a Machine, allow_data_loss: bool) -> Chain<'a> {
-        let definitions = machine.versions().map(|version| &version.definition);
-        let all = definitions.filter_map(|new| Some((new.migration()?.from, new.version())));
-        let mut shortcuts = BTreeMap::new();
-        shortcuts.extend(all.filter(|(from, to)| from < to));
-        Chain { machine, shortcuts, allow_data_loss }
-    }
-
-    /// Returns the definitions through which an instance migrates from `version` to the newest
-    /// version. From a version `v`, the chain jumps to the newest definition with `migrate.from =
-    /// v`. If there is none, it continues with the next higher version.
-    fn after(&self, mut version: u64) -> impl Iterator<Item = &'a Definition> {
-        std::iter::from_fn(move || {
-            let lowest = self.shortcuts.get(&version).copied().or(version.checked_add(1))?;
-            let next = &*self.machine.version_from(lowest)?.definition;
-            version = next.version();
-            Some(next)
-        })
+        Chain { machine, routes: Routes::new(machine, machine.latest().version()), allow_data_loss }
     }
 
     /// Returns the last versions whose rules change the instances of `version` on their way.
@@ -64,7 +47,7 @@ impl<'a> Chain<'a> {
         };
         let mut old: &Definition = self.machine.definition(version);
         let mut versions = Vec::new();
-        for new in self.after(version) {
+        for new in self.routes.after(version) {
             meter.charge(LOOKUP_COST);
             if migration_of(old, new).is_some_and(has_effect) {
                 versions.push(new.version());
@@ -107,7 +90,7 @@ impl<'a> Chain<'a> {
         let mut old = &*instance.definition;
         let mut renames = Renames::default();
         let mut assigned = BTreeSet::new();
-        let migrated = self.after(record.version).try_fold(start, |migrating, new| {
+        let migrated = self.routes.after(record.version).try_fold(start, |migrating, new| {
             if own.is_exhausted() {
                 return Err(Reason::OverBudget);
             }
@@ -279,16 +262,6 @@ fn has_handled_done(
         !run.is_finished && definition.invocation(run.id).state == Some(record.state)
     };
     is_spent(&leaf.on_done) && !record.runs.active.iter().any(is_pending)
-}
-
-/// The `migrate` rules of `new`, if they apply to the version `old`.
-fn migration_of<'a>(old: &Definition, new: &'a Definition) -> Option<&'a Migration> {
-    new.migration().filter(|migration| migration.from == old.version())
-}
-
-/// Translates a path of `old`, following the renames in `migrate.states`.
-fn renamed_state<'a>(old: &Definition, new: &Definition, path: &'a str) -> Cow<'a, str> {
-    migration_of(old, new).map_or(path.into(), |migration| migration.rename(path))
 }
 
 /// Returns the leaf of `new` for the instances in a leaf of `old`, or the path that `new` lacks.

@@ -228,24 +228,21 @@ impl Apply<'_> {
     }
 
     /// Finds the invocation that stands for a closed run, if its parent has since migrated to `new`.
-    pub(crate) fn correction_of<'d>(
-        &self,
-        run: &Run,
-        new: &'d Definition,
-    ) -> Option<&'d Invocation> {
+    pub(crate) fn namesake_of(&self, run: &Run, new: &Definition) -> Option<InvocationId> {
         let (old, earlier) = self.resolve(run, run.declaration);
         self.meter.charge(new.invocations().len());
-        let mut found: Vec<_> = new.invocations().iter().filter(|it| it.name == run.name).collect();
+        let all = (0..).map(InvocationId).zip(new.invocations());
+        let mut found: Vec<_> = all.filter(|(_, it)| it.name == run.name).collect();
         if found.len() > 1 {
-            found.retain(|it| path_of(new, it) == run.state);
+            found.retain(|(_, it)| path_of(new, it) == run.state);
         }
-        found.pop().filter(|later| {
-            new.version() > old.version()
-                && later.work.is_same(&earlier.work)
-                && later.for_each.is_some() == earlier.for_each.is_some()
-                && later.source().is_some() == earlier.source().is_some()
-                && !self.misreads_items(run, later)
-        })
+        let (id, later) = found.pop()?;
+        let fits = new.version() > old.version()
+            && later.work.is_same(&earlier.work)
+            && later.for_each.is_some() == earlier.for_each.is_some()
+            && later.source().is_some() == earlier.source().is_some()
+            && !self.misreads_items(run, later);
+        fits.then_some(id)
     }
 
     /// The declaration from which the items of a run come. `None` if its `forEach` has failed, because

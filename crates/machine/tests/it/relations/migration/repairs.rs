@@ -193,3 +193,32 @@ fn the_guard_of_the_on_done_of_a_state() {
     machines.migrate_to(&chart("ctx.x >= 0"));
     assert_eq!(machines.state("m/p"), "Done");
 }
+
+/// The context may hold the next batch by the time of the retry.
+#[test]
+fn abandoned_children_get_the_context_with_which_their_state_was_entered() {
+    for keys in ["id = 'string(HOLE)'", "forEach = '[HOLE]', id = 'string(item)'"] {
+        for (rules, id) in [("", 1), ("migrate = { from = 1, assign.n = 'ctx.n * 7' }", 7)] {
+            let chart =
+                invoke(&format!("machine = 'child', abandon = true, input.n = '3', {keys}"))
+                    + "states.A.on.go = { target = 'Done', assign.n = '2' }\n";
+            let mut machines = start(&chart.replace("HOLE", WRONG));
+            machines.propose("m/p go");
+            machines.migrate_to(&(chart.replace("HOLE", "ctx.n") + rules));
+            assert_eq!(machines.retry("m"), "1 repaired");
+            assert_eq!(machines.field(&format!("child/{id}"), "n"), 3);
+        }
+    }
+}
+
+#[test]
+fn a_message_with_a_wrong_receiver_is_replaced_by_its_sender() {
+    let chart = "states.A.on.go.send = { machine = 'm', id = 'string(ctx.n)', event = 'pay' }
+        states.A.on.pay.assign.y = 'ctx.y + 1'
+        HOLE";
+    let handler = "[states.A.on.'send.rejected']
+        guard = 'event.id != id'
+        send = { machine = 'm', id = 'id', event = 'pay' }";
+    let machines = repair(chart, ["", handler], "message", |it| drop(it.propose("m/p go")));
+    assert_eq!(machines.field("m/p", "y"), 1);
+}

@@ -135,10 +135,10 @@ impl Model {
         !has_failed && (is_rewritten || assigned.contains(&field))
     }
 
-    /// What the retry of an item of a closed run reads, if its parent has migrated since.
+    /// What the retry of a closed run or its items reads, if its parent has migrated since.
     pub(super) fn correction(&self, number: u64) -> Option<Template> {
         let run = &self.runs[&number];
-        let Instance { chart, context, .. } = self.instance_at(run.parent)?;
+        let Instance { chart, .. } = self.instance_at(run.parent)?;
         let namesakes = chart.states.iter().filter_map(|(path, state)| {
             let position = state.invoke.iter().position(|it| it.name == run.name)?;
             Some(Declaration { chart: Arc::clone(chart), state: path.clone(), position })
@@ -153,7 +153,14 @@ impl Model {
             && old.for_each.is_some() == new.for_each.is_some()
             && old.reads().is_some() == new.reads().is_some()
             && !self.misreads_items(number, new, &[]);
-        fits.then_some(Template { declaration, context: *context })
+        let first = run.templates.first().filter(|_| fits)?;
+        let mut context = first.context;
+        let passed = first.declaration.chart.version + 1..=chart.version;
+        let charts = self.versions(chart.machine).iter().filter(|it| passed.contains(&it.version));
+        for assignment in charts.filter_map(|it| it.migration.assign) {
+            assignment.apply(&mut context, None).ok()?;
+        }
+        Some(Template { declaration, context })
     }
 
     /// The hazard of a finished run that no invocation of `new` continues.

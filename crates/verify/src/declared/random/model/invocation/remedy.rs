@@ -101,10 +101,15 @@ impl Model {
     }
 
     pub(in crate::declared::random::model) fn remedy_run(&mut self, number: u64, remedy: &Remedy) {
-        let templates = self.present_templates(number);
+        let mut templates = self.present_templates(number);
+        let correction = self.correction(number);
         let run = self.run_mut(number);
         match remedy {
             Remedy::Retry { .. } if run.values.is_none() => {
+                if let Some(correction) = correction {
+                    run.current = correction.declaration.clone();
+                    templates = vec![correction];
+                }
                 run.for_each = templates[0].declaration.invoke().for_each;
                 run.templates = templates;
             }

@@ -40,7 +40,9 @@ impl Variant {
         if self == Variant::Restart {
             return;
         }
-        setup.limits = Limits { retry_pause_ms: 0, ..Limits::default() };
+        // If a turn of the scheduler ran out of budget, it would end at another job in each registry.
+        setup.limits =
+            Limits { retry_pause_ms: 0, background_budget: 20_000_000, ..Limits::default() };
         setup.mix.retain(|kind| {
             !matches!(
                 kind,

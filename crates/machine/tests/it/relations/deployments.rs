@@ -242,8 +242,9 @@ fn a_closed_run_keeps_its_version_in_use() {
     let mut machines = Machines::with_delivery();
     machines.propose("delivery/d stop");
     machines.restart();
-    let renamed = box_with("article.type = 'string'");
-    let change = [("box", 2, &*renamed), ("delivery", 2, &delivery("article"))];
+    let [child, parent] =
+        [box_with("sku.type = 'string'"), delivery("sku")].map(|it| it.replace("grams", "ounces"));
+    let change = [("box", 2, &*child), ("delivery", 2, &parent)];
     let in_use = machines.refuses(&change).machines[1].in_use[0];
     assert_eq!((in_use.instances, in_use.work), (0, 1));
     machines.propose("box/d.1 pack");

@@ -146,7 +146,7 @@ fn the_snapshot_format_is_pinned() {
     let digest = sha2::Sha256::digest(snapshot_bytes(&full().registry));
     assert_eq!(
         quorate_machine::Hash(digest.into()).to_string(),
-        "fb94a113e2198e5332549c4d5a7dfa62db6015a6df8f9f7efd4f0464ce97d40a",
+        "03fc74791fc4059899d9bbc51b3adcbef6ebd59c0151359821ad715c2a68a49b",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

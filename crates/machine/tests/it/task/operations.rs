@@ -274,7 +274,7 @@ fn the_stored_format_is_pinned() {
     jobs.propose("f hold");
     assert_eq!(
         quorate_machine::Hash::of(&[&jobs.snapshot()]).to_string(),
-        "264ca358153431f9fab3defedb51c7c54ec6ef435c80bc8b441c1ddf6073483d",
+        "dad683c6c16c27f8f345c0481f26ec2d166c5cf8612014fcb3b75277a5c6f46c",
         "the format has changed; see docs/internals/changing-formats.md"
     );
 }

@@ -67,9 +67,9 @@ pub enum Operation {
         /// Replaces all earlier overrides.
         overrides: Option<FlowLimits>,
     },
-    /// Makes the command's `cluster` that of all machines and queues that are defined later.
-    /// Propose this before a definition if [`View::task_cluster`](crate::View::task_cluster) is
-    /// another number; otherwise its new queues start out paused.
+    /// Makes the command's `cluster` that of all machines that are defined later, unless one is known
+    /// already. Propose this before a definition if [`View::task_cluster`](crate::View::task_cluster)
+    /// is 0; otherwise its queues start out paused.
     Identify,
     /// Pauses (`true`) or resumes all queues of the machine, and those that later versions add.
     Pause(bool),

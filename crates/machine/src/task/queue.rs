@@ -35,7 +35,8 @@ pub(crate) struct Tasks {
     due: SharedSet<(u64, QueueId)>,
     last_number: u64,
     last_sequence: u64,
-    /// The cluster of new machines and queues.
+    /// The cluster of new machines. After a restore it stays the old one until an operator resumes
+    /// something, because a lost deployment may have added machines whose tasks have run.
     cluster: u32,
     now_ms: u64,
     /// How far `now_ms` is ahead of log time.
@@ -297,7 +298,9 @@ impl Tasks {
     }
 
     pub(crate) fn identify(&mut self, cluster: u32) {
-        self.cluster = cluster;
+        if self.cluster == 0 {
+            self.cluster = cluster;
+        }
     }
 
     pub(super) fn next_number(&mut self) -> u64 {
@@ -454,9 +457,10 @@ impl Tasks {
             machines.insert(machine.to_owned());
         } else {
             machines.remove(machine);
-        }
-        if let Some(known) = self.without_queues.get_mut(machine) {
-            *known = cluster;
+            self.cluster = cluster;
+            if let Some(known) = self.without_queues.get_mut(machine) {
+                *known = cluster;
+            }
         }
         let ids: Vec<QueueId> = self.of_machine(machine).map(|(id, _)| id).collect();
         for id in ids {
@@ -472,12 +476,13 @@ impl Tasks {
         paused: Option<bool>,
         overrides: Option<FlowLimits>,
     ) {
+        if paused == Some(false) {
+            self.cluster = cluster;
+            self.queue_mut(id).cluster = cluster;
+        }
         self.configure(id, |queue| {
             queue.overrides = overrides.unwrap_or(queue.overrides);
-            if let Some(is_paused) = paused {
-                queue.is_paused = is_paused;
-                queue.cluster = cluster;
-            }
+            queue.is_paused = paused.unwrap_or(queue.is_paused);
         });
     }
 

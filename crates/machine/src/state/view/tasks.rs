@@ -12,7 +12,8 @@ impl View {
         query(self.db.tasks.reader(&self.db.storage, &Meter::default()))
     }
 
-    /// Returns the [cluster](crate::task::TaskCommand::cluster) that new queues get.
+    /// Returns the [cluster](crate::task::TaskCommand::cluster) that new machines get, or 0 if none
+    /// is known yet.
     pub fn task_cluster(&self) -> u32 {
         self.db.tasks.cluster()
     }

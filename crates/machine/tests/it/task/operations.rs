@@ -300,3 +300,20 @@ fn a_restore_pauses_the_first_task_of_a_machine_until_it_is_resumed() {
         assert_eq!(jobs.driver.registry.task_queues("m", 1).unwrap()[0].paused, expected);
     }
 }
+
+#[test]
+fn a_restore_pauses_new_machines_until_the_first_resume() {
+    let mut jobs = Jobs::new(&queue(""));
+    for cluster in [1, 2] {
+        jobs.cluster = cluster;
+        jobs.send(Operation::Identify);
+    }
+    for (name, is_paused) in [("lost", true), ("new", false)] {
+        jobs.send(Operation::Pause(is_paused));
+        jobs.driver.define(&format!(
+            "format = 1\nmachine = '{name}'\nversion = 1\ninitial = 'A'\nstates.A.invoke.task = 't'"
+        ));
+        let queues = jobs.driver.registry.task_queues(name, 2).unwrap();
+        assert_eq!(queues[0].paused, is_paused.then_some(PauseReason::Restore));
+    }
+}

@@ -102,7 +102,7 @@ impl Service {
         Ok(reply)
     }
 
-    /// Tells the state machine which cluster it runs in, before it gets a definition.
+    /// Tells the state machine which cluster it runs in, before it gets its first definition.
     /// A restore makes a new cluster, and that is how task queues notice that they must pause.
     pub(super) async fn identify_cluster(
         &self,
@@ -110,7 +110,7 @@ impl Service {
         machine: &str,
     ) -> Result<()> {
         let known = self.read(context, |registry, _| Ok(registry.task_cluster())).await?.value;
-        if known != self.feed.cluster() {
+        if known == 0 {
             let mut context = context.clone();
             // The request id belongs to the definition.
             context.write.request_id = None;

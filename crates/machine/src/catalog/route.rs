@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use quorate_definition::{Definition, Migration};
+use quorate_definition::expr::Data;
+use quorate_definition::{Definition, Migration, field};
 
 use super::Machine;
 
@@ -24,15 +25,19 @@ impl<'a> Routes<'a> {
         Routes { machine, target, shortcuts }
     }
 
-    /// Returns the definitions through which an instance migrates from `version` to the target.
-    /// From a version `v`, the route jumps to the newest definition with `migrate.from = v`. If
-    /// there is none, it continues with the next higher version.
-    pub(crate) fn after(&self, mut version: u64) -> impl Iterator<Item = &'a Definition> {
+    /// Returns the old and the new definition of each step from `version` to the target. From a
+    /// version `v`, the route jumps to the newest definition with `migrate.from = v`. If there is
+    /// none, it continues with the next higher version.
+    pub(crate) fn steps(
+        &self,
+        mut version: u64,
+    ) -> impl Iterator<Item = (&'a Definition, &'a Definition)> {
         std::iter::from_fn(move || {
             let lowest = self.shortcuts.get(&version).copied().or(version.checked_add(1))?;
-            let next = &*self.machine.version_from(lowest)?.definition;
-            version = next.version();
-            (version <= self.target).then_some(next)
+            let old = &**self.machine.definition(version);
+            let new = &*self.machine.version_from(lowest)?.definition;
+            version = new.version();
+            (version <= self.target).then_some((old, new))
         })
     }
 }
@@ -45,4 +50,18 @@ pub(crate) fn migration_of<'a>(old: &Definition, new: &'a Definition) -> Option<
 /// Translates a path of `old`, following the renames in `migrate.states`.
 pub(crate) fn renamed_state<'a>(old: &Definition, new: &Definition, path: &'a str) -> Cow<'a, str> {
     migration_of(old, new).map_or(path.into(), |migration| migration.rename(path))
+}
+
+/// Returns the fields of `old` whose values the `migrate.assign` of `new` has changed.
+pub(crate) fn changed_fields(
+    old: &Definition,
+    before: &[Data],
+    new: &Definition,
+    after: &[Data],
+) -> impl Iterator<Item = String> {
+    let assignments = migration_of(old, new).into_iter().flat_map(|rules| rules.assign.iter());
+    assignments.filter_map(|(index, _)| {
+        let name = &new.context()[*index].name;
+        (before[field::position(old.context(), name)?] != after[*index]).then(|| name.clone())
+    })
 }

@@ -10,15 +10,13 @@
 use std::sync::Arc;
 
 use quorate_definition::expr::{Data, Scope};
+use quorate_definition::field;
 use quorate_definition::invocation::Template;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
-use quorate_definition::{Definition, field};
 use serde::{Deserialize, Serialize};
 
 use super::record::Run;
-use crate::catalog::{Routes, migration_of, renamed_state};
-use crate::chart::fields::migrated_context;
-use crate::cost::{LOOKUP_COST, VERSION_COST, record_cost};
+use crate::cost::{LOOKUP_COST, record_cost};
 use crate::instance::Apply;
 use crate::job::Declaration;
 use crate::storage::audit::Audit;
@@ -30,12 +28,12 @@ use crate::storage::{Storage, broken_invariant};
 /// much later, and must not depend on what has happened to the parent since.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Capture {
-    state: String,
+    pub(super) state: String,
     id: String,
     now_ms: u64,
     created_ms: u64,
     #[serde(with = "crate::storage::values")]
-    context: Box<[Data]>,
+    pub(super) context: Box<[Data]>,
 }
 
 /// It is stored apart, so that counting does not rewrite the context.
@@ -85,6 +83,13 @@ impl Apply<'_> {
         usage.runs += 1;
         self.db.storage.put(usage_key(number), to_slice(&usage));
         run.captures.push((number, run.declaration));
+    }
+
+    /// Lets a run that has no items yet start afresh from `scope`.
+    pub(super) fn replace_captures(&mut self, run: &mut Run, scope: &Scope<'_>) {
+        self.release_captures(run);
+        run.earlier.clear();
+        self.capture(run, scope, &mut None);
     }
 
     fn insert_capture(&mut self, scope: &Scope<'_>) -> u64 {
@@ -141,31 +146,6 @@ impl Apply<'_> {
             LOOKUP_COST + record.len() / COPY_BYTES_PER_UNIT + field::size_cost(&capture.context),
         );
         capture
-    }
-
-    /// Returns the first capture of a run as a migration to `version` would leave it, or `None` if
-    /// that fails. The run's machine must exist.
-    pub(super) fn migrated_capture(&self, run: &Run, version: u64) -> Option<Capture> {
-        let (number, declaration) = run.captures[0];
-        let machine = self.db.catalog.known(&run.parent().machine);
-        let mut old: &Definition = machine.definition(declaration.version);
-        // It has a budget of its own, so that a retry does not fail because of its position in the step.
-        let meter = Meter::default();
-        let step = |capture: Capture, new| {
-            meter.charge(LOOKUP_COST);
-            if meter.is_exhausted() {
-                return None;
-            }
-            let scope = capture.scope(None, &meter);
-            let context = migrated_context(old, new, migration_of(old, new), &scope).ok()?;
-            let state = renamed_state(old, new, &capture.state).into_owned();
-            old = new;
-            Some(Capture { state, context, ..capture })
-        };
-        let routes = Routes::new(machine, version);
-        let migrated = routes.after(declaration.version).try_fold(self.read_capture(number), step);
-        self.meter.charge(VERSION_COST * machine.versions().len() + meter.spent());
-        migrated
     }
 
     pub(super) fn release_captures(&mut self, run: &mut Run) {

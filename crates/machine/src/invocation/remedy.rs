@@ -1,19 +1,13 @@
 //! Applies an operator's remedy to an item or a run that is an incident.
 
-use std::sync::Arc;
-
-use quorate_definition::Definition;
-use quorate_definition::expr::Scope;
-use quorate_definition::invocation::{InvocationId, OutcomeKind, Template};
+use quorate_definition::invocation::{OutcomeKind, Template};
 use serde::{Deserialize, Serialize};
 
-use super::capture::Capture;
-use super::changes::path_of;
 use super::record::{Item, ItemStatus, Phase, Run, RunWork, Source, Target};
 use super::start::CreateChild;
 use crate::error::{Failure, Reason};
 use crate::instance::{Apply, Instance, LinkStatus};
-use crate::job::{Declaration, ItemKey, Job, Outcome};
+use crate::job::{ItemKey, Job, Outcome};
 use crate::storage::broken_invariant;
 use crate::task::{Arguments, Ending, Output, Task};
 
@@ -31,13 +25,6 @@ pub enum Remedy {
     Resolve(Output),
     /// Gives the work up. This is refused if an instance would then wait for ever.
     Discard,
-}
-
-/// What a closed run would read if its parent had entered the state in its present version.
-struct Correction {
-    definition: Arc<Definition>,
-    id: InvocationId,
-    capture: Capture,
 }
 
 impl Run {
@@ -233,34 +220,26 @@ impl Apply<'_> {
     ) -> Result<(), Failure> {
         run.check_free_place()?;
         self.admit_item(run)?;
-        self.with_templates(run, |apply, run, templates| {
+        let start = |apply: &mut Self, run: &mut Run, templates: &[Template<'_>]| {
             apply.start_child(run, item, templates, create)
-        })
+        };
+        if run.is_closed {
+            self.with_corrected_captures(run, start)
+        } else {
+            self.with_templates(run, start)
+        }
     }
 
-    /// A retry reads the parent as it is now, so that a corrected context or definition helps. Once the
-    /// parent has left the state, its context may describe other work, so only the definition counts.
+    /// The retry of an open run reads the parent as it is now, so that a corrected context or definition
+    /// helps.
     fn with_templates<T>(
         &mut self,
         run: &mut Run,
         work: impl FnOnce(&mut Self, &mut Run, &[Template<'_>]) -> T,
     ) -> T {
         let Apply { entry, meter, .. } = *self;
-        let actor = run.actor.clone();
-        if run.is_closed {
-            let correction = self.correction_of(run);
-            let corrected =
-                correction.as_ref().map(|Correction { definition, id, capture }| Template {
-                    definition,
-                    declared: definition.invocation(*id),
-                    scope: capture.scope(actor.as_deref(), meter),
-                    stale_fields: &[],
-                });
-            return self.with_captures(run, |apply, run, captured| {
-                work(apply, run, &[captured, corrected.as_slice()].concat())
-            });
-        }
         let address = run.parent().clone();
+        let actor = run.actor.clone();
         let parent = self.known_parent(&address);
         let present = Template {
             definition: &parent.definition,
@@ -271,38 +250,15 @@ impl Apply<'_> {
         work(self, run, &[present])
     }
 
-    fn correction_of(&self, run: &Run) -> Option<Correction> {
-        let definition = self.db.load_at(run.parent(), self.meter)?.definition;
-        let id = self.namesake_of(run, &definition)?;
-        let capture = self.migrated_capture(run, definition.version())?;
-        Some(Correction { definition, id, capture })
-    }
-
-    /// Replaces what a failed `forEach` reads. The run has no items yet, so it can start afresh.
-    fn renew_capture(&mut self, run: &mut Run) {
-        let replace = |apply: &mut Self, run: &mut Run, scope: &Scope<'_>| {
-            apply.release_captures(run);
-            run.earlier.clear();
-            apply.capture(run, scope, &mut None);
-        };
-        if !run.is_closed {
-            self.with_templates(run, |apply, run, templates| {
-                replace(apply, run, &templates[0].scope)
-            });
-        } else if let Some(Correction { definition, id, capture }) = self.correction_of(run) {
-            run.declaration = Declaration { version: definition.version(), id };
-            run.state = path_of(&definition, definition.invocation(id));
-            let scope = capture.scope(None, self.meter);
-            replace(self, run, &scope);
-        }
-    }
-
     /// Prepares a run whose `forEach` or whose transition has failed for another try. If this succeeds,
     /// the caller must advance the run.
     pub(crate) fn remedy_run(&mut self, run: &mut Run, remedy: &Remedy) -> Result<(), Failure> {
         match remedy {
-            Remedy::Retry { .. } if run.total.is_none() => self.renew_capture(run),
-            Remedy::Retry { .. } => {}
+            Remedy::Retry { .. } if run.total.is_some() => {}
+            Remedy::Retry { .. } if run.is_closed => self.correct_for_each(run)?,
+            Remedy::Retry { .. } => self.with_templates(run, |apply, run, templates| {
+                apply.replace_captures(run, &templates[0].scope)
+            }),
             Remedy::Resolve(output) if run.completed == 1 && run.only_item.is_some() => {
                 let outcome =
                     Outcome::completed(self.accept_output(run, &self.output_text(run, output)?)?);

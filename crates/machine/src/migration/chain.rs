@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 
 use quorate_definition::expr::Data;
 use quorate_definition::meter::Meter;
-use quorate_definition::{Definition, Migration, StateId, Transition, field};
+use quorate_definition::{Definition, Migration, StateId, Transition};
 
-use super::lineage;
-use crate::catalog::{Machine, Routes, migration_of, renamed_state};
+use crate::catalog::{Machine, Routes, changed_fields, lineage, migration_of, renamed_state};
 use crate::chart::{EvalContext, Macrostep, Mode, fields, scope, timers};
 use crate::cost::LOOKUP_COST;
 use crate::error::Reason;
@@ -45,14 +44,12 @@ impl<'a> Chain<'a> {
         let has_effect = |it: &Migration| {
             !(it.assign.is_empty() && it.states.is_empty() && it.invocations.is_empty())
         };
-        let mut old: &Definition = self.machine.definition(version);
         let mut versions = Vec::new();
-        for new in self.routes.after(version) {
+        for (old, new) in self.routes.steps(version) {
             meter.charge(LOOKUP_COST);
             if migration_of(old, new).is_some_and(has_effect) {
                 versions.push(new.version());
             }
-            old = new;
         }
         versions[versions.len().saturating_sub(MAX_LISTED_RULES)..].to_vec()
     }
@@ -87,20 +84,19 @@ impl<'a> Chain<'a> {
             exited: None,
             messages: Vec::new(),
         };
-        let mut old = &*instance.definition;
         let mut renames = Renames::default();
         let mut assigned = BTreeSet::new();
-        let migrated = self.routes.after(record.version).try_fold(start, |migrating, new| {
-            if own.is_exhausted() {
-                return Err(Reason::OverBudget);
-            }
-            renames.0.extend(migration_of(old, new));
-            lineage::check(self.machine, old, new, &own)?;
-            let migrated = fixed.step(old, new, &migrating)?;
-            assigned.extend(changed_fields(old, &migrating.context, new, &migrated.context));
-            old = new;
-            Ok(migrated)
-        });
+        let migrated =
+            self.routes.steps(record.version).try_fold(start, |migrating, (old, new)| {
+                if own.is_exhausted() {
+                    return Err(Reason::OverBudget);
+                }
+                renames.0.extend(migration_of(old, new));
+                lineage::check(self.machine, old, new, &own)?;
+                let migrated = fixed.step(old, new, &migrating)?;
+                assigned.extend(changed_fields(old, &migrating.context, new, &migrated.context));
+                Ok(migrated)
+            });
         let plan = migrated.and_then(|migrated| {
             let new = self.machine.latest();
             let mapped_leaf = migrated.state;
@@ -225,20 +221,6 @@ impl Circumstances<'_> {
         }
         Ok(migrated)
     }
-}
-
-/// Returns the fields of `old` whose values the `migrate.assign` of `new` has changed.
-fn changed_fields(
-    old: &Definition,
-    before: &[Data],
-    new: &Definition,
-    after: &[Data],
-) -> impl Iterator<Item = String> {
-    let assignments = migration_of(old, new).into_iter().flat_map(|rules| rules.assign.iter());
-    assignments.filter_map(|(index, _)| {
-        let name = &new.context()[*index].name;
-        (before[field::position(old.context(), name)?] != after[*index]).then(|| name.clone())
-    })
 }
 
 /// Whether an instance rests in a finished state whose `onDone` has had its chance. It gets another only

@@ -9,7 +9,6 @@
 mod chain;
 mod command;
 mod guard;
-mod lineage;
 
 use quorate_api::migration::ItemCounts;
 use quorate_definition::meter::ITEMS_PER_UNIT;

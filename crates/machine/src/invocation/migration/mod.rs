@@ -2,7 +2,9 @@
 //!
 //! `successors` matches each run with an invocation of the new version. `hazards` finds the work that
 //! would be repeated or dropped, so that the instance can be refused. This file makes the changes.
+//! Closed runs stay behind, until a retry applies a `correction` to them.
 
+mod correction;
 mod hazards;
 mod successors;
 

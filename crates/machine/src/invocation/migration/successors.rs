@@ -23,11 +23,11 @@ const MAX_CHANGES: usize = 16;
 pub(crate) struct Renames<'a>(pub(crate) Vec<&'a Migration>);
 
 impl Renames<'_> {
-    fn invocation(&self, name: &str) -> Option<Arc<str>> {
+    pub(super) fn invocation(&self, name: &str) -> Option<Arc<str>> {
         self.0.iter().try_fold(name, |name, step| step.rename_invocation(name)).map(Arc::from)
     }
 
-    fn state(&self, path: &str) -> String {
+    pub(super) fn state(&self, path: &str) -> String {
         self.0.iter().fold(path.to_owned(), |path, step| step.rename(&path).into_owned())
     }
 
@@ -222,27 +222,9 @@ impl Apply<'_> {
     }
 
     /// Whether `later` has an argument that was written for the items of another `forEach`.
-    fn misreads_items(&self, run: &Run, later: &Invocation) -> bool {
+    pub(super) fn misreads_items(&self, run: &Run, later: &Invocation) -> bool {
         self.item_origin(run).is_some_and(|origin| !later.has_list_of(origin, self.meter))
             && later.reads_items_unlike(self.resolve(run, run.declaration).1, self.meter)
-    }
-
-    /// Finds the invocation that stands for a closed run, if its parent has since migrated to `new`.
-    pub(crate) fn namesake_of(&self, run: &Run, new: &Definition) -> Option<InvocationId> {
-        let (old, earlier) = self.resolve(run, run.declaration);
-        self.meter.charge(new.invocations().len());
-        let all = (0..).map(InvocationId).zip(new.invocations());
-        let mut found: Vec<_> = all.filter(|(_, it)| it.name == run.name).collect();
-        if found.len() > 1 {
-            found.retain(|(_, it)| path_of(new, it) == run.state);
-        }
-        let (id, later) = found.pop()?;
-        let fits = new.version() > old.version()
-            && later.work.is_same(&earlier.work)
-            && later.for_each.is_some() == earlier.for_each.is_some()
-            && later.source().is_some() == earlier.source().is_some()
-            && !self.misreads_items(run, later);
-        fits.then_some(id)
     }
 
     /// The declaration from which the items of a run come. `None` if its `forEach` has failed, because

@@ -200,13 +200,13 @@ fn abandoned_children_get_the_context_with_which_their_state_was_entered() {
     for keys in ["id = 'string(HOLE)'", "forEach = '[HOLE]', id = 'string(item)'"] {
         for (rules, id) in [("", 1), ("migrate = { from = 1, assign.n = 'ctx.n * 7' }", 7)] {
             let chart =
-                invoke(&format!("machine = 'child', abandon = true, input.n = '3', {keys}"))
+                invoke(&format!("machine = 'child', abandon = true, input.n = 'ctx.n', {keys}"))
                     + "states.A.on.go = { target = 'Done', assign.n = '2' }\n";
             let mut machines = start(&chart.replace("HOLE", WRONG));
             machines.propose("m/p go");
             machines.migrate_to(&(chart.replace("HOLE", "ctx.n") + rules));
             assert_eq!(machines.retry("m"), "1 repaired");
-            assert_eq!(machines.field(&format!("child/{id}"), "n"), 3);
+            assert_eq!(machines.field(&format!("child/{id}"), "n"), id);
         }
     }
 }
@@ -221,4 +221,61 @@ fn a_message_with_a_wrong_receiver_is_replaced_by_its_sender() {
         send = { machine = 'm', id = 'id', event = 'pay' }";
     let machines = repair(chart, ["", handler], "message", |it| drop(it.propose("m/p go")));
     assert_eq!(machines.field("m/p", "y"), 1);
+}
+
+/// Abandons a child for each item of `list`, in a state that `go` enters anew with another `n`.
+fn batches(name: &str, list: &str) -> String {
+    invoke(&format!(
+        "name = '{name}', machine = 'child', abandon = true, forEach = '{list}', \
+         id = 'string(item)', input.n = 'ctx.n'"
+    )) + "states.A.on.go = { target = 'A', reenter = true, assign.n = 'ctx.n + 1' }
+        states.A.on.stop = { target = 'Done', assign.n = '9' }\n"
+}
+
+fn with_failed_batches(further_states: &str) -> Machines {
+    let mut machines = start(&(batches("a", WRONG) + further_states));
+    machines.propose("m/p go");
+    machines.propose("m/p stop");
+    machines
+}
+
+#[test]
+fn all_closed_runs_follow_a_rename() {
+    let mut machines = with_failed_batches("");
+    machines.migrate_to(&(batches("b", "[ctx.n]") + "migrate = { from = 1, invocations.a = 'b' }"));
+    assert_eq!(machines.retry("m"), "2 repaired");
+    assert_eq!(["child/1", "child/2"].map(|it| machines.field(it, "n")), [1, 2]);
+}
+
+#[test]
+fn a_closed_run_is_not_corrected_by_its_namesake_in_another_state() {
+    let other = "states.B.invoke = { name = 'a', machine = 'child', abandon = true, forEach = '1', input.n = '0' }";
+    let mut machines = with_failed_batches(other);
+    machines.migrate_to(&(batches("b", "[ctx.n]") + other));
+    assert!(machines.retry("m").starts_with("0 repaired"));
+    assert_eq!(machines.count("child"), 0);
+}
+
+#[test]
+fn a_capture_that_would_lose_a_value_waits_for_a_version_that_carries_it_over() {
+    let field = |name| format!("context.{name} = {{ type = 'int', default = 0 }}\n");
+    let fills = "states.A.entry.old = '1'\nstates.Done.entry.old = '0'";
+    let mut machines = with_failed_batches(&(field("old") + fills));
+    let renamed = batches("a", "[ctx.n * ctx.new]") + &field("new");
+    machines.migrate_to(&renamed);
+    assert!(machines.retry("m").starts_with("0 repaired"));
+    let rules = "migrate = { from = 1, context.old.type = 'int', assign.new = 'ctx.old' }";
+    machines.migrate_to(&(renamed + rules));
+    assert_eq!(machines.retry("m"), "2 repaired");
+    assert_eq!(machines.field("child/2", "n"), 2);
+}
+
+#[test]
+fn a_capture_does_not_skip_a_conversion_by_way_of_a_rollback() {
+    let mut machines = with_failed_batches("");
+    machines
+        .migrate_to(&(batches("a", WRONG) + "migrate = { from = 1, assign.n = 'ctx.n * 100' }"));
+    machines.revise(&(batches("a", WRONG) + "migrate.from = 1"));
+    machines.migrate_to(&(batches("a", "[ctx.n]") + "migrate.from = 2"));
+    assert!(machines.retry("m").starts_with("0 repaired"));
 }

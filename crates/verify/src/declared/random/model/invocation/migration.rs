@@ -7,9 +7,9 @@ use quorate_api::migration::ItemCounts;
 use quorate_api::task::error_code;
 
 use super::open::{is_kept, keeps_name};
-use super::{Declaration, ItemId, Run, Template};
+use super::{Correction, Declaration, ItemId, Run, Template};
 use crate::declared::random::chart::{Chart, ForEach, Invoke, ROOT, is_within, lineage};
-use crate::declared::random::data::{Effect, Field};
+use crate::declared::random::data::{Effect, FIELDS, Field};
 use crate::declared::random::model::blocked::Work;
 use crate::declared::random::model::coverage::{
     ARGUMENTS_KEPT, ARGUMENTS_MIGRATED, RUN_MIGRATED, RUN_RENAMED,
@@ -135,32 +135,59 @@ impl Model {
         !has_failed && (is_rewritten || assigned.contains(&field))
     }
 
-    /// What the retry of a closed run or its items reads, if its parent has migrated since.
-    pub(super) fn correction(&self, number: u64) -> Option<Template> {
+    /// The invocation that stands for a closed run, if its parent has migrated since.
+    fn successor_of_closed(&self, number: u64) -> Option<Declaration> {
         let run = &self.runs[&number];
         let Instance { chart, .. } = self.instance_at(run.parent)?;
+        let steps =
+            || self.later_versions(&run.current.chart).filter(|it| it.version <= chart.version);
+        let old = run.current.invoke();
+        let name = steps().try_fold(old.name, |name, it| it.migration.translate_name(name))?;
+        let state =
+            steps().fold(run.current.state.clone(), |path, it| it.migration.translate(&path));
         let namesakes = chart.states.iter().filter_map(|(path, state)| {
-            let position = state.invoke.iter().position(|it| it.name == run.name)?;
+            let position = state.invoke.iter().position(|it| it.name == name)?;
             Some(Declaration { chart: Arc::clone(chart), state: path.clone(), position })
         });
-        let is_unique = namesakes.clone().count() == 1;
-        let declaration =
-            namesakes.into_iter().find(|it| is_unique || it.state == run.current.state)?;
-        let old = run.current.invoke();
+        let is_unique = namesakes.clone().count() == 1
+            && run.current.chart.invocations().filter(|it| it.name == old.name).count() == 1;
+        let declaration = namesakes.into_iter().find(|it| is_unique || it.state == state)?;
         let new = declaration.invoke();
         let fits = chart.version > run.current.chart.version
             && old.work == new.work
             && old.for_each.is_some() == new.for_each.is_some()
             && old.reads().is_some() == new.reads().is_some()
             && !self.misreads_items(number, new, &[]);
-        let first = run.templates.first().filter(|_| fits)?;
-        let mut context = first.context;
-        let passed = first.declaration.chart.version + 1..=chart.version;
-        let charts = self.versions(chart.machine).iter().filter(|it| passed.contains(&it.version));
-        for assignment in charts.filter_map(|it| it.migration.assign) {
-            assignment.apply(&mut context, None).ok()?;
+        fits.then_some(declaration)
+    }
+
+    /// Migrates the context with which a closed run was opened.
+    pub(super) fn correction(&self, number: u64) -> Correction {
+        let run = &self.runs[&number];
+        let Some(declaration) = self.successor_of_closed(number) else { return Correction::None };
+        let mut context = run.templates[0].context;
+        let mut old: &Chart = &run.templates[0].declaration.chart;
+        let mut assigned = Vec::new();
+        for new in self.later_versions(old).filter(|it| it.version <= declaration.chart.version) {
+            let before = context;
+            if (old.has_label && !new.has_label && !new.migration.declares_label)
+                || new.migration.assign.is_some_and(|it| it.apply(&mut context, None).is_err())
+            {
+                let [earlier, later] = [&run.current, &declaration].map(|it| {
+                    (
+                        it.expressions(),
+                        it.invoke().for_each.filter(|_| it.invoke().reads().is_none()),
+                    )
+                });
+                return if earlier == later { Correction::None } else { Correction::Refused };
+            }
+            if new.version > run.current.chart.version {
+                let changed = FIELDS.into_iter().filter(|it| context[*it] != before[*it]);
+                assigned.extend(changed.map(|field| (field, new.version)));
+            }
+            old = new;
         }
-        Some(Template { declaration, context })
+        Correction::Migrated(Template { declaration, context }, assigned)
     }
 
     /// The hazard of a finished run that no invocation of `new` continues.

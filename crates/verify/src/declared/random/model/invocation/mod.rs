@@ -91,6 +91,15 @@ struct Template {
     context: Context,
 }
 
+/// What the retry of a closed run reads in the present version of its parent.
+enum Correction {
+    None,
+    /// The expressions have changed, but the context of the run cannot be migrated.
+    Refused,
+    /// With what that migration adds to [`Run::assigned`].
+    Migrated(Template, Vec<(Field, u64)>),
+}
+
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 enum EarlierRun {
     None,

@@ -4,7 +4,8 @@ use quorate_api::incident::WaitReason;
 use quorate_api::task::error_code;
 use quorate_machine::Remedy;
 
-use super::{EarlierRun, ItemId, Template};
+use super::{Correction, EarlierRun, ItemId, Template};
+use crate::declared::random::chart::ForEach;
 use crate::declared::random::data::Effect;
 use crate::declared::random::model::Model;
 use crate::declared::random::model::blocked::Work;
@@ -43,7 +44,6 @@ impl Model {
         let item = self.item_mut(id).clone();
         let run = &self.runs[&id.run];
         let templates = &mut self.present_templates(id.run);
-        templates.extend(self.correction(id.run));
         let is_wanted = !run.is_cancelled
             || (run.is_abandoning() && item.child.is_none() && !self.is_purged(run.parent));
         match (remedy, item.task) {
@@ -77,7 +77,19 @@ impl Model {
                     self.unblock_item(id);
                 }
             }
-            (Remedy::Retry { rerun }, None) => self.retry_child(id, templates, *rerun),
+            (Remedy::Retry { rerun }, None) => match self.correction(id.run) {
+                Correction::None => self.retry_child(id, templates, *rerun),
+                Correction::Refused => {
+                    self.raise_on_item(id, item.effect, error_code::INPUT_INVALID)
+                }
+                Correction::Migrated(template, assigned) => {
+                    let own = run.assigned.len();
+                    self.run_mut(id.run).assigned.extend(assigned);
+                    templates.push(template);
+                    self.retry_child(id, templates, *rerun);
+                    self.run_mut(id.run).assigned.truncate(own);
+                }
+            },
         }
         self.conclude(id.run);
     }
@@ -102,13 +114,24 @@ impl Model {
 
     pub(in crate::declared::random::model) fn remedy_run(&mut self, number: u64, remedy: &Remedy) {
         let mut templates = self.present_templates(number);
-        let correction = self.correction(number);
+        let run = &self.runs[&number];
+        let has_failed_list = run.values.is_none() && run.source == EarlierRun::None;
+        let correction = if has_failed_list { self.correction(number) } else { Correction::None };
         let run = self.run_mut(number);
         match remedy {
             Remedy::Retry { .. } if run.values.is_none() => {
-                if let Some(correction) = correction {
-                    run.current = correction.declaration.clone();
-                    templates = vec![correction];
+                match correction {
+                    Correction::None => {}
+                    Correction::Refused => return,
+                    Correction::Migrated(template, _) => {
+                        if let Some(ForEach::Count(field)) = template.declaration.invoke().for_each
+                            && template.context[field].is_none()
+                        {
+                            return;
+                        }
+                        run.current = template.declaration.clone();
+                        templates = vec![template];
+                    }
                 }
                 run.for_each = templates[0].declaration.invoke().for_each;
                 run.templates = templates;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use quorate_definition::meter::{FIELD_COST, Meter};
 use quorate_definition::{Definition, Migration, field};
 
-use crate::catalog::Machine;
+use super::Machine;
 use crate::cost::VERSION_COST;
 use crate::error::Reason;
 
@@ -22,7 +22,7 @@ enum Namespace {
 
 /// Follows both versions back to their common ancestor, and checks that each name has been overwritten
 /// equally often on both ways.
-pub(super) fn check(
+pub(crate) fn check(
     machine: &Machine,
     old: &Definition,
     new: &Definition,

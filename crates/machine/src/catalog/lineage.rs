@@ -31,6 +31,11 @@ pub(crate) fn check(
     if new.migration().is_none_or(|rules| rules.from >= old.version()) {
         return Ok(());
     }
+    let missing = |name: &str| Reason::RulesMissing {
+        version: new.version(),
+        from: old.version(),
+        name: name.to_owned(),
+    };
     let mut counts: BTreeMap<_, [usize; 2]> = BTreeMap::new();
     let mut sides = [old, new];
     while sides[0].version() != sides[1].version() {
@@ -49,16 +54,25 @@ pub(crate) fn check(
             for name in overwritten(&base.definition, later, rules) {
                 counts.entry(name).or_default()[side] += 1;
             }
+            let has = |definition: &Definition, name: &str| {
+                field::position(definition.context(), name).is_some()
+            };
+            // Such a field would get its default instead of the value that the rules compute.
+            if side == 1
+                && let Some(name) = assigned(later, rules).find(|it| has(new, it) && !has(old, it))
+            {
+                return Err(missing(name));
+            }
             sides[side] = &base.definition;
         } else {
             sides[side] =
                 &machine.version_before(later.version()).expect("the other is older").definition;
         }
     }
-    let Some(((_, name), _)) = counts.into_iter().find(|(_, [old, new])| old != new) else {
-        return Ok(());
-    };
-    Err(Reason::RulesMissing { version: new.version(), from: old.version(), name: name.to_owned() })
+    counts
+        .into_iter()
+        .find(|(_, [old, new])| old != new)
+        .map_or(Ok(()), |((_, name), _)| Err(missing(name)))
 }
 
 /// The names of `base` to which the `rules` of `later` give another meaning.
@@ -67,9 +81,8 @@ fn overwritten<'a>(
     later: &'a Definition,
     rules: &'a Migration,
 ) -> impl Iterator<Item = (Namespace, &'a str)> {
-    let assigned = rules.assign.iter().map(|(index, _)| later.context()[*index].name.as_str());
-    let fields = assigned.filter(|name| field::position(base.context(), name).is_some());
-    fields
+    assigned(later, rules)
+        .filter(|name| field::position(base.context(), name).is_some())
         .map(|name| (Namespace::Field, name))
         .chain(reused(&rules.states).map(|name| (Namespace::State, name)))
         .chain(reused(&rules.invocations).map(|name| (Namespace::Invocation, name)))
@@ -81,4 +94,8 @@ fn reused(renames: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
         .values()
         .filter(|name| renames.get(*name).is_some_and(|new| new != *name))
         .map(String::as_str)
+}
+
+fn assigned<'a>(later: &'a Definition, rules: &'a Migration) -> impl Iterator<Item = &'a str> {
+    rules.assign.iter().map(|(index, _)| later.context()[*index].name.as_str())
 }

@@ -575,13 +575,13 @@ impl std::fmt::Display for Reason {
             Reason::Hazard(hazard) => write!(f, "{hazard}"),
             Reason::RulesMissing { version, from, name } => write!(
                 f,
-                "a migration has changed the meaning of {name:?}, and version {version} has no rules for version {from}; apply a version with `migrate.from = {from}` that converts it"
+                "a migration has filled {name:?} or changed its meaning, and version {version} has no rules for version {from}; apply a version with `migrate.from = {from}` that converts it"
             ),
             Reason::DataLoss { from, to, field } => write!(
                 f,
                 "the step from version {from} to {to} would lose the value of {field:?}; apply a version \
                  with `migrate.from = {from}` that declares the old field in `migrate.context` and \
-                 carries it over in `migrate.assign`, or allow data loss"
+                 carries it over in `migrate.assign`. Only `quorate migrate` can allow data loss"
             ),
             Reason::StateNotMapped { version, state } => {
                 write!(f, "version {version} has no state {state:?}; map it in `migrate.states`")

@@ -278,3 +278,17 @@ fn a_deferred_event_must_have_the_new_roles() {
     machines.revise(&chart(", roles = ['boss']"));
     machines.overrides(&Hazard::DeferredRoles { event: "pay".into() });
 }
+
+#[test]
+fn a_rollback_does_not_replace_an_assigned_value_by_a_default() {
+    let old = "states.A.on.go = 'Done'\n";
+    let new = format!("{old}context.copy = {{ type = 'int', default = 0 }}\n");
+    let mut machines = start(old);
+    machines.revise(&format!("{new}migrate = {{ from = 1, assign.copy = 'ctx.n' }}"));
+    machines.revise(&format!("{old}migrate.from = 1"));
+    machines.revise(&format!("{new}migrate.from = 2"));
+    let missing = Reason::RulesMissing { version: 4, from: 3, name: "copy".into() };
+    assert_eq!(machines.checked_step(plain()).failure().unwrap().1, missing);
+    machines.migrate_to(&format!("{new}migrate = {{ from = 3, assign.copy = 'ctx.n' }}"));
+    assert_eq!(machines.field("m/p", "copy"), 1);
+}

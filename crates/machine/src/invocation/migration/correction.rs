@@ -95,7 +95,14 @@ impl Apply<'_> {
         let (_, earlier) = self.resolve(run, run.declaration);
         let has_changed = self.have_arguments_changed(run, declaration)
             || !earlier.has_list_of(definition.invocation(id), self.meter);
+        let is_assigned = |index: usize| {
+            assigned.get(&definition.context()[index].name) > Some(&run.declaration.version)
+        };
+        let has_stale_items = self.item_origin(run).is_some()
+            && definition.invocation(id).reads_items_from(is_assigned);
         match migrated {
+            // The items are not evaluated again, so they would still be in the old unit.
+            Ok(_) if has_stale_items => Ok(None),
             Ok(capture) => Ok(Some(Correction { definition, declaration, capture, assigned })),
             Err(reason) if has_changed => Err(Failure::Input(reason.into())),
             Err(_) => Ok(None),
@@ -113,16 +120,11 @@ impl Apply<'_> {
         let steps = routes.steps(old.version());
         let renames = Renames(steps.filter_map(|(from, to)| migration_of(from, to)).collect());
         let name = renames.invocation(&earlier.name)?;
-        self.meter.charge(old.invocations().len() + new.invocations().len());
-        let all = (0..).map(InvocationId).zip(new.invocations());
-        let mut found: Vec<_> = all.filter(|(_, it)| it.name == name).collect();
-        // Several states can use the same name, and then only the path tells them apart.
-        let namesakes = old.invocations().iter().filter(|it| it.name == earlier.name);
-        if found.len() > 1 || namesakes.count() > 1 {
-            let path = renames.state(&run.state);
-            found.retain(|(_, it)| *path_of(new, it) == *path);
-        }
-        let (id, later) = found.pop()?;
+        // Another state can use the same name for other work.
+        let path = renames.state(&run.state);
+        self.meter.charge(new.invocations().len());
+        let mut all = (0..).map(InvocationId).zip(new.invocations());
+        let (id, later) = all.find(|(_, it)| it.name == name && *path_of(new, it) == *path)?;
         let fits = new.version() > old.version()
             && later.work.is_same(&earlier.work)
             && later.for_each.is_some() == earlier.for_each.is_some()

@@ -250,10 +250,12 @@ fn all_closed_runs_follow_a_rename() {
 #[test]
 fn a_closed_run_is_not_corrected_by_its_namesake_in_another_state() {
     let other = "states.B.invoke = { name = 'a', machine = 'child', abandon = true, forEach = '1', input.n = '0' }";
-    let mut machines = with_failed_batches(other);
-    machines.migrate_to(&(batches("b", "[ctx.n]") + other));
-    assert!(machines.retry("m").starts_with("0 repaired"));
-    assert_eq!(machines.count("child"), 0);
+    for earlier in ["", other] {
+        let mut machines = with_failed_batches(earlier);
+        machines.migrate_to(&(batches("b", "[ctx.n]") + other));
+        assert!(machines.retry("m").starts_with("0 repaired"));
+        assert_eq!(machines.count("child"), 0);
+    }
 }
 
 #[test]
@@ -277,5 +279,14 @@ fn a_capture_does_not_skip_a_conversion_by_way_of_a_rollback() {
         .migrate_to(&(batches("a", WRONG) + "migrate = { from = 1, assign.n = 'ctx.n * 100' }"));
     machines.revise(&(batches("a", WRONG) + "migrate.from = 1"));
     machines.migrate_to(&(batches("a", "[ctx.n]") + "migrate.from = 2"));
+    assert!(machines.retry("m").starts_with("0 repaired"));
+}
+
+#[test]
+fn a_correction_does_not_read_items_in_an_old_unit() {
+    let chart = batches("a", "[ctx.n]");
+    let mut machines = start(&chart.replace("string(item)", "string(item / ctx.x)"));
+    machines.propose("m/p stop");
+    machines.migrate_to(&(chart + "migrate = { from = 1, assign.n = 'ctx.n * 100' }"));
     assert!(machines.retry("m").starts_with("0 repaired"));
 }

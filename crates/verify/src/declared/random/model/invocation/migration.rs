@@ -145,13 +145,8 @@ impl Model {
         let name = steps().try_fold(old.name, |name, it| it.migration.translate_name(name))?;
         let state =
             steps().fold(run.current.state.clone(), |path, it| it.migration.translate(&path));
-        let namesakes = chart.states.iter().filter_map(|(path, state)| {
-            let position = state.invoke.iter().position(|it| it.name == name)?;
-            Some(Declaration { chart: Arc::clone(chart), state: path.clone(), position })
-        });
-        let is_unique = namesakes.clone().count() == 1
-            && run.current.chart.invocations().filter(|it| it.name == old.name).count() == 1;
-        let declaration = namesakes.into_iter().find(|it| is_unique || it.state == state)?;
+        let position = chart.states.get(&state)?.invoke.iter().position(|it| it.name == name)?;
+        let declaration = Declaration { chart: Arc::clone(chart), state, position };
         let new = declaration.invoke();
         let fits = chart.version > run.current.chart.version
             && old.work == new.work
@@ -186,6 +181,10 @@ impl Model {
                 assigned.extend(changed.map(|field| (field, new.version)));
             }
             old = new;
+        }
+        let fields: Vec<_> = assigned.iter().map(|(field, _)| *field).collect();
+        if self.misreads_items(number, declaration.invoke(), &fields) {
+            return Correction::None;
         }
         Correction::Migrated(Template { declaration, context }, assigned)
     }

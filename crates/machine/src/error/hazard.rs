@@ -111,7 +111,9 @@ pub enum Mismatch {
     #[error("it may have run already, and the new state would start it")]
     AlreadyRun,
     /// The arguments would read the stored items as if they came from the new `forEach`.
-    #[error("its arguments expect other items than those that `forEach` has yielded")]
+    #[error(
+        "its arguments expect other items than those that `forEach` has yielded (change `forEach` in a later version than the arguments)"
+    )]
     Items,
     /// It has finished, and the instance could come to it again.
     #[error("it has finished, and the new version has it in another state")]

@@ -292,6 +292,8 @@ pub enum Reason {
         /// The field, state or invocation.
         name: String,
     },
+    /// The corrected arguments of an abandoned child were written for other items than its run has.
+    ItemsChanged,
 }
 
 /// Where an invalid field value came from.
@@ -442,6 +444,7 @@ impl Reason {
             | Reason::Hazard(_)
             | Reason::DataLoss { .. }
             | Reason::RulesMissing { .. }
+            | Reason::ItemsChanged
             | Reason::Needed { .. }
             | Reason::InUse { .. } => RejectionCode::Conflict,
             Reason::MachineSuspended => RejectionCode::MachineSuspended,
@@ -573,6 +576,11 @@ impl std::fmt::Display for Reason {
             Reason::ChildStopping => f.write_str("the items that the child has cancelled must end first"),
             Reason::NoParent => f.write_str("the instance is not a child of another"),
             Reason::Hazard(hazard) => write!(f, "{hazard}"),
+            Reason::ItemsChanged => f.write_str(
+                "the new arguments expect other items than those that `forEach` has yielded; \
+                 retry under a version that corrects the arguments, but leaves `forEach` and its \
+                 fields as they were",
+            ),
             Reason::RulesMissing { version, from, name } => write!(
                 f,
                 "a migration has filled {name:?} or changed its meaning, and version {version} has no rules for version {from}; apply a version with `migrate.from = {from}` that converts it"

@@ -525,6 +525,7 @@ fn replies() -> Vec<Reply> {
         defined(DefineOutcome::TooExpensive),
         rejected(Reason::Needed { versions: 1, messages: 2 }, None),
         rejected(Reason::RulesMissing { version: 3, from: 2, name: "n".into() }, None),
+        rejected(Reason::ItemsChanged, None),
         Reply::Transacted(Transacted {
             replies: vec![replies[12].clone()],
             failed: Some(0),

@@ -76,7 +76,7 @@ impl Apply<'_> {
         Ok(())
     }
 
-    /// Fails if the parent's version has other expressions, and the capture cannot follow it there.
+    /// Fails if the parent's version has other expressions, and the run cannot follow it there.
     fn correction_of(&self, run: &Run) -> Result<Option<Correction>, Failure> {
         let Some(parent) = self.db.load_at(run.parent(), self.meter) else { return Ok(None) };
         let definition = parent.definition;
@@ -90,19 +90,22 @@ impl Apply<'_> {
         // in the step.
         let meter = Meter::default();
         let mut assigned = run.assigned.clone();
-        let migrated = self.migrate_capture(run, &routes, &mut assigned, &meter);
+        let mut migrated = self.migrate_capture(run, &routes, &mut assigned, &meter);
         self.meter.charge(meter.spent());
         let (_, earlier) = self.resolve(run, run.declaration);
+        let later = definition.invocation(id);
         let has_changed = self.have_arguments_changed(run, declaration)
-            || !earlier.has_list_of(definition.invocation(id), self.meter);
+            || !earlier.has_list_of(later, self.meter);
         let is_assigned = |index: usize| {
             assigned.get(&definition.context()[index].name) > Some(&run.declaration.version)
         };
-        let has_stale_items = self.item_origin(run).is_some()
-            && definition.invocation(id).reads_items_from(is_assigned);
+        // The items are not evaluated again, so they would still be in the old unit.
+        let has_stale_items =
+            self.item_origin(run).is_some() && later.reads_items_from(is_assigned);
+        if has_stale_items || self.misreads_items(run, later) {
+            migrated = Err(Reason::ItemsChanged);
+        }
         match migrated {
-            // The items are not evaluated again, so they would still be in the old unit.
-            Ok(_) if has_stale_items => Ok(None),
             Ok(capture) => Ok(Some(Correction { definition, declaration, capture, assigned })),
             Err(reason) if has_changed => Err(Failure::Input(reason.into())),
             Err(_) => Ok(None),
@@ -128,8 +131,7 @@ impl Apply<'_> {
         let fits = new.version() > old.version()
             && later.work.is_same(&earlier.work)
             && later.for_each.is_some() == earlier.for_each.is_some()
-            && later.source().is_some() == earlier.source().is_some()
-            && !self.misreads_items(run, later);
+            && later.source().is_some() == earlier.source().is_some();
         fits.then_some(id)
     }
 

@@ -289,4 +289,5 @@ fn a_correction_does_not_read_items_in_an_old_unit() {
     machines.propose("m/p stop");
     machines.migrate_to(&(chart + "migrate = { from = 1, assign.n = 'ctx.n * 100' }"));
     assert!(machines.retry("m").starts_with("0 repaired"));
+    assert!(machines.get("m/p").incidents[0].error.message.contains("expect other items"));
 }

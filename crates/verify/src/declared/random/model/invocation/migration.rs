@@ -151,8 +151,7 @@ impl Model {
         let fits = chart.version > run.current.chart.version
             && old.work == new.work
             && old.for_each.is_some() == new.for_each.is_some()
-            && old.reads().is_some() == new.reads().is_some()
-            && !self.misreads_items(number, new, &[]);
+            && old.reads().is_some() == new.reads().is_some();
         fits.then_some(declaration)
     }
 
@@ -160,6 +159,10 @@ impl Model {
     pub(super) fn correction(&self, number: u64) -> Correction {
         let run = &self.runs[&number];
         let Some(declaration) = self.successor_of_closed(number) else { return Correction::None };
+        let [earlier, later] = [&run.current, &declaration].map(|it| {
+            (it.expressions(), it.invoke().for_each.filter(|_| it.invoke().reads().is_none()))
+        });
+        let refusal = if earlier == later { Correction::None } else { Correction::Refused };
         let mut context = run.templates[0].context;
         let mut old: &Chart = &run.templates[0].declaration.chart;
         let mut assigned = Vec::new();
@@ -168,13 +171,7 @@ impl Model {
             if (old.has_label && !new.has_label && !new.migration.declares_label)
                 || new.migration.assign.is_some_and(|it| it.apply(&mut context, None).is_err())
             {
-                let [earlier, later] = [&run.current, &declaration].map(|it| {
-                    (
-                        it.expressions(),
-                        it.invoke().for_each.filter(|_| it.invoke().reads().is_none()),
-                    )
-                });
-                return if earlier == later { Correction::None } else { Correction::Refused };
+                return refusal;
             }
             if new.version > run.current.chart.version {
                 let changed = FIELDS.into_iter().filter(|it| context[*it] != before[*it]);
@@ -184,7 +181,7 @@ impl Model {
         }
         let fields: Vec<_> = assigned.iter().map(|(field, _)| *field).collect();
         if self.misreads_items(number, declaration.invoke(), &fields) {
-            return Correction::None;
+            return refusal;
         }
         Correction::Migrated(Template { declaration, context }, assigned)
     }

@@ -94,7 +94,7 @@ struct Template {
 /// What the retry of a closed run reads in the present version of its parent.
 enum Correction {
     None,
-    /// The expressions have changed, but the context of the run cannot be migrated.
+    /// The expressions have changed, but the context or the items of the run do not fit them.
     Refused,
     /// With what that migration adds to [`Run::assigned`].
     Migrated(Template, Vec<(Field, u64)>),

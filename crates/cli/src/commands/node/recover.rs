@@ -150,7 +150,7 @@ pub(crate) fn show_cluster(
          quorate server --config {}\n  quorate server --join HOST:PORT --data-dir EMPTY-DIR\n\
          If the cluster uses TLS, add --certs DIR to each command.\n\
          Keep a copy of the settings file elsewhere; the node needs it if it loses its disk.\n\
-         Tasks are paused, because they may have run already: see `quorate task queues`, then `quorate task resume`.\n{remark}",
+         Tasks are paused, because they may have run already: apply any lost definitions, see `quorate task queues`, then `quorate task resume`.\n{remark}",
         settings.display()
     ));
     Ok(Exit::Ok)

@@ -40,7 +40,10 @@ impl Model {
         let has_room = self.limits.background_budget == ordinary.background_budget;
         let fires_all =
             self.limits.max_instances_per_timer_step == ordinary.max_instances_per_timer_step;
-        let retries_all = self.limits.max_retries_per_step == ordinary.max_retries_per_step;
+        // A larger backlog is tried in several batches, with a pause after each.
+        let waiting = self.blocked.values().filter(|it| it.cause.passes()).count();
+        let retries_all = self.limits.max_retries_per_step == ordinary.max_retries_per_step
+            && waiting < ordinary.max_retries_per_step;
         for chore in self.chores() {
             let passes = self.passes.get(&chore).copied().unwrap_or(0);
             let (holds, rule) = match &chore {
@@ -79,11 +82,17 @@ impl Model {
         let rested = self
             .outdated_waits()
             .filter(|(_, it)| it.tried_ms + self.limits.retry_pause_ms <= self.now_ms);
+        let may_be_elsewhere = |chore: &Chore| {
+            let Chore::Work(Work::Message(number)) = chore else { return false };
+            self.messages[number].is_dropped
+        };
         (timers.chain(ready))
             .flat_map(|(machine, chore)| {
-let may_be_elsewhere = matches!(&chore, Chore::Work(Work::Message(it)) if self.messages[it].is_dropped);
-(!may_be_elsewhere).then_some(Chore::Turn(machine)).into_iter().chain([chore])
-})
+                (!may_be_elsewhere(&chore))
+                    .then_some(Chore::Turn(machine))
+                    .into_iter()
+                    .chain([chore])
+            })
             .chain(rested.map(|(work, _)| Chore::Work(work.clone())))
             .collect()
     }

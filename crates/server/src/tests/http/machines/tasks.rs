@@ -201,7 +201,7 @@ async fn a_restore_pauses_the_tasks_and_ends_their_leases() {
     let next_version = put_toml(MACHINE, &MAIL.replace("version = 1", "version = 2"));
     let (status, applied) = cluster.check(next_version).await;
     assert_eq!(status, 201);
-    assert!(applied["warnings"].to_string().contains("the cluster was restored"), "{applied}");
+    assert!(applied["findings"].to_string().contains("the cluster was restored"), "{applied}");
     assert!(lease_all(&cluster).await.is_empty());
 
     cluster.check(call("task-queues/send", &json!({ "paused": false })).method("PATCH")).await;

@@ -41,8 +41,9 @@ impl Variant {
             return;
         }
         // If a turn of the scheduler ran out of budget, it would end at another job in each registry.
+        // This budget is about the largest that keeps an entry within the bound on its cost.
         setup.limits =
-            Limits { retry_pause_ms: 0, background_budget: 20_000_000, ..Limits::default() };
+            Limits { retry_pause_ms: 0, background_budget: 600_000, ..Limits::default() };
         setup.mix.retain(|kind| {
             !matches!(
                 kind,

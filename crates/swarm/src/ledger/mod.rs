@@ -90,6 +90,8 @@ pub(crate) struct Ledger {
     previews: Vec<arguments::Preview>,
     /// Whether an operator has overridden a refusal or a warning, so that work may fail on its types.
     may_misfit: bool,
+    /// Whether a deployment has had any warning, even one that concerns only workers.
+    has_had_warning: bool,
 
     pub(crate) counters: BTreeMap<Counter, u64>,
     pub(crate) cases: BTreeMap<Case, u64>,

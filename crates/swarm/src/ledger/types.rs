@@ -24,6 +24,7 @@ impl Ledger {
         if defined.outcome != DefineOutcome::New {
             return;
         }
+        self.has_had_warning |= defined.warnings > 0;
         self.may_misfit |= defined.breaks > 0 || warns_of_machines(plan);
         let mut versions = plan.machines.iter().flat_map(|it| &it.in_use);
         if !self.may_misfit && versions.any(|it| it.instances > 0) {
@@ -59,6 +60,9 @@ impl Ledger {
             WorkKind::Child => {
                 message.contains("field \"") || MISFIT_CODES.contains(&&*incident.error.code)
             }
+            // A single task whose `onDone` is an incident can get another output type, so that an operator
+            // can resolve it. A plain retry then finds the old output, and the incident stays.
+            WorkKind::Transition if incident.failures > 1 && self.has_had_warning => false,
             // Workers may send anything, but stored items and outputs must stay readable.
             WorkKind::Task | WorkKind::Transition => message.contains(": field \""),
             WorkKind::Timer => false,

@@ -55,7 +55,7 @@ impl Ledger {
                 TRUE_REASON,
                 "an event is not released: {instance:?}"
             );
-            account.check_stopped_is_not_overdue(address, instance, backlog, self.now_ms)?;
+            account.check_stopped_is_not_overdue(address, instance, backlog, registry, entry)?;
         }
         Ok(())
     }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
 use quorate_definition::{Repeat, Schedule, Setting, Timer, TimerKind};
-use quorate_machine::{STOPPED_EVENT, StateId, View};
+use quorate_machine::{Command, Registry, STOPPED_EVENT, StateId, View};
+use quorate_replica::state_machine::{Context, StateMachine};
 
 use super::feed::{Change, Record};
 use super::messages::data_of;
@@ -17,6 +18,9 @@ const FIRES_ONCE: &str = "each timer fires once";
 
 /// The longest pause that slows a loop down.
 const LOOP_PAUSE_MS: u64 = 60_000;
+
+/// The pause of an instance whose overdue timers have used up the budget of an entry.
+const CATCH_UP_PAUSE_MS: u64 = 1_000;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Steps {
@@ -192,8 +196,10 @@ impl Account {
         address: &Address,
         instance: &Instance,
         backlog: &Backlog,
-        now_ms: u64,
+        registry: &Registry,
+        entry: &Context,
     ) -> Check {
+        let now_ms = entry.timestamp_ms;
         let Some(stopped) = self.steps.stopped.as_mut().filter(|it| it.is_required) else {
             return Ok(());
         };
@@ -204,7 +210,7 @@ impl Account {
         }
         let due_ms = *stopped.due_ms.get_or_insert(now_ms);
         ensure!(
-            now_ms <= due_ms + LOOP_PAUSE_MS,
+            now_ms <= due_ms + LOOP_PAUSE_MS || is_about_to_step(instance, registry, entry),
             TOLD_ONCE,
             "`invoke.stopped` has vanished: {instance:?}"
         );
@@ -238,4 +244,19 @@ impl Ledger {
             .into_iter()
             .try_for_each(|id| self.check_items_ended(view, id))
     }
+}
+
+/// Whether an instance takes or tries a step of its own once a pause in catching up is over.
+fn is_about_to_step(instance: &Instance, registry: &Registry, entry: &Context) -> bool {
+    let Instance { machine, id, .. } = instance;
+    let mut later = entry.clone();
+    later.timestamp_ms += CATCH_UP_PAUSE_MS;
+    let mut copy = registry.clone();
+    // The command is refused, but first lets the instance catch up.
+    copy.apply(
+        &later,
+        Command::Delete { machine: machine.clone(), id: id.clone(), force: false, etag: None },
+    );
+    copy.instance(machine, id).map_or(true, |it| it.revision > instance.revision)
+        || Backlog::read(&copy).has(&super::address(machine, id), STOPPED_EVENT)
 }

@@ -151,8 +151,10 @@ impl Checked {
         if let Some(ledger) = &mut self.ledger {
             ledger.after_command(&self.registry, &self.last, command, &reply)?;
         }
-        if let Some(twin) = &mut self.twin {
-            twin.apply(self.last.clone(), command, &reply)?;
+        if let Some(twin) = &mut self.twin
+            && twin.apply(self.last.clone(), command, &reply)?.is_break()
+        {
+            self.twin = None;
         }
         if matches!(reply, Reply::Deferred(_)) && needs_answer_now(command) {
             return Err(Violation::safety("deferring is not success", format!("{reply:?}")));

@@ -1,6 +1,8 @@
 //! Equal results: a second registry gets the same entries as the first, with one difference that must
 //! not matter. This is metamorphic testing, and needs no model of what the results should be.
 
+use std::ops::ControlFlow;
+
 use quorate_api::incident::WorkKind;
 use quorate_api::instance::Instance;
 use quorate_api::relations::InvocationStatus;
@@ -130,13 +132,14 @@ impl Twin {
         Twin { variant, checked: Checked::new(&setup.limits), definitions }
     }
 
-    /// Applies a command to which the first registry has given the reply `expected`.
+    /// Applies a command to which the first registry has given the reply `expected`. Breaks if the
+    /// two can no longer be compared.
     pub(crate) fn apply(
         &mut self,
         entry: Context,
         command: &Command,
         expected: &Reply,
-    ) -> Result<(), Violation> {
+    ) -> Result<ControlFlow<()>, Violation> {
         let translated = self.definitions.iter().find(|(original, _)| original == command);
         let reply = self.checked.apply(entry, translated.map_or(command, |(_, it)| it))?;
         let is_equal = if self.variant == Variant::Restart {
@@ -144,10 +147,14 @@ impl Twin {
         } else {
             std::mem::discriminant(&reply) == std::mem::discriminant(expected)
         };
-        if is_equal {
-            return Ok(());
+        ensure!(is_equal, EQUAL, "{:?}: {reply:?}, not {expected:?}", self.variant);
+        // Costs differ a little, so a repair of hundreds of incidents can run out of budget at another one.
+        if let (Reply::Repaired(own), Reply::Repaired(other)) = (&reply, expected)
+            && own.cursor != other.cursor
+        {
+            return Ok(ControlFlow::Break(()));
         }
-        Err(Violation::safety(EQUAL, format!("{:?}: {reply:?}, not {expected:?}", self.variant)))
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Compares the registries, and then restarts or migrates the twin. Call this between two entries.

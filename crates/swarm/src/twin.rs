@@ -20,8 +20,10 @@ use crate::setup::Setup;
 
 const EQUAL: &str = "equivalent runs have equal results";
 
-/// The pause of a loop through `invoke.stopped`, which any revision ends.
+/// The pause of a loop through timers or `invoke.stopped`, which a migration can end.
 const LOOP_PAUSE_MS: u64 = 1_000;
+/// The number of timers in a row after which a loop is paused.
+const LOOP_LEN: u64 = 100;
 
 /// How the twin differs.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, VariantArray)]
@@ -201,7 +203,13 @@ impl Twin {
                 .iter()
                 .map(|it| it.kind)
                 .chain(instance.waiting.iter().map(|it| it.kind));
+            let is_paused_loop = instance.revision > LOOP_LEN
+                && instance
+                    .timers
+                    .iter()
+                    .any(|it| it.deadline_ms == instance.changed_ms + LOOP_PAUSE_MS);
             latest.may_continue(leaf)
+                || is_paused_loop
                 || (latest.handles_stopped(leaf)
                     && instance.changed_ms + LOOP_PAUSE_MS >= entry.timestamp_ms)
                 || (instance.is_final && !instance.timers.is_empty())

@@ -36,7 +36,12 @@ pub(super) struct InUse<'a> {
 impl<'a> Usage<'a> {
     pub(super) fn new(db: &'a Database, meter: &'a Meter) -> Usage<'a> {
         let mut work: BTreeMap<_, Work<'_>> = BTreeMap::new();
-        let all = [&db.jobs.open_work, &db.blocked.waiting_work, &db.blocked.failed_work];
+        let all = [
+            &db.jobs.open_work,
+            &db.jobs.deferred_work,
+            &db.blocked.waiting_work,
+            &db.blocked.failed_work,
+        ];
         for (dependency, count) in all.into_iter().flat_map(|work| work.iter()) {
             meter.charge(LOOKUP_COST);
             if meter.is_exhausted() {

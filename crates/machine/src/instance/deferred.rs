@@ -25,7 +25,7 @@ use crate::chart::Outgoing;
 use crate::cost::{LOOKUP_COST, SEEK_COST, record_cost};
 use crate::error::Reason;
 use crate::events::{Details, EventId, Origin};
-use crate::job::{Message, Sender};
+use crate::job::{Message, OpenWork, Sender};
 use crate::storage::audit::Audit;
 use crate::storage::key::{Key, kind, last_number};
 use crate::storage::record::{decode, to_slice};
@@ -243,6 +243,7 @@ impl Apply<'_> {
         self.meter.charge(record_cost(record.len()));
         self.db.quota.resize(0, record.len() as u64);
         self.db.storage.insert(prefix.number(sequence), record);
+        self.db.jobs.deferred_work.count_message(&message, 1);
         self.save_without_revision(instance);
         Ok(())
     }
@@ -310,6 +311,7 @@ impl Apply<'_> {
 
     fn remove_deferred(&mut self, instance: EventId, key: Slice, message: &Message, bytes: usize) {
         self.db.quota.resize(bytes as u64, 0);
+        self.db.jobs.deferred_work.count_message(message, -1);
         self.db.storage.delete(key);
         if let Some(origin) = message.origin() {
             self.count_sender(instance, origin, &message.event.event, -1);
@@ -337,4 +339,13 @@ pub(crate) fn audit_deferred(storage: &Storage, instance: EventId, audit: &mut A
         }
     }
     records.len() as u64
+}
+
+/// Recounts the deferred messages of all instances.
+pub(crate) fn recount_deferred_work(storage: &Storage) -> OpenWork {
+    let mut work = OpenWork::default();
+    for (_, record) in storage.scan(&Key::new(kind::DEFERRED)) {
+        work.count_message(&decode(&record), 1);
+    }
+    work
 }

@@ -45,7 +45,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::apply::Apply;
 pub use self::command::{ImportCommand, ProposeCommand};
 pub(crate) use self::condition::Condition;
-pub(crate) use self::deferred::{Offer, audit_deferred};
+pub(crate) use self::deferred::{Offer, audit_deferred, recount_deferred_work};
 use self::index::{DeadlineCache, IndexWork};
 use self::population::Counts;
 pub(crate) use self::population::{Leaf, Population};

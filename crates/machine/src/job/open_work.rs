@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Job;
+use super::{Job, Message};
 use crate::catalog::MachineId;
 use crate::storage::{SharedMap, broken_invariant};
 
@@ -65,6 +65,13 @@ impl OpenWork {
         }
     }
 
+    /// Counts a message that is not a job. The event of a caller depends on no version.
+    pub(crate) fn count_message(&mut self, message: &Message, change: i64) {
+        if let Some(dependency) = message.dependency() {
+            self.count(dependency, change);
+        }
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Dependency, &u64)> {
         self.counts.iter()
     }
@@ -97,12 +104,18 @@ impl Job {
             });
         }
         let (Job::Deliver(message) | Job::Return(message, _)) = self else { return None };
-        let origin = message.origin()?;
+        message.dependency()
+    }
+}
+
+impl Message {
+    fn dependency(&self) -> Option<Dependency> {
+        let origin = self.origin()?;
         Some(Dependency {
-            peer: message.event.machine.clone(),
+            peer: self.event.machine.clone(),
             machine: origin.instance.machine.clone(),
             version: origin.version,
-            kind: DependencyKind::Message(message.event.event.clone()),
+            kind: DependencyKind::Message(self.event.event.clone()),
             machine_id: None,
         })
     }

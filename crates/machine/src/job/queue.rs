@@ -30,6 +30,9 @@ pub(crate) struct Jobs {
     blocked_channels: u64,
     /// Counts the queued and held jobs, and the closed runs.
     pub(crate) open_work: OpenWork,
+    /// Counts the messages that their receivers have deferred. One that is rejected later becomes a
+    /// job again, and its retry may reach any version of the receiver.
+    pub(crate) deferred_work: OpenWork,
     /// How many more jobs the current turn of the scheduler may take. It is 0 between turns.
     #[serde(skip)]
     allowance: u64,

@@ -2,7 +2,7 @@
 
 use super::View;
 use crate::blocked::Blocked;
-use crate::instance::{Instance, audit_deferred};
+use crate::instance::{Instance, audit_deferred, recount_deferred_work};
 use crate::invocation::{audit_runs, recount_closed_runs};
 use crate::job::Job;
 use crate::storage::audit::Audit;
@@ -53,6 +53,8 @@ impl View {
             }
         }
         audit.compare("open work of versions", &self.db.jobs.open_work, &open_work);
+        let deferred_work = recount_deferred_work(storage);
+        audit.compare("deferred work of versions", &self.db.jobs.deferred_work, &deferred_work);
         let tasks = self.read_tasks(|tasks| tasks.audit(audit));
         let jobs: Vec<&Job> = queued.iter().chain(waiting).collect();
         let mut holds = audit_runs(storage, instances, &tasks, &jobs, audit);

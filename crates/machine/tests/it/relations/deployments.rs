@@ -449,3 +449,18 @@ fn the_children_of_a_deleted_machine_do_not_count_for_its_namesake() {
     machines.deploys(&[("delivery", 2, BILL)]);
     machines.deploys(&[("box", 2, &box_with("sku.type = 'string'").replace("grams", "ounces"))]);
 }
+
+/// Found by swarm seed 54005451: such a message can become an incident, and its retry must fit.
+#[test]
+fn a_deferred_message_keeps_the_version_of_its_sender_in_use() {
+    let mut machines = Machines::new(&[("bill", BILL), ("payment", &payment("lines = '[]'"))]);
+    machines.create("bill/a", json!({}));
+    machines.propose("bill/a hold");
+    machines.create("payment/a", json!({}));
+    machines.propose("payment/a capture");
+    machines.deploys(&[("payment", 2, BOX)]);
+    machines.restart();
+    machines.refuses(&[("bill", 2, BOX)]);
+    machines.propose("bill/a resume");
+    machines.deploys(&[("bill", 2, BOX)]);
+}

@@ -28,8 +28,8 @@ mod writes;
 
 pub use admin::{access, cluster, diagnosis, log, monitoring, storage, time_zones, webhooks};
 pub use machines::{
-    definition, deployment, feed, history, incident, instance, migration, open_work, relations,
-    simulation, statistics, wait,
+    definition, deployment, feed, history, incident, instance, migration, open_work, read,
+    relations, simulation, statistics, wait,
 };
 pub use protocol::{header, problem, status_codes, strict, text};
 pub use writes::{batch, bulk, deletion, outcome, proposal, signed, token, transaction};

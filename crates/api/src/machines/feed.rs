@@ -96,6 +96,17 @@ pub struct LogPosition {
     pub sub: u32,
 }
 
+impl LogPosition {
+    /// Returns the greatest position below this one, which need not be that of an event.
+    #[must_use]
+    pub fn previous(self) -> LogPosition {
+        match self.sub.checked_sub(1) {
+            Some(sub) => LogPosition { sub, ..self },
+            None => LogPosition { index: self.index.saturating_sub(1), sub: u32::MAX },
+        }
+    }
+}
+
 /// The text is not a valid feed position.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct PositionError;

@@ -8,6 +8,7 @@ pub mod incident;
 pub mod instance;
 pub mod migration;
 pub mod open_work;
+pub mod read;
 pub mod relations;
 pub mod simulation;
 pub mod statistics;

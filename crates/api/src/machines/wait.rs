@@ -1,11 +1,74 @@
-//! The response to `GET /v1/machines/{machine}/instances/{id}/wait`.
+//! Waiting for one instance (`GET /v1/machines/{machine}/instances/{id}/wait`), or for many in one
+//! request (`POST /v1/waits`).
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::feed::Position;
+use crate::header::TraceContext;
 use crate::incident::Incident;
+use crate::problem::Problem;
 use crate::status_codes::{Exit, StatusCodes, of};
+
+/// The most waits in one request.
+pub const MAX_WAITS: usize = 1_000;
+
+/// The body of `POST /v1/waits`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Waits {
+    /// At most 1,000 waits, which are independent. An invalid one fails by itself.
+    pub waits: Vec<InstanceWait>,
+}
+
+/// What one caller waits for.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct InstanceWait {
+    /// The machine name.
+    pub machine: String,
+    /// The instance id.
+    pub id: String,
+    /// At most 64 states. By default, any final state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub states: Vec<String>,
+    /// Makes earlier changes count too: those after a position in the feed, those since a UTC time,
+    /// or the change with this etag and those after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// Whether to keep waiting although the instance or a descendant has an incident.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_incidents: bool,
+    /// The trace of this call, if it is not that of the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace: Option<Box<TraceContext>>,
+}
+
+/// One line of the response to `POST /v1/waits`. With an `index`, it is the last line about that wait.
+/// Without one, it is about all waits that have no such line yet.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(any(doc, not(feature = "exhaustive")), non_exhaustive)]
+pub struct WaitUpdate {
+    /// The index of a wait in the request, from 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index: Option<u32>,
+    /// How that wait has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<WaitOutcome>))]
+    pub result: Option<WaitOutcome>,
+    /// Why that wait has failed, or else why the response ends early.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<Problem>,
+    /// No change up to here ends one of the open waits. Send it as their `from` to go on, on any node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub position: Option<Position>,
+    /// Set on the last line, unless that is an error: the time is up, or all waits have ended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub complete: bool,
+}
 
 /// How the wait for an instance has ended.
 // The Rust client sets `S` to the machine's state type, and `A` to an `Arrival` with its types.

@@ -4,6 +4,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 /// Request header with a client-chosen key, which prevents a retried write from being applied
 /// twice. At most [`MAX_KEY_BYTES`] bytes.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -45,6 +47,23 @@ pub const TRACEPARENT: &str = "traceparent";
 /// The W3C header with key-value pairs for distributed tracing. They are added to the spans of a
 /// sampled request.
 pub const BAGGAGE: &str = "baggage";
+
+/// The trace of one call in a request that carries several. The fields have the values of the headers
+/// with the same names (W3C Trace Context and W3C Baggage). As with headers, invalid values and unknown
+/// names are ignored.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TraceContext {
+    /// The id of the trace, the caller's span, and whether the trace is sampled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceparent: Option<String>,
+    /// The data of tracing vendors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tracestate: Option<String>,
+    /// Key-value pairs that are added to the spans of a sampled call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baggage: Option<String>,
+}
 
 /// The longest `Idempotency-Key`, in bytes.
 pub const MAX_KEY_BYTES: usize = 64;

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::header::TraceContext;
 use crate::outcome::{Outcome, ResponseFields};
 use crate::problem::{Problem, ProblemCode, WasApplied};
 use crate::proposal::Expect;
@@ -17,7 +18,8 @@ use crate::task::CompleteTask;
 pub struct Mutation {
     /// The machine name.
     pub machine: String,
-    /// The instance id. Required, except with `complete`.
+    /// The instance id. Required, except with `complete`, and for a creation in a batch that has a
+    /// `key` or a `request`: the server then derives the id from that.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
     /// The name of the proposed event.
@@ -59,6 +61,16 @@ pub struct Mutation {
     /// Batches only: the request id of this line, as in the `Quorate-Request` header.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
+    /// Batches only: on a retry, the milliseconds since the first attempt of this line. It replaces
+    /// the `Quorate-Age-Ms` header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
+    /// Batches only: the user behind this line. It replaces the `Quorate-Actor` header.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<String>,
+    /// Batches only: the trace of this line, if it is not that of the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace: Option<Box<TraceContext>>,
 }
 
 /// One line of a batch response: the fields of `result`, and the request line to which they belong.

@@ -3,6 +3,7 @@
 //! Each event links to the one before it. So that a page of a long history does not have to be
 //! reached from its end, the table has a *skip pointer* to every few revisions.
 
+use quorate_api::feed::LogPosition;
 use quorate_api::history::HistoryPage;
 use quorate_definition::meter::{COPY_BYTES_PER_UNIT, Meter};
 use quorate_store::Slice;
@@ -12,6 +13,7 @@ use super::EventLog;
 use super::blocks::{Block, EventId};
 use super::context::{Baseline, NewContext};
 use super::event::Event;
+use super::read::FeedEvent;
 use crate::cost::{LOOKUP_COST, WRITE_COST};
 use crate::error::PAGE_BYTES;
 use crate::storage::audit::Audit;
@@ -266,17 +268,54 @@ impl EventLog {
             let pointer = storage.get(&skip_pointer_key(history.created, through));
             id = decode(&pointer.unwrap_or_else(|| broken_invariant("a skip pointer is missing")));
         }
-        let mut run = Vec::new();
+        (from..=through).zip(self.chain(storage, id)).map(|(_, stored)| stored).collect()
+    }
+
+    /// Returns the events of a history that come after `after`, oldest first. Returns `None` if the
+    /// history does not reach back that far, or if they do not fit a page of `limit` events.
+    pub(crate) fn revisions_after(
+        &self,
+        storage: &Storage,
+        history: &History,
+        after: LogPosition,
+        limit: usize,
+    ) -> Option<Vec<FeedEvent>> {
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        for stored in self.chain(storage, history.last) {
+            let event: Event<'_> = decode(&stored);
+            if event.position() <= after {
+                break;
+            }
+            bytes += event.payload_bytes();
+            let base = event.read_base(storage);
+            events.push(FeedEvent::new(self.position(event.position()), &event, base.as_deref()));
+            if event.position().previous() == after {
+                break;
+            }
+            if event.revision <= history.oldest_revision
+                || events.len() >= limit
+                || bytes >= PAGE_BYTES
+            {
+                return None;
+            }
+        }
+        events.reverse();
+        Some(events)
+    }
+
+    /// Iterates over the encoded events of a history, from `id` backwards. The caller must stop at the
+    /// oldest revision.
+    fn chain(&self, storage: &Storage, mut id: EventId) -> impl Iterator<Item = Slice> {
         let mut block: Option<Block> = None;
-        for _ in from..=through {
-            block = (block.filter(|block| block.number == id.block()))
+        std::iter::repeat_with(move || {
+            block = (block.take().filter(|block| block.number == id.block()))
                 .or_else(|| self.blocks.get(storage, id.block()));
             let frame = block.iter().flat_map(Block::frames).find(|frame| frame.id == id);
             let frame =
                 frame.unwrap_or_else(|| broken_invariant("an event of a history is missing"));
             id = frame.event().previous;
-            run.push(Slice::new(frame.record()));
-        }
-        run
+            Slice::new(frame.record())
+        })
     }
 }

@@ -15,8 +15,9 @@ use crate::query;
 
 /// The maximum number of events in one read.
 const PAGE_LEN: usize = 1_000;
-/// The pause between two reads, so that events are read in batches.
-pub(super) const BATCH_DELAY: Duration = Duration::from_millis(10);
+/// The pause between two reads, so that events are read in batches. A caller that waits for a result
+/// sees it as latency.
+pub(super) const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// A reader with more queued events is unsubscribed and has to catch up.
 const MAX_QUEUE_LEN: usize = 256;
 /// How often the subscriptions of dropped readers are removed.
@@ -25,7 +26,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Hub {
     subscribers: Mutex<Subscribers>,
-    /// Tells the task that there may be new events, or new subscribers.
+    /// Tells the task that there may be new events.
     changed: Arc<Notify>,
     /// Signals each event about an incident, and each part of the feed that the task has not read.
     pub(super) incidents: watch::Sender<()>,
@@ -37,17 +38,35 @@ struct Subscribers {
     is_running: bool,
     /// All events up to here have been distributed.
     through: Option<Position>,
-    /// Those that watch a single instance, by machine and id.
-    by_instance: HashMap<(String, String), Vec<Subscriber>>,
-    others: Vec<Subscriber>,
+    /// Those that watch the whole feed, or a machine or a state.
+    broad: Vec<Subscriber>,
+    /// Those that watch certain instances, by their numbers.
+    narrow: HashMap<u64, Subscriber>,
+    /// The numbers of the narrow subscribers. Those that are gone stay until the next cleanup.
+    by_instance: HashMap<InstanceKey, Vec<u64>>,
+    next_number: u64,
 }
+
+/// The machine and the id of an instance.
+pub(crate) type InstanceKey = (Arc<str>, Arc<str>);
 
 #[derive(Debug)]
 struct Subscriber {
     filter: EventFilter,
-    /// Whether [`Notification::Subscribed`] has been sent.
-    is_confirmed: bool,
     sender: mpsc::Sender<Notification>,
+}
+
+impl Subscriber {
+    fn confirm(&self) {
+        // The queue is empty, so this only fails if the reader is gone.
+        let _ = self.sender.try_send(Notification::Subscribed);
+    }
+
+    /// Returns false if the subscriber is gone or too slow, and must be removed.
+    fn offer(&self, event: &FeedEvent) -> bool {
+        !event.matches(&self.filter)
+            || self.sender.try_send(Notification::Event(event.clone())).is_ok()
+    }
 }
 
 #[derive(Debug)]
@@ -74,21 +93,25 @@ impl Hub {
         node: &Node<Registry>,
         filter: &EventFilter,
     ) -> mpsc::Receiver<Notification> {
+        let instance = filter.machine.as_deref().zip(filter.id.as_deref());
+        let instances = Vec::from_iter(instance.map(|(machine, id)| (machine.into(), id.into())));
+        self.subscribe_to(node, filter, instances)
+    }
+
+    /// Subscribes to the matching events of these distinct instances, or of all if there are none.
+    pub(super) fn subscribe_to(
+        self: &Arc<Self>,
+        node: &Node<Registry>,
+        filter: &EventFilter,
+        instances: Vec<InstanceKey>,
+    ) -> mpsc::Receiver<Notification> {
         let (sender, receiver) = mpsc::channel(MAX_QUEUE_LEN);
-        let subscriber = Subscriber { filter: filter.clone(), is_confirmed: false, sender };
         let mut subscribers = self.subscribers();
-        match (&filter.machine, &filter.id) {
-            (Some(machine), Some(id)) => subscribers
-                .by_instance
-                .entry((machine.clone(), id.clone()))
-                .or_default()
-                .push(subscriber),
-            _ => subscribers.others.push(subscriber),
-        }
+        subscribers.add(Subscriber { filter: filter.clone(), sender }, instances);
         if !std::mem::replace(&mut subscribers.is_running, true) {
             tokio::spawn(run(Arc::clone(self), node.clone()));
         }
-        self.changed.notify_one();
+
         receiver
     }
 
@@ -98,34 +121,44 @@ impl Hub {
 }
 
 impl Subscribers {
+    fn add(&mut self, subscriber: Subscriber, instances: Vec<InstanceKey>) {
+        // Otherwise the task has yet to find its place in the feed, and confirms it then.
+        if self.through.is_some() {
+            subscriber.confirm();
+        }
+        if instances.is_empty() {
+            return self.broad.push(subscriber);
+        }
+        for instance in instances {
+            self.by_instance.entry(instance).or_default().push(self.next_number);
+        }
+        self.narrow.insert(self.next_number, subscriber);
+        self.next_number += 1;
+    }
+
     fn distribute(&mut self, page: &FeedPage) {
-        for subscriber in self.by_instance.values_mut().flatten().chain(&mut self.others) {
-            subscriber.is_confirmed = subscriber.is_confirmed
-                || subscriber.sender.try_send(Notification::Subscribed).is_ok();
+        if self.through.is_none() {
+            self.narrow.values().chain(&self.broad).for_each(Subscriber::confirm);
         }
         for event in &page.events {
-            let keep = |subscriber: &Subscriber| {
-                !event.matches(&subscriber.filter)
-                    || subscriber.sender.try_send(Notification::Event(event.clone())).is_ok()
-            };
-            if !self.by_instance.is_empty()
-                && let Some(subscribers) =
-                    self.by_instance.get_mut(&(event.machine.to_string(), event.id.to_string()))
-            {
-                subscribers.retain(keep);
+            let instance = (Arc::clone(&event.machine), Arc::clone(&event.id));
+            for number in self.by_instance.get(&instance).into_iter().flatten() {
+                if self.narrow.get(number).is_some_and(|subscriber| !subscriber.offer(event)) {
+                    self.narrow.remove(number);
+                }
             }
-            self.others.retain(keep);
+            self.broad.retain(|subscriber| subscriber.offer(event));
         }
         self.through = Some(page.through);
     }
 
     fn remove_closed(&mut self) {
-        let is_open = |subscriber: &Subscriber| !subscriber.sender.is_closed();
-        self.by_instance.retain(|_, subscribers| {
-            subscribers.retain(is_open);
-            !subscribers.is_empty()
+        self.broad.retain(|subscriber| !subscriber.sender.is_closed());
+        self.narrow.retain(|_, subscriber| !subscriber.sender.is_closed());
+        self.by_instance.retain(|_, numbers| {
+            numbers.retain(|number| self.narrow.contains_key(number));
+            !numbers.is_empty()
         });
-        self.others.retain(is_open);
     }
 }
 
@@ -182,9 +215,8 @@ async fn run(hub: Arc<Hub>, node: Node<Registry>) {
                 last_cleanup = Instant::now();
             }
             subscribers.distribute(&page);
-            subscribers.is_running =
-                !subscribers.by_instance.is_empty() || !subscribers.others.is_empty();
-            if !subscribers.is_running {
+            if subscribers.narrow.is_empty() && subscribers.broad.is_empty() {
+                *subscribers = Subscribers::default();
                 return;
             }
         }

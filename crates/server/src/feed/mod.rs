@@ -3,6 +3,7 @@
 //! The events are part of the replicated state. This module gets them to their consumers:
 //!
 //! - `reader`: follows the feed from a position, for one watch or webhook
+//! - `live`: the new events of some instances, for the waits of one request
 //! - `hub`: one task that fans new events out to all readers of this node
 //! - `delivery`: the leader's delivery of events to webhooks
 //! - `request`: one signed request to a webhook, and the meaning of its response
@@ -11,6 +12,7 @@
 mod delivery;
 mod health;
 mod hub;
+mod live;
 mod reader;
 mod request;
 
@@ -28,6 +30,8 @@ pub(crate) use self::health::{
     WebhookMetrics, failing_webhooks, has_lost_events, webhook_statuses,
 };
 use self::hub::Hub;
+pub(crate) use self::hub::InstanceKey;
+pub(crate) use self::live::LiveEvents;
 pub(crate) use self::reader::Reader;
 use crate::error::{ApiError, Result};
 use crate::net::quota::{ClientId, FairSemaphore, Quota};
@@ -79,7 +83,7 @@ impl Feed {
     }
 
     /// Returns a signal that any instance may have a new incident. It works only while the caller
-    /// follows the feed with a [`Reader`], but then covers all incidents since this call.
+    /// has [`LiveEvents`], but then covers all incidents since this call.
     pub(crate) fn subscribe_to_incidents(&self) -> tokio::sync::watch::Receiver<()> {
         self.hub.incidents.subscribe()
     }

@@ -14,6 +14,7 @@ use quorate_api::instance::CreateInstance;
 use quorate_api::proposal::Propose;
 use quorate_api::task::{Poll, Renew, ReportTasks, WaitForCancellations};
 use quorate_api::transaction::Transaction;
+use quorate_api::wait::InstanceWait;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
@@ -25,7 +26,6 @@ use crate::error::{ApiError, Result};
 use crate::middleware::{Interruptible, single_header};
 use crate::service::{
     BatchKind, BatchLine, InstanceFilter, Page, Read, RequestContext, Service, Subscription,
-    WaitOptions,
 };
 
 pub(super) struct GrpcApi(pub(super) Service);
@@ -198,8 +198,8 @@ impl Quorate for GrpcApi {
             pb::WaitRequest { machine, id, states, wait, from, timeout, ignore_incidents },
         ) = split(request)?;
         let context = context.with_options(timeout, None)?;
-        let options = WaitOptions { states, wait, from, ignore_incidents };
-        reply(self.0.wait(&context, machine, id, options).await?)
+        let goal = InstanceWait { machine, id, states, from, ignore_incidents, trace: None };
+        reply(self.0.wait(context, goal, wait.as_deref()).await?)
     }
 
     async fn get(&self, request: Request<pb::InstanceRequest>) -> Reply<pb::Instance> {

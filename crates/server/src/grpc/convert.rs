@@ -107,6 +107,7 @@ pub(super) fn parse_line(line: pb::Line) -> Result<Mutation> {
         key,
         request,
         complete: complete.map(parse_complete).transpose()?,
+        ..Mutation::default()
     })
 }
 

@@ -33,8 +33,6 @@ use crate::service::{BatchKind, BatchLine, RequestContext, Service, parse_json};
 
 /// A buffered body is kept in chunks of about this size, each released once its lines are done.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Enough for most response lines, so that a frame is not copied while it grows.
-const TYPICAL_RESPONSE_BYTES: usize = 192;
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default().routes(routes!(propose_batch))
@@ -103,24 +101,14 @@ fn encode(
             Ok(Some(run)) => {
                 let count = count + run.len() as u64;
                 let lines = run.into_iter().map(BatchResponseLine::Response);
-                return Some((Ok(encode_frame(lines)), Some((runs, count))));
+                return Some((Ok(response::lines(lines)), Some((runs, count))));
             }
             Ok(None) => None,
             Err(error) => Some(error.into_problem()),
         };
         let end = BatchEnd { complete: error.is_none(), responses: count, error };
-        Some((Ok(encode_frame([BatchResponseLine::End(end)].into_iter())), None))
+        Some((Ok(response::lines([BatchResponseLine::End(end)].into_iter())), None))
     })
-}
-
-fn encode_frame(lines: impl ExactSizeIterator<Item = BatchResponseLine>) -> Vec<u8> {
-    let mut frame = Vec::with_capacity(lines.len() * TYPICAL_RESPONSE_BYTES);
-    for line in lines {
-        // These types always serialize, and writing to a vector cannot fail.
-        let _ = serde_json::to_writer(&mut frame, &line);
-        frame.push(b'\n');
-    }
-    frame
 }
 
 /// The body of a batch request.

@@ -10,7 +10,7 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::relations::{Abandonment, ChildList};
 use quorate_api::token::Etag;
-use quorate_api::wait::WaitOutcome;
+use quorate_api::wait::{InstanceWait, WaitOutcome};
 use serde::Deserialize;
 use utoipa::IntoParams;
 use utoipa_axum::router::OpenApiRouter;
@@ -21,7 +21,7 @@ use super::extract::{InstancePath, Json, MachinePath, PageParams, Path, Query, f
 use super::openapi::Rejections;
 use super::response;
 use crate::error::{ApiError, Result};
-use crate::service::{InstanceFilter, Read, RequestContext, Service, WaitOptions};
+use crate::service::{InstanceFilter, Read, RequestContext, Service};
 
 pub(super) fn routes() -> OpenApiRouter<Service> {
     OpenApiRouter::default()
@@ -314,7 +314,8 @@ struct WaitParams {
     state: Option<String>,
     /// How long to wait, such as `5m`. Defaults to 30 seconds.
     wait: Option<String>,
-    /// Also count the changes since this position in the feed, or since this RFC 3339 time.
+    /// Also count the changes since this position in the feed, or since this RFC 3339 time. With
+    /// the etag of a write, the wait begins with the state in which that write has left the instance.
     from: Option<String>,
     /// Keep waiting although the instance or one of its descendants has an incident.
     #[serde(default, deserialize_with = "flag")]
@@ -335,13 +336,10 @@ async fn wait(
     Query(query): Query<WaitParams>,
 ) -> Result<Json<WaitOutcome>> {
     let states = query.state.iter().flat_map(|text| text.split(',')).map(str::to_owned).collect();
-    let options = WaitOptions {
-        states,
-        wait: query.wait,
-        from: query.from,
-        ignore_incidents: query.ignore_incidents,
-    };
-    service.wait(&context, path.machine, path.id, options).await.map(Json)
+    let WaitParams { wait, from, ignore_incidents, .. } = query;
+    let InstancePath { machine, id } = path;
+    let goal = InstanceWait { machine, id, states, from, ignore_incidents, trace: None };
+    service.wait(context, goal, wait.as_deref()).await.map(Json)
 }
 
 /// Propose an event to, or delete, all instances that match a filter

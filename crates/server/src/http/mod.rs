@@ -22,6 +22,7 @@ mod principals;
 mod probes;
 mod proposals;
 mod response;
+mod shared;
 mod storage;
 mod tasks;
 mod time_zones;
@@ -54,6 +55,7 @@ fn routes() -> OpenApiRouter<Service> {
         .merge(instances::routes())
         .merge(proposals::routes())
         .merge(batch::routes())
+        .merge(shared::routes())
         .merge(tasks::routes())
         .merge(incidents::routes())
         .merge(watch::routes())

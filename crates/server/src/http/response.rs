@@ -14,6 +14,8 @@ use crate::service::Read;
 
 /// Enough for an outcome or a small instance, so that a body is not copied while it grows.
 const TYPICAL_BODY_BYTES: usize = 512;
+/// The same for one line of a streamed response.
+const TYPICAL_LINE_BYTES: usize = 192;
 
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
@@ -59,6 +61,17 @@ pub(super) fn streamed(media_type: &'static str, body: Body) -> Response {
         (HeaderName::from_static("x-accel-buffering"), "no"),
     ];
     (headers.map(|(name, value)| (name, HeaderValue::from_static(value))), body).into_response()
+}
+
+/// Encodes one frame of a response that has a JSON object on each line.
+pub(super) fn lines(lines: impl ExactSizeIterator<Item = impl Serialize>) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(lines.len() * TYPICAL_LINE_BYTES);
+    for line in lines {
+        // Our types always serialize, and writing to a vector cannot fail.
+        let _ = serde_json::to_writer(&mut frame, &line);
+        frame.push(b'\n');
+    }
+    frame
 }
 
 fn encode(status: u16, media_type: &'static str, body: &impl Serialize) -> Response {

@@ -9,8 +9,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
 use quorate::NodeStatus;
 use quorate_api::header::{
-    IDEMPOTENCY_KEY, MAX_ACTOR_BYTES, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_IS_LEADER,
-    QUORATE_REQUEST,
+    IDEMPOTENCY_KEY, QUORATE_ACTOR, QUORATE_AGE_MS, QUORATE_IS_LEADER, QUORATE_REQUEST,
 };
 use quorate_api::problem::ProblemCode;
 
@@ -19,7 +18,7 @@ use crate::auth::{AuditEntry, Caller};
 use crate::error::{ApiError, Result};
 use crate::net::connection::{Access, Connection};
 use crate::net::quota::{ClientId, Permit};
-use crate::service::{RequestContext, Service, WriteMetadata, parse_request_id};
+use crate::service::{RequestContext, Service, WriteMetadata, parse_actor, parse_request_id};
 
 /// The request counts against its client's quota until the permit is dropped.
 pub(super) async fn build(
@@ -147,11 +146,7 @@ fn write_metadata(headers: &HeaderMap) -> Result<WriteMetadata> {
             ApiError::invalid_argument(format!("invalid Quorate-Age-Ms {text:?}"), hint)
         })
     });
-    let actor = single_header(headers, QUORATE_ACTOR)?.filter(|actor| !actor.is_empty());
-    if let Some(len) = actor.map(str::len).filter(|len| *len > MAX_ACTOR_BYTES) {
-        let detail = format!("Quorate-Actor is {len} bytes long; the limit is {MAX_ACTOR_BYTES}");
-        return Err(ApiError::invalid_argument(detail, "use a shorter name"));
-    }
+    let actor = parse_actor(single_header(headers, QUORATE_ACTOR)?)?;
     Ok(WriteMetadata { request_id, age: age.transpose()?, actor: actor.map(str::to_owned) })
 }
 

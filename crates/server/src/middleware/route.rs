@@ -101,7 +101,7 @@ impl Route {
             kind: RouteKind::Http { parameters, body },
             is_public: operation.security.as_deref() == Some(&[SecurityRequirement::default()]),
             is_probe: has_tag("probes"),
-            is_read: false,
+            is_read: operation.extensions.as_ref().is_some_and(|it| it.contains_key("x-read-only")),
         }
     }
 

@@ -33,15 +33,15 @@ use self::admin::{metadata, monitoring, watermark};
 pub(crate) use self::feed::watch::WatchItem;
 pub(crate) use self::instances::InstanceFilter;
 pub(crate) use self::instances::batch::{BatchKind, BatchLine};
-pub(crate) use self::instances::wait::WaitOptions;
+pub(crate) use self::instances::wait::{WaitProgress, WaitSet};
 pub(crate) use self::machines::DiagramFormat;
 pub(crate) use self::request::apply_time::ApplyTime;
 pub(crate) use self::request::context::{
-    RequestContext, WriteMetadata, parse_json, parse_request_id,
+    RequestContext, WriteMetadata, parse_actor, parse_json, parse_request_id,
 };
 pub(crate) use self::request::interrupt::Interrupt;
 pub(crate) use self::request::read::{Consistency, Page, Read, now_ms};
-use self::request::{interrupt, read_rounds};
+use self::request::{interrupt, key_rate, read_rounds};
 pub(crate) use self::tasks::{TaskObserver, completion, parse_json_value};
 use crate::auth::{AuditLog, Authenticator, oidc};
 use crate::config::{LimitSettings, MemberSettings, ServerConfig, TimeoutSettings};
@@ -86,6 +86,7 @@ pub(crate) struct ServiceState {
     pending_proposals: Arc<Quota>,
     pub(crate) scans: FairSemaphore,
     lookups: FairSemaphore,
+    key_rate: key_rate::KeyRate,
     read_rounds: read_rounds::ReadRounds,
     parses: FairSemaphore,
     simulations: FairSemaphore,
@@ -147,6 +148,7 @@ impl Service {
             pending_proposals: Quota::new(config.limits.queue_bytes()),
             scans: FairSemaphore::new(MAX_CONCURRENT_SCANS),
             lookups: FairSemaphore::new(MAX_CONCURRENT_LOOKUPS),
+            key_rate: key_rate::KeyRate::new(),
             parses: FairSemaphore::new(MAX_CONCURRENT_PARSES),
             simulations: FairSemaphore::new(MAX_CONCURRENT_SIMULATIONS),
             scrapes: FairSemaphore::new(1),

@@ -31,7 +31,7 @@ use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 pub(crate) use self::log::{SetLogLevelError, set_log_level};
 pub(crate) use self::metrics::{OPENMETRICS, Telemetry};
 pub(crate) use self::proposal::export_proposal_traces;
-pub(crate) use self::request::{ProposalContext, record_status, request_span};
+pub(crate) use self::request::{ProposalContext, call_span, record_status, request_span};
 use crate::config::{ConfigError, ServerConfig};
 
 /// How long exit may be delayed by an unresponsive collector.

@@ -8,7 +8,7 @@ use opentelemetry::propagation::TextMapPropagator;
 use opentelemetry::trace::{Status, TraceContextExt};
 use opentelemetry_http::HeaderExtractor;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
-use quorate_api::header::TRACEPARENT;
+use quorate_api::header::{BAGGAGE, TRACEPARENT, TraceContext};
 use tracing::Span;
 use tracing::field::{Empty, display};
 use tracing_opentelemetry::OpenTelemetrySpanExt;
@@ -60,6 +60,20 @@ pub(crate) fn request_span(headers: &HeaderMap, method: &Method, route: &str) ->
     span
 }
 
+/// Returns the span of one call in a request that carries several, as if the call had come alone.
+pub(crate) fn call_span(trace: Option<Box<TraceContext>>, route: &str) -> Span {
+    let Some(trace) = trace else { return Span::none() };
+    let fields = [
+        (TRACEPARENT, trace.traceparent),
+        ("tracestate", trace.tracestate),
+        (BAGGAGE, trace.baggage),
+    ];
+    let headers = fields
+        .into_iter()
+        .filter_map(|(name, value)| Some((HeaderName::from_static(name), value?.try_into().ok()?)));
+    request_span(&headers.collect(), &Method::POST, route)
+}
+
 /// Records the response status on a span from [`request_span`].
 pub(crate) fn record_status(span: &Span, status: u16) {
     if span.is_disabled() {
@@ -72,7 +86,7 @@ pub(crate) fn record_status(span: &Span, status: u16) {
 }
 
 /// The trace context that a proposal carries to the leader.
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ProposalContext {
     pub(crate) traceparent: String,
     pub(crate) baggage: Option<String>,

@@ -1,11 +1,12 @@
 //! The histories of instances.
 
+use quorate_api::feed::LogPosition;
 use quorate_api::history::HistoryPage;
 use quorate_definition::meter::Meter;
 
 use super::list::{Filter, MAX_LIST_SCAN, Selection};
 use crate::error::{PAGE_BYTES, QueryError};
-use crate::events::HistoryRange;
+use crate::events::{FeedEvent, HistoryRange};
 use crate::instance::Database;
 use crate::instance::record::Instance;
 
@@ -25,6 +26,21 @@ impl Database {
             return Err(QueryError::Compacted { from, oldest_revision });
         }
         Ok(self.history_page(&instance, from, limit).0)
+    }
+
+    /// Implements [`View::revisions_after`](crate::View::revisions_after).
+    pub(crate) fn revisions_after(
+        &self,
+        machine: &str,
+        id: &str,
+        after: LogPosition,
+        limit: usize,
+    ) -> Option<Vec<FeedEvent>> {
+        let record = self.find(machine, id).ok()?.record;
+        if record.position <= after {
+            return Some(Vec::new());
+        }
+        self.events.revisions_after(&self.storage, &record.history, after, limit)
     }
 
     /// Implements [`View::histories`](crate::View::histories).

@@ -62,6 +62,26 @@ impl View {
         self.db.feed().page(after, filter, limit)
     }
 
+    /// Returns the creation, the transitions and the migrations of one instance that come after
+    /// `after`, oldest first. They are read from its history, so the work does not depend on other
+    /// instances.
+    ///
+    /// Returns `None` if that cannot give all changes under this id: the instance is deleted, its
+    /// history does not reach back that far, or they do not fit a page of `limit` events. Use
+    /// [`View::feed_after`] then.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub fn revisions_after(
+        &self,
+        machine: &str,
+        id: &str,
+        after: LogPosition,
+        limit: usize,
+    ) -> Result<Option<Vec<FeedEvent>>, QueryError> {
+        reading(|| Ok(self.db.revisions_after(machine, id, after, limit)))
+    }
+
     /// Returns the newest `limit` events that match the filter and of which the machine
     /// `is_visible`, oldest first. There may be fewer, because only the end of the feed is scanned.
     ///

@@ -6,6 +6,8 @@
 //! while another group holds a line of its instance. If that group gets no outcome, the line is
 //! refused, because it would otherwise overtake the retry.
 //!
+//! An entry has one actor, one trace and one age, so a line that differs in them starts a new group.
+//!
 //! An entry has a budget of work, so only the first lines of an expensive group may be applied. The
 //! others wait again, and go into a new group (ADR 71).
 
@@ -27,11 +29,13 @@ use quorate_machine::{Registry, Reply};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use tracing::Span;
 
 use crate::error::{ApiError, Result};
 use crate::net::connection::Reservation;
 use crate::service::request::write::{Submitted, WriteOptions, validate};
-use crate::service::{Interrupt, RequestContext, Service, parse_request_id};
+use crate::service::{Interrupt, RequestContext, Service, parse_actor, parse_request_id};
+use crate::telemetry::{ProposalContext, record_status};
 
 /// The server stops reading a batch while this many of its lines have no response.
 const MAX_OPEN_LINES: usize = 4_096;
@@ -94,6 +98,16 @@ struct ValidLine {
     instance: u64,
     command: GroupCommand<Registry>,
     arrived: Instant,
+    overrides: Overrides,
+}
+
+/// The options that a line sets for itself, instead of those of the request.
+#[derive(PartialEq, Eq)]
+struct Overrides {
+    age: Option<Duration>,
+    actor: Option<String>,
+    /// Set only if this node exports the trace.
+    trace: Option<ProposalContext>,
 }
 
 struct Group {
@@ -114,6 +128,7 @@ struct OpenLine {
     number: u64,
     /// Set if the line was refused before it entered the pipeline.
     refusal: Option<Result<Box<Rejection>>>,
+    span: Span,
     _reservation: Arc<Reservation>,
 }
 
@@ -138,6 +153,9 @@ impl Responder {
         let mut responses = Vec::with_capacity(MAX_GROUP_LEN.min(1 + self.open_lines.len()));
         loop {
             let outcome = self.batch.outcome(line.number, line.refusal, &mut self.cutoff).await;
+            let codes =
+                outcome.as_ref().map_or_else(|error| error.0.status_codes(), Outcome::status_codes);
+            record_status(&line.span, codes.status);
             let result = match outcome {
                 Ok(outcome) => LineResult::Outcome(outcome),
                 Err(error) => LineResult::Problem(error.into_problem()),
@@ -210,18 +228,25 @@ impl Batch {
         while let Some(chunk) = chunks.next().await {
             let Ok(permits) = open_lines.reserve_many(chunk.len()).await else { return Ok(()) };
             let arrived = Instant::now();
+            let mutations = chunk.iter().flatten().flat_map(|line| &line.mutation);
+            let keys = mutations.filter(|mutation| mutation.key.is_some()).count();
+            self.service.key_rate.admit(&self.context.client, keys).await;
             let mut end = Ok(());
             let mut valid = Vec::new();
             let mut open = Vec::new();
             for line in chunk {
-                let BatchLine { number, mutation, reservation } = match line {
+                let BatchLine { number, mut mutation, reservation } = match line {
                     Ok(line) => line,
                     Err(error) => {
                         end = Err(error);
                         break;
                     }
                 };
-                let refusal = match mutation.and_then(|line| self.validate(number, line, arrived)) {
+                let trace = mutation.as_mut().ok().and_then(|line| line.trace.take());
+                let span = self.context.call_span(trace);
+                let validated =
+                    mutation.and_then(|line| self.validate(number, line, &span, arrived));
+                let refusal = match validated {
                     Ok(Ok(line)) => {
                         valid.push(line);
                         None
@@ -229,7 +254,7 @@ impl Batch {
                     Ok(Err(rejection)) => Some(Ok(Box::new(rejection))),
                     Err(error) => Some(Err(error)),
                 };
-                open.push(OpenLine { number, refusal, _reservation: reservation });
+                open.push(OpenLine { number, refusal, span, _reservation: reservation });
             }
             // No await from here on: a submitted line must be queued for its response even if reading is cancelled.
             let mut pipeline = self.pipeline();
@@ -245,28 +270,45 @@ impl Batch {
         &self,
         number: u64,
         mut mutation: Mutation,
+        span: &Span,
         arrived: Instant,
     ) -> Result<Result<ValidLine, Rejection>> {
         let request_id =
             parse_request_id(mutation.key.take().as_deref(), mutation.request.take().as_deref())?;
+        let request_id = request_id.map(|id| self.context.scope_request_id(id));
+        let is_creation = mutation.event.is_none() && mutation.to.is_none();
+        if is_creation && mutation.id.is_empty() && request_id.is_some() {
+            mutation.id = super::generate_id(&mutation.machine, request_id.as_ref())?;
+        }
+        let overrides = Overrides {
+            age: mutation.age_ms.take().map(Duration::from_millis),
+            actor: match parse_actor(mutation.actor.take().as_deref())? {
+                Some(user) => self.context.recorded_actor(Some(user))?,
+                None => None,
+            },
+            trace: ProposalContext::of(span),
+        };
         let instance = self.hasher.hash_one((&mutation.machine, &mutation.id));
         let command = self.service.mutation_command(&self.context, mutation)?;
         if let Some(rejection) = validate(&command)? {
             return Ok(Err(rejection));
         }
-        let request_id = request_id.map(|id| self.context.scope_request_id(id));
+
         let command = GroupCommand::new(&command, request_id.as_ref())?;
-        Ok(Ok(ValidLine { number, instance, command, arrived }))
+        Ok(Ok(ValidLine { number, instance, command, arrived, overrides }))
     }
 
     /// Submits or refuses every waiting line whose instance has no line in flight.
     fn dispatch(&self, pipeline: &mut Pipeline) {
         let is_interrupted = self.interrupt.check().is_err();
         let max_bytes = MAX_GROUP_BYTES.min(self.service.limits.max_command_bytes);
-        let mut group = Vec::new();
+        let mut group: Vec<ValidLine> = Vec::new();
         let mut bytes = 0;
         for line in std::mem::take(&mut pipeline.waiting) {
-            if group.len() == MAX_GROUP_LEN || bytes + line.command.bytes() > max_bytes {
+            if group.len() == MAX_GROUP_LEN
+                || bytes + line.command.bytes() > max_bytes
+                || group.first().is_some_and(|first| first.overrides != line.overrides)
+            {
                 self.submit(pipeline, std::mem::take(&mut group), std::mem::take(&mut bytes));
             }
             if is_interrupted || pipeline.failed.contains(&line.instance) {
@@ -284,8 +326,11 @@ impl Batch {
     fn submit(&self, pipeline: &mut Pipeline, group: Vec<ValidLine>, bytes: usize) {
         let Some(oldest) = group.first() else { return };
         let mut options = self.options.clone();
+        let Overrides { age, actor, trace } = &oldest.overrides;
+        options.actor = actor.clone().or(options.actor);
+        options.trace = trace.clone().or(options.trace);
         // The cluster uses the age to detect a retry whose key it may have evicted.
-        options.age = options.age.saturating_add(oldest.arrived.elapsed());
+        options.age = age.unwrap_or(options.age).saturating_add(oldest.arrived.elapsed());
         options.bytes = bytes;
         pipeline.busy.extend(group.iter().map(|line| line.instance));
         let commands = group.iter().map(|line| line.command.clone()).collect();

@@ -2,6 +2,7 @@
 //!
 //! - `proposals`: single and signed proposals, transactions and sessions
 //! - `batch`: many independent proposals in one request
+//! - `reads`: many instances in one request
 //! - `bulk`: operations on all instances that match a filter
 //! - `children`: listing and abandoning children
 //! - `wait`: waiting until an instance reaches a state
@@ -10,6 +11,7 @@ pub(super) mod batch;
 pub(super) mod bulk;
 mod children;
 pub(super) mod proposals;
+mod reads;
 pub(super) mod wait;
 
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use quorate_api::outcome::Outcome;
 use quorate_api::problem::ProblemCode;
 use quorate_api::token::Etag;
 use quorate_machine::{Command, Filter, Hash, MAX_ID_BYTES, Reply, View};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tokio::time::timeout;
 
 use super::{Page, Read, RequestContext, Service, incidents};
@@ -61,8 +63,7 @@ impl Service {
         let options = context.write_options()?;
         let id =
             request.id.map_or_else(|| generate_id(&machine, options.request_id.as_ref()), Ok)?;
-        let fields = request.context.filter(|fields| !fields.is_empty());
-        let fields = fields.map(|fields| Value::Object(fields).to_string());
+        let fields = encode_context(request.context);
         let command =
             Command::creation(machine, id, fields, request.state, request.original_time_ms);
         let command = self.authorize_import(context, command.imported_if(request.imported))?;
@@ -308,6 +309,12 @@ fn generate_id(machine: &str, request_id: Option<&RequestId>) -> Result<String> 
         }
     }
     Ok(hex::encode(bytes))
+}
+
+/// Encodes the context of a creation. A retry may travel alone or in a batch, and must be the same
+/// command either way.
+fn encode_context(fields: Option<Map<String, Value>>) -> Option<String> {
+    fields.filter(|fields| !fields.is_empty()).map(|fields| Value::Object(fields).to_string())
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use quorate_api::proposal::Propose;
 use quorate_api::signed::{SignedText, from_hex};
 use quorate_api::transaction::{Transaction, TransactionOutcome};
 use quorate_machine::{CheckError, Command, ProposeCommand, Reply, SignedProposal};
-use serde_json::Value;
 
 use crate::error::{ApiError, Result};
 use crate::service::request::write::{WriteOptions, accepted_outcome};
@@ -174,6 +173,9 @@ impl Service {
             complete,
             key,
             request,
+            age_ms,
+            actor,
+            trace,
         } = mutation;
         self.authorize_machine(context, Role::Proposer, &machine)?;
         if complete.is_some() {
@@ -184,9 +186,17 @@ impl Service {
             let hint = "set `id` to the instance to create or to propose to";
             return Err(ApiError::invalid_argument("`id` is missing or empty", hint));
         }
-        if key.is_some() || request.is_some() {
-            let hint = "set one request id for the whole transaction";
-            return Err(ApiError::invalid_argument("a step cannot have `key` or `request`", hint));
+        if key.is_some()
+            || request.is_some()
+            || age_ms.is_some()
+            || actor.is_some()
+            || trace.is_some()
+        {
+            let detail = "a step cannot have `key`, `request`, `age_ms`, `actor` or `trace`";
+            return Err(ApiError::invalid_argument(
+                detail,
+                "set the headers of the whole transaction",
+            ));
         }
         if event.is_none() && to.is_none() {
             if data.is_some() || expect.is_some() || create {
@@ -196,7 +206,7 @@ impl Service {
                     "use `context` to set the fields of a new instance",
                 ));
             }
-            let fields = fields.map(|fields| Value::Object(fields).to_string());
+            let fields = super::encode_context(fields);
             let command = Command::creation(machine, id, fields, state, original_time_ms);
             return self.authorize_import(context, command.imported_if(imported));
         }

@@ -8,16 +8,17 @@ use axum::http::{Method, Uri};
 use bytes::Bytes;
 use quorate::RequestId;
 use quorate_api::access::{Grant, Role, roles_for};
-use quorate_api::header::{SessionRequest, check_key};
+use quorate_api::header::{MAX_ACTOR_BYTES, SessionRequest, TraceContext, check_key};
 use quorate_api::strict::check_json;
 use serde::de::DeserializeOwned;
+use tracing::Span;
 
 use crate::auth::{AuditEntry, Caller};
 use crate::error::{ApiError, Result};
 use crate::net::connection::Connection;
 use crate::net::quota::ClientId;
 use crate::service::{Consistency, Service};
-use crate::telemetry::ProposalContext;
+use crate::telemetry::{ProposalContext, call_span};
 
 /// Longer timeouts and waits are shortened to this.
 pub(in crate::service) const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -74,6 +75,11 @@ impl RequestContext {
             method,
             uri,
         }
+    }
+
+    /// Returns the span of one of the calls that this request carries.
+    pub(in crate::service) fn call_span(&self, trace: Option<Box<TraceContext>>) -> Span {
+        call_span(trace, self.uri.path())
     }
 
     /// Applies the request's `timeout` parameter.
@@ -238,6 +244,24 @@ pub(crate) fn parse_request_id(
             "send only one of them; either makes retries safe",
         )),
     }
+}
+
+/// Checks the name of the user behind a write. An empty one counts as none.
+pub(crate) fn parse_actor(actor: Option<&str>) -> Result<Option<&str>> {
+    let Some(actor) = actor.filter(|actor| !actor.is_empty()) else { return Ok(None) };
+    let len = actor.len();
+    if len > MAX_ACTOR_BYTES {
+        let detail = format!("Quorate-Actor is {len} bytes long; the limit is {MAX_ACTOR_BYTES}");
+        return Err(ApiError::invalid_argument(detail, "use a shorter name"));
+    }
+    if !actor.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
+        let detail = "Quorate-Actor contains characters other than visible ASCII";
+        return Err(ApiError::invalid_argument(
+            detail,
+            "use ASCII letters, digits and punctuation",
+        ));
+    }
+    Ok(Some(actor))
 }
 
 /// Parses the positive duration in the parameter `name`.

@@ -196,6 +196,43 @@ impl Service {
     }
 }
 
+/// Counts the bytes of the results in a response, so that many large ones are not built at once.
+#[derive(Default)]
+pub(in crate::service) struct ResponseSize(usize);
+
+impl ResponseSize {
+    const FULL: usize = 1 << 20;
+
+    pub(in crate::service) fn add(&mut self, result: &impl serde::Serialize) {
+        // Results always serialize, and counting cannot fail.
+        let _ = serde_json::to_writer(self, result);
+    }
+
+    pub(in crate::service) fn is_full(&self) -> bool {
+        self.0 >= Self::FULL
+    }
+}
+
+impl std::io::Write for ResponseSize {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Refuses a request whose list `name` is too long.
+pub(in crate::service) fn check_len(name: &str, len: usize, max_len: usize) -> Result<()> {
+    if len <= max_len {
+        return Ok(());
+    }
+    let detail = format!("`{name}` has more than {max_len} items");
+    Err(ApiError::new(ProblemCode::TooLarge, detail, "split it into several requests"))
+}
+
 /// Validates the `limit` of a page.
 pub(in crate::service) fn page_len(limit: Option<i64>) -> Result<usize> {
     let limit = limit.unwrap_or(DEFAULT_PAGE_LEN);

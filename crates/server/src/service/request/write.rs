@@ -1,6 +1,6 @@
 //! Proposing commands to the node.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate::{
     GroupCommand, Pending, PendingGroup, PrincipalId, Proposal, ProposeError, Proposed, RequestId,
@@ -32,10 +32,10 @@ pub(in crate::service) struct WriteOptions {
     /// The estimated size of the command.
     pub(in crate::service) bytes: usize,
     pub(in crate::service) explain: bool,
+    pub(in crate::service) trace: Option<ProposalContext>,
     principal: PrincipalId,
     client: ClientId,
     timeout: Option<Duration>,
-    trace: Option<ProposalContext>,
 }
 
 /// A proposal in flight. It counts against its client's share until it is dropped.
@@ -51,10 +51,7 @@ impl RequestContext {
         Ok(WriteOptions {
             request_id: write.request_id.clone().map(|id| self.scope_request_id(id)),
             age: write.age.unwrap_or_default(),
-            actor: match caller {
-                Some(caller) => Some(caller.actor(write.actor.as_deref())?),
-                None => write.actor.clone(),
-            },
+            actor: self.recorded_actor(write.actor.as_deref())?,
             bytes: self.body_bytes,
             explain: false,
             principal: caller.map(|caller| caller.principal_id()).unwrap_or_default(),
@@ -62,6 +59,14 @@ impl RequestContext {
             timeout: self.timeout,
             trace: self.trace.clone(),
         })
+    }
+
+    /// The name that the history shows for a write that the caller makes on behalf of `user`.
+    pub(in crate::service) fn recorded_actor(&self, user: Option<&str>) -> Result<Option<String>> {
+        match &self.caller {
+            Some(caller) => Ok(Some(caller.actor(user)?)),
+            None => Ok(user.map(str::to_owned)),
+        }
     }
 
     pub(in crate::service) fn scope_request_id(&self, id: RequestId) -> RequestId {
@@ -100,9 +105,15 @@ impl Service {
 
     async fn propose_and_wait(
         &self,
-        options: WriteOptions,
+        mut options: WriteOptions,
         command: Command,
     ) -> Result<Proposed<Reply>, ProposeError> {
+        if matches!(options.request_id, Some(RequestId::Key(_))) {
+            let arrived = Instant::now();
+            let admitted = Box::pin(self.key_rate.admit(&options.client, 1));
+            with_timeout(options.timeout, admitted).await.ok_or(ProposeError::Overloaded)?;
+            options.age = options.age.saturating_add(arrived.elapsed());
+        }
         // Let other requests be parsed first, so that their proposals share one disk write.
         tokio::task::yield_now().await;
         // The node normally times out first, and knows whether the proposal may still be applied.

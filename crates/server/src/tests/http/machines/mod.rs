@@ -6,6 +6,7 @@ mod definitions;
 mod instances;
 mod nested;
 mod proposals;
+mod shared;
 mod simulate;
 mod tasks;
 mod wait;

@@ -1,0 +1,62 @@
+//! Reading many instances from one view, and so with one confirmation of the leader.
+
+use std::io::ErrorKind;
+
+use quorate_api::access::Role;
+use quorate_api::read::{InstanceRead, MAX_READS, ReadResult, ReadResults};
+use quorate_machine::{QueryError, View};
+
+use crate::error::{ApiError, Result};
+use crate::service::request::read::{ResponseSize, check_len};
+use crate::service::{Read, RequestContext, Service, incidents};
+use crate::telemetry::record_status;
+
+impl Service {
+    /// An error in `reads` is that of an item which the transport could not decode.
+    pub(crate) async fn get_instances(
+        &self,
+        context: &RequestContext,
+        mut reads: Vec<Result<InstanceRead>>,
+    ) -> Result<Read<ReadResults>> {
+        self.authorize(context, Role::Reader)?;
+        check_len("reads", reads.len(), MAX_READS)?;
+        let traces = reads.iter_mut().map(|read| read.as_mut().ok()?.trace.take());
+        let spans: Vec<_> = traces.map(|trace| context.call_span(trace)).collect();
+        let authorize = |read: InstanceRead| {
+            self.authorize_machine(context, Role::Reader, &read.machine).map(|()| read)
+        };
+        let reads: Vec<_> = reads.into_iter().map(|read| read.and_then(authorize)).collect();
+
+        let mut read = self.look_up_recent(context, move |view| read_all(view, &reads)).await?;
+        for (result, span) in read.value.results.iter_mut().zip(&spans) {
+            record_status(span, result.error.as_ref().map_or(200, |it| it.status_codes().status));
+            if let Some(instance) = &mut result.instance {
+                incidents::redact(context, &mut instance.incidents);
+            }
+        }
+        Ok(read)
+    }
+}
+
+fn read_all(view: &View, reads: &[Result<InstanceRead>]) -> Result<ReadResults, QueryError> {
+    let mut size = ResponseSize::default();
+    let mut results = Vec::with_capacity(reads.len());
+    for read in reads {
+        let mut result = ReadResult::default();
+        match read {
+            Err(error) => result.error = Some(error.clone().into_problem()),
+            Ok(_) if size.is_full() => result.unprocessed = true,
+            Ok(read) => match view.instance(&read.machine, &read.id) {
+                Ok(instance) => result.instance = Some(instance),
+                // The caller starts again, on a thread that may wait for the disk.
+                Err(error @ QueryError::Storage { kind: ErrorKind::WouldBlock, .. }) => {
+                    return Err(error);
+                }
+                Err(error) => result.error = Some(ApiError::from(error).into_problem()),
+            },
+        }
+        size.add(&result);
+        results.push(result);
+    }
+    Ok(ReadResults { results })
+}

@@ -1,0 +1,173 @@
+//! What one caller waits for, and whether an event or the present state ends that wait.
+
+use quorate_api::feed::{EventFilter, LogPosition, Position, Start};
+use quorate_api::history::{HistoryKind, HistoryRecord};
+use quorate_api::instance::Instance;
+use quorate_api::token::Etag;
+use quorate_api::wait::{Arrival, InstanceWait, WaitOutcome};
+use quorate_machine::{FeedEvent, QueryError, View, is_within_path};
+
+use crate::error::{ApiError, Result};
+use crate::feed::{self, InstanceKey};
+
+const MAX_STATES: usize = 64;
+/// The maximum number of past events in one read.
+const PAGE_LEN: usize = 256;
+
+pub(super) struct Goal {
+    machine: String,
+    id: String,
+    /// Empty: any final state.
+    states: Vec<String>,
+    ignore_incidents: bool,
+}
+
+/// From when changes count.
+#[derive(Copy, Clone)]
+pub(super) enum Since {
+    Now,
+    Start(Start),
+    /// This change counts too. The etag in the outcome of a write makes a wait begin with that write.
+    Change(Etag),
+}
+
+/// The result of looking at the past and the present.
+pub(super) enum Finding {
+    Ended(WaitOutcome),
+    /// Nothing up to here ends the wait, but there are more events to look at.
+    Behind(Position),
+    /// Nothing in the view ends the wait.
+    Pending {
+        position: Position,
+        /// Whether an incident of another instance can end it.
+        follows_descendants: bool,
+    },
+}
+
+impl Goal {
+    pub(super) fn parse(wait: InstanceWait) -> Result<(Goal, Since)> {
+        let InstanceWait { machine, id, states, from, ignore_incidents, trace: _ } = wait;
+        if states.len() > MAX_STATES {
+            let detail = format!("cannot wait for more than {MAX_STATES} states");
+            return Err(ApiError::invalid_argument(detail, "use a watch instead"));
+        }
+        let since = match from {
+            None => Since::Now,
+            Some(text) => match text.parse() {
+                Ok(etag) => Since::Change(etag),
+                Err(_) => Since::Start(crate::service::feed::watch::parse_start(&text)?),
+            },
+        };
+        Ok((Goal { machine, id, states, ignore_incidents }, since))
+    }
+
+    pub(super) fn instance(&self) -> InstanceKey {
+        (self.machine.as_str().into(), self.id.as_str().into())
+    }
+
+    fn filter(&self) -> EventFilter {
+        EventFilter {
+            machine: Some(self.machine.clone()),
+            id: Some(self.id.clone()),
+            ..EventFilter::default()
+        }
+    }
+
+    /// Examines one page of past events, and the instance if that is the last page.
+    pub(super) fn examine(&self, view: &View, since: Since) -> Result<Finding, QueryError> {
+        for state in &self.states {
+            let filter = EventFilter { state: Some(state.clone()), ..self.filter() };
+            view.check_filter(&filter, |_| true)?;
+        }
+        let after = match since {
+            Since::Now => return self.examine_instance(view),
+            Since::Change(Etag(position)) => {
+                view.check_position(position)?;
+                position.log.previous()
+            }
+            // The feed need not reach back this far, because the history may.
+            Since::Start(Start::After(position)) => {
+                view.check_position(position)?;
+                position.log
+            }
+            Since::Start(start) => feed::resolve(view, &self.filter(), Some(start))?.log,
+        };
+        self.examine_past(view, after)?.map_or_else(|| self.examine_instance(view), Ok)
+    }
+
+    /// Returns `None` if no event after `after` ends the wait.
+    fn examine_past(&self, view: &View, after: LogPosition) -> Result<Option<Finding>, QueryError> {
+        let find_end = |events: &[FeedEvent]| {
+            events.iter().find_map(|event| self.after_event(view, event)).map(Finding::Ended)
+        };
+        // The feed has the events of all instances, so the history is much quicker to search.
+        if let Some(events) = view.revisions_after(&self.machine, &self.id, after, PAGE_LEN)? {
+            return Ok(find_end(&events));
+        }
+        let page = view.feed_after(after, &self.filter(), PAGE_LEN)?;
+        let has_more = view.feed_end().is_some_and(|end| page.through.log < end.log);
+        Ok(find_end(&page.events).or(has_more.then_some(Finding::Behind(page.through))))
+    }
+
+    fn examine_instance(&self, view: &View) -> Result<Finding, QueryError> {
+        let Instance {
+            state, is_final, revision, version, context, invocations, incidents, ..
+        } = view.instance(&self.machine, &self.id)?;
+        let arrival = Arrival { state: state.clone(), is_final, revision, context };
+        if let Some(outcome) = self.outcome(arrival) {
+            return Ok(Finding::Ended(outcome));
+        }
+        if !self.ignore_incidents && !incidents.is_empty() {
+            return Ok(Finding::Ended(WaitOutcome::Incident { state, incidents }));
+        }
+        // Children can be left over from an earlier version.
+        let can_have_children = invocations.iter().any(|it| it.machine.is_some())
+            || !view.definition(&self.machine, Some(version))?.reached_machines().is_empty();
+        Ok(Finding::Pending {
+            position: view.feed_end().ok_or(QueryError::UnknownPosition)?,
+            follows_descendants: can_have_children && !self.ignore_incidents,
+        })
+    }
+
+    /// Whether the instance may have an incident after this event, or a version that has children.
+    pub(super) fn needs_recheck(&self, event: &FeedEvent) -> bool {
+        !self.ignore_incidents
+            && matches!(
+                event.record().kind,
+                HistoryKind::Incident { .. } | HistoryKind::Migrated { .. }
+            )
+    }
+
+    /// `view` must be at least as new as the event.
+    pub(super) fn after_event(&self, view: &View, event: &FeedEvent) -> Option<WaitOutcome> {
+        let HistoryRecord { kind, revision, version, context, .. } = event.record();
+        let state = match kind {
+            HistoryKind::Created { to }
+            | HistoryKind::Committed { to, .. }
+            | HistoryKind::TimedOut { to, .. }
+            | HistoryKind::Forced { to, .. }
+            | HistoryKind::Migrated { to } => to,
+            HistoryKind::Deleted { from, .. } => return Some(WaitOutcome::Deleted { state: from }),
+            HistoryKind::Defined
+            | HistoryKind::Incident { .. }
+            | HistoryKind::Rejected { .. }
+            | HistoryKind::Other => {
+                return None;
+            }
+        };
+        // If the whole machine is gone, the deletion of the instance follows.
+        let is_final = view.definition(&self.machine, Some(version)).is_ok_and(|definition| {
+            definition.state(&state).is_some_and(|state| definition.is_final(state))
+        });
+        self.outcome(Arrival { state, is_final, revision, context: context.unwrap_or_default() })
+    }
+
+    fn outcome(&self, arrival: Arrival) -> Option<WaitOutcome> {
+        let is_named = self.states.iter().any(|state| is_within_path(&arrival.state, state));
+        if is_named || self.states.is_empty() && arrival.is_final {
+            Some(WaitOutcome::Reached(arrival))
+        } else {
+            arrival.is_final.then_some(WaitOutcome::Ended(arrival))
+        }
+    }
+}

@@ -1,0 +1,334 @@
+//! Waiting until instances reach a state. A request has one wait or many.
+//!
+//! A request first subscribes to the events of its instances. Then each wait *catches up*: it looks at
+//! the changes that the caller may have missed, and at the instance. From then on it is *live*, and
+//! follows the events. So it also sees a state that the instance leaves, or is deleted in, a moment
+//! later.
+//!
+//! Whenever events are not enough, a wait catches up again. An incident ends a wait only while it
+//! exists, so that happens after an event about one. Events do not name ancestors, so for an instance
+//! that can have children it happens after an incident of any instance.
+
+mod goal;
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::time::Duration;
+
+use quorate_api::access::Role;
+use quorate_api::feed::{Position, Start};
+use quorate_api::wait::{InstanceWait, MAX_WAITS, WaitOutcome};
+use quorate_machine::{FeedEvent, QueryError, View};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tracing::Span;
+
+use self::goal::{Finding, Goal, Since};
+use crate::error::{ApiError, Result};
+use crate::feed::{InstanceKey, LiveEvents};
+use crate::net::connection::Reservation;
+use crate::query;
+use crate::service::request::context::{MAX_TIMEOUT, parse_duration};
+use crate::service::request::read::{ResponseSize, check_len};
+use crate::service::{Consistency, Interrupt, RequestContext, Service, incidents};
+use crate::telemetry::record_status;
+
+const DEFAULT_WAIT: Duration = Duration::from_secs(30);
+/// The least time between two reads that the incidents of other instances cause for one wait.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long waits may catch up before the live ones, and other requests, get their turn.
+const CATCH_UP_SLICE: Duration = Duration::from_millis(10);
+/// The estimated memory of a wait, without its names.
+const WAIT_BYTES: usize = 768;
+
+/// What a request has to tell its client.
+pub(crate) enum WaitProgress {
+    /// The wait with this index has left the request.
+    Ended(u32, Result<WaitOutcome>),
+    /// No change up to here ends one of the other waits.
+    Position(Position),
+    /// The last item. The position is that of the waits whose time is up, if there are any.
+    Complete(Option<Position>),
+}
+
+struct Wait {
+    index: u32,
+    goal: Goal,
+    span: Span,
+}
+
+struct LiveWait {
+    wait: Wait,
+    /// Where it has caught up to. It skips the events up to here.
+    position: Position,
+    follows_descendants: bool,
+}
+
+/// The open waits of one request.
+pub(crate) struct WaitSet {
+    service: Service,
+    context: RequestContext,
+    pub(crate) interrupt: Interrupt,
+    deadline: Instant,
+    /// The waits that have to catch up. They take turns.
+    behind: VecDeque<(Wait, Since)>,
+    /// No list is empty.
+    live: HashMap<InstanceKey, Vec<LiveWait>>,
+    events: Option<LiveEvents>,
+    /// The live waits have been shown all their events up to here.
+    shown: Option<Position>,
+    any_incident: watch::Receiver<()>,
+    recheck_at: Instant,
+    has_sent_position: bool,
+    unsent: Vec<WaitProgress>,
+    _reservation: Reservation,
+}
+
+impl Service {
+    /// Waits for one instance. `duration` is a text such as `30s`.
+    pub(crate) async fn wait(
+        &self,
+        context: RequestContext,
+        wait: InstanceWait,
+        duration: Option<&str>,
+    ) -> Result<WaitOutcome> {
+        self.authorize_machine(&context, Role::Reader, &wait.machine)?;
+        let mut waits = Box::new(self.open_waits(context, vec![Ok(wait)], duration)?);
+        loop {
+            for progress in waits.next().await? {
+                match progress {
+                    WaitProgress::Ended(_, result) => return result,
+                    WaitProgress::Position(_) => {}
+                    WaitProgress::Complete(position) => {
+                        let position = position.ok_or_else(ApiError::unexpected_reply)?;
+                        return Ok(WaitOutcome::TimedOut { position });
+                    }
+                }
+            }
+        }
+    }
+
+    /// An error in `waits` is that of an item which the transport could not decode.
+    pub(crate) fn open_waits(
+        &self,
+        context: RequestContext,
+        waits: Vec<Result<InstanceWait>>,
+        duration: Option<&str>,
+    ) -> Result<WaitSet> {
+        self.authorize(&context, Role::Reader)?;
+        check_len("waits", waits.len(), MAX_WAITS)?;
+        let duration = duration.map(|text| parse_duration("wait", text)).transpose()?;
+        let states: usize = waits.iter().flatten().map(|wait| wait.states.len()).sum();
+        let bytes = waits.len() * WAIT_BYTES + states * size_of::<String>() + context.body_bytes;
+        let mut reservation = context.connection.reserve();
+        if !reservation.grow(bytes) {
+            return Err(ApiError::out_of_memory());
+        }
+
+        let mut behind = VecDeque::with_capacity(waits.len());
+        let mut unsent = Vec::new();
+        for (index, wait) in (0..).zip(waits) {
+            let admitted = wait.and_then(|mut wait| {
+                self.authorize_machine(&context, Role::Reader, &wait.machine)?;
+                let span = context.call_span(wait.trace.take());
+                let (goal, since) = Goal::parse(wait)?;
+                Ok((Wait { index, goal, span }, since))
+            });
+            match admitted {
+                Ok(wait) => behind.push_back(wait),
+                Err(error) => unsent.push(WaitProgress::Ended(index, Err(error))),
+            }
+        }
+        Ok(WaitSet {
+            service: self.clone(),
+            interrupt: self.register_interrupt(&context)?,
+            context,
+            deadline: Instant::now() + duration.unwrap_or(DEFAULT_WAIT).min(MAX_TIMEOUT),
+            behind,
+            live: HashMap::new(),
+            events: None,
+            shown: None,
+            // Subscribing before the first read leaves no gap in which an incident could go unnoticed.
+            any_incident: self.feed.subscribe_to_incidents(),
+            recheck_at: Instant::now(),
+            has_sent_position: false,
+            unsent,
+            _reservation: reservation,
+        })
+    }
+}
+
+impl WaitSet {
+    /// Waits until there is something to tell the client. An error ends all open waits.
+    pub(crate) async fn next(&mut self) -> Result<Vec<WaitProgress>> {
+        let interrupt = self.interrupt.clone();
+        while self.unsent.is_empty() {
+            interrupt.guard(Box::pin(self.step())).await??;
+        }
+        Ok(std::mem::take(&mut self.unsent))
+    }
+
+    async fn step(&mut self) -> Result<()> {
+        if !self.live.is_empty() {
+            self.follow().await?;
+        }
+        if !self.behind.is_empty() {
+            self.catch_up().await?;
+        }
+        if !self.behind.is_empty() {
+            return Ok(());
+        }
+        if self.live.is_empty() || Instant::now() >= self.deadline {
+            self.unsent.push(WaitProgress::Complete(self.position()));
+        } else if !std::mem::replace(&mut self.has_sent_position, true) {
+            // Without it, a client that loses the connection could miss a change.
+            self.unsent.extend(self.position().map(WaitProgress::Position));
+        }
+        Ok(())
+    }
+
+    /// Gives the waits that are behind one slice of time.
+    async fn catch_up(&mut self) -> Result<()> {
+        if self.events.is_none() {
+            let instances: HashSet<_> =
+                self.behind.iter().map(|(it, _)| it.goal.instance()).collect();
+            self.events = Some(self.service.feed.follow(Vec::from_iter(instances)).await);
+        }
+        let mut behind = std::mem::take(&mut self.behind);
+        let examine = move |view: &View| Ok((examine_some(view, &mut behind), behind));
+        let (findings, behind) = self.service.look_up(&self.context, examine).await?.value;
+        self.behind = behind;
+        // This node now has all that the caller can know of, so later reads need not ask the leader.
+        self.context.consistency = Consistency::Stale;
+
+        for (wait, finding) in findings {
+            match finding {
+                Ok(Finding::Pending { position, follows_descendants }) => {
+                    let waits = self.live.entry(wait.goal.instance()).or_default();
+                    waits.push(LiveWait { wait, position, follows_descendants });
+                }
+                Ok(Finding::Behind(position)) if Instant::now() < self.deadline => {
+                    self.behind.push_back((wait, Since::Start(Start::After(position))));
+                }
+                Ok(Finding::Behind(position)) => {
+                    self.end(&wait, Ok(WaitOutcome::TimedOut { position }))
+                }
+                Ok(Finding::Ended(outcome)) => self.end(&wait, Ok(outcome)),
+                Err(error) => self.end(&wait, Err(error.into())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for news for the live waits, unless others have to catch up.
+    async fn follow(&mut self) -> Result<()> {
+        // After the deadline, no wait may fall behind any more, or the request might never end.
+        let Some(events) = self.events.as_mut().filter(|_| Instant::now() < self.deadline) else {
+            return Ok(());
+        };
+        let other_incident = async {
+            sleep_until(self.recheck_at).await;
+            self.any_incident.changed().await
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = other_incident => {
+                self.shown = events.through().or(self.shown);
+                self.recheck_at = Instant::now() + RECHECK_INTERVAL;
+                self.fall_behind(|wait| wait.follows_descendants);
+            }
+            next = events.next() => match next {
+                Some(next) => self.show(&query::local_view(&self.service.node).await?, &next),
+                None => {
+                    self.events = None;
+                    self.fall_behind(|_| true);
+                }
+            },
+            () = std::future::ready(()), if !self.behind.is_empty() => {}
+            () = sleep_until(self.deadline) => self.shown = events.through().or(self.shown),
+        }
+        Ok(())
+    }
+
+    /// Shows new events to the live waits. `view` must be at least as new as they are.
+    fn show(&mut self, view: &View, events: &[FeedEvent]) {
+        let mut size = ResponseSize::default();
+        for event in events {
+            let instance = (event.machine.clone(), event.id.clone());
+            let mut rest = Vec::new();
+            for live in self.live.remove(&instance).unwrap_or_default() {
+                if event.position.log <= live.position.log {
+                    rest.push(live);
+                } else if size.is_full() || live.wait.goal.needs_recheck(event) {
+                    self.behind.push_back(live.into_behind(self.shown));
+                } else if let Some(outcome) = live.wait.goal.after_event(view, event) {
+                    size.add(&outcome);
+                    self.end(&live.wait, Ok(outcome));
+                } else {
+                    rest.push(live);
+                }
+            }
+            if !rest.is_empty() {
+                self.live.insert(instance, rest);
+            }
+            self.shown = Some(event.position);
+        }
+    }
+
+    /// Makes some of the live waits catch up again.
+    fn fall_behind(&mut self, is_affected: impl Fn(&LiveWait) -> bool) {
+        self.live.retain(|_, waits| {
+            let affected = waits.extract_if(.., |live| is_affected(live));
+            self.behind.extend(affected.map(|live| live.into_behind(self.shown)));
+            !waits.is_empty()
+        });
+    }
+
+    fn end(&mut self, wait: &Wait, mut result: Result<WaitOutcome>) {
+        if let Ok(WaitOutcome::Incident { incidents, .. }) = &mut result {
+            incidents::redact(&self.context, incidents);
+        }
+        record_status(
+            &wait.span,
+            result.as_ref().map_or_else(|it| it.0.status_codes().status, |_| 200),
+        );
+        self.unsent.push(WaitProgress::Ended(wait.index, result));
+    }
+
+    /// The newest position that all live waits have reached.
+    fn position(&self) -> Option<Position> {
+        let positions = self.live.values().flatten().map(|live| live.reached(self.shown));
+        positions.min_by_key(|position| position.log)
+    }
+}
+
+impl LiveWait {
+    fn reached(&self, shown: Option<Position>) -> Position {
+        shown.filter(|shown| shown.log > self.position.log).unwrap_or(self.position)
+    }
+
+    fn into_behind(self, shown: Option<Position>) -> (Wait, Since) {
+        let since = Since::Start(Start::After(self.reached(shown)));
+        (self.wait, since)
+    }
+}
+
+/// Examines the first waits, and at least one, until the slice is over or their outcomes are large.
+fn examine_some(
+    view: &View,
+    behind: &mut VecDeque<(Wait, Since)>,
+) -> Vec<(Wait, Result<Finding, QueryError>)> {
+    let started = Instant::now();
+    let mut size = ResponseSize::default();
+    let mut findings = Vec::new();
+    while let Some((wait, since)) = behind.pop_front() {
+        let finding = wait.goal.examine(view, since);
+        if let Ok(Finding::Ended(outcome)) = &finding {
+            size.add(outcome);
+        }
+        findings.push((wait, finding));
+        if size.is_full() || started.elapsed() >= CATCH_UP_SLICE {
+            break;
+        }
+    }
+    findings
+}
